@@ -1,17 +1,22 @@
 //! `dockless token`: tokens that are used as passwords, and robots.
 
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
-use dockless_registry::access::{Grant, PatternError, Permission, Workload};
+use dockless_registry::access::{Grant, PatternError, Permission, PublicKey, Workload};
 use dockless_rest::accounts::{Issuer, Issuers, MadeToken, NewToken, TokenRow, Tokens};
 use dockless_runtime::Runtime;
+use dockless_runtime::disk::read_file;
 
 use super::admin_client::Received;
 use super::{NodeArgs, accounts};
 use crate::config::units::Period;
 use crate::failure::Failure;
 use crate::output::{self, Table};
+
+/// The largest file of a public key, with room for a comment.
+const KEY_BYTES_MAX: usize = 16 << 10;
 
 /// `dockless token`.
 #[derive(Args)]
@@ -77,6 +82,9 @@ struct Add {
     /// A claim that this token must have; `*` matches any text; may be given several times
     #[arg(long, value_name = "NAME=VALUE", requires = "issuer")]
     claim: Vec<String>,
+    /// The token has no secret: ollama logs in with the public key in this file, such as `~/.ollama/id_ed25519.pub`
+    #[arg(long, value_name = "FILE", conflicts_with = "issuer")]
+    key: Option<PathBuf>,
     /// How long it is valid, such as `90d`
     #[arg(long, value_name = "TIME")]
     expires: Option<Period>,
@@ -162,6 +170,7 @@ impl Add {
             grants: self.grant.iter().map(GrantArg::grant).collect(),
             expires_ms,
             workload: workload.transpose().map_err(|error| Failure::usage(error.to_string()))?,
+            key: self.key.as_deref().map(read_key).transpose()?,
         };
         let answer: Received<MadeToken> = self.node.connect().await?.post("tokens", &body).await?;
         if self.node.json {
@@ -178,6 +187,9 @@ impl Add {
                 answer.id
             ));
         }
+        if self.key.is_some() {
+            return output::line(&format!("the ollama with this key logs in as {}", answer.user));
+        }
         if let Some(issuer) = &self.issuer {
             return output::line(&format!(
                 "log in as {} with an OIDC token of {issuer} as the password",
@@ -187,6 +199,15 @@ impl Add {
         output::note(&format!("log in as {} with this password, shown only now:", answer.user));
         output::line(answer.token.as_deref().unwrap_or_default())
     }
+}
+
+/// Checks the key here, so that a private key that was named by mistake is not sent.
+fn read_key(path: &Path) -> Result<String, Failure> {
+    let failed = |error: &dyn std::fmt::Display| Failure::usage(format!("{}: {error}", path.display()));
+    let bytes = read_file(&*Runtime::real().disk, path, KEY_BYTES_MAX).map_err(|error| failed(&error))?;
+    let line = String::from_utf8_lossy(&bytes).lines().next().unwrap_or_default().to_owned();
+    PublicKey::parse(&line).map_err(|error| failed(&error))?;
+    Ok(line)
 }
 
 fn table(answer: &Tokens) -> Table {

@@ -38,6 +38,7 @@ mod monitoring;
 mod ndn;
 mod objects;
 mod older;
+mod ollama;
 mod oras;
 mod package;
 mod podman;

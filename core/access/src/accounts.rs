@@ -8,6 +8,7 @@ mod identity;
 mod ldap;
 pub mod merge;
 mod name;
+mod public_key;
 mod record;
 mod reserved;
 mod store;
@@ -36,6 +37,7 @@ use directory::{LINEAGE_MAX, ORGANISATION, PUBLIC, USER};
 pub use groups::GroupRules;
 pub(crate) use ldap::LdapCache;
 pub use ldap::Namespaces;
+pub use public_key::PublicKey;
 pub use record::{Grant, Identity, Organisation, Permission, Role, Team, Token, User, Workload};
 pub(crate) use record::{decode, encode};
 pub use store::{AccountStore, RowChange, RowError, Rows};
@@ -107,7 +109,7 @@ pub struct NewToken {
     pub id: String,
     /// The user name of a login with it.
     pub user: String,
-    /// The token, used as a password; empty for the robot of a workload.
+    /// The token, used as a password; empty for one with a key, and for the robot of a workload.
     pub secret: String,
     /// When it ends, which is no later than `parent` does.
     pub expires_ms: Option<u64>,
@@ -130,6 +132,8 @@ pub struct TokenRequest {
     pub expires_ms: Option<u64>,
     /// The workloads that log in as the robot, in place of a secret.
     pub workload: Option<Workload>,
+    /// The key that signs its logins, in place of a secret.
+    pub key: Option<PublicKey>,
 }
 
 /// The accounts of a node.
@@ -493,7 +497,10 @@ impl Accounts {
 
     /// Makes a token. One that is made with another token ends with it.
     pub async fn add_token(&self, caller: &Caller, request: &TokenRequest) -> Result<NewToken> {
-        let TokenRequest { owner, name, robot, grants, expires_ms, workload } = request;
+        let TokenRequest { owner, name, robot, grants, expires_ms, workload, key } = request;
+        if workload.is_some() && key.is_some() {
+            return Err(AccountError::Invalid("a token has either a key or an issuer".into()));
+        }
         if let Some(workload) = workload {
             if !robot {
                 return Err(AccountError::Invalid(
@@ -524,8 +531,9 @@ impl Accounts {
         let entropy = &*self.runtime.entropy;
         let id = hex_id(entropy, secret::ID_BYTES);
         let (secret, hash) = secret::create(entropy, &id);
-        let secret = if workload.is_some() { String::new() } else { secret };
-        let is_stored = workload.is_none() && self.stores_signing_secrets.load(Ordering::Relaxed);
+        let hash = key.as_ref().map_or(hash, PublicKey::stored);
+        let secret = if workload.is_some() || key.is_some() { String::new() } else { secret };
+        let is_stored = !secret.is_empty() && self.stores_signing_secrets.load(Ordering::Relaxed);
         let signing_secret = is_stored.then(|| hex_id(entropy, SIGNING_SECRET_BYTES));
         self.update(|directory| {
             require_owner(directory, caller, owner)?;
@@ -552,6 +560,9 @@ impl Accounts {
             }
             if own.any(|token| token.record.name == *name && token.record.robot == *robot) {
                 return Err(AccountError::Exists(format!("{owner} has a token {name} already")));
+            }
+            if key.is_some() && directory.tokens.values().any(|token| token.record.hash == hash) {
+                return Err(AccountError::Exists("another token has this key already: delete that one first".into()));
             }
             let token = Token {
                 owner: owner.clone(),

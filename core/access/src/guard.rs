@@ -132,7 +132,8 @@ impl Guard {
         let directory = self.accounts.current().await;
         let token = directory.token(id, self.runtime.clock.unix_ms())?;
         let derived = || self.signer.signing_secret(id, &token.record.hash);
-        token.record.workload.is_none().then(|| token.record.signing_secret.clone().unwrap_or_else(derived))
+        let has_secret = token.record.workload.is_none() && !token.record.has_key();
+        has_secret.then(|| token.record.signing_secret.clone().unwrap_or_else(derived))
     }
 
     /// The caller with a token that is valid now.

@@ -181,6 +181,9 @@ pub struct NewToken {
     /// The workloads that log in as this robot, instead of a secret.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub workload: Option<Workload>,
+    /// The public key with which ollama logs in, instead of a secret: `ssh-ed25519 ...`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
 }
 
 /// A new token. No other response has its secrets.
@@ -190,7 +193,7 @@ pub struct MadeToken {
     pub id: String,
     /// The user name of a login with it.
     pub user: String,
-    /// The password; null for the robot of a workload.
+    /// The password; null for a token with a key, and for the robot of a workload.
     pub token: Option<String>,
     /// The secret access key for object storage.
     pub signing_secret: Option<String>,

@@ -5,7 +5,7 @@ use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::telemetry::details::Details;
 use dockless_oci::ErrorCode;
-use dockless_registry::access::{Accounts, Caller, Principal, Team, Token, TokenRequest, User};
+use dockless_registry::access::{Accounts, Caller, Principal, PublicKey, Team, Token, TokenRequest, User};
 use dockless_rest::accounts::{
     Changed, ChangedUser, CurrentUser, Issuer, Issuers, MadeToken, NewIdentity, NewMember, NewOrganisation,
     NewTeam, NewToken, NewUser, NewVisibility, OrganisationRow, Organisations, PublicRepositories,
@@ -222,7 +222,8 @@ async fn change(
             accounts.set_team(caller, &name, &team, Some((Team { members, grants }, groups))).await?;
         }
         AccountPlace::Tokens => {
-            let NewToken { owner, name, robot, grants, expires_ms, workload } = read(call).await?;
+            let NewToken { owner, name, robot, grants, expires_ms, workload, key } = read(call).await?;
+            let key = key.as_deref().map(PublicKey::parse).transpose()?;
             // The operator, who uses the admin socket, is no user.
             let own = caller.user().filter(|_| caller.principal() != Principal::Owner).map(str::to_owned);
             let Some(owner) = owner.or(own) else {
@@ -231,7 +232,7 @@ async fn change(
                     "the token has no owner: name a user or organisation with `owner` (`--for`)",
                 ));
             };
-            let request = TokenRequest { owner, name, robot, grants, expires_ms, workload };
+            let request = TokenRequest { owner, name, robot, grants, expires_ms, workload, key };
             let made = accounts.add_token(caller, &request).await?;
             let signing_secret = call.access.signing_secret(&made.id).await;
             let response = json(&MadeToken {

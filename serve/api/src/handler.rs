@@ -8,6 +8,7 @@ mod head;
 mod legacy;
 mod member;
 mod objects;
+mod ollama;
 mod route;
 mod settings;
 mod trace;
@@ -190,6 +191,7 @@ impl Handler {
             // Whatever a guest says, its requests are not those of a client on this machine.
             parts.headers.insert(reply::AGENT, HeaderValue::from_static("1"));
         }
+        ollama::move_token_to_header(&mut parts);
         let origin = self.proxies.origin(connection, &parts.uri, &parts.headers);
         let mut record = self.record(&parts, connection, &origin);
         let clock = &self.runtime.clock;
@@ -237,6 +239,7 @@ impl Handler {
         if is_open_read && let Some(refusal) = self.refusal_if_closed(&parts).await {
             response = refusal.into_response();
         }
+        self.locate_for_ollama(&mut response, &parts, &origin, record.route);
         self.set_common_headers(&mut response, &parts, &record);
         if parts.version < Version::HTTP_2 {
             close::discard_body(&mut response, &parts, &mut body, connection, &*self.runtime.clock).await;

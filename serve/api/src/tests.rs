@@ -14,6 +14,7 @@ mod handler;
 mod lists;
 mod log;
 mod manifests;
+mod ollama;
 mod response_body;
 mod rest;
 mod rights;

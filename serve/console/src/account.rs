@@ -7,7 +7,7 @@ use dockless_common::readable::date;
 use dockless_common::telemetry::details::Details;
 use dockless_oci::ErrorCode;
 use dockless_registry::access::{
-    Accounts, Credentials, Grant, Pattern, Permission, Token, TokenRequest, Workload,
+    Accounts, Credentials, Grant, Pattern, Permission, PublicKey, Token, TokenRequest, Workload,
 };
 use http::{Response, StatusCode};
 use maud::{Markup, html};
@@ -116,6 +116,7 @@ pub(super) fn tokens_of(tokens: &[(String, Token)], path: &str) -> Markup {
                             th scope="row" { @if token.robot { (token.user()) } @else { (token.name) } }
                             td {
                                 (grants(&token.grants))
+                                @if token.has_key() { div class="faint" { "for the key of an ollama" } }
                                 @if let Some(workload) = &token.workload { div class="faint name" { "for " (workload) } }
                             }
                             td { @match token.expires_ms { Some(end) => (date(end)), None => "never" } }
@@ -169,6 +170,9 @@ pub(super) fn new_token(path: &str, robot: bool, issuers: &[&str]) -> Markup {
                 label { "Claims that an OIDC token must have, one a line"
                     textarea name="claims" rows="2" placeholder="repository=acme/app" {}
                 }
+            }
+            label { "Public key of ollama, in place of a secret (optional)"
+                input name="key" placeholder="ssh-ed25519 …" autocomplete="off";
             }
             label { "Valid for"
                 select name="days" {
@@ -229,8 +233,10 @@ pub(super) async fn make_token(
     let claims = form.get("claims").unwrap_or_default().lines().filter(|line| !line.trim().is_empty());
     let workload =
         Some(Workload::parse(issuer, claims)?).filter(|one| !issuer.is_empty() || !one.claims.is_empty());
+    let key = form.get("key").filter(|key| !key.trim().is_empty()).map(PublicKey::parse).transpose()?;
     let request = TokenRequest {
         workload,
+        key,
         owner: owner.to_owned(),
         name: form.get("name").unwrap_or_default().trim().to_owned(),
         robot,
@@ -244,13 +250,17 @@ pub(super) async fn make_token(
         h1 { "New token" }
         @if let Some(workload) = &request.workload {
             p class="note name" { "The robot has no secret. It accepts " (workload) "." }
+        } @else if key.is_some() {
+            p class="note" { "The token has no secret. The ollama with this key now logs in as " (made.user) "." }
         } @else {
             p class="note" { "Copy it now: it is not shown again." }
             pre { code { (made.secret) } }
         }
         @if made.parent.is_some() { p { "It ends with the token with which you logged in." } }
-        p { "Log in with it as a password:" }
-        pre { code { "docker login -u " (made.user) " " (visit.host) } }
+        @if key.is_none() {
+            p { "Log in with it as a password:" }
+            pre { code { "docker login -u " (made.user) " " (visit.host) } }
+        }
         p { a class="button" href=(back) { "Done" } }
     };
     let response = respond(StatusCode::OK, page(visit, "New token", &content));

@@ -118,13 +118,13 @@ pub(crate) fn install_kubernetes(folder: &Path) -> Result<(), String> {
 
 /// Installs the clients that Debian 12 lacks into `folder`.
 pub(crate) fn install_conda_clients(folder: &Path) -> Result<(), String> {
-    if ["bin/apptainer", "bin/traefik"].iter().all(|path| folder.join(path).exists()) {
+    if ["bin/apptainer", "bin/traefik", "bin/ollama"].iter().all(|path| folder.join(path).exists()) {
         return Ok(());
     }
-    Program::new("micromamba", "micromamba, which installs apptainer and Traefik")
+    Program::new("micromamba", "micromamba, which installs apptainer, Traefik and ollama")
         .arguments(["create", "--quiet", "--yes", "--channel=conda-forge", "--prefix"])
         .arguments([folder])
-        .arguments(["apptainer=1.4", "traefik=3"])
+        .arguments(["apptainer=1.4", "traefik=3", "ollama=0.24.0=cpu*"])
         .run()
 }
 

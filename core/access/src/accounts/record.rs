@@ -167,6 +167,7 @@ pub struct Token {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub robot: bool,
     /// The SHA-256 of the secret part, in hexadecimal. The secret is random, so a slow hash would protect nothing more.
+    /// A token with a public key has that here.
     pub hash: String,
     /// What it may be used for; empty for everything that its user may do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -24,7 +24,7 @@ use dockless_v2 as v2;
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode, header};
 
-use super::{Answer, Handler, Incoming, head};
+use super::{Answer, Handler, Incoming, head, ollama};
 
 /// The `Via` header of a node that queries the registry configured under `beside`. Two such nodes would query each
 /// other without end.
@@ -303,7 +303,13 @@ impl Handler {
             address: origin.client,
             body,
         };
-        request.answer(record).await
+        match ollama::signed_login(parts).filter(|_| parts.method == Method::GET) {
+            Some(login) => {
+                let caller = Box::pin(self.ollama_caller(&login, parts, origin, &request.query)).await?;
+                request.answer_for(&caller, record)
+            }
+            None => request.answer(record).await,
+        }
     }
 
     async fn answer_health(&self, path: &str, query: &Query, request: Incoming<'_>) -> Answer {

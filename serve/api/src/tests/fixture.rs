@@ -87,6 +87,16 @@ impl Node {
         Self::new(simulation, access, Settings::default(), dockless_registry::Settings::default(), Vec::new())
     }
 
+    /// As [`Node::guarded`], with other settings of access control and of the handler.
+    pub(super) fn guarded_by_with(
+        of_access: dockless_registry::access::Settings,
+        settings: Settings,
+    ) -> Self {
+        let simulation = Simulation::new(7);
+        let access = access(&simulation, &[], of_access);
+        Self::new(simulation, access, settings, dockless_registry::Settings::default(), Vec::new())
+    }
+
     fn new(
         simulation: Simulation,
         access: Access,

@@ -71,6 +71,16 @@ impl TokenRequest<'_> {
         }
     }
 
+    /// Answers a `GET` whose caller was authenticated in another way.
+    pub fn answer_for(
+        &self,
+        caller: &Caller,
+        record: &mut RequestRecord,
+    ) -> Result<Response<ResponseBody>, ApiError> {
+        record.identify(caller);
+        self.issue(caller, &self.query, false, false)
+    }
+
     async fn get(&self, record: &mut RequestRecord) -> Result<Response<ResponseBody>, ApiError> {
         let shown = credentials(self.headers).map_err(|_| self.refused(Refusal::Invalid))?;
         // A token cannot be exchanged for another one, or it would never expire.

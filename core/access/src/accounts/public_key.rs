@@ -1,0 +1,64 @@
+//! Tokens without a secret, whose holder signs each login with an Ed25519 key. ollama knows no other way to log in.
+
+use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use dockless_oci::hex;
+
+use super::{AccountError, Token};
+use crate::access::Access;
+use crate::caller::Caller;
+
+/// What precedes the key in the format of SSH (RFC 8709, section 4).
+const SSH_HEAD: &[u8] = b"\0\0\0\x0bssh-ed25519\0\0\0\x20";
+
+/// What a token has in place of the hash of a secret, followed by the key. No hash begins so, so no password matches.
+const STORED_PREFIX: &str = "ed25519:";
+
+/// The public key of a token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PublicKey([u8; 32]);
+
+impl PublicKey {
+    /// Reads a line of a `.pub` file, or only its part in base64.
+    pub fn parse(text: &str) -> Result<Self, AccountError> {
+        let text = text.trim();
+        let encoded = text.strip_prefix("ssh-ed25519 ").unwrap_or(text).split(' ').next().unwrap_or_default();
+        let bytes = STANDARD.decode(encoded).unwrap_or_default();
+        let key = bytes.strip_prefix(SSH_HEAD).and_then(|key| key.try_into().ok());
+        let why = "this is not a public key: it begins with `ssh-ed25519`, as ~/.ollama/id_ed25519.pub does";
+        key.map(Self).ok_or_else(|| AccountError::Invalid(why.into()))
+    }
+
+    /// Whether the key has signed `message`.
+    #[must_use]
+    pub fn has_signed(&self, message: &[u8], signature: &[u8]) -> bool {
+        UnparsedPublicKey::new(&ED25519, self.0).verify(message, signature).is_ok()
+    }
+
+    /// The `hash` of its token.
+    pub(crate) fn stored(&self) -> String {
+        format!("{STORED_PREFIX}{}", hex::encode(&self.0))
+    }
+}
+
+impl Token {
+    /// Whether it has a public key in place of a secret.
+    #[must_use]
+    pub fn has_key(&self) -> bool {
+        self.hash.starts_with(STORED_PREFIX)
+    }
+}
+
+impl Access {
+    /// The caller with the token of this key, whose signature was checked. Two members of a swarm can each accept the
+    /// key for another token; then it counts for neither.
+    pub async fn holder_of_key(&self, key: &PublicKey) -> Option<Caller> {
+        let (guard, stored) = (self.guard()?, key.stored());
+        let directory = guard.accounts.current().await;
+        let tokens = directory.tokens.iter().filter(|(_, token)| token.record.hash == stored);
+        let ids: Vec<String> = tokens.map(|(id, _)| id.clone()).collect();
+        let [id] = ids.as_slice() else { return None };
+        guard.holder_of_token(id).await
+    }
+}
