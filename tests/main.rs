@@ -31,6 +31,7 @@ mod kill;
 #[cfg(test)]
 mod lazy;
 #[cfg(test)]
+mod listing;
 mod metrics;
 #[cfg(test)]
 mod mirror;

@@ -13,7 +13,7 @@ fn run(node: &Process, command: &str) -> Value {
     on(&node.data(), &command.split(' ').chain(["--json"]).collect::<Vec<_>>()).expect(0).json()
 }
 
-async fn page(client: &Client, path: &str) -> String {
+pub(crate) async fn page(client: &Client, path: &str) -> String {
     String::from_utf8(client.get(path).header("accept", "text/html").send().await.expect(200).body.to_vec())
         .unwrap()
 }

@@ -5,6 +5,7 @@ mod accounts;
 mod bad_peers;
 mod balanced;
 mod beside;
+mod console;
 mod convergence;
 mod immutable;
 mod lists;

@@ -10,6 +10,7 @@ use dockless_testkit::process::{Options, free_port};
 use crate::inside::sandbox::tools;
 use crate::inside::tool::{Tool, contains_all};
 use crate::inside::{Daemon, Dockerd, Flavour, Layout, Node, Sandbox, Stored};
+use crate::readme::blocks;
 
 const PASSWORD: &str = "correct horse";
 
@@ -80,6 +81,7 @@ fn every_page_is_accessible_in_every_form() {
     let pages = [
         "/",
         "/?q=none",
+        "/?q=site:v1&severity=critical&sort=pulls",
         "/repositories/alice/site",
         "/images/alice/site:v1",
         "/scans/alice/site:v1?scan=packages",
@@ -113,6 +115,28 @@ fn a_link_leads_through_the_login_to_the_vulnerabilities() {
     let registry = Registry::start(free_port(), SCANS);
     registry.node.command("scan alice/notes:v1 --wait --timeout 60s").fails();
     registry.browser("scans", "alice").arg(PASSWORD).arg("alice/notes").ok();
+}
+
+#[test]
+fn images_are_deleted_through_the_nginx_of_the_manual() {
+    let (registry, port) = (Registry::start(free_port(), ""), free_port());
+    let location = blocks("docs/console.md", "Below a path prefix", "nginx").concat();
+    let location = location.replace("127.0.0.1:5000", &registry.node.host());
+    let config = format!(
+        "daemon off; master_process off; pid nginx.pid; error_log stderr; events {{}}
+         http {{ access_log off; server {{ listen 127.0.0.1:{port}; {location} }} }}"
+    );
+    let mut nginx = Command::new("/usr/sbin/nginx");
+    nginx
+        .arg("-c")
+        .arg(registry.sandbox.write("nginx.conf", &config))
+        .arg("-p")
+        .arg(registry.sandbox.path("tmp"));
+    let answers = || TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_ok();
+    let _nginx = Daemon::start(nginx, registry.sandbox.path("nginx.log"), answers);
+    let browser = registry.sandbox.tool("node").arg(tools().join("console/browser.mjs")).arg("cleanup");
+    browser.arg(format!("http://tools.test:{port}/registry")).args(["alice", PASSWORD, "alice/notes"]).ok();
+    registry.node.get("/v2/alice/notes/manifests/v2").expect(404);
 }
 
 #[test]

@@ -193,6 +193,29 @@ impl View {
         })
     }
 
+    /// The first manifests, or blobs, whose SHA-256 digest begins with these hexadecimal digits, each with a repository
+    /// that holds it. Other text finds nothing.
+    ///
+    /// # Errors
+    /// See [`View`].
+    pub fn holders_by_digits(
+        &self,
+        kind: ReferenceKind,
+        digits: &str,
+        limit: usize,
+    ) -> Result<Vec<(Digest, RepositoryName)>, LedgerError> {
+        let Ok(lowest) = Digest::parse(&format!("sha256:{digits:0<64}")) else { return Ok(Vec::new()) };
+        let table = if kind == ReferenceKind::Blob { Table::Holders } else { Table::ContentHolders };
+        // The key begins with one byte for the algorithm.
+        let prefix = &key::of_digest(&lowest)[..=digits.len() / 2];
+        let mut holders = self.page(table, prefix, None, limit, |row| {
+            let (digest, repository) = key::split_digest(&row.key)?;
+            Ok((digest, key::repository(repository)?))
+        })?;
+        holders.retain(|(digest, _)| digest.hex().starts_with(digits));
+        Ok(holders)
+    }
+
     /// Whether the repository holds anything: a manifest, a tag or a blob.
     ///
     /// # Errors

@@ -225,7 +225,7 @@ impl SearchTerms {
 }
 
 /// The prefixes of all visible names, in byte order. None is a prefix of another.
-fn prefixes(caller: &Caller) -> Vec<String> {
+pub(crate) fn prefixes(caller: &Caller) -> Vec<String> {
     let mut prefixes = caller.visible_prefixes();
     prefixes.sort_unstable();
     prefixes.dedup_by(|later, earlier| later.starts_with(*earlier));

@@ -96,6 +96,14 @@ impl PullCounts {
         }
     }
 
+    /// The repositories that were pulled from, and how often.
+    pub(crate) fn of_repositories(&self) -> HashMap<RepositoryName, u64> {
+        let table = self.table();
+        let pulled =
+            table.entries.iter().filter(|((_, digest), entry)| digest.is_none() && entry.pulls.count > 0);
+        pulled.map(|((name, _), entry)| (name.clone(), entry.pulls.count)).collect()
+    }
+
     pub(crate) fn forget(&self, repository: &RepositoryName) {
         let mut table = self.table();
         table.entries.retain(|(name, _), _| name != repository);

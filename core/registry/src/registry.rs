@@ -18,6 +18,7 @@ use crate::gc::{self, GarbageCollector};
 use crate::history::TagHistory;
 use crate::jobs::Jobs;
 use crate::layers::Layers;
+use crate::listing::Listing;
 use crate::local::LocalStorage;
 use crate::mirror::Mirror;
 use crate::mirror::report::{STATUS_MAX, SourceReport};
@@ -75,6 +76,7 @@ pub struct Registry {
     pub(crate) pulls: Arc<Pulls>,
     pub(crate) pull_counts: Arc<PullCounts>,
     pub(crate) name_cache: Arc<NameCache>,
+    pub(crate) listing: Arc<Listing>,
     pub(crate) tag_orders: Arc<TagOrders>,
     pub(crate) gc: Arc<GarbageCollector>,
     pub(crate) evictor: Arc<Evictor>,
@@ -146,6 +148,7 @@ impl Registry {
             pulls,
             pull_counts,
             name_cache: Arc::default(),
+            listing: Arc::default(),
             tag_orders: Arc::default(),
             gc,
             evictor,

@@ -247,6 +247,28 @@ pub struct Transfer {
     pub sent: BTreeMap<String, u64>,
 }
 
+/// The large layers that a node and the members near it exchange now.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Rollout {
+    /// The nodes that answered, the one that was asked first.
+    pub nodes: Vec<NodeProgress>,
+    /// The members that were asked and did not answer in time, or run an earlier release.
+    pub silent: Vec<String>,
+    /// The number of reachable members that were not asked.
+    pub unasked: usize,
+}
+
+/// The part of one node in a rollout. Members send it to each other, so only optional fields may be added.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct NodeProgress {
+    /// Its name and the beginning of its id.
+    pub node: String,
+    /// The layers that it sends or receives.
+    pub transfers: Vec<Transfer>,
+    /// The layers of the rollout that it has stored.
+    pub stored: Vec<Digest>,
+}
+
 /// A request to leave the swarm.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

@@ -37,6 +37,7 @@ mod peers;
 mod pieces;
 mod replication;
 mod requests;
+mod rollout;
 mod rotation;
 mod sessions;
 mod settings;

@@ -130,6 +130,7 @@ impl Running {
                 Ok(name) if self.peers.sharing.has(member, &name)? => Ok(Response::json(&true)),
                 _ => Ok(Response::unknown()),
             },
+            "progress" if reading => self.answer_progress(member, request),
             "repositories" if reading => self.shared_repositories(member, request).await,
             "copies" if request.method == Method::POST => {
                 Ok(self.replication.on_copy_request(*node, &request.body).await)

@@ -1,6 +1,5 @@
 //! The admin API for the swarm of a node: JSON below `/admin/v1/swarm`.
 
-use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::{PAGE_ITEMS_MAX, Page, TagConflict};
 use dockless_rest::nodes::{
@@ -12,7 +11,7 @@ use dockless_transport::{Member, PROTOCOL};
 use http::{Method, StatusCode};
 
 use crate::message::{Request, Response};
-use crate::peers::{LISTED_MAX, label};
+use crate::peers::LISTED_MAX;
 use crate::swarm::{MergeError, Running, Swarm, SwarmError};
 
 /// The maximum number of under-replicated repositories in a status.
@@ -95,9 +94,11 @@ impl Swarm {
                 members: self.running().map(|running| running.known_members()),
             }),
             "transfers" if reading => {
+                Response::json(&Transfers { transfers: self.running().ok_or(SwarmError::Alone)?.transfers() })
+            }
+            "rollout" if reading => {
                 let running = self.running().ok_or(SwarmError::Alone)?;
-                let name = |node: &NodeId| label(&running.peers.member(node));
-                Response::json(&Transfers { transfers: running.pieces.transfers(name) })
+                Response::json(&Box::pin(running.rollout()).await?)
             }
             "repositories" if reading => {
                 let running = self.running().ok_or(SwarmError::Alone)?;

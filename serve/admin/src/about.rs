@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use dockless_oci::manifest::ReferenceKind;
-use dockless_oci::{Digest, Reference, media_type};
+use dockless_oci::{Digest, Reference};
+use dockless_registry::kind::{self, HELM_CHART, IMAGE};
 use dockless_registry::{Gate, RequestContext};
 use dockless_rest::images::{About, ImageConfiguration, ReferenceRow};
 use serde_json::Value;
@@ -16,57 +17,6 @@ const TEXT_CHARS_MAX: usize = 1_000;
 /// The largest `Chart.yaml`, as JSON, that is read.
 const CHART_BYTES_MAX: usize = 256 << 10;
 
-/// The name of what engines run.
-pub const IMAGE: &str = "image";
-
-/// The name of charts, which `helm` pulls.
-pub const HELM_CHART: &str = "Helm chart";
-
-/// The name of what `flux` pulls.
-pub const FLUX_ARTIFACT: &str = "Flux artifact";
-
-/// The names of artifacts, by a part of their type or of that of their first layer.
-const KINDS: [(&str, &str); 21] = [
-    ("cosign.artifact.sig", "signature (cosign)"),
-    ("cosign.simplesigning", "signature (cosign)"),
-    ("sigstore.bundle", "signature (sigstore)"),
-    ("notary.signature", "signature (notation)"),
-    ("simple-signing", "signature (GPG)"),
-    ("spdx", "SBOM (SPDX)"),
-    ("cyclonedx", "SBOM (CycloneDX)"),
-    ("syft", "SBOM (Syft)"),
-    ("in-toto", "attestation (in-toto)"),
-    ("dsse.envelope", "attestation (in-toto)"),
-    ("cncf.helm", HELM_CHART),
-    ("cncf.flux", FLUX_ARTIFACT),
-    ("wasm", "WebAssembly module"),
-    ("openpolicyagent", "OPA bundle"),
-    ("buildkit.cacheconfig", "build cache"),
-    ("amazon.soci", "SOCI index"),
-    ("dockless.scan.request", "request for a scan"),
-    ("dockless.scan", "scan result"),
-    ("dockless.volume", "volume snapshot"),
-    ("dockless.object", "S3 object"),
-    ("dockless.files", "signed files"),
-];
-
-/// The readable name of a known artifact type.
-#[must_use]
-pub fn kind_of(artifact_type: &str) -> Option<&'static str> {
-    KINDS.iter().find(|(part, _)| artifact_type.contains(part)).map(|(_, name)| *name)
-}
-
-/// The kind of a manifest, by its types.
-#[must_use]
-pub fn kind(manifest: &Value) -> String {
-    let own = manifest["artifactType"].as_str().or(manifest["config"]["mediaType"].as_str());
-    let is_image = own.is_some_and(|own| [media_type::OCI_CONFIG, media_type::DOCKER_CONFIG].contains(&own));
-    let of_layer = manifest["layers"][0]["mediaType"].as_str().and_then(kind_of);
-    let other =
-        if is_image || (own.is_none() && manifest["manifests"].is_array()) { Some(IMAGE) } else { own };
-    own.and_then(kind_of).or(of_layer).or(other).unwrap_or("artifact").to_owned()
-}
-
 /// Describes a manifest. An index is completed from its first platform that this node has.
 pub(super) async fn about(
     gate: Gate<'_>,
@@ -75,7 +25,7 @@ pub(super) async fn about(
     image: Option<&ImageConfiguration>,
     references: &[ReferenceRow],
 ) -> About {
-    let (mut kind, mut labels) = (kind(manifest), BTreeMap::new());
+    let (mut kind, mut labels) = (kind::of_manifest(manifest), BTreeMap::new());
     add_labels(&mut labels, manifest, image);
     let is_platform = |row: &&ReferenceRow| {
         row.kind == ReferenceKind::Manifest && row.held && row.platform.as_deref() != Some("unknown/unknown")
@@ -85,7 +35,7 @@ pub(super) async fn about(
     {
         let parsed = serde_json::from_slice(&first.bytes).unwrap_or_default();
         if kind == IMAGE {
-            kind = self::kind(&parsed);
+            kind = kind::of_manifest(&parsed);
         }
         add_labels(&mut labels, &parsed, image::configuration(gate, context, &first.bytes).await.as_ref());
     }

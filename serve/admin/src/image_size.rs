@@ -12,11 +12,7 @@ const MANIFESTS_MAX: usize = 100;
 
 /// The size of a manifest and of everything that it references, each counted once. Platforms that the repository does
 /// not hold are left out. `None` if it does not hold the manifest itself, or the image has too many manifests.
-pub(super) fn image_size(
-    view: &View,
-    repository: &RepositoryName,
-    digest: &Digest,
-) -> Result<Option<u64>, Error> {
+pub fn image_size(view: &View, repository: &RepositoryName, digest: &Digest) -> Result<Option<u64>, Error> {
     if view.manifest_head(repository, digest)?.is_none() {
         return Ok(None);
     }

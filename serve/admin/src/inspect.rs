@@ -9,8 +9,8 @@ use dockless_meta::View;
 use dockless_oci::manifest::{ManifestFacts, ParsedManifest, ReferenceFact, ReferenceKind};
 use dockless_oci::{Descriptor, Digest, Index, Reference, RepositoryName};
 use dockless_registry::scans::ImageScans;
-use dockless_registry::{Error, Manifest, RequestContext};
-use dockless_rest::images::{Details, ReferenceRow, ReferrerRow};
+use dockless_registry::{Caller, Error, Manifest, Registry, RequestContext};
+use dockless_rest::images::{About, Details, ReferenceRow, ReferrerRow};
 use serde_json::Value;
 
 use crate::about::about;
@@ -74,6 +74,43 @@ pub async fn details(
         annotations: manifest.get("annotations").cloned().unwrap_or(Value::Null),
         manifest,
     })
+}
+
+/// What a row of a list says about a manifest.
+pub struct Summary {
+    /// Its kind and labels.
+    pub about: About,
+    /// The platforms on which it runs.
+    pub platforms: Vec<String>,
+}
+
+/// Describes a manifest for a list; `None` if neither the registry nor its sources have it.
+pub async fn summary(
+    registry: &Registry,
+    caller: &Caller,
+    context: &RequestContext,
+    digest: &Digest,
+) -> Result<Option<Summary>, ApiError> {
+    let gate = registry.gate(caller).for_report();
+    let manifest = match gate.look_up(context, &Reference::Digest(digest.clone())).await {
+        Err(Error::ManifestUnknown) => return Ok(None),
+        found => found?.0,
+    };
+    let references = {
+        let (view, platforms) = (registry.snapshot()?, platforms(&manifest.bytes));
+        let facts = view.facts(&context.repository, digest).map_err(Error::from)?.unwrap_or_default();
+        let entries =
+            facts.references.iter().filter(|fact| fact.kind == ReferenceKind::Manifest).take(ROWS_MAX);
+        entries
+            .map(|fact| reference_row(&view, &context.repository, fact, &platforms))
+            .collect::<Result<Vec<_>, _>>()?
+    };
+    let image = image::configuration(gate, context, &manifest.bytes).await;
+    let parsed: Value = serde_json::from_slice(&manifest.bytes).unwrap_or_default();
+    let about = Box::pin(about(gate, context, &parsed, image.as_ref(), &references)).await;
+    let platforms =
+        references.into_iter().filter_map(|row| row.platform).chain(image.and_then(|image| image.platform));
+    Ok(Some(Summary { about, platforms: platforms.collect() }))
 }
 
 /// Reads a manifest from the node or from a source.

@@ -1,7 +1,7 @@
 //! The REST API: `/api/v1` for everybody, with the permissions of the registry, and `/admin/v1` on a unix socket that only the
 //! operator can open.
 
-pub mod about;
+mod about;
 mod accounts;
 pub mod changes;
 mod digest;
@@ -10,7 +10,7 @@ pub mod files;
 mod gc;
 pub mod health;
 mod image;
-mod image_size;
+pub mod image_size;
 pub mod inspect;
 pub mod jobs;
 pub mod nodes;

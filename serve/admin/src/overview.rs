@@ -3,7 +3,8 @@
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_oci::{Reference, RepositoryName, Tag};
-use dockless_registry::{Error, signature_subject};
+use dockless_registry::Error;
+use dockless_registry::kind::describing_tag;
 use dockless_rest::repositories::Overview;
 
 use crate::inspect::details;
@@ -17,8 +18,7 @@ pub async fn overview(call: &Call<'_>, repository: &RepositoryName) -> Result<Ov
     let view = call.registry.snapshot()?;
     let usage = view.usage(repository).map_err(Error::from)?;
     let digest_of = |tag: &Tag| view.tag(repository, tag).ok().flatten();
-    let latest = Tag::parse("latest").ok().filter(|tag| digest_of(tag).is_some() || newest.contains(tag));
-    let tag = latest.or_else(|| newest.into_iter().find(|tag| signature_subject(tag).is_none()));
+    let tag = describing_tag(&view, repository, &newest)?;
     // Looking at an image of a source may cost an export or a download.
     let held = tag
         .as_ref()

@@ -1,8 +1,10 @@
 //! The commands with which clients get an artifact.
 
-use dockless_admin::about::{FLUX_ARTIFACT, HELM_CHART, IMAGE};
 use dockless_common::connection::Scheme;
 use dockless_oci::Reference;
+use dockless_registry::kind::{
+    BUILD_CACHE, DOCKER_MODEL, FLUX_ARTIFACT, HELM_CHART, IMAGE, KITOPS_MODEL, MODELPACK_MODEL, OLLAMA_MODEL,
+};
 use maud::{Markup, html};
 
 use super::{ImageName, Visit};
@@ -29,6 +31,21 @@ pub(super) fn pull_commands(visit: &Visit<'_>, name: &ImageName, kind: &str) -> 
                 "Flux",
                 format!("flux pull artifact{} oci://{host}/{name} --output .", flag(" --insecure-registry")),
             )]
+        }
+        // ollama reads only `HOST/NAMESPACE/MODEL:TAG`. With another name, it would ask its own registry or refuse.
+        (OLLAMA_MODEL, Reference::Tag(_)) if name.repository.as_str().matches('/').count() == 1 => {
+            vec![("Ollama", format!("ollama pull{} {host}/{name}", flag(" --insecure")))]
+        }
+        (DOCKER_MODEL, _) => vec![("docker", format!("docker model pull {host}/{name}"))],
+        (MODELPACK_MODEL, _) => vec![("modctl", format!("modctl pull{plain} {host}/{name}"))],
+        (KITOPS_MODEL, _) => vec![("KitOps", format!("kit pull{plain} {host}/{name}"))],
+        (BUILD_CACHE, _) => {
+            let cache = format!("type=registry,ref={host}/{name}");
+            let tool = "buildctl build --frontend dockerfile.v0 --local context=. --local dockerfile=.";
+            vec![
+                ("docker", format!("docker buildx build --cache-from {cache} .")),
+                ("BuildKit", format!("{tool} --import-cache {cache}")),
+            ]
         }
         _ => vec![("ORAS", format!("oras pull{plain} {host}/{name}"))],
     };

@@ -1,30 +1,54 @@
-//! Deleting a tag, a manifest or a repository, after a question.
+//! Deleting a tag, manifests or a repository, after a question.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::query::Query;
-use dockless_oci::{ErrorCode, Reference, RepositoryName};
+use dockless_common::readable::count;
+use dockless_common::telemetry::details::Details;
+use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
+use dockless_registry::Error;
 use dockless_registry::access::Action;
 use http::{Response, StatusCode};
 use maud::html;
 
-use super::frame::{page, repository_path, with_query};
+use super::frame::{page, repository_path, short, with_query};
+use super::tags::ROWS_MAX;
 use super::{ImageName, Visit, html as respond, see_other};
 
 /// How long one request deletes. What is left then is deleted when the form is sent again.
 const RUN_MAX: Duration = Duration::from_secs(20);
 
+/// The tags of one image that the question names.
+const TAGS_MAX: usize = 100;
+
 /// What is to be deleted.
 enum Target {
     Image(ImageName),
+    /// The selected rows of the table of tags.
+    Selection(RepositoryName, BTreeSet<Digest>),
     Repository(RepositoryName),
 }
 
 impl Target {
     fn read(query: &Query) -> Result<Self, ApiError> {
         let bad = || ApiError::bad(ErrorCode::NameInvalid, "the form does not say what to delete");
+        if let Some(from) = query.get("from") {
+            let digests = query
+                .all("digest")
+                .map(Digest::parse)
+                .collect::<Result<BTreeSet<_>, _>>()
+                .map_err(|_| bad())?;
+            if digests.len() > ROWS_MAX {
+                return Err(ApiError::bad(
+                    ErrorCode::Unsupported,
+                    format!("select at most {ROWS_MAX} images"),
+                ));
+            }
+            return Ok(Self::Selection(RepositoryName::parse(from).map_err(|_| bad())?, digests));
+        }
         match (query.get("image"), query.get("repository")) {
             (Some(image), _) => image.parse().map(Self::Image).map_err(|()| bad()),
             (None, Some(name)) => RepositoryName::parse(name).map(Self::Repository).map_err(|_| bad()),
@@ -35,7 +59,7 @@ impl Target {
     fn repository(&self) -> &RepositoryName {
         match self {
             Self::Image(image) => &image.repository,
-            Self::Repository(name) => name,
+            Self::Selection(name, _) | Self::Repository(name) => name,
         }
     }
 }
@@ -53,6 +77,7 @@ pub(super) fn ask(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError>
             };
             ("image", image.to_string(), image.path(), consequence)
         }
+        Target::Selection(name, digests) => return ask_about_selection(visit, name, digests),
         Target::Repository(name) => {
             ("repository", name.to_string(), repository_path(name), "All its tags and images are deleted.")
         }
@@ -78,10 +103,83 @@ pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>
             call.registry.delete(&call.context(repository), reference, None).await?;
             Ok(see_other(&repository_path(repository)))
         }
+        Target::Selection(name, digests) => Ok(Box::pin(delete_selection(visit, name, digests)).await),
         Target::Repository(name) => {
             let removed = call.registry.delete_repository(name, RUN_MAX).await?;
             let rest = || with_query("/delete", &[("repository", name.as_str())]);
             Ok(see_other(&if removed.complete { "/".to_owned() } else { rest() }))
         }
     }
+}
+
+fn ask_about_selection(
+    visit: &Visit<'_>,
+    name: &RepositoryName,
+    digests: &BTreeSet<Digest>,
+) -> Result<Response<ResponseBody>, ApiError> {
+    let view = visit.call.registry.snapshot()?;
+    // Tags are content, which only those who may pull get to see.
+    let limit = if visit.call.caller.may(name, Action::Pull) { TAGS_MAX + 1 } else { 0 };
+    let images = digests.iter().map(|digest| Ok((digest, view.tags_of(name, digest, limit)?)));
+    let images = images.collect::<Result<Vec<_>, Error>>()?;
+    let back = format!("{}#tags", repository_path(name));
+    let content = html! {
+        @if images.is_empty() {
+            h1 { "Nothing is selected" }
+            p { "Tick the images to delete in " a href=(back) { "the table of tags" } "." }
+        } @else {
+            h1 { "Delete " (count(images.len() as u64, "image")) " of " (name) "?" }
+            p { "All tags that point to them are deleted, too." }
+            form method="post" action="/delete" {
+                input type="hidden" name="from" value=(name);
+                ul class="list" {
+                    @for (digest, tags) in &images {
+                        li {
+                            span {
+                                @for tag in tags.iter().take(TAGS_MAX) { span class="tag" { (tag) } " " }
+                                @if tags.len() > TAGS_MAX { "and more" }
+                            }
+                            code class="faint" { (short(digest)) }
+                            input type="hidden" name="digest" value=(digest);
+                        }
+                    }
+                }
+                div class="row" { button class="danger" { "Delete" } a class="button" href=(back) { "Keep them" } }
+            }
+        }
+    };
+    Ok(respond(StatusCode::OK, page(visit, "Delete", &content)))
+}
+
+/// Deletes as many as it can, and says why the others stay. An image that is gone already counts as deleted.
+async fn delete_selection(
+    visit: &Visit<'_>,
+    name: &RepositoryName,
+    digests: &BTreeSet<Digest>,
+) -> Response<ResponseBody> {
+    let (context, mut deleted, mut kept) = (visit.call.context(name), Vec::new(), Vec::new());
+    for digest in digests {
+        match visit.call.registry.delete(&context, &Reference::Digest(digest.clone()), None).await {
+            Ok(()) | Err(Error::ManifestUnknown) => deleted.push(short(digest)),
+            Err(error) => kept.push((digest, ApiError::from(error))),
+        }
+    }
+    let back = repository_path(name);
+    let response = match kept.first() {
+        None => see_other(&back),
+        Some((_, first)) => {
+            let content = html! {
+                h1 { (deleted.len()) " of " (count(digests.len() as u64, "image")) " deleted" }
+                @for (digest, error) in &kept {
+                    p class="note bad name" {
+                        a href=(ImageName::by_digest(name, digest).path()) { code { (short(digest)) } } " stays: "
+                        @for entry in &error.body.errors { (entry.message) }
+                    }
+                }
+                p { a href=(back) { "Back to " (name) } }
+            };
+            respond(first.status, page(visit, "Delete", &content))
+        }
+    };
+    Details::attach(response, &[("deleted", &deleted.join(" "))])
 }

@@ -7,6 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::query::encode_into;
+use dockless_common::readable::{count, date};
 use dockless_oci::{Digest, RepositoryName};
 use http::{Response, StatusCode};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
@@ -101,6 +102,19 @@ pub(super) fn bar(value: u64, whole: u64) -> Markup {
     html! {
         svg class="bar" aria-hidden="true" { rect width={ (width.clamp(1, 100)) "%" } height="4" fill="currentColor" {} }
     }
+}
+
+/// How long ago something was; after a month, its day.
+pub(super) fn ago(visit: &Visit<'_>, at_ms: u64) -> Markup {
+    let (exact, minutes) = (date(at_ms), visit.call.runtime.clock.unix_ms().saturating_sub(at_ms) / 60_000);
+    let text = match minutes {
+        0 => "just now".to_owned(),
+        1..60 => format!("{} ago", count(minutes, "minute")),
+        60..1_440 => format!("{} ago", count(minutes / 60, "hour")),
+        1_440..43_200 => format!("{} ago", count(minutes / 1_440, "day")),
+        _ => exact.split(' ').next().unwrap_or_default().to_owned(),
+    };
+    html! { time datetime={ (exact) "Z" } title={ (exact) " UTC" } { (text) } }
 }
 
 /// The script that keeps a page up to date.

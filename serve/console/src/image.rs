@@ -1,6 +1,5 @@
 //! An image: platforms or layers, how it runs, and what refers to it.
 
-use dockless_admin::about::kind_of;
 use dockless_admin::inspect::details;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
@@ -8,6 +7,7 @@ use dockless_common::readable::size;
 use dockless_oci::Reference;
 use dockless_oci::manifest::ReferenceKind;
 use dockless_registry::access::Action;
+use dockless_registry::kind;
 use dockless_registry::scans::{REQUEST_TYPE, RESULT_TYPE};
 use dockless_rest::images::{Details, ImageConfiguration, ReferenceRow, ReferrerRow};
 use http::{Response, StatusCode};
@@ -61,7 +61,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response
                     @let kind = row.artifact_type.as_deref().unwrap_or(&row.media_type);
                     li {
                         a href=(ImageName::by_digest(&name.repository, &row.digest).path()) {
-                            (kind_of(kind).unwrap_or(kind))
+                            (kind::of_type(kind).unwrap_or(kind))
                             @if kind == RESULT_TYPE { " from elsewhere, which does not count" }
                         }
                         code class="faint" { (short(&row.digest)) }

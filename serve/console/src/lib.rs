@@ -7,6 +7,7 @@ mod compare;
 mod delete;
 mod disk;
 mod files;
+mod filters;
 mod frame;
 mod history;
 mod image;
@@ -20,9 +21,11 @@ mod replication;
 mod repositories;
 mod repository;
 mod retention;
+mod rollout;
 mod scans;
 mod session;
 mod settings;
+mod tags;
 mod trust;
 mod users;
 mod volumes;
@@ -272,7 +275,7 @@ async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<Respon
         Page::Volumes => volumes::show(visit).await,
         Page::Settings => settings::show(visit).await,
         Page::Nodes => nodes::show(visit).await,
-        Page::Repositories => repositories::show(visit).await,
+        Page::Repositories => Box::pin(repositories::show(visit)).await,
         Page::Repository(name) => Box::pin(repository::show(visit, &name)).await,
         Page::Image(name) => Box::pin(image::show(visit, &name)).await,
         Page::Scans(name) => Box::pin(scans::show(visit, &name)).await,

@@ -10,13 +10,13 @@ use dockless_common::readable::size;
 use dockless_common::reply;
 use dockless_common::swarm::Group;
 use dockless_rest::nodes::{
-    ClusterMember, ClusterStatus, Membership, SwarmMember, SwarmStatus, Transfer, Transfers,
+    ClusterMember, ClusterStatus, Membership, Rollout, SwarmMember, SwarmStatus, Transfer,
 };
 use http::{Response, StatusCode, header};
 use maud::{Markup, html};
 
 use super::frame::{bar, live_script, page, security_policy};
-use super::{Visit, html as respond};
+use super::{Visit, html as respond, rollout};
 
 /// Nodes on the map. More could not be told apart; the table has all of them.
 const MAP_NODES_MAX: usize = 12;
@@ -99,8 +99,9 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     let swarm = get(node, Group::Swarm, "").await.and_then(|status: SwarmStatus| status.membership);
     let live = match swarm {
         Some(swarm) => {
-            let running: Option<Transfers> = get(node, Group::Swarm, "transfers").await;
-            of_swarm(&swarm, &running.map(|running| running.transfers).unwrap_or_default())
+            let running: Rollout = get(node, Group::Swarm, "rollout").await.unwrap_or_default();
+            let own = running.nodes.first().map_or(&[][..], |own| &own.transfers);
+            html! { (rollout::section(&running)) (of_swarm(&swarm, own)) }
         }
         None => {
             let cluster: Option<ClusterStatus> = get(node, Group::Cluster, "").await;
@@ -238,7 +239,7 @@ fn exchanged(transfers: &[Transfer]) -> Markup {
         }
     };
     html! {
-        h2 { "Transfers" }
+        h2 { "Transfers of this node" }
         @if transfers.is_empty() { p { "No large layer is exchanged with other nodes now." } } @else {
             table {
                 thead { tr {

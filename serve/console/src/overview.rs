@@ -74,18 +74,28 @@ fn signature(shown: &Details) -> Markup {
     }
 }
 
+/// The visibility as a word.
+pub(super) fn visibility(visibility: Visibility) -> Markup {
+    let word = match visibility {
+        Visibility::Public => "public",
+        Visibility::Internal => "internal",
+        Visibility::Private => "private",
+    };
+    html! { span class={ "badge " (word) } { (word) } }
+}
+
 fn readers(audience: &Audience) -> Markup {
-    let (badge, who) = match audience.visibility {
-        Visibility::Public if audience.by_configuration => ("public", "everybody, by the configuration"),
-        Visibility::Public => ("public", "everybody"),
-        Visibility::Internal => ("internal", "all who log in"),
-        Visibility::Private => ("private", "administrators"),
+    let who = match audience.visibility {
+        Visibility::Public if audience.by_configuration => "everybody, by the configuration",
+        Visibility::Public => "everybody",
+        Visibility::Internal => "all who log in",
+        Visibility::Private => "administrators",
     };
     let readers = audience.readers.as_deref().filter(|_| audience.visibility == Visibility::Private);
     let list =
         html! { @for reader in readers.unwrap_or_default() { div { (reader.name) " (" (reader.by) ")" } } };
     html! {
-        span class="badge" { (badge) }
+        (visibility(audience.visibility))
         div class="faint" {
             @match readers {
                 Some(all) if all.len() > NAMED_MAX => details { summary { (who) " and " (all.len()) " more" } (list) },

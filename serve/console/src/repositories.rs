@@ -1,63 +1,211 @@
-//! The start page: repositories, all or those that a search finds.
+//! The start page: the repositories that were pushed lately, or those that a search and filters find.
 
-use dockless_admin::repositories::repository_row;
+use dockless_admin::inspect::summary;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::{count, size};
-use dockless_registry::SearchTerms;
+use dockless_oci::{Digest, Tag};
+use dockless_registry::access::{Action, Caller, Visibility};
+use dockless_registry::kind::describing_tag;
+use dockless_registry::scans::ScanSummary;
+use dockless_registry::{Error, Listed, Registry};
+use dockless_rest::images::About;
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
-use super::frame::{page, repository_path, with_query};
-use super::{Visit, html as respond};
+use super::filters::Filters;
+use super::frame::{ago, page, repository_path};
+use super::{ImageName, Visit, html as respond, image, overview, scans};
 
 /// Repositories on one page.
 const ROWS_MAX: usize = 50;
 
+/// The repositories whose visibility or scans one page checks, at some 0.1 ms each.
+const CHECKED_MAX: usize = 1_000;
+
+/// The longest description in a row.
+const DESCRIPTION_CHARS_MAX: usize = 160;
+
+/// A repository. What needs the permission to pull is empty without it.
+struct Row {
+    listed: Listed,
+    visibility: Visibility,
+    tags: u64,
+    /// `None` if only a source has the repository.
+    bytes: Option<u64>,
+    pulls: Option<u64>,
+    /// The tag that `scans` and `about` describe.
+    tag: Option<Tag>,
+    scans: ScanSummary,
+    about: Option<About>,
+}
+
 pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
     let call = &visit.call;
-    let sought = call.query.get("q").unwrap_or_default().trim();
-    let after = call.query.get("after").filter(|after| !after.is_empty());
     if !call.caller.may_list() {
         return Ok(respond(StatusCode::OK, page(visit, "Repositories", &nothing_public(visit))));
     }
-    let found = call.registry.search(&call.caller, &SearchTerms::new(sought), Some(ROWS_MAX), after).await?;
-    let view = call.registry.snapshot()?;
-    let rows = found.items.iter().map(|name| Ok((name, repository_row(name, &view)?)));
-    let rows = rows.collect::<Result<Vec<_>, dockless_registry::Error>>()?;
+    let filters = Filters::read(visit)?;
+    let after = call.query.get("after").filter(|after| !after.is_empty());
+    let limit = if filters.needs_checks() { CHECKED_MAX } else { ROWS_MAX };
+    let found = call.registry.list(&call.caller, &filters.list, limit, after).await?;
+    // A list must not wait for sources, nor download from them.
+    let local = call.registry.with_sources(Vec::new());
+    let (mut rows, mut next) = (Vec::<Row>::new(), found.next);
+    for listed in found.items {
+        let Some(row) = Box::pin(read(visit, &local, &filters, listed)).await? else { continue };
+        if rows.len() == ROWS_MAX {
+            next = rows.last().map(|last| last.listed.cursor());
+            break;
+        }
+        rows.push(row);
+    }
+    let sought = &filters.list.text;
+    let is_blank = rows.is_empty() && next.is_none() && after.is_none() && filters.is_empty();
     let content = html! {
-        h1 { @if sought.is_empty() { "Repositories" } @else { "Repositories with “" (sought) "”" } }
-        @if rows.is_empty() && found.next.is_none() && after.is_none() { (empty(visit, sought)) }
-        @if !rows.is_empty() {
-            ul class="list" {
-                @for (name, row) in &rows {
-                    li {
-                        a href=(repository_path(name)) { (name) }
-                        span class="facts" {
-                            @if row.held {
-                                span { (count(row.tags, "tag")) }
-                                span { (size(row.bytes)) }
-                            } @else {
-                                span { "elsewhere" }
+        div class="row apart heading" {
+            h1 { @if sought.is_empty() { "Repositories" } @else { "Results for “" (sought) "”" } }
+            @if !is_blank { (filters.form(visit)) }
+        }
+        @if is_blank { (blank(visit)) }
+        @else if !rows.is_empty() { (table(visit, &rows)) }
+        @else if next.is_none() {
+            p { "No " @if after.is_some() { "further " } "repository that you may see matches. " a href="/" { "Show all" } }
+        }
+        @if let Some(next) = &next {
+            @if rows.len() < ROWS_MAX { p { "Not all repositories have been searched yet." } }
+            p class="more" { a class="button" rel="next" href={ "/?" (call.query.with(&[("after", next)])) } { "More" } }
+        }
+    };
+    Ok(respond(StatusCode::OK, page(visit, "Repositories", &content)))
+}
+
+/// The row of a repository; `None` if a filter excludes it.
+async fn read(
+    visit: &Visit<'_>,
+    local: &Registry,
+    filters: &Filters,
+    listed: Listed,
+) -> Result<Option<Row>, ApiError> {
+    let (call, name) = (&visit.call, &listed.name);
+    // For a caller who manages the repository, all its readers would be collected.
+    let visibility = call.access.audience(&Caller::reader(), name).await.visibility;
+    if filters.visibility.is_some_and(|wanted| wanted != visibility) {
+        return Ok(None);
+    }
+    let (context, may_pull) = (call.context(name), call.caller.may(name, Action::Pull));
+    let current = if may_pull { current(local, &listed)? } else { None };
+    let scans = match &current {
+        Some((_, digest)) => scans::of_row(local, &context, digest).await?,
+        None => ScanSummary::default(),
+    };
+    let worst = scans.vulnerabilities.as_ref().and_then(|found| found.keys().next_back().copied());
+    if worst < filters.severity {
+        return Ok(None);
+    }
+    let described = match &current {
+        Some((_, digest)) => summary(local, &call.caller, &context, digest).await?,
+        None => None,
+    };
+    let usage = local.snapshot()?.usage(name).map_err(Error::from)?;
+    Ok(Some(Row {
+        visibility,
+        tags: usage.tags,
+        bytes: (usage.manifests > 0).then_some(usage.bytes),
+        pulls: may_pull.then(|| local.pull_count(name, None).count),
+        tag: current.map(|(tag, _)| tag),
+        scans,
+        about: described.map(|described| described.about),
+        listed,
+    }))
+}
+
+/// The tag that stands for a repository, if this node has its manifest.
+fn current(registry: &Registry, listed: &Listed) -> Result<Option<(Tag, Digest)>, Error> {
+    let (view, name) = (registry.snapshot()?, &listed.name);
+    let Some(tag) = describing_tag(&view, name, &listed.newest)? else { return Ok(None) };
+    let Some(digest) = view.tag(name, &tag)? else { return Ok(None) };
+    Ok(view.manifest_head(name, &digest)?.map(|_| (tag, digest)))
+}
+
+fn table(visit: &Visit<'_>, rows: &[Row]) -> Markup {
+    let has_scans = rows.iter().any(|row| row.scans.state.is_some());
+    html! {
+        table class="cards repositories" {
+            thead { tr {
+                th scope="col" { "Repository" }
+                @if has_scans { th scope="col" { "Vulnerabilities" } }
+                th scope="col" class="number" { "Pulls" }
+                th scope="col" class="number" { "Size" }
+                th scope="col" { "Last push" }
+            } }
+            tbody {
+                @for row in rows {
+                    @let name = &row.listed.name;
+                    tr {
+                        th scope="row" { (title(row)) }
+                        @if has_scans {
+                            td {
+                                @if let (Some(tag), Some(_)) = (&row.tag, row.scans.state) {
+                                    a class="quiet" href=(scans::path(&ImageName::tagged(name, tag))) title={ "Scans of " (tag) } {
+                                        (scans::brief(&row.scans))
+                                    }
+                                }
+                            }
+                        }
+                        td class="number" { @if let Some(pulls) = row.pulls { (pulls) span class="unit" { " pulled" } } }
+                        td class="number" {
+                            @match row.bytes {
+                                Some(bytes) => { (size(bytes)) div class="second" { (count(row.tags, "tag")) } },
+                                None => "elsewhere",
+                            }
+                        }
+                        td class="when" {
+                            @if let Some(at_ms) = row.listed.pushed_ms { (ago(visit, at_ms)) }
+                            @if let Some(tag) = row.listed.newest.first() {
+                                div class="second" { a href=(ImageName::tagged(name, tag).path()) { (tag) } }
                             }
                         }
                     }
                 }
             }
         }
-        @if let Some(next) = &found.next {
-            p class="more" { a class="button" rel="next" href=(with_query("/", &[("q", sought), ("after", next)])) { "More" } }
-        }
-    };
-    Ok(respond(StatusCode::OK, page(visit, "Repositories", &content)))
+    }
 }
 
-fn empty(visit: &Visit<'_>, sought: &str) -> Markup {
+/// The name, what it is, and what the search has found in it.
+fn title(row: &Row) -> Markup {
+    let name = &row.listed.name;
+    let text = row.about.as_ref().and_then(|about| about.description.as_ref().or(about.title.as_ref()));
+    html! {
+        a href=(repository_path(name)) { (name) }
+        @if let Some(about) = &row.about { " " span class="badge kind" { (about.kind) } }
+        " " (overview::visibility(row.visibility))
+        @if let Some(text) = text {
+            div class="second" {
+                @match text.char_indices().nth(DESCRIPTION_CHARS_MAX) {
+                    Some((end, _)) => { (&text[..end]) "…" },
+                    None => (text),
+                }
+            }
+        }
+        @if !row.listed.found.is_empty() {
+            div class="second" {
+                "Found"
+                @for reference in &row.listed.found {
+                    @let image = ImageName { repository: name.clone(), reference: reference.clone() };
+                    " " a class="tag" href=(image.path()) { (image::rest(&image).trim_start_matches(':')) }
+                }
+            }
+        }
+    }
+}
+
+/// For a registry without repositories.
+fn blank(visit: &Visit<'_>) -> Markup {
     let host = &visit.host;
     html! {
-        @if !sought.is_empty() {
-            p { "No repository that you may see has this in its name. " a href="/" { "Show all" } }
-        } @else if visit.access().required() {
+        @if visit.access().required() {
             p { "There is no repository that you may see." }
         } @else {
             p { "Nothing is here yet. Push an image:" }

@@ -1,25 +1,19 @@
 //! A repository: its overview, how to pull, and its tags.
 
-use dockless_admin::about::IMAGE;
 use dockless_admin::overview::overview;
-use dockless_admin::repositories::{TagOrder, tag_rows};
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
-use dockless_common::readable::{count, date, size};
+use dockless_common::readable::{count, size};
 use dockless_oci::{ErrorCode, RepositoryName};
 use dockless_registry::access::{Action, Audience, Pattern};
-use dockless_registry::scans::ScanState;
-use dockless_rest::repositories::TagRow;
+use dockless_registry::kind::IMAGE;
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
 use super::commands::pull_commands;
-use super::frame::{page, repository_path, short, with_query};
+use super::frame::{page, repository_path, with_query};
 use super::overview::{about, answers};
-use super::{ImageName, Visit, html as respond, scans, see_other, trust};
-
-/// Tags on one page.
-const ROWS_MAX: usize = 50;
+use super::{ImageName, Visit, html as respond, see_other, tags, trust};
 
 pub(super) async fn show(
     visit: &Visit<'_>,
@@ -27,14 +21,11 @@ pub(super) async fn show(
 ) -> Result<Response<ResponseBody>, ApiError> {
     let call = &visit.call;
     call.require(name, Action::Pull)?;
-    let after = call.query.get("after").filter(|after| !after.is_empty());
-    let filter = call.query.get("q").unwrap_or_default().trim();
-    let (rows, next) = tag_rows(call, name, TagOrder::Newest { filter }, ROWS_MAX, after).await?;
+    let table = tags::section(visit, name).await?;
     let shown = overview(call, name).await?;
     let current = shown.tag.as_ref().map(|tag| ImageName::tagged(name, tag));
     let kind = shown.current.as_ref().map_or(IMAGE, |details| &details.about.kind);
     let actions = visibility(visit, name, &shown.audience).await?;
-    let path = repository_path(name);
     let content = html! {
         h1 { (name) }
         p class="facts" {
@@ -49,69 +40,13 @@ pub(super) async fn show(
         @if let Some(details) = &shown.current { (about(&details.about)) (trust::warning(&details.trust)) }
         (answers(current.as_ref().zip(shown.current.as_ref()), shown.pulls, &shown.audience, &actions))
         @if let Some(current) = &current { (pull_commands(visit, current, kind)) }
-        div class="row apart" id="tags" {
-            h2 { "Tags" }
-            form class="search" action={ (path) "#tags" } {
-                input name="q" value=(filter) placeholder="Filter tags" aria-label="Filter tags" autocomplete="off";
-                button { "Filter" }
-            }
-        }
-        @if !rows.is_empty() { (tags(name, &rows)) }
-        @else if !filter.is_empty() { p { "No tag has “" (filter) "” in its name." } }
-        @else { p { "There are no " @if after.is_some() { "more " } "tags." } }
-        @if let Some(next) = &next {
-            p class="more" {
-                a class="button" rel="next" href={ (with_query(&path, &[("q", filter), ("after", next)])) "#tags" } { "Older" }
-            }
-        }
+        (table)
         p { a href=(with_query("/retention", &[("repository", name.as_str())])) { "What goes when, and deleting old tags" } }
         @if may_delete(visit, name) {
             p { a class="danger" href=(with_query("/delete", &[("repository", name.as_str())])) { "Delete this repository" } }
         }
     };
     Ok(respond(StatusCode::OK, page(visit, name.as_str(), &content)))
-}
-
-fn tags(name: &RepositoryName, rows: &[TagRow]) -> Markup {
-    let has_scans = rows.iter().any(|row| row.scan.is_some());
-    html! {
-        table {
-            caption { "The newest first" }
-            thead { tr {
-                th scope="col" { "Tag" }
-                @if has_scans { th scope="col" { "Scans" } }
-                th scope="col" class="number wide" { "Pulls" }
-                th scope="col" class="number" { "Size" }
-                th scope="col" { "Pushed (UTC)" }
-                th scope="col" class="wide" { "Digest" }
-            } }
-            tbody {
-                @for row in rows {
-                    tr {
-                        th scope="row" { a href=(ImageName::tagged(name, &row.tag).path()) { (row.tag) } }
-                        @if has_scans {
-                            td {
-                                @let found = row.vulnerabilities.as_ref().filter(|found| !found.is_empty());
-                                @if let Some(found) = found { (scans::counts(found, 2)) }
-                                @if let Some(state) = row.scan.filter(|state| found.is_none() || *state != ScanState::Passed) {
-                                    (scans::state(state))
-                                }
-                            }
-                        }
-                        td class="number wide" { (row.pulls.unwrap_or_default().count) }
-                        td class="number" { @if let Some(bytes) = row.size { (size(bytes)) } }
-                        td class="short" { @if let Some(at) = row.pushed_ms { (date(at)) } }
-                        td class="wide" {
-                            @match &row.digest {
-                                Some(digest) => code { (short(digest)) },
-                                None => "elsewhere",
-                            }
-                        }
-                    }
-                }
-            }
-        }
-    }
 }
 
 /// The button that makes the repository public or private, if the caller may and it would have that effect.

@@ -1,12 +1,14 @@
 //! The scans of an image: their states, and the vulnerabilities or the output of one.
 
-use dockless_admin::about::IMAGE;
 use dockless_admin::scans::{request, scans};
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::date;
+use dockless_oci::Digest;
 use dockless_registry::access::Action;
-use dockless_registry::scans::{Counts, ScanRow, ScanState, Severity};
+use dockless_registry::kind::IMAGE;
+use dockless_registry::scans::{Counts, ScanRow, ScanState, ScanSummary, Severity};
+use dockless_registry::{Error, Registry, RequestContext};
 use dockless_rest::images::Details;
 use dockless_rest::scans::Report;
 use http::{Response, StatusCode};
@@ -53,7 +55,7 @@ pub(super) async fn send(visit: &Visit<'_>, name: &ImageName) -> Result<Response
 }
 
 /// The state of a scan as a word.
-pub(super) fn state(state: ScanState) -> Markup {
+fn state(state: ScanState) -> Markup {
     let (class, text) = match state {
         ScanState::Passed => ("plus", "passed"),
         ScanState::Unscanned => ("faint", "not scanned"),
@@ -74,11 +76,32 @@ fn state_beside(worst: ScanState, found: Option<&Counts>) -> Markup {
 }
 
 /// The numbers of the `levels_max` worst severities.
-pub(super) fn counts(counts: &Counts, levels_max: usize) -> Markup {
+fn counts(counts: &Counts, levels_max: usize) -> Markup {
     html! {
         @for (severity, count) in counts.iter().rev().take(levels_max) {
             span class={ "badge " (severity.as_str()) } { (count) " " (severity.as_str()) } " "
         }
+    }
+}
+
+/// The scans for a row of a list. An image that has just been deleted has none.
+pub(super) async fn of_row(
+    registry: &Registry,
+    context: &RequestContext,
+    digest: &Digest,
+) -> Result<ScanSummary, Error> {
+    match registry.scan_summary(context, digest).await {
+        Err(Error::ManifestUnknown) => Ok(ScanSummary::default()),
+        summary => summary,
+    }
+}
+
+/// The worst vulnerabilities, and the state where they do not tell it, for a row of a list.
+pub(super) fn brief(summary: &ScanSummary) -> Markup {
+    let found = summary.vulnerabilities.as_ref().filter(|found| !found.is_empty());
+    html! {
+        @if let Some(found) = found { (counts(found, 2)) }
+        @if let Some(worst) = summary.state.filter(|worst| found.is_none() || *worst != ScanState::Passed) { (state(worst)) }
     }
 }
 

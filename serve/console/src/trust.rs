@@ -31,6 +31,19 @@ pub(super) fn facts(trust: &TrustReport) -> Markup {
     }
 }
 
+/// A mark for a row of a list, if the image has a signature.
+pub(super) fn mark(trust: &TrustReport) -> Markup {
+    html! {
+        @if let Some(trusted) = trust.signatures.iter().find(|signature| signature.trusted) {
+            span class="badge trusted" title=[trusted.signer.as_deref()] { "✓ signed" }
+        } @else if trust.signatures.iter().any(|signature| signature.problem.is_some()) {
+            span class="badge high" title="The policy accepts none of its signatures" { "not trusted" }
+        } @else if !trust.signatures.is_empty() {
+            span class="badge" title="Not verified: no policy names a signer" { "signed" }
+        }
+    }
+}
+
 /// The signatures of the manifest `shown`.
 pub(super) fn signatures(trust: &TrustReport, shown: &Digest) -> Markup {
     html! {

@@ -3,6 +3,7 @@
 //   node browser.mjs keyboard ADDRESS USER PASSWORD REPOSITORY    logs in, searches and opens an image without a mouse
 //   node browser.mjs hidden ADDRESS USER PASSWORD REPOSITORY      looks for a repository that the user may not see
 //   node browser.mjs scans ADDRESS USER PASSWORD REPOSITORY       logs in from a link, filters tags and findings, scans again
+//   node browser.mjs cleanup ADDRESS USER PASSWORD REPOSITORY     copies a command, and deletes an image without scripts
 //   node browser.mjs openid ADDRESS USER                          logs in at the provider, and prints a new token
 //   node browser.mjs content ADDRESS USER PASSWORD PATH...        opens uploaded pages, whose script sets the title to "ran"
 //   node browser.mjs sites ADDRESS - PORT                         uses `app:v1` from pages of other sites at this port
@@ -141,8 +142,8 @@ async function scans(password, repository) {
   await page.getByLabel("Filter tags").fill("V1");
   await page.keyboard.press("Enter");
   await page.waitForURL(/q=V1/);
-  deepEqual(await page.getByRole("rowheader").allTextContents(), ["v1"]);
-  await page.getByRole("rowheader").getByRole("link").click();
+  deepEqual(await page.getByRole("rowheader").getByRole("link").allTextContents(), ["v1", "v2"]);
+  await page.getByRole("rowheader").getByRole("link").first().click();
   await page.getByRole("link", { name: "Report" }).click();
   await page.getByText("could not examine the image").waitFor();
   await page.getByRole("link", { name: "packages" }).click();
@@ -158,6 +159,43 @@ async function scans(password, repository) {
   equal(answer.status(), 303);
 }
 
+// The section "Delete images" of the manual. The address has a path prefix, and no request may leave it.
+async function cleanup(password, repository) {
+  const outside = [];
+  const open = async (options) => {
+    const page = await browser.newPage({ ...DESKTOP, ...options });
+    page.on("response", (answer) => (answer.url().startsWith(address) && answer.status() < 400) || outside.push(answer.url()));
+    await logIn(page, password);
+    await page.getByRole("searchbox").fill(`${repository}:v2`);
+    await page.keyboard.press("Enter");
+    await page.waitForURL(/q=/);
+    await page.getByRole("link", { name: repository, exact: true }).click();
+    await page.waitForURL(`${address}/repositories/${repository}`);
+    return page;
+  };
+  // Over plain HTTP, as here, browsers have no clipboard API.
+  const scripted = await open({});
+  await scripted.getByRole("button", { name: "Copy" }).first().click();
+  await scripted.getByRole("searchbox").focus();
+  await scripted.keyboard.press("Control+V");
+  equal(await scripted.getByRole("searchbox").inputValue(), `docker pull ${new URL(address).host}/${repository}:v2`);
+  await scripted.getByLabel("Select all").check();
+  ok(await scripted.getByLabel("Select v2").isChecked());
+
+  const page = await open({ javaScriptEnabled: false });
+  await page.getByLabel("Filter tags").fill("v1");
+  await page.keyboard.press("Enter");
+  await page.waitForURL(/q=v1/);
+  await page.getByLabel("Select v1").check();
+  await page.getByRole("button", { name: "Delete selected" }).click();
+  await page.getByText("v2", { exact: true }).waitFor();
+  await page.getByRole("button", { name: "Delete", exact: true }).click();
+  await page.getByText("There are no tags").waitFor();
+  await page.getByRole("button", { name: "Log out" }).click();
+  await page.getByRole("link", { name: "Log in" }).first().waitFor();
+  deepEqual(outside, []);
+}
+
 async function openid() {
   const page = await browser.newPage(DESKTOP);
   await page.goto(`${address}/login`);
@@ -167,7 +205,7 @@ async function openid() {
   await page.keyboard.press("Enter");
   await page.getByRole("button", { name: "Continue" }).click();
   await page.getByRole("link", { name: user, exact: true }).click();
-  await page.getByLabel("Name").fill("laptop");
+  await page.getByLabel("Name", { exact: true }).fill("laptop");
   await page.getByRole("button", { name: /token/i }).click();
   await page.getByText("docker login").waitFor();
   console.log(await page.locator("pre").first().textContent());
@@ -212,7 +250,7 @@ async function sites(port) {
 }
 
 try {
-  await { pages, keyboard, hidden, scans, openid, content, sites }[command](...rest);
+  await { pages, keyboard, hidden, scans, cleanup, openid, content, sites }[command](...rest);
 } finally {
   await browser.close();
 }

@@ -23,8 +23,11 @@ const TIMES: usize = 5;
 const PASSWORD: &str = "correct+horse";
 
 /// Pages, by what they show. Those that begin with `/api` are lists of the REST API.
-const PAGES: [(&str, &str); 21] = [
+const PAGES: [(&str, &str); 24] = [
     ("repositories", "/"),
+    ("repositories, by pulls", "/?sort=pulls"),
+    ("repositories, filter finds nothing", "/?severity=critical"),
+    ("search for a digest", "/?q=sha256:0123456789ab"),
     ("search, many found", "/?q=user9"),
     ("search, nothing found", "/?q=nothing"),
     ("a repository", "/repositories/user1/app"),

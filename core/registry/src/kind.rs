@@ -1,0 +1,145 @@
+//! The kinds of artifacts, by their media types.
+
+use dockless_meta::View;
+use dockless_oci::manifest::ReferenceKind;
+use dockless_oci::{Digest, RepositoryName, Tag, media_type};
+use serde_json::Value;
+
+use crate::error::Error;
+use crate::signature_tag::signature_subject;
+
+/// The name of what engines run.
+pub const IMAGE: &str = "image";
+
+/// The name of charts, which `helm` pulls.
+pub const HELM_CHART: &str = "Helm chart";
+
+/// The name of what `flux` pulls.
+pub const FLUX_ARTIFACT: &str = "Flux artifact";
+
+/// The name of what BuildKit exports with `--cache-to type=registry`.
+pub const BUILD_CACHE: &str = "build cache";
+
+/// The name of what `ollama` pulls.
+pub const OLLAMA_MODEL: &str = "Ollama model";
+
+/// The name of what `docker model` pulls.
+pub const DOCKER_MODEL: &str = "Docker model";
+
+/// The name of models in the format of the CNCF, which `modctl` pulls.
+pub const MODELPACK_MODEL: &str = "ModelPack model";
+
+/// The name of what `kit` pulls.
+pub const KITOPS_MODEL: &str = "KitOps model";
+
+/// The newest tags among which one is sought that is no build cache.
+pub(crate) const CANDIDATES_MAX: usize = 8;
+
+/// The names of artifacts, by a part of their type or of that of their first layer.
+const KINDS: [(&str, &str); 25] = [
+    ("cosign.artifact.sig", "signature (cosign)"),
+    ("cosign.simplesigning", "signature (cosign)"),
+    ("sigstore.bundle", "signature (sigstore)"),
+    ("notary.signature", "signature (notation)"),
+    ("simple-signing", "signature (GPG)"),
+    ("spdx", "SBOM (SPDX)"),
+    ("cyclonedx", "SBOM (CycloneDX)"),
+    ("syft", "SBOM (Syft)"),
+    ("in-toto", "attestation (in-toto)"),
+    ("dsse.envelope", "attestation (in-toto)"),
+    ("cncf.helm", HELM_CHART),
+    ("cncf.flux", FLUX_ARTIFACT),
+    ("wasm", "WebAssembly module"),
+    ("openpolicyagent", "OPA bundle"),
+    ("buildkit.cacheconfig", BUILD_CACHE),
+    ("ollama.image", OLLAMA_MODEL),
+    ("docker.ai.", DOCKER_MODEL),
+    ("cncf.model.", MODELPACK_MODEL),
+    ("kitops.modelkit", KITOPS_MODEL),
+    ("amazon.soci", "SOCI index"),
+    ("dockless.scan.request", "request for a scan"),
+    ("dockless.scan", "scan result"),
+    ("dockless.volume", "volume snapshot"),
+    ("dockless.object", "S3 object"),
+    ("dockless.files", "signed files"),
+];
+
+/// A group of kinds, by which lists are filtered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "`Category::of` has the kinds of each")]
+pub enum Category {
+    Image,
+    Chart,
+    Model,
+    BuildCache,
+    Other,
+}
+
+impl Category {
+    /// The group of a kind.
+    #[must_use]
+    pub fn of(kind: &str) -> Self {
+        match kind {
+            IMAGE => Self::Image,
+            HELM_CHART => Self::Chart,
+            OLLAMA_MODEL | DOCKER_MODEL | MODELPACK_MODEL | KITOPS_MODEL => Self::Model,
+            BUILD_CACHE => Self::BuildCache,
+            _ => Self::Other,
+        }
+    }
+
+    /// The group of the manifest with this tag; `None` if the repository does not hold it.
+    pub(crate) fn of_tag(view: &View, repository: &RepositoryName, tag: &Tag) -> Result<Option<Self>, Error> {
+        let read = |digest: &Digest| view.manifest_record(repository, digest);
+        let of = |bytes: &[u8]| Self::of(&of_manifest(&serde_json::from_slice(bytes).unwrap_or_default()));
+        let Some(digest) = view.tag(repository, tag)? else { return Ok(None) };
+        let Some(manifest) = read(&digest)? else { return Ok(None) };
+        let own = of(&manifest.bytes);
+        // An index is what its first entry is.
+        let mut entries = manifest.facts.references.iter().filter(|one| one.kind == ReferenceKind::Manifest);
+        Ok(Some(match entries.next().filter(|_| own == Self::Image) {
+            Some(entry) => read(&entry.digest)?.map_or(own, |first| of(&first.bytes)),
+            None => own,
+        }))
+    }
+}
+
+/// The readable name of a known artifact type.
+#[must_use]
+pub fn of_type(artifact_type: &str) -> Option<&'static str> {
+    KINDS.iter().find(|(part, _)| artifact_type.contains(part)).map(|(_, name)| *name)
+}
+
+/// The kind of a manifest, by its types.
+#[must_use]
+pub fn of_manifest(manifest: &Value) -> String {
+    let own = manifest["artifactType"].as_str().or(manifest["config"]["mediaType"].as_str());
+    let is_image = own.is_some_and(|own| [media_type::OCI_CONFIG, media_type::DOCKER_CONFIG].contains(&own));
+    // BuildKit can write a cache as an index that lists layers, and then its config.
+    let entries = manifest["manifests"].as_array();
+    let part = entries.and_then(|entries| entries.last()).unwrap_or(&manifest["layers"][0]);
+    let of_part = part["mediaType"].as_str().and_then(of_type);
+    let other = if is_image || (own.is_none() && entries.is_some()) { Some(IMAGE) } else { own };
+    own.and_then(of_type).or(of_part).or(other).unwrap_or("artifact").to_owned()
+}
+
+/// The tag that stands for a repository: `latest`, or else the first of `newest` that is neither a signature nor, if there
+/// are others, a build cache.
+pub fn describing_tag(
+    view: &View,
+    repository: &RepositoryName,
+    newest: &[Tag],
+) -> Result<Option<Tag>, Error> {
+    if let Ok(latest) = Tag::parse("latest")
+        && (newest.contains(&latest) || view.tag(repository, &latest)?.is_some())
+    {
+        return Ok(Some(latest));
+    }
+    let mut tags = newest.iter().filter(|tag| signature_subject(tag).is_none());
+    for tag in tags.clone().take(CANDIDATES_MAX) {
+        if Category::of_tag(view, repository, tag)? != Some(Category::BuildCache) {
+            return Ok(Some(tag.clone()));
+        }
+    }
+    Ok(tags.next().cloned())
+}

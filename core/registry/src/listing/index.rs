@@ -1,0 +1,228 @@
+//! The repositories in memory, in the orders of a list. They are read once, and then follow the ledger's events.
+
+use std::cell::OnceCell;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Bound;
+
+use dockless_meta::{Event, LedgerError, View};
+use dockless_oci::{RepositoryName, Tag};
+
+use super::ListOrder;
+use crate::error::Error;
+use crate::kind::{CANDIDATES_MAX, Category, describing_tag};
+use crate::page::scan;
+use crate::signature_tag::signature_subject;
+
+/// The tags in memory, some 30 MB. With more, each repository keeps an equal share: its newest.
+const TAGS_MAX: u64 = 500_000;
+
+/// The most tags of one repository, which are sorted at each of its changes.
+const TAGS_OF_ONE_MAX: usize = 10_000;
+
+/// After more events, everything is read again.
+const EVENTS_MAX: usize = 100_000;
+
+/// The tags of a manifest whose time is read again after it was pushed again.
+const REPUSHED_MAX: usize = 100;
+
+/// A place in a list: the highest rank first, and then by name.
+pub(super) type Place = (Reverse<u64>, RepositoryName);
+
+/// The tags that may have changed, by repository.
+type Changes = BTreeMap<RepositoryName, BTreeSet<Tag>>;
+
+/// What is kept of a repository.
+#[derive(Default)]
+pub(super) struct Entry {
+    bytes: u64,
+    /// The newest tags first, each with the time of its push or 0. Those of signatures are left out.
+    newest: Vec<(u64, Tag)>,
+    /// Whether it has older tags than these.
+    pub(super) has_older: bool,
+    /// Read when a filter first needs it.
+    category: OnceCell<Option<Category>>,
+}
+
+impl Entry {
+    pub(super) fn pushed_ms(&self) -> u64 {
+        self.newest.first().map_or(0, |(ms, _)| *ms)
+    }
+
+    pub(super) fn tags(&self) -> impl Iterator<Item = &Tag> {
+        self.newest.iter().map(|(_, tag)| tag)
+    }
+
+    /// What the tag that stands for the repository is.
+    pub(super) fn category(&self, view: &View, name: &RepositoryName) -> Result<Option<Category>, Error> {
+        if let Some(known) = self.category.get() {
+            return Ok(*known);
+        }
+        let newest: Vec<Tag> = self.tags().take(CANDIDATES_MAX).cloned().collect();
+        let tag = describing_tag(view, name, &newest)?;
+        let category = tag.map(|tag| Category::of_tag(view, name, &tag)).transpose()?.flatten();
+        Ok(*self.category.get_or_init(|| category))
+    }
+}
+
+/// The repositories that have a manifest.
+#[derive(Default)]
+pub(super) struct Index {
+    /// The number of the newest command that it reflects; `None` until it is complete.
+    applied: Option<u64>,
+    entries: BTreeMap<String, (RepositoryName, Entry)>,
+    by_push: BTreeSet<Place>,
+    by_size: BTreeSet<Place>,
+}
+
+impl Index {
+    /// Brings the index to the state of `view`. Blocks.
+    pub(super) fn update(&mut self, view: &View) -> Result<(), Error> {
+        let totals = view.totals()?;
+        let share = if totals.tags <= TAGS_MAX { TAGS_MAX } else { TAGS_MAX / totals.repositories.max(1) };
+        let kept = usize::try_from(share).unwrap_or(usize::MAX).clamp(1, TAGS_OF_ONE_MAX);
+        let applied = self.applied.take().filter(|applied| *applied <= view.index());
+        if let Some(changes) = applied.map(|applied| changes_since(view, applied)).transpose()?.flatten() {
+            for (name, tags) in changes {
+                self.read(view, name, &tags, kept)?;
+            }
+        } else {
+            *self = Self::default();
+            for name in scan(|after, limit| view.repositories(after.map(RepositoryName::as_str), limit)) {
+                self.read(view, name?, &BTreeSet::new(), kept)?;
+            }
+        }
+        self.applied = Some(view.index());
+        Ok(())
+    }
+
+    /// Reads a repository again, and keeps at most `kept` tags. Of a known one, only the `changed` tags are read.
+    fn read(
+        &mut self,
+        view: &View,
+        name: RepositoryName,
+        changed: &BTreeSet<Tag>,
+        kept: usize,
+    ) -> Result<(), Error> {
+        let Entry { mut newest, mut has_older, .. } = self.remove(&name).unwrap_or_default();
+        let usage = view.usage(&name)?;
+        if usage.manifests == 0 {
+            return Ok(());
+        }
+        newest.retain(|(_, tag)| !changed.contains(tag));
+        if newest.is_empty() {
+            (newest, has_older) = (view.tag_times(&name)?, false);
+        } else {
+            for tag in changed {
+                if let Some(digest) = view.tag(&name, tag)? {
+                    newest.push((view.tagged_since(&name, tag, &digest)?.unwrap_or(0), tag.clone()));
+                }
+            }
+        }
+        newest.retain(|(_, tag)| signature_subject(tag).is_none());
+        newest.sort_by(|one, other| other.cmp(one));
+        has_older |= newest.len() > kept;
+        newest.truncate(kept);
+        newest.shrink_to_fit();
+        let entry = Entry { bytes: usage.bytes, newest, has_older, category: OnceCell::new() };
+        self.by_push.insert((Reverse(entry.pushed_ms()), name.clone()));
+        self.by_size.insert((Reverse(entry.bytes), name.clone()));
+        self.entries.insert(name.to_string(), (name, entry));
+        Ok(())
+    }
+
+    fn remove(&mut self, name: &RepositoryName) -> Option<Entry> {
+        let (_, entry) = self.entries.remove(name.as_str())?;
+        self.by_push.remove(&(Reverse(entry.pushed_ms()), name.clone()));
+        self.by_size.remove(&(Reverse(entry.bytes), name.clone()));
+        Some(entry)
+    }
+
+    pub(super) fn entry(&self, name: &RepositoryName) -> Option<&Entry> {
+        self.entries.get(name.as_str()).map(|(_, entry)| entry)
+    }
+
+    /// The entries from the name `first` on.
+    fn starting_at<'a>(&'a self, first: &str) -> impl Iterator<Item = &'a (RepositoryName, Entry)> + use<'a> {
+        self.entries.range::<str, _>((Bound::Included(first), Bound::Unbounded)).map(|(_, entry)| entry)
+    }
+
+    /// The places after `after` of the repositories that begin with one of `prefixes`, in order. Only the repositories
+    /// below narrow prefixes, and those with `pulls`, are sorted for this.
+    pub(super) fn places<'a>(
+        &'a self,
+        order: ListOrder,
+        prefixes: &[String],
+        pulls: &'a HashMap<RepositoryName, u64>,
+        after: Option<&'a Place>,
+    ) -> Box<dyn Iterator<Item = Place> + 'a> {
+        let is_later = move |place: &Place| Some(place) > after;
+        let sorted = |mut places: Vec<Place>| {
+            places.retain(is_later);
+            places.sort_unstable();
+            places.into_iter()
+        };
+        if !prefixes.iter().any(String::is_empty) {
+            let mut places = Vec::new();
+            for prefix in prefixes {
+                for (name, entry) in
+                    self.starting_at(prefix).take_while(|(name, _)| name.as_str().starts_with(prefix))
+                {
+                    let rank = match order {
+                        ListOrder::Pushed => entry.pushed_ms(),
+                        ListOrder::Pulls => pulls.get(name).copied().unwrap_or(0),
+                        ListOrder::Size => entry.bytes,
+                        ListOrder::Name => 0,
+                    };
+                    places.push((Reverse(rank), name.clone()));
+                }
+            }
+            return Box::new(sorted(places));
+        }
+        let rest = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        match order {
+            ListOrder::Pushed => Box::new(self.by_push.range::<Place, _>(rest).cloned()),
+            ListOrder::Size => Box::new(self.by_size.range::<Place, _>(rest).cloned()),
+            ListOrder::Pulls | ListOrder::Name => {
+                let pulled =
+                    sorted(pulls.iter().map(|(name, count)| (Reverse(*count), name.clone())).collect());
+                let first =
+                    after.filter(|(rank, _)| *rank == Reverse(0)).map_or("", |(_, name)| name.as_str());
+                let others = self.starting_at(first).filter(move |(name, _)| !pulls.contains_key(name));
+                Box::new(pulled.chain(others.map(|(name, _)| (Reverse(0), name.clone())).filter(is_later)))
+            }
+        }
+    }
+}
+
+/// What has changed after a command; `None` if that is not known, or would take long.
+fn changes_since(view: &View, mut after: u64) -> Result<Option<Changes>, Error> {
+    let (mut changes, mut seen) = (Changes::new(), 0);
+    while seen <= EVENTS_MAX {
+        let events = match view.events(after, EVENTS_MAX) {
+            Err(LedgerError::Trimmed { .. }) => return Ok(None),
+            events => events?,
+        };
+        let Some((last, _)) = events.last() else { return Ok(Some(changes)) };
+        (after, seen) = (*last, seen + events.len());
+        for (_, event) in events {
+            let (repository, tags) = match event {
+                Event::TagSet { repository, tag, .. } | Event::TagDeleted { repository, tag, .. } => {
+                    (repository, vec![tag])
+                }
+                // The time of a tag that is pushed again changes without an event of its own.
+                Event::ManifestPut { repository, digest, created: false, .. } => {
+                    let tags = view.tags_of(&repository, &digest, REPUSHED_MAX)?;
+                    (repository, tags)
+                }
+                Event::ManifestPut { repository, .. }
+                | Event::ManifestDeleted { repository, .. }
+                | Event::BlobLinked { repository, .. }
+                | Event::BlobUnlinked { repository, .. } => (repository, Vec::new()),
+                Event::BlobOrphaned { .. } => continue,
+            };
+            changes.entry(repository).or_default().extend(tags);
+        }
+    }
+    Ok(None)
+}

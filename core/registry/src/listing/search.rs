@@ -1,0 +1,101 @@
+//! Matches a repository against what a user has typed: words of its name and tags, or a digest.
+
+use std::collections::HashMap;
+
+use dockless_meta::View;
+use dockless_oci::manifest::ReferenceKind;
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+
+use super::index::Entry;
+use crate::error::Error;
+
+/// Further words are ignored, as each is compared with every tag.
+const WORDS_MAX: usize = 8;
+
+/// Fewer digits of a digest would match by chance.
+const DIGITS_MIN: usize = 8;
+
+/// The repositories with a digest that are read: as many as one request to the ledger returns.
+const HOLDERS_MAX: usize = 10_000;
+
+/// The images that are named for one repository.
+const FOUND_MAX: usize = 5;
+
+/// A search.
+pub(super) struct Search<'a> {
+    words: Vec<&'a str>,
+    /// The manifests and blobs whose digest begins with the last word.
+    content: HashMap<RepositoryName, Vec<(ReferenceKind, Digest)>>,
+}
+
+impl<'a> Search<'a> {
+    /// A search without digests. `app:1.2` is two words.
+    pub(super) fn of_names(text: &'a str) -> Self {
+        let words = text.split(|one: char| one.is_whitespace() || one == ':' || one == '@');
+        Self {
+            words: words.filter(|word| !word.is_empty()).take(WORDS_MAX).collect(),
+            content: HashMap::new(),
+        }
+    }
+
+    pub(super) fn new(text: &'a str, view: &View) -> Result<Self, Error> {
+        let mut search = Self::of_names(text);
+        if let Some(digits) =
+            search.words.last().filter(|word| word.len() >= DIGITS_MIN).map(|word| word.to_ascii_lowercase())
+        {
+            for kind in [ReferenceKind::Manifest, ReferenceKind::Blob] {
+                for (digest, repository) in view.holders_by_digits(kind, &digits, HOLDERS_MAX)? {
+                    search.content.entry(repository).or_default().push((kind, digest));
+                }
+            }
+        }
+        Ok(search)
+    }
+
+    pub(super) fn is_in_name(&self, name: &RepositoryName) -> bool {
+        self.words.iter().all(|word| contains(name.as_str(), word))
+    }
+
+    /// The images with the digest, or with a layer or config of that digest; and the tags that have all words that the
+    /// name lacks.
+    pub(super) fn find(
+        &self,
+        view: &View,
+        name: &RepositoryName,
+        entry: &Entry,
+    ) -> Result<Vec<Reference>, Error> {
+        let mut found = Vec::new();
+        for (kind, digest) in self.content.get(name).into_iter().flatten().take(FOUND_MAX) {
+            let manifests = match kind {
+                ReferenceKind::Manifest => vec![digest.clone()],
+                ReferenceKind::Blob => view.referencing(name, digest, FOUND_MAX)?,
+            };
+            for manifest in manifests {
+                let tag = view.tags_of(name, &manifest, 1)?.pop();
+                found.push(tag.map_or(Reference::Digest(manifest), Reference::Tag));
+            }
+        }
+        let rest: Vec<&str> =
+            self.words.iter().copied().filter(|word| !contains(name.as_str(), word)).collect();
+        if found.is_empty() && !rest.is_empty() {
+            // The index has only the newest tags. Older ones are found by their whole name.
+            if let [word] = rest[..]
+                && entry.has_older
+                && let Ok(tag) = Tag::parse(word)
+                && !entry.tags().any(|known| *known == tag)
+                && view.tag(name, &tag)?.is_some()
+            {
+                found.push(Reference::Tag(tag));
+            }
+            let tags = entry.tags().filter(|tag| rest.iter().all(|word| contains(tag.as_str(), word)));
+            found.extend(tags.take(FOUND_MAX).cloned().map(Reference::Tag));
+        }
+        found.truncate(FOUND_MAX);
+        Ok(found)
+    }
+}
+
+/// Whether `text` has a word, which is not empty, in any case.
+fn contains(text: &str, word: &str) -> bool {
+    text.as_bytes().windows(word.len()).any(|part| part.eq_ignore_ascii_case(word.as_bytes()))
+}

@@ -1,0 +1,108 @@
+//! Collects how far the members are with the layers that are being exchanged, for the operator.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use dockless_meta::NodeId;
+use dockless_oci::{Digest, Reference};
+use dockless_registry::Error;
+use dockless_rest::nodes::{NodeProgress, Rollout, Transfer};
+use dockless_transport::Member;
+use futures_util::future::join_all;
+
+use crate::message::{Request, Response};
+use crate::peers::label;
+use crate::swarm::Running;
+
+/// The members that are asked. The page that shows them asks again every few seconds.
+const MEMBERS_MAX: usize = 50;
+
+/// The layers that one node reports, and that it is asked about. Images have at most 127.
+const LAYERS_MAX: usize = 128;
+
+/// How long a member may take.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
+
+impl Running {
+    /// The layers that this node exchanges now.
+    pub(crate) fn transfers(&self) -> Vec<Transfer> {
+        self.pieces.transfers(|node: &NodeId| label(&self.peers.member(node)))
+    }
+
+    /// Asks the members what they exchange, and then which of those layers they have already.
+    pub(crate) async fn rollout(&self) -> Result<Rollout, Error> {
+        let (transfers, mut members) = (self.transfers(), self.peers.connected());
+        let partners: BTreeSet<String> =
+            transfers.iter().flat_map(|one| one.received.keys().chain(one.sent.keys())).cloned().collect();
+        members.sort_by_cached_key(|member| !partners.contains(&label(member)));
+        let unasked = members.len().saturating_sub(MEMBERS_MAX);
+        members.truncate(MEMBERS_MAX);
+
+        let first = join_all(members.iter().map(|member| self.progress_of(member, ""))).await;
+        let all = transfers.iter().chain(first.iter().flatten().flat_map(|one| &one.transfers));
+        let layers: BTreeSet<Digest> = all.map(|one| one.digest.clone()).collect();
+        let layers = Vec::from_iter(layers.into_iter().take(LAYERS_MAX));
+        let list = Vec::from_iter(layers.iter().map(Digest::as_str)).join(",");
+        let again = members.iter().zip(first).map(|(member, first)| self.completed(member, first, &list));
+        let answers = join_all(again).await;
+
+        let (view, mut stored) = (self.peers.registry.snapshot()?, Vec::new());
+        for digest in layers {
+            if !view.blob_holders(&digest, None, 1)?.is_empty() {
+                stored.push(digest);
+            }
+        }
+        let own = Member {
+            name: self.peers.sharing.settings.name.clone(),
+            ..self.peers.member(&self.peers.discovery.id())
+        };
+        let mut rollout = Rollout {
+            nodes: vec![NodeProgress { node: label(&own), transfers, stored }],
+            silent: Vec::new(),
+            unasked,
+        };
+        for (member, answer) in members.iter().zip(answers) {
+            match answer {
+                Some(progress) => rollout.nodes.push(NodeProgress { node: label(member), ..progress }),
+                None => rollout.silent.push(label(member)),
+            }
+        }
+        Ok(rollout)
+    }
+
+    /// Asks a member that has answered again, now with the layers.
+    async fn completed(
+        &self,
+        member: &Member,
+        first: Option<NodeProgress>,
+        layers: &str,
+    ) -> Option<NodeProgress> {
+        if first.is_none() || layers.is_empty() { first } else { self.progress_of(member, layers).await }
+    }
+
+    async fn progress_of(&self, member: &Member, layers: &str) -> Option<NodeProgress> {
+        let path = format!("/peer/v1/progress?layers={layers}");
+        let (_, body) = self.peers.client.get(&member.node, &path, ANSWERED_WITHIN).await.ok()??;
+        let mut progress: NodeProgress = serde_json::from_slice(&body).ok()?;
+        progress.transfers.truncate(LAYERS_MAX);
+        Some(progress)
+    }
+
+    /// Answers `GET progress?layers=DIGEST,DIGEST` with what the member may read.
+    pub(crate) fn answer_progress(
+        &self,
+        member: Option<&Member>,
+        request: &Request,
+    ) -> Result<Response, Error> {
+        let mut progress = NodeProgress { transfers: self.transfers(), ..NodeProgress::default() };
+        progress.transfers.retain(|one| self.peers.sharing.may_read(member, &one.repository));
+        progress.transfers.truncate(LAYERS_MAX);
+        let layers = request.get("layers").unwrap_or_default().split(',').take(LAYERS_MAX);
+        for digest in layers.filter_map(|text| Digest::parse(text).ok()) {
+            if self.peers.sharing.has(member, &Reference::Digest(digest.clone()))? {
+                progress.stored.push(digest);
+            }
+        }
+        Ok(Response::json(&progress))
+    }
+}

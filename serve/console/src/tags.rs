@@ -1,0 +1,233 @@
+//! The table of a repository's tags: one row for each image.
+
+use std::collections::HashMap;
+
+use dockless_admin::image_size::image_size;
+use dockless_admin::inspect::{Summary, summary};
+use dockless_common::error::ApiError;
+use dockless_common::readable::size;
+use dockless_oci::{Digest, RepositoryName, Tag};
+use dockless_registry::kind::IMAGE;
+use dockless_registry::scans::ScanSummary;
+use dockless_registry::{Error, Page, Registry, TrustReport, signature_subject};
+use maud::{Markup, html};
+
+use super::frame::{ago, repository_path, short, with_query};
+use super::image::UNKNOWN_PLATFORM;
+use super::repository::may_delete;
+use super::{ImageName, Visit, scans, trust};
+
+/// Images on one page.
+pub(super) const ROWS_MAX: usize = 50;
+
+/// The tags that are read to fill a page, and those that are read of one image.
+const READ_MAX: usize = 5_000;
+
+/// The tags of a row that are visible at once, and after unfolding. The filter finds the others.
+const VISIBLE_MAX: usize = 8;
+const UNFOLDED_MAX: usize = 100;
+
+/// The platforms that a row names.
+const PLATFORMS_MAX: usize = 4;
+
+/// An image and its tags.
+struct Image {
+    /// `None` for a tag that only a source has.
+    digest: Option<Digest>,
+    /// With the time of their push or 0. Those that the filter finds come first, and the newest among them.
+    tags: Vec<(u64, Tag)>,
+}
+
+/// What this node knows of an image that it has.
+struct Facts {
+    summary: Summary,
+    bytes: Option<u64>,
+    scans: ScanSummary,
+    trust: TrustReport,
+}
+
+/// The section with the filter, the table and the link to its next page.
+pub(super) async fn section(visit: &Visit<'_>, name: &RepositoryName) -> Result<Markup, ApiError> {
+    let call = &visit.call;
+    let after = call.query.get("after").filter(|after| !after.is_empty());
+    let filter = call.query.get("q").unwrap_or_default().trim();
+    let tags = call.registry.newest_tags(&call.context(name), filter, READ_MAX, after).await?;
+    // A list must not wait for sources, nor download from them.
+    let local = call.registry.with_sources(Vec::new());
+    let read = {
+        let (registry, name, filter) = (local.clone(), name.clone(), filter.to_ascii_lowercase());
+        move || group(&registry, &name, tags, &filter)
+    };
+    let Page { items, next } = call.runtime.blocking("tags by image", read).await.map_err(Error::from)??;
+    let mut rows = Vec::new();
+    for image in items {
+        let facts = match &image.digest {
+            Some(digest) => Box::pin(facts(visit, &local, name, digest)).await?,
+            None => None,
+        };
+        rows.push((image, facts));
+    }
+    let path = repository_path(name);
+    Ok(html! {
+        div class="row apart" id="tags" {
+            h2 { "Tags" }
+            form class="search" action={ (path) "#tags" } {
+                input name="q" value=(filter) placeholder="Filter tags" aria-label="Filter tags" autocomplete="off";
+                button { "Filter" }
+            }
+        }
+        @if rows.is_empty() {
+            @if filter.is_empty() { p { "There are no " @if after.is_some() { "more " } "tags." } }
+            @else { p { "No tag has “" (filter) "” in its name." } }
+        } @else if may_delete(visit, name) && rows.iter().any(|(image, _)| image.digest.is_some()) {
+            form action="/delete" {
+                input type="hidden" name="from" value=(name);
+                (table(visit, name, &rows, true))
+                p { button class="danger" { "Delete selected…" } }
+            }
+        } @else {
+            (table(visit, name, &rows, false))
+        }
+        @if let Some(next) = &next {
+            p class="more" {
+                a class="button" rel="next" href={ (with_query(&path, &[("q", filter), ("after", next)])) "#tags" } { "Older" }
+            }
+        }
+    })
+}
+
+/// Groups a page of tags by image. An image is listed where its first tag is, so it is on one page only. Blocks.
+fn group(
+    registry: &Registry,
+    name: &RepositoryName,
+    tags: Page<Tag>,
+    filter: &str,
+) -> Result<Page<Image>, Error> {
+    let view = registry.snapshot()?;
+    let (mut items, mut firsts) = (Vec::<Image>::new(), HashMap::new());
+    for tag in tags.items.into_iter().filter(|tag| signature_subject(tag).is_none()) {
+        let digest = view.tag(name, &tag)?;
+        let mut all = vec![(0, tag.clone())];
+        if let Some(digest) = &digest {
+            if firsts.get(digest).is_some_and(|first| *first != tag) {
+                continue;
+            }
+            let mut others = view.tags_of(name, digest, READ_MAX)?;
+            others.retain(|other| *other != tag && signature_subject(other).is_none());
+            let dated = |one: Tag| Ok::<_, Error>((view.tagged_since(name, &one, digest)?.unwrap_or(0), one));
+            all = others.into_iter().chain([tag.clone()]).map(dated).collect::<Result<_, _>>()?;
+            all.sort_by_cached_key(|(ms, one)| {
+                (one.as_str().to_ascii_lowercase().contains(filter), *ms, one.clone())
+            });
+            all.reverse();
+            firsts.insert(digest.clone(), all[0].1.clone());
+        }
+        if all[0].1 != tag {
+            continue;
+        }
+        if items.len() == ROWS_MAX {
+            let next = items.last().and_then(|last| last.tags.first()).map(|(ms, tag)| format!("{ms}:{tag}"));
+            return Ok(Page { items, next });
+        }
+        items.push(Image { digest, tags: all });
+    }
+    Ok(Page { items, next: tags.next })
+}
+
+async fn facts(
+    visit: &Visit<'_>,
+    local: &Registry,
+    name: &RepositoryName,
+    digest: &Digest,
+) -> Result<Option<Facts>, ApiError> {
+    let context = visit.call.context(name);
+    if local.snapshot()?.manifest_head(name, digest).map_err(Error::from)?.is_none() {
+        return Ok(None);
+    }
+    let Some(summary) = summary(local, &visit.call.caller, &context, digest).await? else { return Ok(None) };
+    let trust = match local.trust_report(&context, digest).await {
+        Err(Error::ManifestUnknown) => return Ok(None),
+        report => report?,
+    };
+    let bytes = image_size(&local.snapshot()?, name, digest)?;
+    Ok(Some(Facts { summary, bytes, scans: scans::of_row(local, &context, digest).await?, trust }))
+}
+
+fn table(visit: &Visit<'_>, name: &RepositoryName, rows: &[(Image, Option<Facts>)], selects: bool) -> Markup {
+    let has_scans = rows.iter().flat_map(|(_, facts)| facts).any(|facts| facts.scans.state.is_some());
+    html! {
+        table class="cards tags" {
+            thead { tr {
+                @if selects { td class="select" {} }
+                th scope="col" { "Tags" }
+                th scope="col" { "Platforms" }
+                @if has_scans { th scope="col" { "Vulnerabilities" } }
+                th scope="col" class="number" { "Pulls" }
+                th scope="col" class="number" { "Size" }
+                th scope="col" { "Pushed" }
+                th scope="col" { "Digest" }
+            } }
+            tbody {
+                @for (image, facts) in rows {
+                    @let (pushed_ms, first) = &image.tags[0];
+                    tr {
+                        @if selects {
+                            td class="select" {
+                                @if let Some(digest) = &image.digest {
+                                    input type="checkbox" name="digest" value=(digest) aria-label={ "Select " (first) };
+                                }
+                            }
+                        }
+                        th scope="row" {
+                            (links(name, &image.tags))
+                            @if let Some(facts) = facts { (trust::mark(&facts.trust)) }
+                        }
+                        td class="platforms" { @if let Some(facts) = facts { (platforms(&facts.summary)) } }
+                        @if has_scans { td { @if let Some(facts) = facts { (scans::brief(&facts.scans)) } } }
+                        td class="number" {
+                            @if let Some(digest) = &image.digest {
+                                (visit.call.registry.pull_count(name, Some(digest)).count) span class="unit" { " pulled" }
+                            }
+                        }
+                        td class="number" { @if let Some(bytes) = facts.as_ref().and_then(|facts| facts.bytes) { (size(bytes)) } }
+                        td class="when" { @if *pushed_ms > 0 { (ago(visit, *pushed_ms)) } }
+                        td class="digest" {
+                            @match &image.digest {
+                                Some(digest) => a href=(ImageName::by_digest(name, digest).path()) title=(digest) { code { (short(digest)) } },
+                                None => "elsewhere",
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn links(name: &RepositoryName, tags: &[(u64, Tag)]) -> Markup {
+    let link = |tag: &Tag| html! { a class="tag" href=(ImageName::tagged(name, tag).path()) { (tag) } " " };
+    html! {
+        @for (_, tag) in tags.iter().take(VISIBLE_MAX) { (link(tag)) }
+        @if tags.len() > VISIBLE_MAX {
+            details {
+                summary class="second" { (tags.len() - VISIBLE_MAX) " more" }
+                @for (_, tag) in tags.iter().take(UNFOLDED_MAX).skip(VISIBLE_MAX) { (link(tag)) }
+                @if tags.len() > UNFOLDED_MAX { div class="second" { "The filter finds the older ones." } }
+            }
+        }
+    }
+}
+
+/// The platforms of an image, or else the kind of the artifact.
+fn platforms(summary: &Summary) -> Markup {
+    let all =
+        Vec::from_iter(summary.platforms.iter().map(String::as_str).filter(|one| *one != UNKNOWN_PLATFORM));
+    html! {
+        @if summary.about.kind == IMAGE {
+            @for platform in all.iter().take(PLATFORMS_MAX) { span { (platform) } " " }
+            @if all.len() > PLATFORMS_MAX { span title=(all[PLATFORMS_MAX..].join(", ")) { "+" (all.len() - PLATFORMS_MAX) } }
+        } @else {
+            span class="badge kind" { (summary.about.kind) }
+        }
+    }
+}

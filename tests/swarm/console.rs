@@ -1,0 +1,46 @@
+//! What the console of one member shows of the others.
+
+use dockless_runtime::Runtime;
+use dockless_testkit::ImageBuilder;
+
+use super::member;
+use crate::cluster::until;
+use crate::overview::page;
+
+/// The walk-through "Watch a rollout" of `docs/console.md`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_shows_a_rollout_between_two_others() {
+    let start = |knows: Option<u16>, role: &str| {
+        let settings = [
+            ("DOCKLESS_SWARM_ROLE", role),
+            ("DOCKLESS_SWARM_UPLOAD_LIMIT", "256KiB"),
+            ("DOCKLESS_SWARM_COPIES", "1"),
+        ];
+        member(57, knows, &settings, &[])
+    };
+    let source = start(None, "storage");
+    let [target, viewer] = [(); 2].map(|()| start(Some(source.port), "cache"));
+    for member in [&source, &target, &viewer] {
+        member.knows(2).await;
+    }
+    let image = ImageBuilder::new(1).layers(1, 32 << 20).build();
+    source.client().push_image("you/app", Some("v1"), &image).await;
+    let (client, layer) = (target.client(), format!("/v2/you/app/blobs/{}", image.layers[0].digest));
+    // The download outlasts the test, and ends with its runtime.
+    Runtime::real().spawn("pull", async move {
+        client.get("/v2/you/app/manifests/v1").send().await.expect(200);
+        client.get(&layer).send().await;
+    });
+    let client = viewer.client();
+    let (row, sender) =
+        (format!("{:.8}</th>", target.id()), format!("{:.8} <span class=\"faint\">", source.id()));
+    until("the page shows no rollout", async || {
+        let shown = page(&client, "/nodes").await;
+        ["Rollout of", "complete on 1 of 2 nodes", &row, &sender].iter().all(|part| shown.contains(part))
+    })
+    .await;
+    until("the start page lacks the repository of another member", async || {
+        page(&client, "/?q=app").await.contains("href=\"/repositories/you/app\"")
+    })
+    .await;
+}
