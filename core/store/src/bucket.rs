@@ -188,7 +188,11 @@ impl BucketStore {
             if !settings.leaving {
                 store.inside.try_out().await?;
             }
-            shared.start(settings.leaving).await
+            match shared.start(settings.leaving).await {
+                // The node must start, to make room. It keeps the id that it has.
+                Err(StoreError::DiskFull) => Ok(()),
+                started => started,
+            }
         };
         prepared.await.map_err(|error| settings.explain(error))?;
         store.inside.redirect_if(settings.redirects, bucket).await?;

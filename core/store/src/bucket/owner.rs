@@ -44,13 +44,23 @@ impl Inside {
         self.text(&self.marker()).await
     }
 
-    /// Whether the prefix has blobs, and no other node owns it.
+    /// Whether the prefix is that of `node` and has blobs.
     pub(super) async fn has_blobs_of(&self, node: &str) -> Result<bool, StoreError> {
-        if self.marker_text().await?.is_some_and(|text| text.split_whitespace().next() != Some(node)) {
+        let marker = self.marker_text().await?;
+        if marker.as_ref().is_some_and(|text| text.split_whitespace().next() != Some(node)) {
             return Ok(false);
         }
         let blobs = Path::from(format!("{}/blobs/sha256", self.prefix));
-        Ok(self.bucket.list(Some(&blobs)).try_next().await.map_err(failed)?.is_some())
+        let has_blobs = self.bucket.list(Some(&blobs)).try_next().await.map_err(failed)?.is_some();
+        if has_blobs && marker.is_none() {
+            // They would be deleted when they are moved, and may be those of a node of an earlier release.
+            return Err(StoreError::Io(format!(
+                "`{}/` has blobs, but no owner: if they are this node's, start it once without `shared_prefix`; \
+                 otherwise set another `prefix`",
+                self.prefix
+            )));
+        }
+        Ok(has_blobs)
     }
 
     /// The marker, if there is one; an error if it is that of another node.

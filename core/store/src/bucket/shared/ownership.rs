@@ -158,7 +158,11 @@ impl Shared {
                     }
                     self.inside.put(&self.inside.marker(), format!("{}\n", row.id).into()).await?;
                     let done = Ownership { previous: None, ..row.clone() };
-                    Ownership::replace(&*self.ledger, Some(row), &done).await.map_err(of_ledger)?;
+                    match Ownership::replace(&*self.ledger, Some(row), &done).await {
+                        // The marker has the id, and garbage collection must be able to make room.
+                        Err(LedgerError::Full) => return Ok(done.id),
+                        replaced => replaced.map_err(of_ledger)?,
+                    }
                 }
                 _ if catch_ups < CATCH_UPS_MAX => {
                     catch_ups += 1;
