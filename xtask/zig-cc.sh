@@ -3,8 +3,9 @@
 for argument; do
     shift
     case $argument in
-        --target=* | -O*) ;;
+        --target=* | -march=* | -O*) ;;
         *) set -- "$@" "$argument" ;;
     esac
 done
-exec "$ZIG" cc -target aarch64-macos -O0 -g0 -fno-sanitize=undefined "$@"
+# For later versions, mimalloc includes a header that only the SDK has.
+exec "$ZIG" cc -DMAC_OS_X_VERSION_MIN_REQUIRED=101400 -target aarch64-macos -O0 -g0 -fno-sanitize=undefined "$@"
