@@ -1,6 +1,6 @@
 //! `cargo xtask bench`: this registry and the peers it finds, interleaved on loopback in one run.
 //!
-//! Every row is measured as often as there are rounds, server after server, and the median is reported: a shared machine drifts, a ratio within one
+//! Every row is measured as often as there are group, rounds, server after server, and the median is reported: a shared machine drifts, a ratio within one
 //! run does not. Server CPU comes from the kernel's own account of the process.
 
 mod chart;
@@ -26,6 +26,7 @@ mod objects;
 mod pieces;
 mod pushes;
 mod report;
+mod results;
 mod rows;
 mod scale;
 mod seed;
@@ -37,6 +38,7 @@ mod volumes;
 
 use std::path::{Path, PathBuf};
 
+use results::Results;
 use table::Table;
 
 type Measure = fn(&Path, &Plan, &mut Table) -> Result<(), String>;
@@ -86,40 +88,55 @@ pub(crate) struct Plan {
     pub(crate) hosts: usize,
     /// Whether to build first. Otherwise the programs in `target/release` are measured as they are.
     pub(crate) builds: bool,
+    /// The titles of the groups to measure.
+    groups: Vec<&'static str>,
     /// Only rows whose name contains this.
     pub(crate) only: String,
 }
 
-/// `cargo xtask bench [rounds=3] [seconds=2] [large_mib=1024] [mbit=50] [hosts=16] [build=yes] [only=WORD] [output=DIR]`.
+/// `cargo xtask bench [group=TITLE,…] [rounds=3] [seconds=2] [large_mib=1024] [mbit=50] [hosts=16] [build=yes] [only=WORD]
+/// [output=DIR]`.
 ///
-/// The output goes to `docs/benchmarks`, or with `only` to `target/bench`: the manual has the figures of one whole run.
+/// Each whole group replaces its earlier figures in `docs/benchmarks`. With `only`, the output goes to `target/bench`.
 pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
     let plan = parse(root, words)?;
+    let mut results = Results::read(&plan.output.join(report::RESULTS))?;
+    if plan.groups.contains(&"Container engines") {
+        engines::wanted(&plan)?;
+    }
+    if plan.groups.contains(&"Object storage") {
+        objects::wanted(&plan)?;
+    }
     if plan.builds {
         driver::build(root)?;
     }
-    std::fs::create_dir_all(&plan.scratch).map_err(|error| format!("{}: {error}", plan.scratch.display()))?;
-    let outcome = measure_all(root, &plan);
-    let removed = std::fs::remove_dir_all(&plan.scratch);
-    let table = outcome?;
-    removed.map_err(|error| format!("{}: {error}", plan.scratch.display()))?;
-    report::write(&plan, &table)?;
-    let failed = table.groups.iter().filter(|group| group.problem.is_some());
-    let failed: Vec<_> = failed.map(|group| group.title).collect();
+    let about_scratch = |error| format!("{}: {error}", plan.scratch.display());
+    let mut failed = Vec::new();
+    for (title, measure) in GROUPS.into_iter().filter(|(title, _)| plan.groups.contains(title)) {
+        let mut table = Table::about_this_machine(&plan);
+        std::fs::create_dir_all(&plan.scratch).map_err(about_scratch)?;
+        let outcome = measure(root, &plan, &mut table);
+        let group = table.into_group(title);
+        // A run takes hours, so a group that fails does not end it. It keeps its earlier figures.
+        if let Err(problem) = outcome {
+            eprintln!("{title}: {problem}");
+            failed.push(title);
+        } else if !group.rows.is_empty() {
+            results.replace(group, &titles());
+            report::write(&plan.output, &results)?;
+        }
+        std::fs::remove_dir_all(&plan.scratch).map_err(about_scratch)?;
+    }
     if failed.is_empty() { Ok(()) } else { Err(format!("these groups failed: {}", failed.join(", "))) }
 }
 
-fn measure_all(root: &Path, plan: &Plan) -> Result<Table, String> {
-    engines::wanted(plan)?;
-    objects::wanted(plan)?;
-    let mut table = Table::about_this_machine(plan);
-    for (title, measure) in GROUPS {
-        // A run takes most of an hour, so a group that fails does not end it.
-        let problem = measure(root, plan, &mut table).err();
-        problem.iter().for_each(|problem| eprintln!("{title}: {problem}"));
-        table.end_group(title, problem);
-    }
-    Ok(table)
+fn titles() -> Vec<&'static str> {
+    GROUPS.iter().map(|(title, _)| *title).collect()
+}
+
+fn title_of(name: &str) -> Result<&'static str, String> {
+    let title = titles().into_iter().find(|title| title.eq_ignore_ascii_case(name.trim()));
+    title.ok_or_else(|| format!("{name:?} is no group; there are {}", titles().join(", ")))
 }
 
 fn parse(root: &Path, words: &[&str]) -> Result<Plan, String> {
@@ -133,6 +150,7 @@ fn parse(root: &Path, words: &[&str]) -> Result<Plan, String> {
         mbit: 50,
         hosts: 16,
         builds: true,
+        groups: titles(),
         only: String::new(),
     };
     for word in words {
@@ -146,11 +164,12 @@ fn parse(root: &Path, words: &[&str]) -> Result<Plan, String> {
             "hosts" => plan.hosts = number()?.clamp(4, 200) as usize,
             "build" if matches!(value, "yes" | "no") => plan.builds = value == "yes",
             "build" => return Err(format!("build={value} is neither yes nor no")),
+            "group" => plan.groups = value.split(',').map(title_of).collect::<Result<_, _>>()?,
             "only" => value.clone_into(&mut plan.only),
             "output" => plan.output = root.join(value),
             _ => {
                 return Err(format!(
-                    "unknown word {key:?}; there are rounds, seconds, large_mib, mbit, hosts, build, only, output"
+                    "unknown word {key:?}; there are group, rounds, seconds, large_mib, mbit, hosts, build, only, output"
                 ));
             }
         }

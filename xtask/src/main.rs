@@ -38,7 +38,7 @@ const USAGE: &str = "usage: cargo xtask <command>
                     platforms: `cross`, then the arm64 binary under qemu
   cross [arm64|macos]  builds for arm64 and checks for macOS, with the oldest Rust that is supported; needs micromamba
   bench [KEY=VALUE]...  this registry against its peers, interleaved; writes docs/benchmarks/; most of an hour with rounds=1;
-                    needs root. rounds=3 seconds=2 large_mib=1024 mbit=50 hosts=16 build=yes only=WORD output=DIR
+                    needs root. group=TITLE,… rounds=3 seconds=2 large_mib=1024 mbit=50 hosts=16 build=yes only=WORD output=DIR
   image             the node as one container image for amd64 and arm64, target/image/dockless.tar, for docker load,
                     podman load and skopeo, and its static binaries beside it; no engine is needed to make them. --json
   package           the node as Debian packages with its service, manual and completions, target/package/

@@ -2,7 +2,8 @@
 
 use std::fmt::Write as _;
 
-use super::table::{Row, number};
+use super::results::Figures;
+use super::table::number;
 
 const WIDTH: usize = 700;
 const BAR_HEIGHT: usize = 14;
@@ -10,7 +11,7 @@ const LABEL_WIDTH: usize = 160;
 const BARS_WIDTH: usize = 460;
 
 /// An SVG of those rows that have figures of more than one server.
-pub(crate) fn svg(rows: &[&Row]) -> String {
+pub(crate) fn svg(rows: &[&Figures]) -> String {
     let mut body = String::new();
     let mut y = 24;
     for row in rows.iter().filter(|row| row.figures.len() > 1) {
@@ -22,19 +23,19 @@ pub(crate) fn svg(rows: &[&Row]) -> String {
     )
 }
 
-fn group(body: &mut String, row: &Row, top: usize) -> usize {
+fn group(body: &mut String, row: &Figures, top: usize) -> usize {
     let _infallible = writeln!(
         body,
         "<text x=\"8\" y=\"{top}\" font-weight=\"bold\">{} ({})</text>",
         escape(&row.name),
-        escape(row.unit)
+        escape(&row.unit)
     );
     let most = row.figures.keys().filter_map(|server| row.median(server)).fold(f64::MIN_POSITIVE, f64::max);
     let mut y = top + 6;
     for server in row.figures.keys() {
         let median = row.median(server).unwrap_or(0.0);
         let width = (median / most * BARS_WIDTH as f64).max(1.0);
-        let fill = if *server == "dockless" { "#1b5e8c" } else { "#b8c4cc" };
+        let fill = if server == "dockless" { "#1b5e8c" } else { "#b8c4cc" };
         let _infallible = writeln!(
             body,
             "<text x=\"{}\" y=\"{}\" text-anchor=\"end\">{}</text><rect x=\"{LABEL_WIDTH}\" y=\"{y}\" width=\"{width:.1}\" height=\"{}\" fill=\"{fill}\"/>\

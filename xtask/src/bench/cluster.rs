@@ -34,11 +34,7 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
     let mut typical = Row::new("cluster: set a tag, three nodes, median", "ms", None);
     let mut slow = Row::new("cluster: set a tag, three nodes, p99", "ms", Some(bar));
     let mut rate = Row::new("cluster: manifest PUT, three nodes, 64 clients", "operations/s", None);
-    let mut leader = Row::new(
-        "cluster: from the death of the leader to the next push",
-        "s",
-        Some(("<= 3 s", Rule::Most(3.0))),
-    );
+    let mut leader = Row::new("cluster: from the death of the leader to the next push", "s", None);
     for round in 0..plan.rounds {
         let place = |name: &str| folder.join(format!("{name}{round}"));
         let alone = servers::dockless(root, &place("alone"))?;

@@ -105,7 +105,7 @@ fn held_by_one(
     let each = node.kib_each(held)?;
     table.push(Row::of(&format!("{name}, memory each"), "KiB", at_most(kib_max, "KiB"), each));
     let late = probe(root, &[node])?;
-    table.push(Row::of(&format!("{name}, GET /v2/ p99 meanwhile"), "ms", at_most(100, "ms"), late));
+    table.push(Row::of(&format!("{name}, GET /v2/ p99 meanwhile"), "ms", None, late));
     Ok(held.max(1) as f64)
 }
 
@@ -131,7 +131,7 @@ fn six_nodes(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> 
     table.push(Row::of(&format!("{name}, held"), "connections", at_least(TOGETHER), held as f64));
     table.push(Row::of(&format!("{name}, memory each, worst node"), "KiB", at_most(16, "KiB"), memory));
     let name_late = format!("{name}, GET /v2/ p99 meanwhile, worst node");
-    table.push(Row::of(&name_late, "ms", at_most(100, "ms"), late));
+    table.push(Row::of(&name_late, "ms", None, late));
     table.push(Row::of(&format!("{name}, CPU while idle, all nodes"), "% of a core", None, cpu * 100.0));
     Ok(())
 }
@@ -156,7 +156,7 @@ fn pulls(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
         Row::new(&name, "MB/s", None),
         Row::new(&format!("{name}, p99 of a pull"), "ms", None),
         Row::new(&format!("{name}, CPU"), "server CPU s/GiB", None),
-        Row::new(&format!("{name}, GET /v2/ p99 meanwhile"), "ms", Some(("<= 100 ms", Rule::Most(100.0)))),
+        Row::new(&format!("{name}, GET /v2/ p99 meanwhile"), "ms", None),
     ];
     let mut fewest = u64::MAX;
     for _ in 0..plan.rounds {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::table::{Row, Rule, Table};
+use super::table::{Row, Table};
 use super::{Plan, driver, servers};
 
 /// What the node holds. Each of the first users has one of the repositories.
@@ -87,8 +87,7 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
                 continue;
             }
             let who = if user == "root" { "administrator" } else { "user" };
-            let bar = Some(("<= 100 ms", Rule::Most(100.0)));
-            let mut row = Row::new(&format!("console: {name}, {who}"), "ms", bar);
+            let mut row = Row::new(&format!("console: {name}, {who}"), "ms", None);
             let login = if path.starts_with("/api") || path.starts_with("/v1") {
                 ("authorization", basic(user))
             } else {

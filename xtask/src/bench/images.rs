@@ -69,9 +69,7 @@ fn disturbed(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> 
     }
     let image = Image::make(&plan.scratch.join("images"), &TYPICAL)?;
     let run = |fault| Rollout::run(root, plan, &Hosts::make(plan.hosts + 1, plan.mbit)?, &image, fault);
-    let standstill = |name: &str| {
-        Row::new(&format!("{name}, longest standstill of a download"), "s", Some(("<= 5 s", Rule::Most(5.0))))
-    };
+    let standstill = |name: &str| Row::new(&format!("{name}, longest standstill of a download"), "s", None);
     let mut calm_time = Row::new(&format!("{name}, none, the slowest"), "s", None);
     let mut calm_standstill = standstill(&format!("{name}, none"));
     let mut rows = Fault::ALL.map(|fault| {

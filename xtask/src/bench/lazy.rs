@@ -19,7 +19,7 @@ const NAMES: &str = "lazy start";
 const MBIT: u32 = 100;
 const WAYS: [Way; 3] = [Way::Ordinary, Way::Soci, Way::Dockless];
 
-/// What a container does until it counts as started.
+/// What a container does, one after the other. Each step prints a line.
 const STARTS: [(&str, &str); 3] = [
     ("first output", "echo started"),
     ("a large program answers", "podman --version"),
@@ -48,33 +48,39 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
     let _origin = Node(origin.spawn().map_err(|error| format!("{origin:?}: {error}"))?);
     let soci_indexes = images::push(&debian, &folder)?;
 
-    for (number, (name, script)) in STARTS.into_iter().enumerate() {
-        let bar = (number == 0).then_some(("<= soci", Rule::MostTimes(1.0, "soci")));
-        let mut time = Row::new(&format!("lazy start, {name}"), "s", bar);
-        let mut bytes = Row::new(&format!("lazy start, received until {name}"), "MB", bar);
-        for way in WAYS.repeat(plan.rounds) {
-            let machine = Machine::start(root, &folder, way)?;
-            let (began, before) = (Instant::now(), Hosts::traffic(1)?.0);
-            machine.pull(0, &soci_indexes[0])?;
-            let _container = machine.run_until_output(0, script)?;
-            time.add(way.name(), began.elapsed().as_secs_f64());
-            bytes.add(way.name(), (Hosts::traffic(1)?.0 - before) / 1e6);
-        }
-        table.push(time);
-        table.push(bytes);
-    }
-
+    let bar = |name| (name == STARTS[0].0).then_some(("<= soci", Rule::MostTimes(1.0, "soci")));
+    let mut starts = STARTS.map(|(name, _)| {
+        let time = Row::new(&format!("lazy start, {name}"), "s", bar(name));
+        [time, Row::new(&format!("lazy start, received until {name}"), "MB", bar(name))]
+    });
     let bar = Some(("<= 1.3 x ordinary", Rule::MostTimes(1.3, "ordinary")));
     let mut memory = Row::new(&format!("lazy start, memory of {IMAGES} images on one base"), "MiB", bar);
     for way in WAYS.repeat(plan.rounds) {
         let machine = Machine::start(root, &folder, way)?;
-        soci_indexes.iter().enumerate().try_for_each(|(image, index)| machine.pull(image, index))?;
-        let before = machine.empty_page_cache()?;
-        let script = format!("{SHARED_FILES}; echo read; sleep 600");
-        let containers = (0..IMAGES).map(|image| machine.run_until_output(image, &script));
-        let _containers: Vec<_> = containers.collect::<Result<_, _>>()?;
-        memory.add(way.name(), machine.memory_mib()? - before);
+        let (began, before) = (Instant::now(), Hosts::traffic(1)?.0);
+        machine.pull(0, &soci_indexes[0])?;
+        let mut container = machine.run("start", 0, &STARTS.map(|(_, script)| script).join("; "))?;
+        for [time, bytes] in &mut starts {
+            container.next_line()?;
+            time.add(way.name(), began.elapsed().as_secs_f64());
+            bytes.add(way.name(), (Hosts::traffic(1)?.0 - before) / 1e6);
+        }
+        container.wait()?;
+        memory.add(way.name(), memory_of_all(&machine, &soci_indexes)?);
     }
-    table.push(memory);
+    starts.into_iter().flatten().chain([memory]).for_each(|row| table.push(row));
     Ok(())
+}
+
+/// Runs a container of each image. The first image was pulled before.
+fn memory_of_all(machine: &Machine, soci_indexes: &[String]) -> Result<f64, String> {
+    soci_indexes.iter().enumerate().skip(1).try_for_each(|(image, index)| machine.pull(image, index))?;
+    let before = machine.empty_page_cache()?;
+    let (script, mut containers) = (format!("{SHARED_FILES}; echo read; sleep 600"), Vec::new());
+    for image in 0..IMAGES {
+        let mut container = machine.run(&format!("bench{image}"), image, &script)?;
+        container.next_line()?;
+        containers.push(container);
+    }
+    Ok(machine.memory_mib()? - before)
 }

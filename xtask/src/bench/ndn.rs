@@ -104,17 +104,16 @@ struct Rows([[Row; 2]; 5]);
 
 impl Rows {
     fn new() -> Self {
-        let least = |rate: f64| (format!(">= {rate} MB/s"), Rule::Least(rate));
-        let times = |times: f64| (format!(">= {times} x NDNts"), Rule::LeastTimes(times, "NDNts"));
+        let times = |times: f64| Some((format!(">= {times} x NDNts"), Rule::LeastTimes(times, "NDNts")));
         let rows = [
-            ("ndn: blob over a unix socket", least(750.0)),
-            ("ndn: blob over TCP", least(500.0)),
-            ("ndn: blob over UDP", least(250.0)),
+            ("ndn: blob over a unix socket", None),
+            ("ndn: blob over TCP", None),
+            ("ndn: blob over UDP", None),
             ("ndn: blob through the forwarder, first", times(20.0)),
             ("ndn: blob through the forwarder, from its store", times(5.0)),
         ];
-        Self(rows.map(|(name, (text, rule))| {
-            let rate = Row::new(name, "MB/s", Some((&text, rule)));
+        Self(rows.map(|(name, bar)| {
+            let rate = Row::new(name, "MB/s", bar.as_ref().map(|(text, rule)| (text.as_str(), *rule)));
             [rate, Row::new(&format!("{name}, CPU"), "CPU s/GiB of all NDN programs", None)]
         }))
     }

@@ -1,11 +1,13 @@
 //! What a run leaves: JSON for machines, Markdown for people, a chart for the eye.
 
 use std::fmt::Write as _;
+use std::path::Path;
 
-use serde_json::{Value, json};
+use super::chart;
+use super::results::{Figures, Group, Results};
+use super::table::number;
 
-use super::table::{Group, Row, Table, number};
-use super::{Plan, chart};
+pub(crate) const RESULTS: &str = "results.json";
 
 /// The rows of the first page and of the chart.
 const HEADLINES: [&str; 9] = [
@@ -20,78 +22,75 @@ const HEADLINES: [&str; 9] = [
     "objects: 4 KiB GET, 64 clients",
 ];
 
-/// Writes `README.md`, `results.md`, `results.json` and `chart.svg` into the output folder.
-pub(crate) fn write(plan: &Plan, table: &Table) -> Result<(), String> {
-    let save = |name: &str, text: String| {
-        let path = plan.output.join(name);
+/// Writes `results.json` into the folder, and the pages that follow from it.
+pub(crate) fn write(folder: &Path, results: &Results) -> Result<(), String> {
+    std::fs::create_dir_all(folder).map_err(|error| error.to_string())?;
+    let json = serde_json::to_string_pretty(results).map_err(|error| error.to_string())?;
+    pages(results).into_iter().chain([(RESULTS, json + "\n")]).try_for_each(|(name, text)| {
+        let path = folder.join(name);
         std::fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()))
-    };
-    std::fs::create_dir_all(&plan.output).map_err(|error| error.to_string())?;
-    save("results.json", format!("{:#}\n", to_json(table)))?;
-    save("results.md", details(table))?;
-    let headlines: Vec<&Row> = table.rows().filter(|row| HEADLINES.contains(&row.name.as_str())).collect();
-    save("README.md", summary(table, &headlines))?;
-    save("chart.svg", chart::svg(&headlines))
+    })
 }
 
-fn to_json(table: &Table) -> Value {
-    let rows: Vec<Value> = table
-        .rows()
-        .map(|row| {
-            json!({"name": row.name, "unit": row.unit, "figures": row.figures, "met": row.met(), "bar": row.bar.as_ref().map(|bar| &bar.text)})
-        })
-        .collect();
-    json!({"about": table.about, "rows": rows})
+fn pages(results: &Results) -> [(&'static str, String); 3] {
+    let rows = results.groups.iter().flat_map(|group| &group.rows);
+    let headlines: Vec<_> = rows.filter(|row| HEADLINES.contains(&row.name.as_str())).collect();
+    [
+        ("results.md", details(results)),
+        ("README.md", summary(&headlines)),
+        ("chart.svg", chart::svg(&headlines)),
+    ]
 }
 
 /// The first page: the headline rows, each beside the best other program.
-fn summary(table: &Table, rows: &[&Row]) -> String {
+fn summary(rows: &[&Figures]) -> String {
     let mut text = String::from(
-        "# Benchmarks\nAll figures are from one run, in which the programs take turns on one machine. Less is better, \
-         unless the unit is per second.\n\n| operation | unit | dockless | best other | program |\n\
+        "# Benchmarks\nThe figures of a row are from one run, in which the programs take turns on one machine. Less is \
+         better, unless the unit is per second.\n\n| operation | unit | dockless | best other | program |\n\
          | --- | --- | ---: | ---: | --- |\n",
     );
     for row in rows {
-        let (other, figure) = best_other(row).map_or(("", None), |(other, figure)| (other, Some(figure)));
-        let (ours, figure) = (number(row.median("dockless")), number(figure));
+        let other = best_other(row).unwrap_or_default();
+        let (ours, figure) = (cell(row, "dockless"), cell(row, other));
         let _infallible = writeln!(text, "| {} | {} | {ours} | {figure} | {other} |", row.name, row.unit);
     }
-    text.push_str("\n![These rows as bars, with all programs](chart.svg)\n\n");
-    for (key, value) in &table.about {
-        let _infallible = writeln!(text, "- {key}: {value}");
-    }
     text.push_str(
-        "\n[All results](results.md), [how they are measured](methods.md), [missed targets](missed.md), and \
+        "\n![These rows as bars, with all programs](chart.svg)\n\n[All results](results.md) with their commits and \
+         machines, [how they are measured](methods.md), [missed targets](missed.md), and \
          [what 100,000 clients need](fleet.md).\n",
     );
     text
 }
 
-fn best_other(row: &Row) -> Option<(&'static str, f64)> {
-    let others = row.figures.keys().filter(|server| !server.starts_with("dockless") && **server != "floor");
-    let others = others.filter_map(|server| Some((*server, row.median(server)?)));
+fn best_other(row: &Figures) -> Option<&str> {
+    let others = row.figures.keys().filter(|server| !server.starts_with("dockless") && *server != "floor");
+    let others = others.filter_map(|server| Some((server.as_str(), row.median(server)?)));
     let sign = if row.unit.ends_with("/s") { -1.0 } else { 1.0 };
-    others.min_by(|(_, one), (_, other)| (sign * one).total_cmp(&(sign * other)))
+    others.min_by(|(_, one), (_, other)| (sign * one).total_cmp(&(sign * other))).map(|(server, _)| server)
 }
 
-fn details(table: &Table) -> String {
+fn details(results: &Results) -> String {
     let mut text = String::from(
-        "# All results\nThe medians of the [run](README.md). [Methods](methods.md) explains the rows and columns.\n",
+        "# All results\nEach figure is the median of its rounds, followed by the lowest and the highest if they differ. \
+         A target is that of the column `dockless`. [Methods](methods.md) explains the rows and columns.\n",
     );
-    for Group { title, rows, problem } in &table.groups {
-        let _infallible = writeln!(text, "\n## {title}");
-        if !rows.is_empty() {
-            text.push_str(&markdown(rows));
-        }
-        if problem.is_some() {
-            text.push_str("\nThis group failed before all of its rows were measured.\n");
-        }
+    for Group { title, about, rows } in &results.groups {
+        let about: Vec<_> = about.iter().map(|(key, value)| format!("{key}: {value}")).collect();
+        let _infallible = write!(text, "\n## {title}\n{}\n<sub>{}</sub>\n", markdown(rows), about.join("; "));
     }
     text
 }
 
-fn markdown(rows: &[Row]) -> String {
-    let mut servers: Vec<&str> = rows.iter().flat_map(|row| row.figures.keys().copied()).collect();
+/// The median with its spread.
+fn cell(row: &Figures, server: &str) -> String {
+    let rounds = || row.figures.get(server).into_iter().flatten().copied();
+    let [median, lowest, highest] =
+        [row.median(server), rounds().reduce(f64::min), rounds().reduce(f64::max)].map(number);
+    if lowest == highest { median } else { format!("{median} ({lowest}–{highest})") }
+}
+
+fn markdown(rows: &[Figures]) -> String {
+    let mut servers: Vec<&String> = rows.iter().flat_map(|row| row.figures.keys()).collect();
     servers.sort_unstable();
     servers.dedup();
     servers.sort_by_key(|server| *server != "dockless");
@@ -105,11 +104,10 @@ fn markdown(rows: &[Row]) -> String {
     for row in rows {
         let _infallible = write!(text, "| {} | {} |", row.name, row.unit);
         for server in &servers {
-            let _infallible = write!(text, " {} |", number(row.median(server)));
+            let _infallible = write!(text, " {} |", cell(row, server));
         }
-        let bar = row.bar.as_ref().map_or("", |bar| &bar.text);
-        let met = row.met().map_or("", |met| if met { "yes" } else { "**no**" });
-        let _infallible = writeln!(text, " {bar} | {met} |");
+        let met = row.met.map_or("", |met| if met { "yes" } else { "**no**" });
+        let _infallible = writeln!(text, " {} | {met} |", row.target.as_deref().unwrap_or_default());
     }
     text
 }
@@ -118,15 +116,34 @@ fn markdown(rows: &[Row]) -> String {
 mod tests {
     use super::*;
 
+    fn row(unit: &str, figures: &[(&str, &[f64])]) -> Figures {
+        let figures =
+            figures.iter().map(|(server, rounds)| ((*server).to_owned(), rounds.to_vec())).collect();
+        Figures { name: "row".to_owned(), unit: unit.to_owned(), figures, target: None, met: None }
+    }
+
     #[test]
     fn the_best_other_has_the_highest_rate_or_the_lowest_cost() {
-        let best = |unit| {
-            let mut row = Row::new("row", unit, None);
-            for (server, figure) in [("dockless alone", 9.0), ("floor", 1.0), ("low", 2.0), ("high", 3.0)] {
-                row.add(server, figure);
-            }
-            best_other(&row)
-        };
-        assert_eq!((best("MB/s"), best("server CPU s/GiB")), (Some(("high", 3.0)), Some(("low", 2.0))));
+        let figures: [(_, &[f64]); 4] =
+            [("dockless alone", &[9.0]), ("floor", &[1.0]), ("low", &[2.0]), ("high", &[3.0])];
+        assert_eq!(best_other(&row("MB/s", &figures)), Some("high"));
+        assert_eq!(best_other(&row("server CPU s/GiB", &figures)), Some("low"));
+    }
+
+    #[test]
+    fn a_median_stands_with_its_spread() {
+        let row = row("s", &[("varying", &[9.0, 1.0, 3.0]), ("steady", &[2.0, 2.001])]);
+        assert_eq!(
+            ["varying", "steady", "absent"].map(|server| cell(&row, server)),
+            ["3.00 (1.00–9.00)", "2.00", ""]
+        );
+    }
+
+    #[test]
+    fn the_pages_of_the_manual_follow_from_the_recorded_figures() {
+        let folder = crate::root().join("docs/benchmarks");
+        for (name, text) in pages(&Results::read(&folder.join(RESULTS)).unwrap()) {
+            assert_eq!(std::fs::read_to_string(folder.join(name)).unwrap(), text, "{name}");
+        }
     }
 }

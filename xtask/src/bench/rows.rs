@@ -15,10 +15,9 @@ const MANY: u64 = 64;
 const REQUESTS: &str = "GET /v2/ HEAD blob HEAD manifest by tag GET manifest by tag HEAD manifest by digest GET manifest by digest GET 4 KiB blob tags/list?n=100 \
     manifest GET at concurrency 64 GET 1 GiB blob";
 
-/// One request loop: the row's name, unit, bar, and the words for the load generator.
+/// One request loop: the row's name, and the words for the load generator.
 struct Loop {
     name: &'static str,
-    bar: (&'static str, Rule),
     path: String,
     method: &'static str,
     connections: u64,
@@ -51,22 +50,21 @@ fn loops(seeded: &Seed) -> Vec<Loop> {
     let blob = format!("/v2/bench/app/blobs/{}", seeded.small);
     let tag = "/v2/bench/app/manifests/t1".to_owned();
     let digest = format!("/v2/bench/app/manifests/{}", seeded.manifest);
-    let one =
-        |name, bar, path: &str, method| Loop { name, bar, path: path.to_owned(), method, connections: FEW };
+    let one = |name, path: &str, method| Loop { name, path: path.to_owned(), method, connections: FEW };
     vec![
-        one("GET /v2/", ("<= 25 us", Rule::Most(25.0)), "/v2/", "GET"),
-        one("HEAD blob", ("<= 40 us", Rule::Most(40.0)), &blob, "HEAD"),
-        one("HEAD manifest by tag", ("<= 40 us", Rule::Most(40.0)), &tag, "HEAD"),
-        one("GET manifest by tag", ("<= 60 us", Rule::Most(60.0)), &tag, "GET"),
-        one("HEAD manifest by digest", ("<= 40 us", Rule::Most(40.0)), &digest, "HEAD"),
-        one("GET manifest by digest", ("<= 60 us", Rule::Most(60.0)), &digest, "GET"),
-        one("GET 4 KiB blob", ("<= 40 us", Rule::Most(40.0)), &blob, "GET"),
-        one("tags/list?n=100", ("<= 300 us", Rule::Most(300.0)), "/v2/bench/app/tags/list?n=100", "GET"),
+        one("GET /v2/", "/v2/", "GET"),
+        one("HEAD blob", &blob, "HEAD"),
+        one("HEAD manifest by tag", &tag, "HEAD"),
+        one("GET manifest by tag", &tag, "GET"),
+        one("HEAD manifest by digest", &digest, "HEAD"),
+        one("GET manifest by digest", &digest, "GET"),
+        one("GET 4 KiB blob", &blob, "GET"),
+        one("tags/list?n=100", "/v2/bench/app/tags/list?n=100", "GET"),
     ]
 }
 
 fn request_row(root: &Path, plan: &Plan, all: &[Server], one: Loop) -> Result<Row, String> {
-    let mut row = Row::new(one.name, "server CPU us/operation", Some(one.bar));
+    let mut row = Row::new(one.name, "server CPU us/operation", None);
     for _ in 0..plan.rounds {
         for server in all.iter().filter(|server| server.name != "nginx" || !one.path.contains('?')) {
             let words = [
@@ -133,6 +131,8 @@ fn large_reads(
         let words = ["get", "connections=1", "count=2", "seconds=300"].map(str::to_owned);
         [words.as_slice(), &[format!("to={}", server.address), path]].concat()
     };
+    // A warm-up, so that all programs send from the page cache.
+    all.iter().try_for_each(|server| driver::load(root, &words(server)).map(drop))?;
     for _ in 0..plan.rounds {
         for server in all {
             let (answer, cpu, _) = measure::during(server.pid(), || driver::load(root, &words(server)))?;

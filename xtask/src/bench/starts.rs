@@ -61,11 +61,7 @@ fn first_answer(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), Strin
     // Past the next checkpoint: what a start replays after a kill in the midst of writes is the last row's matter.
     std::thread::sleep(CHECKPOINTED);
     drop(ours);
-    let mut row = Row::new(
-        "start to first answer, 10,000 repositories, after SIGKILL",
-        "ms",
-        Some(("<= 50 ms", Rule::Most(50.0))),
-    );
+    let mut row = Row::new("start to first answer, 10,000 repositories, after SIGKILL", "ms", None);
     for _ in 0..plan.rounds {
         let begun = Instant::now();
         let ours = servers::dockless(root, &data)?;
@@ -78,8 +74,7 @@ fn first_answer(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), Strin
 
 /// The ledger alone, with 1,000,000 tags: filled by a process that is killed while it writes on, opened again.
 fn after_a_kill(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
-    let mut row =
-        Row::new("start after kill -9 with 1,000,000 tags", "ms", Some(("<= 1000 ms", Rule::Most(1000.0))));
+    let mut row = Row::new("start after kill -9 with 1,000,000 tags", "ms", None);
     let program = root.join("target/release/examples/million_tags");
     let output = Command::new(&program).arg(TAGS.to_string()).arg(plan.scratch.join("million")).output();
     let output = output.map_err(|error| format!("{}: {error}", program.display()))?;

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use super::Plan;
 use super::measure::median;
+use super::results::{Figures, Group};
 
 /// One measured operation over all servers.
 pub(crate) struct Row {
@@ -80,19 +81,9 @@ impl Row {
     }
 }
 
-/// The rows of one subject.
-pub(crate) struct Group {
-    pub(crate) title: &'static str,
-    pub(crate) rows: Vec<Row>,
-    /// Why its remaining rows were not measured.
-    pub(crate) problem: Option<String>,
-}
-
-/// All rows of a run, and where it ran.
+/// The rows of the group that is being measured, and where it runs.
 pub(crate) struct Table {
     pub(crate) about: BTreeMap<&'static str, String>,
-    pub(crate) groups: Vec<Group>,
-    /// The rows of the group that is being measured.
     rows: Vec<Row>,
 }
 
@@ -109,25 +100,29 @@ impl Table {
             ("commit", output("git", &["rev-parse", "--short", "HEAD"])),
             ("date", output("date", &["-u", "+%Y-%m-%d"])),
             (
-                "command",
+                "options",
                 format!(
-                    "cargo xtask bench rounds={} seconds={} large_mib={} mbit={}",
-                    plan.rounds, plan.seconds, plan.large_mib, plan.mbit
+                    "rounds={} seconds={} large_mib={} mbit={} hosts={}",
+                    plan.rounds, plan.seconds, plan.large_mib, plan.mbit, plan.hosts
                 ),
             ),
         ]);
-        Self { about, groups: Vec::new(), rows: Vec::new() }
+        Self { about, rows: Vec::new() }
     }
 
-    /// Makes a group of the rows since the last one.
-    pub(crate) fn end_group(&mut self, title: &'static str, problem: Option<String>) {
-        if !self.rows.is_empty() || problem.is_some() {
-            self.groups.push(Group { title, rows: std::mem::take(&mut self.rows), problem });
+    pub(crate) fn into_group(self, title: &str) -> Group {
+        let figures = |row: Row| Figures {
+            met: row.met(),
+            name: row.name,
+            unit: row.unit.to_owned(),
+            figures: row.figures.into_iter().map(|(server, rounds)| (server.to_owned(), rounds)).collect(),
+            target: row.bar.map(|bar| bar.text),
+        };
+        Group {
+            title: title.to_owned(),
+            about: self.about.into_iter().map(|(key, value)| (key.to_owned(), value)).collect(),
+            rows: self.rows.into_iter().map(figures).collect(),
         }
-    }
-
-    pub(crate) fn rows(&self) -> impl Iterator<Item = &Row> {
-        self.groups.iter().flat_map(|group| &group.rows)
     }
 
     /// Keeps the row and shows it at once, since a run takes minutes.

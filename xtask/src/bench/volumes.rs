@@ -1,16 +1,20 @@
-//! Rows of volumes: fio on one node and on three, beside ext4 on a plain loop device.
+//! Rows of volumes: fio, PostgreSQL and files on one node and on three, beside ext4 on a plain loop device.
+
+mod postgres;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Instant;
 
 use serde_json::Value;
 
+use self::postgres::Postgres;
 use super::servers::{self, Server};
 use super::table::{Row, Rule, Table};
-use super::{Plan, cluster, driver};
+use super::{Plan, cluster, driver, measure};
 
 /// The words that `only=` may be part of.
-const NAMES: &str = "volumes: fio, 4 KiB syncs, random 8 KiB writes";
+const NAMES: &str = "volumes: fio, 4 KiB syncs, random 8 KiB writes, pgbench, files";
 
 const PLAIN: &str = "plain loop device";
 const THREE: &str = "dockless, 3 nodes";
@@ -30,7 +34,7 @@ impl<'a> Place<'a> {
     fn plain(root: &'a Path, folder: &Path) -> Result<Self, String> {
         let (image, directory) = (folder.join("plain.img"), folder.join("plain"));
         let options = "-q -b 4096 -E lazy_itable_init=0,lazy_journal_init=0".split(' ');
-        driver::run(Command::new("mkfs.ext4").args(options).arg(&image).arg("4G"))?;
+        driver::run(Command::new("mkfs.ext4").args(options).arg(&image).arg("8G"))?;
         driver::run(
             Command::new("mount").args(["--mkdir", "-o", "loop,noatime"]).arg(&image).arg(&directory),
         )?;
@@ -39,7 +43,7 @@ impl<'a> Place<'a> {
 
     fn volume(root: &'a Path, name: &'static str, nodes: Vec<Server>) -> Result<Self, String> {
         let place = Self { root, name, directory: nodes[0].data.with_extension("mount"), nodes };
-        place.command(&["create", "data", "--size", "4GiB"])?;
+        place.command(&["create", "data", "--size", "8GiB"])?;
         place.command(&["mount", "data", &place.directory.display().to_string()])?;
         Ok(place)
     }
@@ -103,6 +107,20 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
         Place::volume(root, "dockless", vec![servers::dockless(root, &folder.join("alone"))?])?,
         Place::volume(root, THREE, cluster::three(root, &folder.join("nodes"))?)?,
     ];
+    sync_rows(plan, &places, table)?;
+    scattered_row(&places, table)?;
+    file_rows(plan, &places, table)?;
+    database_row(plan, &places, table)?;
+    let mut row =
+        Row::new("volumes: most memory of the holder", "MiB", Some(("<= 128 MiB", Rule::Most(128.0))));
+    for place in &places[1..] {
+        row.add(place.name, measure::status_number(place.nodes[0].pid(), "VmHWM")? / 1024.0);
+    }
+    table.push(row);
+    Ok(())
+}
+
+fn sync_rows(plan: &Plan, places: &[Place<'_>], table: &mut Table) -> Result<(), String> {
     for (jobs, name) in [(1, "volumes: 4 KiB syncs, one job"), (8, "volumes: 4 KiB syncs, eight jobs")] {
         let bar = (">= 0.7 x plain loop device", Rule::LeastTimes(0.7, PLAIN));
         let mut row = Row::new(name, "operations/s", Some(bar));
@@ -115,6 +133,10 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
         }
         table.push(row);
     }
+    Ok(())
+}
+
+fn scattered_row(places: &[Place<'_>], table: &mut Table) -> Result<(), String> {
     let name = "volumes: random 8 KiB writes, disk writes of the busiest node";
     let mut row = Row::new(name, "x the bytes written", Some(("<= 4", Rule::Most(4.0))));
     for place in &places[1..] {
@@ -124,6 +146,42 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
         place.fio(&format!("{file} --rw=randwrite --bs=8k --fdatasync=32 --io_size={SCATTERED_BYTES}"))?;
         let added = place.written()?.into_iter().zip(before).map(|(after, before)| after - before);
         row.add(place.name, added.fold(0.0, f64::max) / f64::from(SCATTERED_BYTES));
+    }
+    table.push(row);
+    Ok(())
+}
+
+fn file_rows(plan: &Plan, places: &[Place<'_>], table: &mut Table) -> Result<(), String> {
+    let bar = Some(("<= 1.5 x plain loop device", Rule::MostTimes(1.5, PLAIN)));
+    let mut small = Row::new("volumes: /usr/include copied and synced", "s", bar);
+    let mut large = Row::new("volumes: 256 MiB written and synced", "s", bar);
+    for round in 0..plan.rounds {
+        for place in places {
+            let began = Instant::now();
+            let script = format!("cp -r /usr/include include{round}; sync -f .");
+            driver::run(Command::new("sh").args(["-ec", &script]).current_dir(&place.directory))?;
+            small.add(place.name, began.elapsed().as_secs_f64());
+            let began = Instant::now();
+            place.fio(&format!("--name=large{round} --size=256m --rw=write --bs=1m --end_fsync=1"))?;
+            large.add(place.name, began.elapsed().as_secs_f64());
+        }
+    }
+    table.push(small);
+    table.push(large);
+    Ok(())
+}
+
+fn database_row(plan: &Plan, places: &[Place<'_>], table: &mut Table) -> Result<(), String> {
+    let bar = Some((">= 0.7 x plain loop device", Rule::LeastTimes(0.7, PLAIN)));
+    let mut row = Row::new("volumes: pgbench, 1 GiB, four clients", "transactions/s", bar);
+    let databases =
+        places.iter().map(|place| Postgres::fill(&place.directory)).collect::<Result<Vec<_>, _>>()?;
+    // The compaction of the new tables would use the same cores and disk.
+    places[1..].iter().try_for_each(|place| place.written().map(drop))?;
+    for _ in 0..plan.rounds {
+        for (place, database) in places.iter().zip(&databases) {
+            row.add(place.name, database.transactions_per_second(5 * plan.seconds)?);
+        }
     }
     table.push(row);
     Ok(())

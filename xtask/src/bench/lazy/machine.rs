@@ -1,8 +1,8 @@
 //! An empty machine with containerd, on host 1. It has its own mounts and processes, which end with it.
 
-use std::io::{BufRead as _, BufReader};
+use std::io::{BufRead as _, BufReader, Lines};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use crate::bench::driver;
@@ -68,7 +68,7 @@ pub(super) struct Machine {
     way: Way,
     path: String,
     folder: PathBuf,
-    first: Node,
+    first: Running,
 }
 
 impl Machine {
@@ -86,12 +86,15 @@ impl Machine {
         let mut boot = Hosts::within(1, "unshare");
         boot.args(["--mount", "--pid", "--kill-child", "--mount-proc", "bash", "-ec", BOOT])
             .current_dir(&folder);
-        let first = first_line(boot.env_clear().env("PATH", &path).env("SNAPSHOTTER", way.snapshotter()))?;
+        let mut first =
+            Running::start(boot.env_clear().env("PATH", &path).env("SNAPSHOTTER", way.snapshotter()))?;
+        first.next_line()?;
         Ok(Self { way, path, folder, first })
     }
 
     fn command(&self, program: &str) -> Command {
-        let (mut command, spaces) = (Command::new("nsenter"), format!("/proc/{}/ns", self.first.0.id()));
+        let (mut command, spaces) =
+            (Command::new("nsenter"), format!("/proc/{}/ns", self.first.process.0.id()));
         command.args([format!("--net={spaces}/net"), format!("--mount={spaces}/mnt")]);
         command
             .args([&format!("--pid={spaces}/pid_for_children"), program])
@@ -127,11 +130,10 @@ impl Machine {
         driver::run(self.command(words[0]).args(&words[1..]).arg(self.image(image)).stdout(Stdio::null()))
     }
 
-    /// Starts a container, and waits for the first line of its script.
-    pub(super) fn run_until_output(&self, image: usize, script: &str) -> Result<Node, String> {
+    pub(super) fn run(&self, name: &str, image: usize, script: &str) -> Result<Running, String> {
         let mut run = self.command("ctr");
         run.args(["run", "--rm", "--cgroup=", "--snapshotter", self.way.snapshotter(), &self.image(image)]);
-        first_line(run.args([&format!("bench{image}"), "sh", "-c", script]))
+        Running::start(run.args([name, "sh", "-ec", script]))
     }
 
     /// Waits until the background downloads have ended, and empties the page cache. Returns what is left, in MiB.
@@ -163,10 +165,27 @@ impl Machine {
     }
 }
 
-/// Starts a program, and waits for the first line of its output.
-fn first_line(command: &mut Command) -> Result<Node, String> {
-    let spawned = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
-    let mut program = Node(spawned.map_err(|error| format!("{command:?}: {error}"))?);
-    let line = program.0.stdout.as_mut().and_then(|output| BufReader::new(output).lines().next()?.ok());
-    line.map(|_| program).ok_or_else(|| format!("{command:?} printed nothing"))
+/// A program that ends when this is dropped.
+pub(super) struct Running {
+    process: Node,
+    command: String,
+    lines: Lines<BufReader<ChildStdout>>,
+}
+
+impl Running {
+    fn start(command: &mut Command) -> Result<Self, String> {
+        let spawned = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
+        let mut process = Node(spawned.map_err(|error| format!("{command:?}: {error}"))?);
+        let lines = BufReader::new(process.0.stdout.take().ok_or("no output")?).lines();
+        Ok(Self { process, command: format!("{command:?}"), lines })
+    }
+
+    pub(super) fn next_line(&mut self) -> Result<String, String> {
+        self.lines.next().and_then(Result::ok).ok_or_else(|| format!("{} printed too little", self.command))
+    }
+
+    pub(super) fn wait(mut self) -> Result<(), String> {
+        let status = self.process.0.wait().map_err(|error| error.to_string())?;
+        if status.success() { Ok(()) } else { Err(format!("{}: {status}", self.command)) }
+    }
 }
