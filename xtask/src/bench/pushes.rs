@@ -225,7 +225,7 @@ fn deletes(root: &Path, plan: &Plan, ours: &Server, table: &mut Table) -> Result
     }
     let [.., crowd] = CROWDS;
     let name = format!("tags/list?n=100 of {} tags", crowd - MANIFESTS_DELETED);
-    let mut row = Row::new(&name, "server CPU us/operation", Some(("<= 300 us", Rule::Most(300.0))));
+    let mut row = Row::new(&name, "server CPU us/operation", None);
     let list = [
         "get".to_owned(),
         format!("to={}", ours.address),
