@@ -562,7 +562,7 @@ impl Accounts {
                 return Err(AccountError::Exists(format!("{owner} has a token {name} already")));
             }
             if key.is_some() && directory.tokens.values().any(|token| token.record.hash == hash) {
-                return Err(AccountError::Exists("another token has this key already: delete that one first".into()));
+                return Err(AccountError::Exists("another token has this key already: its owner or an administrator must delete that one".into()));
             }
             let token = Token {
                 owner: owner.clone(),

@@ -5,11 +5,12 @@ mod search;
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Arc;
 
 use dockless_meta::View;
 use dockless_oci::{Reference, RepositoryName, Tag};
 use dockless_runtime::BoxFuture;
+use tokio::sync::Mutex;
 
 use self::index::{Index, Place};
 use self::search::Search;
@@ -61,6 +62,8 @@ pub struct Listed {
     pub name: RepositoryName,
     /// When its newest tag was set, in milliseconds since 1970.
     pub pushed_ms: Option<u64>,
+    /// The number of its tags without those of signatures, if the index has all of them.
+    pub tags: Option<usize>,
     /// Its newest tags, without those of signatures. None if the caller may not pull.
     pub newest: Vec<Tag>,
     /// The first images that the search found in it.
@@ -78,7 +81,7 @@ impl Listed {
     /// A repository of which only the name is known.
     fn named(name: RepositoryName) -> Self {
         let place = (Reverse(0), name.clone());
-        Self { name, pushed_ms: None, newest: Vec::new(), found: Vec::new(), place }
+        Self { name, pushed_ms: None, tags: None, newest: Vec::new(), found: Vec::new(), place }
     }
 }
 
@@ -92,8 +95,8 @@ fn parse_cursor(text: &str) -> Option<Place> {
 }
 
 /// The index, which the first list builds.
-#[derive(Default)]
-pub(crate) struct Listing(Mutex<Index>);
+#[derive(Clone, Default)]
+pub(crate) struct Listing(Arc<Mutex<Index>>);
 
 /// One page that is read from the index.
 struct Request {
@@ -153,7 +156,8 @@ impl Request {
             Default::default()
         };
         let pushed_ms = Some(entry.pushed_ms()).filter(|ms| *ms > 0);
-        Ok(Some(Listed { name: name.clone(), pushed_ms, newest, found, place: place.clone() }))
+        let tags = (!entry.has_older).then(|| entry.tags().count());
+        Ok(Some(Listed { name: name.clone(), pushed_ms, tags, newest, found, place: place.clone() }))
     }
 }
 
@@ -184,11 +188,10 @@ impl Registry {
             pulls.retain(|name, _| caller.may(name, Action::Pull));
             let request =
                 Request { caller: caller.clone(), query: query.clone(), pulls, limit, after: after.clone() };
-            let (listing, local) = (self.listing.clone(), self.local.clone());
+            // Lists wait here, and not in the threads for blocking work, which pushes and pulls need.
+            let mut index = self.listing.0.clone().lock_owned().await;
+            let view = self.local.view()?;
             let read = move || -> Result<_, Error> {
-                // An update that was interrupted is repeated, so the index is valid even after a panic.
-                let mut index = listing.0.lock().unwrap_or_else(PoisonError::into_inner);
-                let view = local.view()?;
                 index.update(&view)?;
                 request.read(&index, &view)
             };

@@ -110,7 +110,7 @@ async fn read(
     let usage = local.snapshot()?.usage(name).map_err(Error::from)?;
     Ok(Some(Row {
         visibility,
-        tags: usage.tags,
+        tags: listed.tags.map_or(usage.tags, |tags| tags as u64),
         bytes: (usage.manifests > 0).then_some(usage.bytes),
         pulls: may_pull.then(|| local.pull_count(name, None).count),
         tag: current.map(|(tag, _)| tag),

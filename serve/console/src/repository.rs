@@ -21,7 +21,7 @@ pub(super) async fn show(
 ) -> Result<Response<ResponseBody>, ApiError> {
     let call = &visit.call;
     call.require(name, Action::Pull)?;
-    let table = tags::section(visit, name).await?;
+    let (table, total) = Box::pin(tags::section(visit, name)).await?;
     let shown = overview(call, name).await?;
     let current = shown.tag.as_ref().map(|tag| ImageName::tagged(name, tag));
     let kind = shown.current.as_ref().map_or(IMAGE, |details| &details.about.kind);
@@ -30,7 +30,7 @@ pub(super) async fn show(
         h1 { (name) }
         p class="facts" {
             @if shown.current.is_some() { span class="name" { (kind) } }
-            span { (count(shown.tags, "tag")) }
+            span { (count(total.unwrap_or(shown.tags), "tag")) }
             span { (count(shown.manifests, "manifest")) }
             span { (size(shown.bytes)) }
             @if let Some(current) = &current {

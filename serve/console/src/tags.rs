@@ -46,12 +46,19 @@ struct Facts {
     trust: TrustReport,
 }
 
-/// The section with the filter, the table and the link to its next page.
-pub(super) async fn section(visit: &Visit<'_>, name: &RepositoryName) -> Result<Markup, ApiError> {
+/// The section with the filter, the table and the link to its next page. With it comes the number of tags without those of
+/// signatures, if all were read.
+pub(super) async fn section(
+    visit: &Visit<'_>,
+    name: &RepositoryName,
+) -> Result<(Markup, Option<u64>), ApiError> {
     let call = &visit.call;
     let after = call.query.get("after").filter(|after| !after.is_empty());
     let filter = call.query.get("q").unwrap_or_default().trim();
     let tags = call.registry.newest_tags(&call.context(name), filter, READ_MAX, after).await?;
+    let is_whole = after.is_none() && filter.is_empty() && tags.next.is_none();
+    let total =
+        is_whole.then(|| tags.items.iter().filter(|tag| signature_subject(tag).is_none()).count() as u64);
     // A list must not wait for sources, nor download from them.
     let local = call.registry.with_sources(Vec::new());
     let read = {
@@ -68,7 +75,7 @@ pub(super) async fn section(visit: &Visit<'_>, name: &RepositoryName) -> Result<
         rows.push((image, facts));
     }
     let path = repository_path(name);
-    Ok(html! {
+    let content = html! {
         div class="row apart" id="tags" {
             h2 { "Tags" }
             form class="search" action={ (path) "#tags" } {
@@ -93,7 +100,8 @@ pub(super) async fn section(visit: &Visit<'_>, name: &RepositoryName) -> Result<
                 a class="button" rel="next" href={ (with_query(&path, &[("q", filter), ("after", next)])) "#tags" } { "Older" }
             }
         }
-    })
+    };
+    Ok((content, total))
 }
 
 /// Groups a page of tags by image. An image is listed where its first tag is, so it is on one page only. Blocks.
@@ -104,8 +112,13 @@ fn group(
     filter: &str,
 ) -> Result<Page<Image>, Error> {
     let view = registry.snapshot()?;
-    let (mut items, mut firsts) = (Vec::<Image>::new(), HashMap::new());
-    for tag in tags.items.into_iter().filter(|tag| signature_subject(tag).is_none()) {
+    // A signature whose image is not in the repository keeps its row, as it could not be seen otherwise.
+    let is_attached = |tag: &Tag| {
+        signature_subject(tag)
+            .is_some_and(|subject| view.manifest_head(name, &subject).is_ok_and(|head| head.is_some()))
+    };
+    let (mut items, mut firsts) = (Vec::<Image>::new(), HashMap::<Digest, Tag>::new());
+    for tag in tags.items.into_iter().filter(|tag| !is_attached(tag)) {
         let digest = view.tag(name, &tag)?;
         let mut all = vec![(0, tag.clone())];
         if let Some(digest) = &digest {
@@ -113,7 +126,7 @@ fn group(
                 continue;
             }
             let mut others = view.tags_of(name, digest, READ_MAX)?;
-            others.retain(|other| *other != tag && signature_subject(other).is_none());
+            others.retain(|other| *other != tag && !is_attached(other));
             let dated = |one: Tag| Ok::<_, Error>((view.tagged_since(name, &one, digest)?.unwrap_or(0), one));
             all = others.into_iter().chain([tag.clone()]).map(dated).collect::<Result<_, _>>()?;
             all.sort_by_cached_key(|(ms, one)| {
