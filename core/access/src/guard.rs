@@ -81,13 +81,16 @@ impl Guard {
             return self.login_workload(user, password).await;
         }
         // A directory ignores the case of names.
-        let attempt = self.throttle.admit(address, &user.to_lowercase()).await?;
+        let lower_case = user.to_lowercase();
+        let attempt = self.throttle.admit(address, &lower_case).await?;
         let (file, directory) = (self.file().await, self.accounts.current().await);
         // The directory never gets the password of a user of this node.
-        let has_own_password = file.hash(user).is_some()
-            || directory
-                .account(user)
-                .is_some_and(|one| one.password.is_some() && one.ldap_subject().is_none());
+        let has_own_password = [user, &lower_case].into_iter().any(|name| {
+            file.hash(name).is_some()
+                || directory
+                    .account(name)
+                    .is_some_and(|one| one.password.is_some() && one.ldap_subject().is_none())
+        });
         let ldap = self.rules.load().ldap.clone();
         if let Some(ldap) = ldap.filter(|_| !has_own_password) {
             let answer = Box::pin(self.login_by_ldap(&ldap, user, password)).await;

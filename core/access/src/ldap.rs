@@ -27,7 +27,7 @@ use crate::secret_file::SecretSource;
 /// The most connections at once. Each serves one request, and takes some milliseconds.
 const CONNECTIONS_MAX: usize = 16;
 
-/// How long a request waits for its turn. docker gives up after 15 s.
+/// How long a request waits for its turn, and goes on to further servers. docker gives up after 15 s.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// How long requests fail at once after all servers have failed, so that they do not queue up behind timeouts.
@@ -142,6 +142,7 @@ impl Ldap {
             return Ok(Found::Nobody);
         }
         let clock = &*self.runtime.clock;
+        let until = clock.monotonic() + WAIT_MAX;
         let permit = timeout(clock, WAIT_MAX, self.permits.acquire()).await;
         let Ok(Ok(_permit)) = permit else {
             return Err(Refusal::Unavailable("too many requests are waiting for the LDAP directory"));
@@ -163,6 +164,9 @@ impl Ldap {
                     tracing::warn!(server = server.url, %error, "an LDAP server cannot be used; if no other can, its users get 503");
                     self.preferred.store((position + 1) % count, Ordering::Relaxed);
                 }
+            }
+            if clock.monotonic() > until {
+                break;
             }
         }
         *self.failed_at() = Some(clock.monotonic());

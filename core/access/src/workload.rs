@@ -115,11 +115,11 @@ pub(crate) fn is_token(password: &str) -> bool {
 impl Guard {
     /// The robot `user`, if it accepts the token. The login ends when the token expires.
     pub(crate) async fn login_workload(&self, user: &str, token: &str) -> Result<Caller, Refusal> {
-        let unreadable = Refusal::Workload("it cannot be read, or lacks `iss`, `aud` or `exp`");
+        let unreadable = || Refusal::Workload("it cannot be read, or lacks `iss`, `aud` or `exp`");
         let jwt =
-            Jwt::split(token.trim_end()).filter(|_| token.len() <= TOKEN_BYTES_MAX).ok_or(unreadable)?;
-        let validity: Validity = jwt::decode(jwt.claims).ok_or(unreadable)?;
-        let claims: Map<String, Value> = jwt::decode(jwt.claims).ok_or(unreadable)?;
+            Jwt::split(token.trim_end()).filter(|_| token.len() <= TOKEN_BYTES_MAX).ok_or_else(unreadable)?;
+        let validity: Validity = jwt::decode(jwt.claims).ok_or_else(unreadable)?;
+        let claims: Map<String, Value> = jwt::decode(jwt.claims).ok_or_else(unreadable)?;
         let directory = self.accounts.current().await;
         let robot = directory.robot(user, self.runtime.clock.unix_ms());
         let workload = robot.as_ref().and_then(|robot| robot.record.workload.as_ref());

@@ -8,6 +8,7 @@ use dockless_oci::hex;
 use super::{AccountError, Token};
 use crate::access::Access;
 use crate::caller::Caller;
+use crate::error::Refusal;
 
 /// What precedes the key in the format of SSH (RFC 8709, section 4).
 const SSH_HEAD: &[u8] = b"\0\0\0\x0bssh-ed25519\0\0\0\x20";
@@ -53,12 +54,12 @@ impl Token {
 impl Access {
     /// The caller with the token of this key, whose signature was checked. Two members of a swarm can each accept the
     /// key for another token; then it counts for neither.
-    pub async fn holder_of_key(&self, key: &PublicKey) -> Option<Caller> {
-        let (guard, stored) = (self.guard()?, key.stored());
+    pub async fn holder_of_key(&self, key: &PublicKey) -> Result<Caller, Refusal> {
+        let (guard, stored) = (self.guard().ok_or(Refusal::Invalid)?, key.stored());
         let directory = guard.accounts.current().await;
         let tokens = directory.tokens.iter().filter(|(_, token)| token.record.hash == stored);
         let ids: Vec<String> = tokens.map(|(id, _)| id.clone()).collect();
-        let [id] = ids.as_slice() else { return None };
+        let [id] = ids.as_slice() else { return Err(Refusal::Invalid) };
         guard.holder_of_token(id).await
     }
 }

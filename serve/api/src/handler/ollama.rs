@@ -116,11 +116,11 @@ impl Handler {
         if signed_s.abs_diff(self.runtime.clock.unix_ms() / 1000) > CLOCK_DIFFERENCE_MAX_S {
             return Err(refused("the clocks of ollama and the registry differ by more than five minutes"));
         }
-        self.access.holder_of_key(key).await.ok_or_else(|| {
-            refused(
+        self.access.holder_of_key(key).await.map_err(|refusal| {
+            dockless_common::auth::token::postponed(&refusal).unwrap_or_else(|| refused(
                 "the key of this ollama belongs to no valid token: add it in the console, or with `dockless token add NAME \
                  --key ~/.ollama/id_ed25519.pub`",
-            )
+            ))
         })
     }
 
