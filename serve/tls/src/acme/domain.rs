@@ -29,6 +29,11 @@ const RETRY_MAX: Duration = Duration::from_secs(4 * 3600);
 /// The waits after failed orders. Authorities limit failed challenges to a few in an hour.
 const RETRIES: Backoff = Backoff::new(Duration::from_secs(60), RETRY_MAX);
 
+/// After so many failed orders, a restart ends the wait only `RESTART_WAIT` after the last. A node in a restart loop thus
+/// stays within the limit of Let's Encrypt, five failures in an hour.
+const FREE_FAILURES: u32 = 5;
+const RESTART_WAIT: Duration = Duration::from_secs(12 * 60);
+
 /// A short-lived certificate gets at least this many attempts in the last third of its lifetime.
 const ATTEMPTS_MIN: u32 = 10;
 
@@ -87,10 +92,14 @@ impl Domain {
                 runtime: runtime.clone(),
                 client: client.clone(),
                 known: Mutex::default(),
-                is_urgent: AtomicBool::new(true),
+                is_urgent: AtomicBool::new(false),
             };
             // `keep_renewed` reads again, and reports the error.
             let _ = domain.read();
+            let is_in_loop = domain.known().state.failure.as_ref().is_some_and(|failure| {
+                failure.count >= FREE_FAILURES && domain.now_ms() < later(failure.at_ms, RESTART_WAIT)
+            });
+            domain.is_urgent.store(!is_in_loop, Ordering::Relaxed);
             domain
         };
         Ok(names.into_iter().map(open).collect())
@@ -253,6 +262,7 @@ impl Domain {
             state.failure = error.as_ref().map(|error| FailedOrders {
                 count: earlier.saturating_add(1),
                 cause: error.to_string(),
+                at_ms: now_ms,
                 retry_ms: later(now_ms, RETRIES.delay(earlier).min(longest)),
             });
             (is_holder || issued.is_some()).then_some(())

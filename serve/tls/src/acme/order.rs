@@ -27,6 +27,9 @@ const REQUEST_MAX: Duration = Duration::from_secs(30);
 /// The largest response. A chain of certificates has a few kilobytes, and must fit into a row.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
+/// How much of the authority's explanation is shown.
+const DETAIL_CHARS_MAX: usize = 500;
+
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.3).timeout(ORDER_MAX);
 
 /// Why an order gave no certificate.
@@ -68,7 +71,8 @@ impl From<Error> for OrderError {
 }
 
 fn detail(problem: &Problem) -> String {
-    problem.detail.clone().unwrap_or_else(|| problem.to_string()).replace(char::is_control, " ")
+    let text = problem.detail.clone().unwrap_or_else(|| problem.to_string());
+    text.replace(char::is_control, " ").chars().take(DETAIL_CHARS_MAX).collect()
 }
 
 /// The connection to an authority.

@@ -42,6 +42,7 @@ pub(super) struct FailedOrders {
     pub(super) count: u32,
     /// Why the last one failed.
     pub(super) cause: String,
+    pub(super) at_ms: u64,
     pub(super) retry_ms: u64,
 }
 

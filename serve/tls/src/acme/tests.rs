@@ -147,6 +147,17 @@ fn a_reload_or_restart_ends_the_wait_once() {
 }
 
 #[test]
+fn a_restart_loop_does_not_order_at_each_start() {
+    let members = Members::new();
+    for _ in 0..5 {
+        members.order(&members.start("a", DIRECTORY), Err(OrderError::Timeout));
+    }
+    assert!(members.claim(&members.start("a", DIRECTORY)).is_none());
+    members.pass(12 * MINUTE_MS);
+    assert!(members.claim(&members.start("a", DIRECTORY)).is_some());
+}
+
+#[test]
 fn the_order_of_a_lost_member_is_taken_over() {
     let members = Members::new();
     let [a, b] = ["a", "b"].map(|member| members.start(member, DIRECTORY));
