@@ -44,10 +44,12 @@ pub(crate) struct LdapCache {
     salt: String,
     /// The account that a name and password led to; `None` for a wrong password. A client that repeats one would
     /// otherwise make the directory lock the person out.
-    passwords: Lru<Digest, (Option<Arc<(String, User)>>, Duration)>,
+    passwords: Lru<Digest, (Option<NamedAccount>, Duration)>,
     /// By subject. Locked while the directory is asked, so that concurrent requests ask once.
     checks: Lru<String, Arc<Mutex<Option<Check>>>>,
 }
+
+type NamedAccount = Arc<(String, User)>;
 
 #[derive(Clone, Copy)]
 struct Check {
