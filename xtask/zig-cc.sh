@@ -8,4 +8,4 @@ for argument; do
     esac
 done
 # For later versions, mimalloc includes a header that only the SDK has.
-exec "$ZIG" cc -DMAC_OS_X_VERSION_MIN_REQUIRED=101400 -target aarch64-macos -O0 -g0 -fno-sanitize=undefined "$@"
+exec "$ZIG" cc -DMAC_OS_X_VERSION_MIN_REQUIRED=101400 -target aarch64-macos -mcpu=apple_m1 -O0 -g0 -fno-sanitize=undefined "$@"
