@@ -57,7 +57,9 @@ fn cargo(root: &Path) -> Result<Program, String> {
 /// Installs packages of conda-forge into a folder of the tools, unless it has them.
 fn install(root: &Path, name: &str, packages: &[String]) -> Result<PathBuf, String> {
     let folder = target(root)?.join("tools").join(name);
-    if !folder.join("bin").exists() {
+    // micromamba writes it last, so an interrupted installation is repeated.
+    let history = std::fs::read_to_string(folder.join("conda-meta/history")).unwrap_or_default();
+    if history.is_empty() {
         Program::new("micromamba", "micromamba, which installs Rust and zig for other systems")
             .arguments(["create", "--quiet", "--yes", "--channel=conda-forge", "--prefix"])
             .arguments([&folder])

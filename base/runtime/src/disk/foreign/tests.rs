@@ -59,7 +59,7 @@ fn only_regular_files_are_opened() {
     let at = |name: &str| place.path().join("r").join(name);
     symlink("usr/lib/so", at("link")).unwrap();
     symlink("loop", at("loop")).unwrap();
-    rustix::fs::mknodat(rustix::fs::CWD, at("pipe"), FileType::Fifo, Mode::RUSR, 0).unwrap();
+    rustix::fs::mknodat(rustix::fs::CWD, at("pipe"), FileType::Fifo, rustix::fs::Mode::RUSR, 0).unwrap();
     let _socket = std::os::unix::net::UnixListener::bind(at("socket")).unwrap();
     for name in ["link", "loop/x", "pipe", "socket", "usr", "/", "."] {
         assert_eq!(read(&root, name), Err(io::ErrorKind::InvalidData), "{name}");
@@ -105,7 +105,7 @@ fn a_root_must_be_a_directory() {
 fn files_of_any_type_are_found_without_opening_them() {
     let (place, root) = root_beside_secret();
     let at = |name: &str| place.path().join("r").join(name);
-    rustix::fs::mknodat(rustix::fs::CWD, at("pipe"), FileType::Fifo, Mode::RUSR, 0).unwrap();
+    rustix::fs::mknodat(rustix::fs::CWD, at("pipe"), FileType::Fifo, rustix::fs::Mode::RUSR, 0).unwrap();
     symlink("../secret", at("link")).unwrap();
     assert!(root.exists(Path::new("usr/lib")).unwrap());
     assert!(root.exists(Path::new("pipe")).unwrap());
