@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dockless_cluster::Cluster;
 use dockless_meta::Ledger as _;
-use dockless_runtime::Runtime;
+use dockless_runtime::{Job, Runtime};
 use dockless_store::BucketStore;
 
 use super::Context;
@@ -29,6 +29,15 @@ struct Upkeep {
     runtime: Runtime,
     bucket: Weak<BucketStore>,
     cluster: Weak<Cluster>,
+}
+
+/// Ends the reading of the tables when its task is dropped, which the stop would wait for otherwise.
+struct CancelledAtStop(Job);
+
+impl Drop for CancelledAtStop {
+    fn drop(&mut self) {
+        self.0.cancel();
+    }
 }
 
 /// Starts the work; it ends with the node.
@@ -63,8 +72,8 @@ impl Upkeep {
             if saved == Some(index) || (bucket.is_shared() && !cluster.delivers()) {
                 continue;
             }
-            let _job = self.runtime.job("saving of the metadata into the bucket");
-            match Box::pin(bucket.save_metadata(&*ledger, &scratch)).await {
+            let job = CancelledAtStop(self.runtime.job("saving the metadata into the bucket"));
+            match Box::pin(bucket.save_metadata(&*ledger, &scratch, &job.0)).await {
                 Ok(index) => saved = Some(index),
                 Err(error) => {
                     tracing::warn!(%error, "cannot save the metadata into the bucket; a recovery would get an older state");

@@ -46,6 +46,9 @@ pub trait Membership: Send + Sync {
     /// The name of the node, if it is in one.
     fn name(&self) -> Option<String>;
 
+    /// Whether this node does what one member does for all.
+    fn leads(&self) -> bool;
+
     /// Whether all members are known to have this node's retention rules and immutable tags.
     fn shares_retention(&self) -> bool;
 

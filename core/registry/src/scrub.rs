@@ -9,7 +9,7 @@ use std::time::Duration;
 use dockless_oci::Digest;
 use dockless_runtime::disk::{read_file, write_file_durable};
 use dockless_runtime::{Runtime, Shutdown};
-use dockless_store::StoreError;
+use dockless_store::{Sharing, StoreError};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
@@ -136,9 +136,11 @@ impl Scrubber {
         job.begin_step("blobs verified", Some(self.local.view()?.totals()?.blobs));
         job.advance(usize::try_from(status.blobs).unwrap_or(0));
         loop {
-            let page = self.local.view()?.blobs(status.after.as_ref(), NOTED_EVERY)?;
-            if page.is_empty() {
-                break;
+            let mut page = self.local.view()?.blobs(status.after.as_ref(), NOTED_EVERY)?;
+            let Some((last, _)) = page.last().cloned() else { break };
+            // One member downloads what all share.
+            if self.local.membership().is_some_and(|membership| !membership.leads()) {
+                page.retain(|(digest, _)| self.local.blobs.sharing(digest) != Sharing::Stored);
             }
             let mut small = self.read_small(&page).await;
             for (digest, _) in page {
@@ -157,6 +159,7 @@ impl Scrubber {
                 job.advance(1);
                 status.after = Some(digest);
             }
+            status.after = Some(last);
             self.write_status(&status).await?;
         }
         status.finished_ms = Some(self.local.runtime.clock.unix_ms());

@@ -127,6 +127,10 @@ impl Membership for Cluster {
         member.members().nodes.get(&member.id).map(|node| node.name.clone())
     }
 
+    fn leads(&self) -> bool {
+        self.delivers()
+    }
+
     fn shares_retention(&self) -> bool {
         let Some(member) = self.member() else { return true };
         let own = &member.profile().policy;

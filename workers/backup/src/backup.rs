@@ -293,12 +293,16 @@ impl Origin {
                         progress(*size);
                         Ok(0)
                     } else if self.is_in_bucket(disk, digest) {
-                        progress(*size);
-                        lock().1.blobs_in_bucket += 1;
-                        continue;
+                        Err(CopyError::Origin("it has no file".to_owned()))
                     } else {
                         self.copy_blob(disk, digest, &path, progress).map(|()| *size)
                     };
+                // Also one that has moved there just now.
+                if matches!(new_bytes, Err(CopyError::Origin(_))) && self.is_in_bucket(disk, digest) {
+                    progress(*size);
+                    lock().1.blobs_in_bucket += 1;
+                    continue;
+                }
                 let (_, copied, failure) = &mut *lock();
                 match new_bytes {
                     Ok(new_bytes) => {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dockless_meta::{Ledger, snapshot};
 use dockless_runtime::disk::remove_tree;
-use dockless_runtime::{OpenMode, Priority};
+use dockless_runtime::{Job, OpenMode, Priority};
 use futures_util::TryStreamExt as _;
 use object_store::ObjectStore;
 use object_store::path::Path;
@@ -18,7 +18,7 @@ use crate::blob::Blob;
 use crate::error::StoreError;
 use crate::filesystem::UploadReader;
 
-/// The newest snapshots are kept, and the last one of each of so many days, so that a mistake can be undone.
+/// The newest snapshots are kept, and the last one of each of so many days, in case that the newest have a mistake.
 const NEWEST_KEPT: usize = 3;
 const DAYS_KEPT: usize = 7;
 
@@ -77,10 +77,15 @@ impl BucketStore {
     ///
     /// # Errors
     /// [`StoreError::DiskFull`], [`StoreError::Io`]: also if the prefix belongs to another registry.
-    pub async fn save_metadata(&self, ledger: &dyn Ledger, scratch: &FilePath) -> Result<u64, StoreError> {
+    pub async fn save_metadata(
+        &self,
+        ledger: &dyn Ledger,
+        scratch: &FilePath,
+        job: &Job,
+    ) -> Result<u64, StoreError> {
         let inside = &self.inside;
         let saved = list(&*inside.bucket, &inside.prefix).await?;
-        let view = ledger.view().map_err(of_ledger)?;
+        let view = ledger.view().map_err(of_ledger)?.for_job(job);
         let (index, is_empty) = (view.index(), view.repositories(None, 1).map_err(of_ledger)?.is_empty());
         // An empty node may be about to join a cluster, and must not claim the prefix.
         if self.leaving || (is_empty && saved.is_empty()) {

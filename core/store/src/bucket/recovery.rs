@@ -1,9 +1,9 @@
 //! Makes a ledger from the snapshots in a bucket, after all disks were lost.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::path::Path as FilePath;
 
-use dockless_meta::{Command, Ledger, LocalLedger, SharedChange, snapshot};
+use dockless_meta::{Command, Ledger, LedgerError, LocalLedger, SharedChange, snapshot};
 use dockless_oci::digest::{Algorithm, Digest};
 use dockless_runtime::disk::{create_dir_durable, write_all_at};
 use dockless_runtime::{OpenMode, Runtime};
@@ -29,6 +29,9 @@ const PAGE: usize = 1_000;
 
 /// The missing blobs that are named.
 const NAMED_MAX: usize = 100;
+
+/// The blobs in one folder, with their generations in a shared prefix.
+type Folder = HashMap<Digest, Vec<u64>>;
 
 /// What was recovered.
 #[derive(Debug, Default, Serialize)]
@@ -102,18 +105,42 @@ async fn download(
     Ok(runtime.blocking("sync a snapshot", move || file.sync_data()).await??)
 }
 
-/// The blobs in one folder, with their generations in a shared prefix.
-async fn list_folder(
-    bucket: &dyn ObjectStore,
-    folder: Path,
-) -> Result<HashSet<(Digest, Option<u64>)>, StoreError> {
-    let (mut listed, mut found) = (bucket.list(Some(&folder)), HashSet::new());
+async fn list_folder(bucket: &dyn ObjectStore, folder: Path, is_shared: bool) -> Result<Folder, StoreError> {
+    let (mut listed, mut found) = (bucket.list(Some(&folder)), Folder::new());
     while let Some(object) = listed.try_next().await.map_err(failed)? {
-        let plain = || Digest::parse(&format!("sha256:{}", object.location.filename()?)).ok();
-        let shared = parse_name(&object.location).map(|(digest, generation)| (digest, Some(generation)));
-        found.extend(shared.or_else(|| Some((plain()?, None))));
+        if !is_shared {
+            let digest = Digest::parse(&format!("sha256:{}", object.location.filename().unwrap_or_default()));
+            found.extend(digest.ok().map(|digest| (digest, Vec::new())));
+        } else if let Some((digest, generation)) = parse_name(&object.location) {
+            found.entry(digest).or_default().push(generation);
+        }
     }
     Ok(found)
+}
+
+/// Points the row of a blob to one of the generations that the bucket has, or removes it if there is none. The blob may
+/// have been deleted, repaired or pushed again since the snapshot.
+async fn correct_row(
+    ledger: &dyn Ledger,
+    digest: &Digest,
+    size: u64,
+    found: &[u64],
+) -> Result<(), LedgerError> {
+    let row = ledger.view()?.shared_blob(digest)?;
+    if row.is_some_and(|row| row.is_stored && found.contains(&row.generation)) {
+        return Ok(());
+    }
+    let mut changes = Vec::from_iter(
+        row.map(|row| SharedChange::Discard { digest: digest.clone(), generation: row.generation }),
+    );
+    if let Some(&generation) = found.first() {
+        changes.push(SharedChange::Claim { digest: digest.clone(), size, generation, replaces: None });
+        changes.push(SharedChange::Confirm { digest: digest.clone(), generation, keeps_claim: false });
+    }
+    for change in changes {
+        ledger.submit(Command::ChangeShared(change)).await?;
+    }
+    Ok(())
 }
 
 /// Compares the blobs of the ledger with the bucket, and corrects the ledger where they differ.
@@ -129,15 +156,16 @@ async fn compare(
         return Err(StoreError::Io(format!("`{}` is damaged", saved.place)));
     }
     let mut recovered = Recovered { saved_ms: saved.time_ms, ..Recovered::default() };
-    let list = |first: u8| list_folder(bucket, format!("{prefix}/blobs/sha256/{first:02x}").into()).boxed();
+    let list = |first: u8| {
+        list_folder(bucket, format!("{prefix}/blobs/sha256/{first:02x}").into(), is_shared).boxed()
+    };
     let mut folders = stream::iter((0..=u8::MAX).map(list).collect::<Vec<_>>()).buffered(FOLDERS_AT_ONCE);
     let (mut first, mut folder) = (0, folders.try_next().await?.unwrap_or_default());
     // The key of its swarm is lost.
     let mut corrections = vec![Command::SetMember { member: None }];
     // The blobs of later pushes. In a shared prefix, the sweep finds them.
-    let unknown = |folder: HashSet<(Digest, Option<u64>)>| {
-        let own = folder.into_iter().filter(move |(_, generation)| !is_shared && generation.is_none());
-        own.map(|(digest, _)| Command::ExpectBlob { digest })
+    let unknown = |folder: Folder| {
+        folder.into_keys().filter(move |_| !is_shared).map(|digest| Command::ExpectBlob { digest })
     };
     let mut page = view.blobs(None, PAGE).map_err(of_ledger)?;
     while let Some((last, _)) = page.last().cloned() {
@@ -148,17 +176,19 @@ async fn compare(
                 submit(ledger, &mut corrections).await?;
                 first += 1;
             }
-            let row = view.shared_blob(&digest).map_err(of_ledger)?.filter(|row| is_shared && row.is_stored);
-            let generation = row.map(|row| row.generation);
-            if folder.remove(&(digest.clone(), generation)) && generation.is_some() == is_shared {
+            let found = folder.remove(&digest);
+            if is_shared {
+                correct_row(ledger, &digest, size, found.as_deref().unwrap_or_default())
+                    .await
+                    .map_err(of_ledger)?;
+            }
+            if found.is_some() {
                 recovered.blobs += 1;
                 recovered.bytes += size;
-                continue;
+            } else {
+                recovered.missing_blobs += 1;
+                recovered.missing.extend((recovered.missing.len() < NAMED_MAX).then_some(digest));
             }
-            recovered.missing_blobs += 1;
-            recovered.missing.extend((recovered.missing.len() < NAMED_MAX).then(|| digest.clone()));
-            let discard = generation.map(|generation| SharedChange::Discard { digest, generation });
-            corrections.extend(discard.map(Command::ChangeShared));
         }
         page = view.blobs(Some(&last), PAGE).map_err(of_ledger)?;
     }

@@ -80,8 +80,11 @@ impl Shared {
             _ => bucket.list(Some(prefix)),
         };
         let (mut pages, mut deleted) = (listed.try_chunks(RETIRED_MAX), 0);
+        let job = self.inside.runtime.job("sweep of the shared bucket");
+        job.begin_step("objects checked", None);
         while let Some(page) = pages.next().await {
             let page = page.map_err(|error| failed(error.1))?;
+            job.advance(page.len());
             let last = page.last().map(|object| object.location.to_string()).unwrap_or_default();
             deleted += self.sweep_page(page, until_ms).await?;
             self.inside.put(&self.sweep_marker(), format!("0\n{last}").into()).await?;
