@@ -52,10 +52,8 @@ impl Running {
                 stored.push(digest);
             }
         }
-        let own = Member {
-            name: self.peers.sharing.settings.name.clone(),
-            ..self.peers.member(&self.peers.discovery.id())
-        };
+        let mut own = self.peers.member(&self.peers.discovery.id());
+        own.name.clone_from(&self.peers.sharing.settings.name);
         let mut rollout = Rollout {
             nodes: vec![NodeProgress { node: label(&own), transfers, stored }],
             silent: Vec::new(),

@@ -28,7 +28,7 @@ impl From<BoxError> for ResponseBodyError {
 #[derive(Clone)]
 pub struct ServedBlob {
     /// Informed when the blob turns out to be damaged.
-    registry: Registry,
+    registry: Box<Registry>,
     /// The open blob.
     pub blob: Blob,
 }
@@ -36,7 +36,7 @@ pub struct ServedBlob {
 impl ServedBlob {
     /// Reports damage of `blob` to `registry`.
     pub fn new(registry: Registry, blob: Blob) -> Self {
-        Self { registry, blob }
+        Self { registry: Box::new(registry), blob }
     }
 
     /// Reads at least one and at most `max` bytes from `offset`.
