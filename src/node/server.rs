@@ -83,7 +83,9 @@ impl Server {
         listening.warn(settings, access.required(), tls.as_deref());
         Listening::explain_private_hub(settings, access);
         if access.required() && access.has_anonymous_writes() && !settings.tls.domains.is_empty() {
-            tracing::warn!("this node has a public name, and a rule of `access.rules` lets `anonymous` change images");
+            tracing::warn!(
+                "this node has a public name, and a rule of `access.rules` lets `anonymous` change images"
+            );
         }
         namespaces::warn(access, registry, &*cluster.ledger()).await;
         let objects = objects::open(runtime, settings, registry, access, cluster.clone())?;
