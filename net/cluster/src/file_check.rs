@@ -20,7 +20,7 @@ const AT_ONCE: usize = 32;
 /// The maximum number of blobs that are remembered because no member could give them. With more, the check is repeated.
 const LEFT_MAX: usize = 10_000;
 
-/// The pause before that, and after a failure of the tables.
+/// The pause before that, and after a page has failed.
 const REPEAT_AFTER: Duration = Duration::from_secs(5);
 
 /// A running check, whose result is the blobs that no member could give. Dropping it ends the check.
@@ -48,18 +48,22 @@ async fn check_all(member: &Member) -> BTreeSet<Digest> {
         job.begin_step("blobs checked", member.replica.view().totals().ok().map(|totals| totals.blobs));
         let (mut left, mut after) = (BTreeSet::new(), None);
         let mut has_more_left = false;
-        while let Some(page) = member.check_page(after.as_ref()).await {
+        loop {
+            let Some(page) = member.check_page(after.as_ref()).await else {
+                member.pause(REPEAT_AFTER).await;
+                continue;
+            };
             if page.last.is_none() {
-                if has_more_left {
-                    break;
-                }
-                return left;
+                break;
             }
             let failed = member.copy_all(page.missing.into_iter().collect()).await;
             has_more_left |= left.len() + failed.len() > LEFT_MAX;
             left.extend(failed.into_iter().filter(|_| !has_more_left));
             job.advance(page.checked);
             after = page.last;
+        }
+        if !has_more_left {
+            return left;
         }
         member.pause(REPEAT_AFTER).await;
     }
@@ -74,21 +78,30 @@ pub(crate) struct CheckedPage {
 }
 
 impl Member {
-    /// Looks for the files of the next blobs; `None` if the tables cannot be read.
+    /// Looks for the files of the next blobs; `None` if the tables cannot be read, or the store is away.
     pub(crate) async fn check_page(&self, after: Option<&Digest>) -> Option<CheckedPage> {
         let blobs = &self.content.get()?.blobs;
         // A view for each page, because an old one keeps the tables from reusing their space.
         let page = self.replica.view().blobs(after, PAGE).ok()?;
         let (checked, last) = (page.len(), page.last().map(|(digest, _)| digest.clone()));
+        // With a shared bucket nothing below waits.
+        tokio::task::yield_now().await;
         let mut opening = Vec::new();
         for (digest, _) in page {
             let open = async move {
-                let is_here = self.shares(&digest) || matches!(blobs.open(&digest).await, Ok(Some(_)));
-                (!is_here).then_some(digest)
+                let is_here = match self.shares(&digest) {
+                    true => Ok(true),
+                    false => blobs.open(&digest).await.map(|blob| blob.is_some()),
+                };
+                (digest, is_here)
             };
             opening.push(open.boxed());
         }
-        let missing: Vec<_> = stream::iter(opening).buffer_unordered(AT_ONCE).collect().await;
-        Some(CheckedPage { checked, missing: missing.into_iter().flatten().collect(), last })
+        let opened: Vec<_> = stream::iter(opening).buffer_unordered(AT_ONCE).collect().await;
+        if checked > 1 && opened.iter().all(|(_, is_here)| is_here.is_err()) {
+            return None;
+        }
+        let missing = opened.into_iter().filter(|(_, is_here)| *is_here != Ok(true));
+        Some(CheckedPage { checked, missing: missing.map(|(digest, _)| digest).collect(), last })
     }
 }

@@ -3,6 +3,7 @@
 use dockless_meta::OrphanBlob;
 use dockless_oci::Digest;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
+use tokio::sync::Semaphore;
 
 use super::{Run, Wait, millis, push_pause};
 use crate::error::Error;
@@ -11,7 +12,8 @@ use crate::local::file_group;
 /// Orphans that are read from the ledger at once.
 const PAGE: usize = 1_000;
 
-/// Files that are deleted while their group is locked: some milliseconds on a disk, two round trips to a bucket.
+/// Files of all groups that are deleted at the same time. Their groups are locked meanwhile: for some milliseconds on a
+/// disk, and two round trips to a bucket.
 const FILES_AT_ONCE: usize = 64;
 
 /// Groups whose files are deleted at the same time. In a small registry each has only a few.
@@ -21,6 +23,7 @@ impl Run<'_> {
     /// Goes on after the blob `after`, which it advances. Returns whether it has reached the end.
     pub(super) async fn remove_files(&mut self, after: &mut Option<Digest>) -> Result<bool, Error> {
         self.job.begin_step("unreferenced files checked", None);
+        let permits = Semaphore::new(FILES_AT_ONCE);
         loop {
             let page = self.local.view()?.orphans(after.as_ref(), PAGE)?;
             let Some(last) = page.last().map(|orphan| orphan.digest.clone()) else { return Ok(true) };
@@ -31,7 +34,7 @@ impl Run<'_> {
                 .collect();
             self.job.advance(page.len() - due.len());
             let groups = due.chunk_by(|a, b| file_group(a) == file_group(b));
-            let removing: Vec<_> = groups.map(|group| self.remove_group(group).boxed()).collect();
+            let removing: Vec<_> = groups.map(|group| self.remove_group(group, &permits).boxed()).collect();
             // All are awaited, also after an error: a request to a bucket must not outlive the lock of its group.
             let removed: Vec<_> = stream::iter(removing).buffer_unordered(GROUPS_AT_ONCE).collect().await;
             for one in removed {
@@ -62,9 +65,11 @@ impl Run<'_> {
     }
 
     /// Deletes files of one group that are still orphans; returns their number and their bytes.
-    async fn remove_group(&self, group: &[Digest]) -> Result<(u64, u64), Error> {
+    async fn remove_group(&self, group: &[Digest], permits: &Semaphore) -> Result<(u64, u64), Error> {
         let (mut files, mut bytes) = (0, 0);
         for digests in group.chunks(FILES_AT_ONCE) {
+            // Never closed.
+            let _permits = permits.acquire_many(digests.len() as u32).await;
             if self.local.stopping().is_requested() {
                 break;
             }
