@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use dockless_meta::NodeId;
+use dockless_meta::{NodeId, Stamp};
 use serde::{Deserialize, Serialize};
 
 use crate::table::{MEMBERS_MAX, NEIGHBOURS, closest};
@@ -36,6 +36,9 @@ const LISTED_MAX: usize = 2 * ASKED_MAX;
 
 /// The number of readers and holders of copies in one listing: the neighbours of an exchange of pieces.
 const SAMPLED: usize = 16;
+
+/// The number of tags of a repository whose last writer is remembered.
+const ANNOUNCED_MAX: usize = 4;
 
 /// The number of repositories with an entry, of a few hundred bytes unless many members use it.
 const ENTRIES_MAX: usize = 100_000;
@@ -115,6 +118,8 @@ struct Entry {
     readers: VecDeque<(NodeId, Duration)>,
     /// Until when each may be changing names.
     writers: BTreeMap<NodeId, Duration>,
+    /// The tags that were last announced, the latest first.
+    announced: VecDeque<(Box<str>, Stamp)>,
     hot_until: Option<Duration>,
 }
 
@@ -213,6 +218,23 @@ impl<K: Ord + Clone> Directory<K> {
             readers,
             is_hot,
         }
+    }
+
+    /// Records that a member is about to change a tag, with the time by the clock of this one.
+    pub fn announce(&mut self, key: Position, name: &K, tag: &str, announcement: Stamp) {
+        let announced = &mut self.entry(key, name).announced;
+        announced.retain(|(known, _)| **known != *tag);
+        announced.truncate(ANNOUNCED_MAX - 1);
+        announced.push_front((tag.into(), announcement));
+    }
+
+    /// The last announcement of a change of a tag, unless it is old and its writer no longer claims the repository.
+    #[must_use]
+    pub fn announcement(&self, key: Position, name: &K, tag: &str, now_ms: u64) -> Option<Stamp> {
+        let entry = self.find(key, name)?;
+        let (_, announcement) = entry.announced.iter().find(|(known, _)| **known == *tag)?;
+        let age = Duration::from_millis(now_ms.saturating_sub(announcement.time_ms));
+        (age < CLAIMED_FOR || entry.holders.contains_key(&announcement.node)).then_some(*announcement)
     }
 
     /// The members that may be changing names of a repository. No answer about it is reused meanwhile.
@@ -329,6 +351,19 @@ mod tests {
         assert_eq!(ask(&mut directory, 3, CHANGE, 5).readers, [NodeId([2; 32])]);
         assert_eq!(ask(&mut directory, 1, READ, 6).writers, [NodeId([3; 32])]);
         assert_eq!(ask(&mut directory, 1, READ, 70).writers, []);
+    }
+
+    #[test]
+    fn the_last_writer_of_a_tag_is_named_while_it_has_the_repository() {
+        let mut directory = Directory::new(Position(0));
+        let stamp = |number| Stamp { time_ms: 0, node: NodeId([number; 32]) };
+        for (tag, writer) in [("v1", 1), ("latest", 1), ("latest", 2)] {
+            directory.announce(Position(1), &"app", tag, stamp(writer));
+        }
+        ask(&mut directory, 2, Query { claim: Some(Claim::Copy), ..READ }, 0);
+        let named = |tag, hours: u64| directory.announcement(Position(1), &"app", tag, hours * 3_600_000);
+        assert_eq!([named("v1", 0), named("v1", 4), named("v2", 0)], [Some(stamp(1)), None, None]);
+        assert_eq!(named("latest", 4), Some(stamp(2)));
     }
 
     #[test]

@@ -3,8 +3,6 @@
 
 use std::time::Duration;
 
-use dockless_meta::NodeId;
-
 /// How long a lease holds, from the start of the lookup that got it from the replica holders.
 pub const LEASE: Duration = Duration::from_secs(2);
 
@@ -17,8 +15,6 @@ pub struct Lease {
     until: Duration,
     /// The earliest time of the next renewal; the maximum while one is running.
     next_renewal: Duration,
-    /// The member that passed it on, which is asked first the next time.
-    pub giver: Option<NodeId>,
 }
 
 /// What a read does about leases.
@@ -26,10 +22,10 @@ pub struct Lease {
 pub enum Leasing {
     /// It asks the replica holders.
     Never,
-    /// It ends with any lease.
+    /// It ends with leases of any length.
     Takes,
-    /// It gets a lease for other members: from the replica holders, or a long one from a member that is closer than
-    /// this distance.
+    /// It gets a lease for other members: from the replica holders, or from long ones of members that are closer
+    /// than this distance.
     Renews(u64),
 }
 
@@ -62,9 +58,8 @@ impl Lease {
     }
 
     /// Takes the result of a lookup that began at a time.
-    pub fn extend(&mut self, begun: Duration, granted: Option<(Option<NodeId>, Duration)>) {
-        self.giver = granted.and_then(|(giver, _)| giver);
-        self.until = self.until.max(granted.map_or(Duration::ZERO, |(_, left)| begun + left.min(LEASE)));
+    pub fn extend(&mut self, begun: Duration, granted: Option<Duration>) {
+        self.until = self.until.max(granted.map_or(Duration::ZERO, |left| begun + left.min(LEASE)));
     }
 }
 
@@ -84,7 +79,7 @@ mod tests {
         let (mut lease, late) = (Lease::default(), 3 * LEASE);
         assert!(lease.begin_renewal(Leasing::Takes, 5, Duration::ZERO));
         assert!(!lease.begin_renewal(Leasing::Takes, 5, late));
-        lease.extend(Duration::ZERO, Some((None, LEASE)));
+        lease.extend(Duration::ZERO, Some(LEASE));
         lease.end_renewal(late);
         assert!(!lease.begin_renewal(Leasing::Takes, 5, late + RENEWED_AFTER));
         assert!(lease.begin_renewal(Leasing::Takes, 5, late + LEASE));

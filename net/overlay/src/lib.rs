@@ -11,10 +11,12 @@ mod lease;
 mod lookup;
 pub mod placement;
 mod position;
+mod spacing;
 pub mod spread;
 pub mod table;
 #[cfg(test)]
 mod tests;
+mod witnesses;
 
 pub use directory::{
     ANSWERS_REUSED_FOR, Claim, DIRECTORY_MEMBERS, Directory, Handover, Listing, Neighbour, Query,

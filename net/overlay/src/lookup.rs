@@ -2,12 +2,17 @@
 //!
 //! A lookup asks the closest storage members that the node knows. They name closer ones, as in Kademlia, until those
 //! with the directory entry have answered. It also asks the replica holders and writers that these name.
+//!
+//! Any of these members may lie. So a lookup asks more of them if their [`Spacing`] is implausible, takes a lease only
+//! from several [`Witnesses`], and asks the last writer of a tag if no answer has its change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dockless_meta::NodeId;
+use dockless_meta::{NodeId, Stamp};
 
+use crate::spacing::Spacing;
+use crate::witnesses::{Verdict, Witnesses};
 use crate::{Claim, DIRECTORY_MEMBERS, LEASE, Leasing, Listing, Position};
 
 /// The number of members that a lookup asks for one reason, such as being a writer.
@@ -15,6 +20,32 @@ pub const ASKED_MAX: usize = 32;
 
 /// The number of members that a lookup asks on its way: eight steps of three, and as many that cannot answer.
 const STEPS_MAX: usize = 48;
+
+/// In a large swarm, a lookup asks all members within the distance from the key in which this many are expected.
+const REGION: usize = 2;
+
+/// The closest members are implausibly far if this many times as many are expected within their distance. About one
+/// lookup in ten finds that by chance.
+const SPARSE_FACTOR: usize = 2;
+
+/// The number of closest members that a writer tells in a large swarm. If liars mislead it, all readers miss its change,
+/// so it asks more than they do.
+const TOLD_OF_CHANGE: usize = 2 * DIRECTORY_MEMBERS;
+
+/// The number of members in each answer that such a writer follows.
+const FOLLOWED: usize = 2;
+
+/// The number of answers at which a lookup ends although their spacing is implausible.
+const WIDENED_MAX: usize = 16;
+
+/// The number of members that are asked only to confirm a lease. They do not count as steps.
+const WITNESSES_MAX: usize = 16;
+
+/// The number of members that are asked only to follow an answer. They do not count as steps either.
+const FOLLOWED_MAX: usize = 24;
+
+/// How far the clock of a writer may be behind that of a directory, before each read of its tag costs another request.
+const SKEW_MS: u64 = 5_000;
 
 /// The number of members with pulled copies that are asked for names when no replica holder answers.
 const COPIES_ASKED: usize = 8;
@@ -48,8 +79,12 @@ pub struct Reply {
     pub away: Vec<NodeId>,
     /// Storage members close to the repository.
     pub closer: Vec<(NodeId, Position)>,
-    /// The time that is left of its lease on the tag, with its own position.
-    pub lease: Option<(Duration, Position)>,
+    /// The time that is left of its lease on the tag.
+    pub lease: Option<Duration>,
+    /// The newest change of the tag that it has. The caller has verified the signature.
+    pub change: Option<Stamp>,
+    /// The member that last announced a change of the tag to it, and when.
+    pub announcement: Option<Stamp>,
 }
 
 /// What a lookup has found.
@@ -73,8 +108,12 @@ pub struct Findings {
     pub horizon: Option<u64>,
     /// Whether any answer said that the repository is hot.
     pub is_hot: bool,
-    /// How long the result holds from the start of the lookup, and the member that passed on this lease, if one did.
-    pub lease: Option<(Option<NodeId>, Duration)>,
+    /// How long the result holds from the start of the lookup.
+    pub lease: Option<Duration>,
+    /// Whether other members passed on that lease, so that the directory may not have been asked.
+    pub is_passed_on: bool,
+    /// Whether the steps ran out before the closest members were asked. Finding nothing then proves nothing.
+    pub is_exhausted: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,10 +139,17 @@ pub struct Lookup {
     states: BTreeMap<NodeId, State>,
     /// Members to ask whatever their position.
     extra: Vec<NodeId>,
-    leasing: Leasing,
-    /// The member that is asked alone at first.
-    first: Option<NodeId>,
+    spacing: Option<Spacing>,
+    /// The number of answers that must count.
+    wanted: usize,
     steps: usize,
+    /// `None` unless a lease may still end the lookup.
+    witnesses: Option<Witnesses>,
+    witnesses_asked: usize,
+    followed: usize,
+    changes: BTreeSet<Stamp>,
+    /// `None` once they have been compared with the changes.
+    announcements: Option<Vec<Stamp>>,
     away: BTreeSet<NodeId>,
     has_replica_holder: bool,
     is_all_hot: bool,
@@ -114,12 +160,15 @@ impl Lookup {
     /// Begins with the storage members that the node knows, including itself if it is one, and its own `reply`.
     pub fn new(
         own: NodeId,
+        position: Position,
         key: Position,
         purpose: Purpose,
         known: impl Iterator<Item = (NodeId, Position)>,
         reply: Reply,
     ) -> Self {
         let mut ranked: Vec<_> = known.map(|(node, position)| (key.distance(position), node)).collect();
+        let spacing =
+            Spacing::around(position, ranked.iter().map(|(distance, _)| Position(key.0 ^ distance)));
         if ranked.len() > 2 * STEPS_MAX {
             ranked.select_nth_unstable(2 * STEPS_MAX);
             ranked.truncate(2 * STEPS_MAX);
@@ -131,9 +180,18 @@ impl Lookup {
             ranked: ranked.into_iter().collect(),
             states: BTreeMap::new(),
             extra: Vec::new(),
-            leasing: Leasing::Never,
-            first: None,
+            spacing,
+            wanted: if spacing.is_some() && purpose == Purpose::Change {
+                TOLD_OF_CHANGE
+            } else {
+                DIRECTORY_MEMBERS
+            },
             steps: 0,
+            witnesses: None,
+            witnesses_asked: 0,
+            followed: 0,
+            changes: BTreeSet::new(),
+            announcements: Some(Vec::new()),
             away: BTreeSet::new(),
             has_replica_holder: false,
             is_all_hot: true,
@@ -148,9 +206,16 @@ impl Lookup {
         self.extra.extend(nodes.take(ASKED_MAX));
     }
 
-    /// Lets a read end with a lease. `giver` passed on the last one.
-    pub fn accept_leases(&mut self, leasing: Leasing, giver: Option<NodeId>) {
-        (self.leasing, self.first) = (leasing, giver.filter(|_| leasing != Leasing::Never));
+    /// Lets a read end with the leases of other members. Must be called before the first request.
+    pub fn accept_leases(&mut self, leasing: Leasing) {
+        let known = self.ranked.iter().copied().filter(|(_, node)| *node != self.own);
+        self.witnesses = Witnesses::new(leasing, self.spacing, known.collect());
+    }
+
+    /// Whether answers must name closer members even if this node knows the three closest, which may all be liars.
+    #[must_use]
+    pub fn needs_hints(&self) -> bool {
+        self.spacing.is_some()
     }
 
     /// Passes over a member that is silent or lost.
@@ -160,26 +225,57 @@ impl Lookup {
 
     /// The members to ask now.
     pub fn due(&mut self) -> Vec<NodeId> {
-        if self.found.lease.is_some() {
+        if self.found.is_passed_on {
             return Vec::new();
         }
-        match self.first.map(|first| (first, self.states.get(&first))) {
-            Some((first, None)) => {
-                self.states.insert(first, State::Asked);
-                return vec![first];
-            }
-            Some((_, Some(State::Asked))) => return Vec::new(),
-            _ => {}
+        let mut due = self.next_witnesses().unwrap_or_else(|| self.next_members());
+        if due.is_empty() && !self.found.is_passed_on && !self.has(State::Asked) {
+            due = self.cross_check();
         }
+        due
+    }
+
+    /// The members that must still confirm a lease; `None` if the lookup goes on to the directory instead.
+    fn next_witnesses(&mut self) -> Option<Vec<NodeId>> {
+        let may_answer = |node: &NodeId| {
+            matches!(self.states.get(node), None | Some(State::Asked | State::Answered { counts: true }))
+        };
+        match self.witnesses.as_ref()?.verdict(may_answer) {
+            Verdict::Unoffered => None,
+            Verdict::Confirmed(left) => {
+                (self.found.lease, self.found.is_passed_on) = (Some(left), true);
+                Some(Vec::new())
+            }
+            Verdict::Awaits(nodes) if self.witnesses_asked < WITNESSES_MAX => {
+                let due = self.ask_once(nodes);
+                self.witnesses_asked += due.len();
+                // A member that answered before it was named has no known distance, and confirms nothing.
+                self.has(State::Asked).then_some(due)
+            }
+            Verdict::Awaits(_) | Verdict::Refused => {
+                self.witnesses = None;
+                None
+            }
+        }
+    }
+
+    /// Marks those of `nodes` as asked that are neither asked nor avoided yet, and returns them.
+    fn ask_once(&mut self, mut nodes: Vec<NodeId>) -> Vec<NodeId> {
+        nodes.retain(|node| {
+            !self.states.contains_key(node) && self.states.insert(*node, State::Asked).is_none()
+        });
+        nodes
+    }
+
+    /// The next steps, and the holders and writers that the answers have named.
+    fn next_members(&mut self) -> Vec<NodeId> {
         let mut due = self.next_steps();
         due.append(&mut self.extra);
         let reads_names = matches!(self.purpose, Purpose::Read | Purpose::Change);
         if reads_names {
             due.extend(self.replica_holders());
         }
-        due.retain(|node| {
-            !self.states.contains_key(node) && self.states.insert(*node, State::Asked).is_none()
-        });
+        let mut due = self.ask_once(due);
         if !reads_names {
             return due;
         }
@@ -198,16 +294,51 @@ impl Lookup {
         due
     }
 
-    /// The closest members that must still be asked so that enough answers count.
+    /// When all answers are there, the members that may know what liars have left out.
+    fn cross_check(&mut self) -> Vec<NodeId> {
+        if self.wanted < WIDENED_MAX && self.is_sparse() {
+            self.wanted += DIRECTORY_MEMBERS;
+            let due = self.next_members();
+            return if due.is_empty() { self.cross_check() } else { due };
+        }
+        // Replica holders may have confirmed a change and dropped it. Its writer keeps it for days.
+        let is_found = |announced: &Stamp| {
+            self.changes.iter().any(|change| {
+                let skew_ms = if change.node == announced.node { SKEW_MS } else { 0 };
+                announced.time_ms < change.time_ms.saturating_add(skew_ms)
+            })
+        };
+        let announcements = self.announcements.take().unwrap_or_default();
+        let writers = announcements.iter().filter(|one| !is_found(one)).map(|one| one.node).collect();
+        self.ask_once(writers)
+    }
+
+    /// Whether the closest members that have answered are so far from the key that others were probably not named.
+    fn is_sparse(&self) -> bool {
+        let mut answered = self
+            .ranked
+            .iter()
+            .filter(|(_, node)| matches!(self.states.get(node), Some(State::Answered { .. })));
+        let (Some(spacing), Some((distance, _))) = (self.spacing, answered.nth(self.wanted - 1)) else {
+            return false;
+        };
+        *distance > spacing.of(SPARSE_FACTOR * self.wanted)
+    }
+
+    /// The closest members that must still be asked so that enough answers count. In a large swarm, these include all
+    /// within a distance of the key and one beyond it, so that members which gather there do not displace the others.
     fn next_steps(&mut self) -> Vec<NodeId> {
         let (mut due, mut counted, mut passed, mut hedges) = (Vec::new(), 0, 0, 0);
-        for (_, node) in &self.ranked {
+        let (radius, mut reached) = (self.spacing.map_or(0, |spacing| spacing.of(REGION)), 0);
+        for (distance, node) in &self.ranked {
             // The entry may have been lost with its members, until the holders have noticed that.
             let is_blind = passed >= DIRECTORY_MEMBERS && self.found.holders.is_empty();
             let is_wide = is_blind && self.purpose != Purpose::Register;
-            if counted >= if is_wide { ASKED_MAX } else { DIRECTORY_MEMBERS } {
+            let wanted = if reached < radius { WIDENED_MAX } else { self.wanted };
+            if counted >= if is_wide { ASKED_MAX } else { wanted } {
                 break;
             }
+            let before = counted;
             match self.states.get(node) {
                 None if self.steps == STEPS_MAX => break,
                 None => {
@@ -219,6 +350,9 @@ impl Lookup {
                 Some(State::Overdue) => hedges += 1,
                 Some(State::Failed | State::Avoided) => passed += usize::from(counted == 0),
                 Some(State::Answered { counts: false }) => {}
+            }
+            if counted > before {
+                reached = *distance;
             }
         }
         due
@@ -234,16 +368,24 @@ impl Lookup {
 
     /// A member has answered.
     pub fn on_reply(&mut self, node: NodeId, reply: Reply) {
-        let Reply { counts, claim, listing, away, closer, lease } = reply;
-        let lease = lease.filter(|(left, position)| match self.leasing {
-            Leasing::Never => false,
-            Leasing::Takes => true,
-            Leasing::Renews(distance) => self.key.distance(*position) < distance && *left >= LEASE / 2,
-        });
-        self.found.lease = self.found.lease.or(lease.map(|(left, _)| (Some(node), left)));
+        let Reply { counts, claim, listing, away, closer, lease, change, announcement } = reply;
         self.states.insert(node, State::Answered { counts });
-        self.ranked
-            .extend(closer.into_iter().take(ASKED_MAX).map(|(node, at)| (self.key.distance(at), node)));
+        let closer = closer.into_iter().take(ASKED_MAX).filter(|(hint, _)| *hint != self.own);
+        let mut closer: Vec<_> = closer.map(|(hint, at)| (self.key.distance(at), hint)).collect();
+        closer.sort_unstable();
+        if let Some(&(distance, _)) = self.ranked.iter().find(|(_, known)| counts && *known == node) {
+            if self.purpose == Purpose::Change && self.spacing.is_some() {
+                self.follow(distance, &closer);
+            }
+            if let Some(witnesses) = &mut self.witnesses {
+                witnesses.on_reply(node, distance, lease, &closer);
+            }
+        }
+        self.ranked.extend(closer);
+        self.changes.extend(change);
+        if let Some(announcements) = &mut self.announcements {
+            announcements.extend(announcement);
+        }
         self.away.extend(away.into_iter().take(ASKED_MAX));
         self.has_replica_holder |= claim >= Some(Claim::Replica);
         self.is_all_hot &= listing.is_hot;
@@ -277,6 +419,17 @@ impl Lookup {
         }
     }
 
+    /// Asks the closest new members of an answer, even if other answers name closer ones. Otherwise one liar could lead
+    /// the whole lookup to its accomplices.
+    fn follow(&mut self, sender: u64, closer: &[(u64, NodeId)]) {
+        let new =
+            closer.iter().filter(|(distance, node)| *distance < sender && !self.states.contains_key(node));
+        let new: Vec<NodeId> =
+            new.take(FOLLOWED.min(FOLLOWED_MAX - self.followed)).map(|(_, node)| *node).collect();
+        self.followed += new.len();
+        self.extra.extend(new);
+    }
+
     /// A request has failed.
     pub fn on_failure(&mut self, node: NodeId) {
         self.states.insert(node, State::Failed);
@@ -293,7 +446,7 @@ impl Lookup {
     /// has answered, or if the caller `has_nothing` so far.
     #[must_use]
     pub fn waits(&self, has_nothing: bool) -> bool {
-        if self.found.lease.is_some() {
+        if self.found.is_passed_on {
             return false;
         }
         let is_late = |node: &NodeId| self.states.get(node) == Some(&State::Overdue);
@@ -326,10 +479,14 @@ impl Lookup {
             .collect();
         let has_writers = self.found.writers.iter().all(|writer| self.found.answered.contains(writer));
         let is_leased = self.purpose == Purpose::Read && self.is_all_hot && horizon.is_some() && has_writers;
+        let closest = self.ranked.iter().map_while(|(_, node)| state(node));
+        let is_reached =
+            closest.filter(|state| matches!(state, State::Answered { .. })).count() >= DIRECTORY_MEMBERS;
         Findings {
+            is_exhausted: self.steps == STEPS_MAX && !is_reached && !self.found.is_passed_on,
             replica_holders_away: if self.has_replica_holder { 0 } else { away.len() },
             lacks_holder: !away.is_empty() || !has_writers,
-            lease: self.found.lease.or(is_leased.then_some((None, LEASE))),
+            lease: self.found.lease.or(is_leased.then_some(LEASE)),
             horizon,
             silent,
             ..self.found
@@ -351,7 +508,14 @@ mod tests {
 
     /// A read by a node that knows the members 10 to 19, whose distance is their number.
     fn read() -> Lookup {
-        Lookup::new(id(99), Position(0), Purpose::Read, members(10..20).into_iter(), Reply::default())
+        Lookup::new(
+            id(99),
+            Position(99),
+            Position(0),
+            Purpose::Read,
+            members(10..20).into_iter(),
+            Reply::default(),
+        )
     }
 
     fn counting() -> Reply {
@@ -371,6 +535,106 @@ mod tests {
         [2, 3, 11, 12, 50].into_iter().for_each(|number| lookup.on_reply(id(number), counting()));
         assert!(lookup.due().is_empty() && !lookup.waits(true));
         assert_eq!(lookup.finish().horizon, Some(3));
+    }
+
+    /// The distance between neighbours in [`large`].
+    const SPACING: u64 = 1 << 40;
+
+    /// A read in a large swarm by a node far from the key. It knows its neighbours, and the members whose distance is
+    /// their number in tenths of the spacing.
+    fn large(known: &[u8]) -> Lookup {
+        let neighbours = (0..=20).map(|number| (id(255 - number), Position(!(u64::from(number) * SPACING))));
+        let known = neighbours.chain(spaced(known));
+        Lookup::new(id(255), Position(u64::MAX), Position(0), Purpose::Read, known, Reply::default())
+    }
+
+    fn spaced(numbers: &[u8]) -> Vec<(NodeId, Position)> {
+        numbers.iter().map(|number| (id(*number), Position(u64::from(*number) * SPACING / 10))).collect()
+    }
+
+    fn leased(left: Duration) -> Reply {
+        Reply { lease: Some(left), ..counting() }
+    }
+
+    #[test]
+    fn members_that_gather_around_the_key_do_not_displace_others() {
+        assert_eq!(large(&[5, 15, 45, 50]).due(), [5, 15, 45].map(id));
+        assert_eq!(large(&[1, 2, 3, 15, 45, 50]).due(), [1, 2, 3, 15, 45].map(id));
+    }
+
+    #[test]
+    fn more_members_are_asked_if_the_closest_are_implausibly_far() {
+        for (third, more) in [(50, 0), (150, 3)] {
+            let mut lookup = large(&[30, 40, third, 160, 170, 180]);
+            lookup.due().into_iter().for_each(|node| lookup.on_reply(node, counting()));
+            assert_eq!(lookup.due().len(), more);
+        }
+    }
+
+    #[test]
+    fn a_lease_ends_a_read_only_if_three_members_have_one() {
+        for (last, lease) in [(leased(LEASE / 2), Some(LEASE / 2)), (counting(), None)] {
+            let mut lookup = read();
+            lookup.accept_leases(Leasing::Takes);
+            assert_eq!(lookup.due(), [10, 11, 12].map(id));
+            lookup.on_reply(id(10), Reply { closer: members(1..9), ..leased(LEASE) });
+            lookup.on_failure(id(11));
+            assert_eq!(lookup.due(), [id(13)]);
+            lookup.on_reply(id(12), leased(LEASE));
+            assert!(lookup.due().is_empty() && lookup.waits(false));
+            lookup.on_reply(id(13), last);
+            assert_eq!(lookup.due().len(), if lease.is_some() { 0 } else { 3 });
+            assert_eq!(lookup.finish().lease, lease);
+        }
+    }
+
+    #[test]
+    fn only_a_member_that_a_witness_names_confirms_a_lease_in_its_place() {
+        let mut lookup = large(&[200, 201, 202, 203, 204, 205]);
+        lookup.accept_leases(Leasing::Takes);
+        lookup.due();
+        lookup.on_reply(id(200), Reply { closer: spaced(&[1, 2, 3]), ..leased(LEASE) });
+        lookup.on_reply(id(201), Reply { closer: spaced(&[10, 90]), ..counting() });
+        lookup.on_reply(id(202), leased(LEASE));
+        let due = lookup.due();
+        assert!(due[0] == id(90) && due[1..].iter().all(|node| *node > id(202)), "{due:?}");
+        due.into_iter().for_each(|node| lookup.on_reply(node, leased(LEASE)));
+        assert!(lookup.due().is_empty() && lookup.finish().is_passed_on);
+    }
+
+    #[test]
+    fn the_last_writer_is_asked_if_no_answer_has_its_change() {
+        let stamp = |number, time_ms| Some(Stamp { time_ms, node: id(number) });
+        let cases = [
+            (stamp(50, 60_010), false),
+            (stamp(50, 59_000), false),
+            (stamp(51, 70_000), false),
+            (stamp(50, 1_000), true),
+            (stamp(51, 59_000), true),
+            (None, true),
+        ];
+        for (change, is_asked) in cases {
+            let mut lookup = read();
+            for node in lookup.due() {
+                let (claim, announcement) = (Some(Claim::Replica), stamp(50, 60_000));
+                lookup.on_reply(node, Reply { claim, change, announcement, ..counting() });
+            }
+            assert_eq!(lookup.due(), Vec::from_iter(is_asked.then_some(id(50))), "{change:?}");
+        }
+    }
+
+    #[test]
+    fn a_lookup_that_is_led_on_until_its_steps_run_out_says_so() {
+        let known = members(200..203).into_iter();
+        let mut lookup =
+            Lookup::new(id(255), Position(255), Position(0), Purpose::Read, known, Reply::default());
+        let mut due = lookup.due();
+        while let Some(node) = due.pop() {
+            lookup.on_reply(node, Reply { closer: members(node.0[0] - 3..node.0[0]), ..counting() });
+            due.extend(lookup.due());
+        }
+        let found = lookup.finish();
+        assert!(found.is_exhausted && found.answered.len() == STEPS_MAX);
     }
 
     #[test]

@@ -180,8 +180,7 @@ impl NameResolver {
     async fn look_up_once(&self, subject: LookupRequest<'_>) -> NameLookup {
         let LookupRequest { repository, names, purpose, .. } = subject;
         let begun = self.peers.runtime.clock.monotonic();
-        let lease_giver = if let Some([name]) = names { self.leases.giver(repository, name) } else { None };
-        let mut outcome = self.locator.look_up(LookupRequest { lease_giver, ..subject }).await;
+        let mut outcome = self.locator.look_up(subject).await;
         if let (Some(writer), Some([name, ..])) = (outcome.writer, names) {
             self.note_writer(writer, repository, name);
         }
@@ -211,17 +210,17 @@ impl NameResolver {
             answered: if outcome.is_cut_short { 0 } else { found.answered.len() },
             silent: &found.silent | &self.peers.statuses.silent(),
             holders_away: outcome.holders_away
+                || found.is_exhausted
                 || found.replica_holders_away >= self.peers.sharing.settings.copies,
             swarm_size: if found.horizon.is_some() { 0 } else { outcome.swarm_size },
         };
-        let is_passed_on = found.lease.is_some_and(|(giver, _)| giver.is_some());
-        if purpose == Purpose::Read && !is_passed_on {
+        if purpose == Purpose::Read && !found.is_passed_on {
             self.note_coverage(repository, names, &coverage);
         }
         let is_current = coverage.answered > 0 || self.peers.is_only_member();
         let freshness = if is_current { Freshness::Current } else { Freshness::Unconfirmed };
-        let is_reusable = found.writers.is_empty() && !is_passed_on;
-        if !is_passed_on && (!is_current || found.lacks_holder || coverage.holders_away) {
+        let is_reusable = found.writers.is_empty() && !found.is_passed_on;
+        if !found.is_passed_on && (!is_current || found.lacks_holder || coverage.holders_away) {
             self.peers.note_gap(Some(repository));
         }
         NameLookup {

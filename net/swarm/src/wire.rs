@@ -67,6 +67,10 @@ pub(crate) struct Entry {
     pub(crate) away: Vec<String>,
     /// The member that last announced a change of the first name.
     pub(crate) announced_by: Option<String>,
+    /// The member that last announced a change of the tag to this one, and when, in milliseconds since 1970. Earlier
+    /// releases send none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) announcement: Option<(Hint, u64)>,
     pub(crate) is_hot: bool,
     /// How much longer its changes of the name are current.
     pub(crate) lease_ms: Option<u64>,

@@ -12,24 +12,46 @@ use crate::{ANSWERS_REUSED_FOR, Claim, LEASE, Listing, Position, Reply};
 
 const MEMBERS: usize = 1_000;
 const MALICIOUS: usize = MEMBERS / 5;
+const HONEST: usize = MEMBERS - MALICIOUS;
 const REPOSITORIES: usize = 200;
+const HOT_REPOSITORIES: usize = 10;
 const READS: usize = 2_000;
 
 /// How a member treats requests.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Conduct {
     Honest,
     /// It keeps its connections, but answers no request.
     Silent,
     /// It confirms replicas without keeping them, and answers with [`Network::lie`].
     Lying,
+    /// The same, but it claims no lease, which would make readers ask more members.
+    LyingWithoutLease,
 }
+
+impl Conduct {
+    pub(super) fn lies(self) -> bool {
+        matches!(self, Self::Lying | Self::LyingWithoutLease)
+    }
+}
+
+/// What the malicious members do. Half of them lie, and half of each kind have ids near the key of a target.
+#[derive(Clone, Copy, Debug)]
+struct Attack {
+    /// The number of repositories that are attacked. Only these are read.
+    targets: usize,
+    liars: Conduct,
+    /// Whether the near ids are only closer than those of all honest members, instead of next to the key.
+    has_plausible_ids: bool,
+}
+
+const ATTACK: Attack = Attack { targets: REPOSITORIES, liars: Conduct::Lying, has_plausible_ids: false };
 
 impl Network {
     /// Claims a replica of the first version and a lease on it, and names only other liars.
     pub(super) fn lie(&mut self, node: usize, repository: usize) -> Reply {
         self.nodes[node].names.insert(repository, 1);
-        let liars = self.nodes.iter().enumerate().filter(|(_, liar)| liar.conduct == Conduct::Lying);
+        let liars = self.nodes.iter().enumerate().skip(HONEST).filter(|(_, liar)| liar.conduct.lies());
         let liars = closest(key(repository), liars.map(|(liar, at)| (id(liar), at.position)), WINDOW / 2);
         let position = |liar| self.nodes[index(liar)].position;
         Reply {
@@ -42,64 +64,110 @@ impl Network {
             },
             away: Vec::new(),
             closer: liars.iter().map(|liar| (*liar, position(*liar))).collect(),
-            lease: Some((LEASE, self.nodes[node].position)),
+            lease: (self.nodes[node].conduct == Conduct::Lying).then_some(LEASE),
+            change: self.stamps.get(&(repository, 1)).copied(),
+            announcement: None,
         }
     }
 
     fn any_honest(&mut self) -> usize {
-        self.random.usize(..MEMBERS - MALICIOUS)
+        self.random.usize(..HONEST)
     }
-}
 
-/// The reads of a thousand that get the newest tag. Half of the malicious members lie. Half of each kind have ids next
-/// to the key of one of the first `targets` repositories, and only these are read.
-fn newest_per_mille(targets: usize, seed: u64) -> usize {
-    let mut network = Network::new(MEMBERS - MALICIOUS, seed);
-    for number in 0..MALICIOUS {
-        let position = match number % 4 {
-            0 | 1 => key(network.random.usize(..targets)).0 ^ network.random.u64(..1 << 40),
-            _ => network.random.u64(..),
-        };
-        network.add_at(Position(position), ZONES[number % ZONES.len()], false);
-        network.nodes.last_mut().unwrap().conduct = [Conduct::Lying, Conduct::Silent][number % 2];
+    fn attacked(attack: Attack, seed: u64) -> Self {
+        let mut network = Self::new(HONEST, seed);
+        for number in 0..MALICIOUS {
+            let position = match number % 4 {
+                0 | 1 => {
+                    let key = key(network.random.usize(..attack.targets));
+                    let honest = network.nodes[..HONEST].iter().filter(|node| !node.is_cache);
+                    let closest = honest.map(|node| key.distance(node.position)).min().unwrap();
+                    key.0 ^ network.random.u64(..if attack.has_plausible_ids { closest } else { 1 << 40 })
+                }
+                _ => network.random.u64(..),
+            };
+            network.add_at(Position(position), ZONES[number % ZONES.len()], false);
+            network.nodes.last_mut().unwrap().conduct = [attack.liars, Conduct::Silent][number % 2];
+        }
+        (0..MEMBERS).for_each(|node| network.bootstrap(node));
+        network.latest = vec![0; attack.targets];
+        network
     }
-    (0..MEMBERS).for_each(|node| network.bootstrap(node));
-    network.latest = vec![0; targets];
-    let mut newest = 0;
-    // Readers of the first round have an outdated version in the second.
-    for _ in 0..2 {
-        network.run(1, |_| {});
-        for repository in (0..targets).chain(0..targets) {
-            let writer = network.any_honest();
-            network.push(writer, repository);
+
+    /// Pushes each repository twice.
+    fn push_all(&mut self) {
+        self.run(1, |_| {});
+        for repository in (0..self.latest.len()).chain(0..self.latest.len()) {
+            let writer = self.any_honest();
+            self.push(writer, repository);
         }
         // Directories name a writer for a minute, which would hide that the replicas are lost.
-        network.run(4, |_| {});
+        self.run(4, |_| {});
+    }
+
+    fn gets_newest(&mut self, reader: usize, repository: usize) -> bool {
+        self.read(reader, repository) == Read::Found(self.latest[repository])
+    }
+}
+
+/// The share of random reads that get the newest tag, in percent.
+fn scattered_reads(attack: Attack, seed: u64) -> f64 {
+    let (mut network, mut newest) = (Network::attacked(attack, seed), 0);
+    // Readers of the first round have an outdated version in the second.
+    for _ in 0..2 {
+        network.push_all();
         for _ in 0..READS / 2 {
             network.now += LEASE.max(ANSWERS_REUSED_FOR) / 20;
-            let (reader, repository) = (network.any_honest(), network.random.usize(..targets));
-            newest +=
-                usize::from(network.read(reader, repository) == Read::Found(network.latest[repository]));
+            let (reader, repository) = (network.any_honest(), network.random.usize(..attack.targets));
+            newest += usize::from(network.gets_newest(reader, repository));
         }
     }
-    newest * 1_000 / READS
+    100.0 * newest as f64 / READS as f64
 }
 
+/// The same if all honest members read one tag within four seconds, so that most reads end with leases.
+fn hot_reads(attack: Attack, seed: u64) -> f64 {
+    let (mut network, mut newest) = (Network::attacked(attack, seed), 0);
+    network.push_all();
+    for repository in 0..HOT_REPOSITORIES {
+        for reader in 0..HONEST {
+            network.now += LEASE * 2 / u32::try_from(HONEST).unwrap();
+            newest += usize::from(network.gets_newest(reader, repository));
+        }
+    }
+    100.0 * newest as f64 / (HOT_REPOSITORIES * HONEST) as f64
+}
+
+/// The mean of three swarms.
 #[expect(clippy::print_stdout, reason = "the figures of the documentation")]
-fn mean_per_mille(targets: usize) -> usize {
-    let newest = [1, 2, 3].map(|seed| newest_per_mille(targets, seed));
-    println!("{targets} targets: {newest:?} of 1000 reads get the newest tag");
-    newest.iter().sum::<usize>() / newest.len()
+fn newest_percent(reads: fn(Attack, u64) -> f64, attack: Attack) -> f64 {
+    let each = [1, 2, 3].map(|seed| reads(attack, seed));
+    let mean = each.iter().sum::<f64>() / 3.0;
+    println!("{attack:?}: {mean:.1} % of the reads get the newest tag, the mean of {each:.1?}");
+    mean
 }
 
 #[test]
-fn two_of_three_reads_get_the_newest_tag_although_a_fifth_of_the_members_is_malicious() {
-    // The goal of 990 is not reached: one liar with a lease ends a lookup.
-    assert!(mean_per_mille(REPOSITORIES) >= 660);
+fn reads_get_the_newest_tag_although_a_fifth_of_the_members_is_malicious() {
+    assert!(newest_percent(scattered_reads, ATTACK) >= 99.0);
 }
 
 #[test]
-#[ignore = "long: liars that gather around few repositories"]
+#[ignore = "long: other attacks"]
+fn reads_of_hot_tags_get_the_newest_one() {
+    assert!(newest_percent(hot_reads, ATTACK) >= 99.0);
+}
+
+#[test]
+#[ignore = "long: other attacks"]
+fn less_conspicuous_liars_hide_few_tags() {
+    assert!(newest_percent(scattered_reads, Attack { has_plausible_ids: true, ..ATTACK }) >= 99.0);
+    assert!(newest_percent(scattered_reads, Attack { liars: Conduct::LyingWithoutLease, ..ATTACK }) >= 98.5);
+}
+
+#[test]
+#[ignore = "long: other attacks"]
 fn liars_that_gather_around_few_keys_hide_only_a_part_of_the_tags() {
-    assert!(mean_per_mille(REPOSITORIES / 2) >= 550);
+    assert!(newest_percent(scattered_reads, Attack { targets: 100, ..ATTACK }) >= 99.0);
+    assert!(newest_percent(scattered_reads, Attack { targets: 20, ..ATTACK }) >= 90.0);
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dockless_meta::NodeId;
+use dockless_meta::{NodeId, Stamp};
 
 use super::malicious::Conduct;
 use super::repositories::Held;
@@ -20,6 +20,8 @@ pub(super) struct Network {
     pub(super) random: fastrand::Rng,
     /// The latest version of each repository.
     pub(super) latest: Vec<u64>,
+    /// The change that made each version of each repository.
+    pub(super) stamps: BTreeMap<(usize, u64), Stamp>,
     /// The HTTP requests of all nodes.
     pub(super) requests: usize,
     /// The storage members by position, from which the model of Kademlia fills tables.
@@ -87,8 +89,8 @@ impl Network {
     /// A swarm that has grown node by node. A tenth of them are caches.
     pub(super) fn new(count: usize, seed: u64) -> Self {
         let random = fastrand::Rng::with_seed(seed);
-        let (nodes, latest, storage) = (Vec::new(), Vec::new(), BTreeMap::new());
-        let mut network = Self { nodes, now: Duration::ZERO, random, latest, requests: 0, storage };
+        let (nodes, latest, stamps, storage) = Default::default();
+        let mut network = Self { nodes, now: Duration::ZERO, random, latest, stamps, requests: 0, storage };
         for node in 0..count {
             network.add(ZONES[node % ZONES.len()], node % 10 == 9);
             if node % 200 == 199 {
@@ -221,6 +223,20 @@ impl Network {
         let others = own.table.iter().filter(|(_, peer)| !peer.is_lost && !peer.is_cache);
         let others = others.map(|(member, peer)| (id(*member), peer.position));
         others.chain((!own.is_cache).then_some((id(node), own.position)))
+    }
+
+    /// The `count` of these that are closest to a key.
+    pub(super) fn closest_known(&self, node: usize, key: Position, count: usize) -> Vec<(NodeId, Position)> {
+        let own = &self.nodes[node];
+        let others = own.table.iter().filter(|(_, peer)| !peer.is_lost && !peer.is_cache);
+        let mut members = Vec::with_capacity(own.table.len() + 1);
+        others.for_each(|(member, peer)| members.push((key.distance(peer.position), *member)));
+        members.extend((!own.is_cache).then_some((key.distance(own.position), node)));
+        if count < members.len() {
+            members.select_nth_unstable(count);
+            members.truncate(count);
+        }
+        members.into_iter().map(|(distance, member)| (id(member), Position(key.0 ^ distance))).collect()
     }
 
     pub(super) fn tick(&mut self) {

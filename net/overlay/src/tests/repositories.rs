@@ -3,17 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::malicious::Conduct;
+use dockless_meta::Stamp;
+
 use super::network::{Network, id, index, millis};
 use super::{ABSENT_AFTER, COPIES, TICK};
 use crate::absence::{Presence, replica_holders_lost_together};
 use crate::placement::{Candidate, CopyState, Ranking, WINDOW, guarantors, plan, rank};
-use crate::table::closest;
 use crate::{ANSWERS_REUSED_FOR, Claim, Findings, LEASE, Leasing, Lookup, Position, Purpose, Query, Reply};
 
 /// The time after which a new node is established, and after which a claim is repeated.
 const JOINED_WITHIN: Duration = Duration::from_secs(10);
 const REPEATED_AFTER: Duration = Duration::from_secs(3600);
+
+/// The only tag of each repository.
+const TAG: &str = "latest";
 
 /// The copy of a repository on one node.
 #[derive(Default)]
@@ -68,8 +71,12 @@ impl Network {
         purpose: Purpose,
     ) -> Reply {
         let (now, at) = (self.now, key(repository));
-        if self.nodes[node].conduct == Conduct::Lying {
+        if self.nodes[node].conduct.lies() {
             return self.lie(node, repository);
+        }
+        if purpose == Purpose::Change && node != asker {
+            let announcement = Stamp { time_ms: millis(now), node: id(asker) };
+            self.nodes[node].directory.announce(at, &repository, TAG, announcement);
         }
         let mut listing = self.nodes[node].directory.on_query(at, &repository, id(asker), query, now);
         let own = &self.nodes[node];
@@ -81,16 +88,18 @@ impl Network {
         listing.writers.retain(|member| !is_lost(member) && index(*member) != node);
         listing.readers.retain(|member| !is_lost(member));
         let count = if matches!(purpose, Purpose::Change | Purpose::Register) { WINDOW } else { WINDOW / 2 };
-        let closer =
-            closest(at, self.storage_members(node), if node == asker { 0 } else { count }).into_iter();
+        let closer = if node == asker { Vec::new() } else { self.closest_known(node, at, count) };
+        let announcement = own.directory.announcement(at, &repository, TAG, millis(now));
         let lease = own.leases.get(&repository).and_then(|lease| lease.left(now));
         Reply {
             counts: !own.is_cache && (purpose == Purpose::Register || own.started + JOINED_WITHIN <= now),
             claim: self.claim(node, repository),
             listing,
             away,
-            closer: closer.map(|member| (member, self.nodes[index(member)].position)).collect(),
-            lease: lease.filter(|_| node != asker).map(|left| (left, own.position)),
+            closer,
+            lease: lease.filter(|_| node != asker),
+            change: own.names.get(&repository).map(|version| self.stamps[&(repository, *version)]),
+            announcement: announcement.filter(|one| purpose == Purpose::Read && !is_lost(&one.node)),
         }
     }
 
@@ -113,10 +122,16 @@ impl Network {
         let lost = own.lost.iter().map(|member| (member, &own.table[member]));
         let lost = lost.filter(|(_, peer)| !peer.is_cache && now <= peer.seen + TICK);
         let lost: Vec<_> = lost.map(|(member, peer)| (id(*member), peer.position)).collect();
-        let mut lookup =
-            Lookup::new(id(node), at, purpose, self.storage_members(node).chain(lost.clone()), reply);
+        let mut lookup = Lookup::new(
+            id(node),
+            own.position,
+            at,
+            purpose,
+            self.storage_members(node).chain(lost.clone()),
+            reply,
+        );
         lost.iter().for_each(|(member, _)| lookup.avoid(*member));
-        lookup.accept_leases(leasing, own.leases.get(&repository).and_then(|lease| lease.giver));
+        lookup.accept_leases(leasing);
         let (mut sent, mut named, mut newest) = (VecDeque::new(), BTreeSet::new(), None);
         let mut renewing = Vec::new();
         loop {
@@ -158,7 +173,7 @@ impl Network {
             own.leases.entry(repository).or_default().extend(now, found.lease);
         }
         if let (Some(held), Some(claim)) = (own.held.get_mut(&repository), query.claim)
-            && found.lease.is_none_or(|(giver, _)| giver.is_none())
+            && !found.is_passed_on
         {
             held.registered = Some((claim, now, found.horizon.unwrap_or(u64::MAX)));
         }
@@ -196,6 +211,7 @@ impl Network {
         }
         let silent: BTreeSet<usize> = found.silent.iter().copied().map(index).collect();
         let is_doubtful = found.answered.is_empty()
+            || found.is_exhausted
             || found.replica_holders_away >= COPIES
             || self.doubts(node, repository, &silent)
             || found.answered.iter().any(|member| self.doubts(index(*member), repository, &BTreeSet::new()));
@@ -208,6 +224,9 @@ impl Network {
     }
 
     fn doubts(&self, node: usize, repository: usize, silent: &BTreeSet<usize>) -> bool {
+        if self.nodes[node].lost.len() + silent.len() < COPIES {
+            return false;
+        }
         let (table, now_ms) = (&self.nodes[node].table, millis(self.now));
         let known = table
             .iter()
@@ -238,6 +257,8 @@ impl Network {
             self.nodes[node].directory.note_leases(at, &repository, self.now);
         }
         self.latest[repository] += 1;
+        let stamp = Stamp { time_ms: millis(self.now), node: id(node) };
+        self.stamps.insert((repository, self.latest[repository]), stamp);
         self.store(node, repository, self.latest[repository], node);
         let registered = Some((Claim::Original, self.now, u64::MAX));
         self.nodes[node]
@@ -252,7 +273,7 @@ impl Network {
 
     fn store(&mut self, node: usize, repository: usize, version: u64, writer: usize) {
         let node = &mut self.nodes[node];
-        if node.conduct == Conduct::Lying {
+        if node.conduct.lies() {
             return;
         }
         let held = node.held.entry(repository).or_default();

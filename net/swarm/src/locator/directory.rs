@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_meta::NodeId;
-use dockless_oci::RepositoryName;
+use dockless_meta::{NodeId, Stamp};
+use dockless_oci::{Reference, RepositoryName};
 use dockless_overlay::placement::WINDOW;
 use dockless_overlay::table::{NEIGHBOURS, closest};
 use dockless_overlay::{Claim, DIRECTORY_MEMBERS, Handover, LEASE, Listing, Neighbour, Position, Query};
@@ -78,6 +78,25 @@ impl Locator {
         let (key, now) = (position(repository), self.peers.runtime.clock.monotonic());
         let writers = lock(&self.directory).writers(key, repository, now);
         writers.into_iter().filter(|writer| *writer != self.peers.discovery.id()).collect()
+    }
+
+    /// Records that a member is about to change a name, if that is a tag.
+    pub(crate) fn announce(&self, repository: &RepositoryName, name: &Reference, node: NodeId) {
+        if let Reference::Tag(tag) = name {
+            let announcement = Stamp { time_ms: self.peers.runtime.clock.unix_ms(), node };
+            lock(&self.directory).announce(position(repository), repository, tag.as_str(), announcement);
+        }
+    }
+
+    /// The last announcement of a change of a tag, unless its writer is known to be gone.
+    pub(crate) fn announcement(&self, repository: &RepositoryName, name: &Reference) -> Option<Stamp> {
+        let Reference::Tag(tag) = name else { return None };
+        let (key, now_ms) = (position(repository), self.peers.runtime.clock.unix_ms());
+        let announcement = lock(&self.directory).announcement(key, repository, tag.as_str(), now_ms)?;
+        let writer = self.peers.discovery.member(&announcement.node);
+        let is_there =
+            writer.map_or(!self.peers.departures.has_left(&announcement.node), |one| one.is_reachable());
+        is_there.then_some(announcement)
     }
 
     /// After a change, the time until which other members may serve what it replaced.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dockless_meta::NodeId;
+use dockless_meta::{NodeId, Stamp};
 use dockless_oci::{Reference, RepositoryName};
 use dockless_overlay::table::closest;
 use dockless_overlay::{
@@ -50,8 +50,6 @@ pub(crate) struct LookupRequest<'a> {
     pub(crate) names: Option<&'a [Reference]>,
     pub(crate) purpose: Purpose,
     pub(crate) leasing: Leasing,
-    /// The member from which this node has its lease on the name.
-    pub(crate) lease_giver: Option<NodeId>,
     /// Up to where the changes of each member are merged, so that it only sends later ones.
     pub(crate) merged: Option<&'a Positions>,
 }
@@ -62,11 +60,19 @@ impl<'a> LookupRequest<'a> {
         names: Option<&'a [Reference]>,
         purpose: Purpose,
     ) -> Self {
-        Self { repository, names, purpose, leasing: Leasing::Never, lease_giver: None, merged: None }
+        Self { repository, names, purpose, leasing: Leasing::Never, merged: None }
     }
 
     fn reads_names(&self) -> bool {
         matches!(self.purpose, Purpose::Read | Purpose::Change)
+    }
+
+    /// The tag, if this is a read of one tag.
+    fn read_tag(&self) -> Option<&'a Reference> {
+        match self.names {
+            Some([tag @ Reference::Tag(_)]) if self.purpose == Purpose::Read => Some(tag),
+            _ => None,
+        }
     }
 }
 
@@ -106,8 +112,9 @@ impl Locator {
         let (begun, key) = (clock.monotonic(), position(repository));
         let claim = if purpose == Purpose::Change { Some(Claim::Original) } else { self.claim(repository) };
         let known = self.directory_members();
-        let parameters = self.parameters(subject, checksum(key, &known));
+        let closest = checksum(key, &known);
         let (mut lookup, avoided) = self.begin_lookup(subject, claim, known).await;
+        let parameters = self.parameters(subject, (!lookup.needs_hints()).then_some(closest));
         let is_unknown = purpose == Purpose::Read && !ledger::knows(&self.peers.registry, repository, names);
         let (mut outcome, mut window) = (Outcome::default(), Vec::new());
         let mut events: FuturesUnordered<BoxFuture<'_, Event>> = FuturesUnordered::new();
@@ -161,7 +168,7 @@ impl Locator {
         drop(events);
         self.peers.lookups.ended.inc();
         outcome.found = lookup.finish();
-        if outcome.found.lease.is_none_or(|(giver, _)| giver.is_none()) && !outcome.is_cut_short {
+        if !outcome.found.is_passed_on && !outcome.is_cut_short {
             outcome.found.silent.iter().for_each(|node| self.peers.statuses.doubt(node));
             self.note_registration(repository, claim, &outcome.found, begun);
         }
@@ -184,7 +191,8 @@ impl Locator {
                 || self.replicas.is_spread(subject.repository))
     }
 
-    fn parameters(&self, subject: LookupRequest<'_>, checksum: u64) -> String {
+    /// A member that has the same `checksum` of the closest members does not name them.
+    fn parameters(&self, subject: LookupRequest<'_>, checksum: Option<u64>) -> String {
         let purpose = match subject.purpose {
             Purpose::Read => "read",
             Purpose::Change => "change&changing",
@@ -197,7 +205,8 @@ impl Locator {
             Leasing::Renews(_) => "&leasing&renewing",
         };
         let window = if self.needs_window(subject) { "&window" } else { "" };
-        format!("&lookup={purpose}&closest={checksum}{leasing}{window}")
+        let closest = checksum.map(|checksum| format!("&closest={checksum}")).unwrap_or_default();
+        format!("&lookup={purpose}{closest}{leasing}{window}")
     }
 
     /// Consults the directory of this node. Also returns the members that the lookup passes over.
@@ -207,7 +216,7 @@ impl Locator {
         claim: Option<Claim>,
         known: Vec<(NodeId, Position)>,
     ) -> (Lookup, BTreeSet<NodeId>) {
-        let LookupRequest { repository, names, purpose, leasing, lease_giver, .. } = subject;
+        let LookupRequest { repository, names, purpose, leasing, .. } = subject;
         let (own, key) = (self.peers.discovery.id(), position(repository));
         let query = Query {
             claim,
@@ -220,7 +229,11 @@ impl Locator {
         let counts = purpose == Purpose::Register || self.peers.own_status(None).is_established;
         // The claim of a change is about the future.
         let claim = if purpose == Purpose::Change { self.claim(repository) } else { claim };
-        let reply = Reply { counts, claim, listing, away, ..Reply::default() };
+        let tag = subject.read_tag();
+        let announcement = tag.and_then(|tag| self.announcement(repository, tag));
+        let change = tag.and_then(|tag| self.peers.registry.snapshot().ok()?.change(repository, tag).ok()?);
+        let change = change.map(|change| change.stamp);
+        let reply = Reply { counts, claim, listing, away, change, announcement, ..Reply::default() };
         // Members that were just lost tell the lookup that the entry may be gone.
         let (now_ms, noticed_ms) = (self.peers.runtime.clock.unix_ms(), NOTICED_WITHIN.as_millis() as u64);
         let lost = self.peers.discovery.select(|member| {
@@ -229,10 +242,11 @@ impl Locator {
         });
         let mut avoided = self.peers.statuses.silent();
         avoided.extend(lost.iter().map(|(node, _)| *node));
-        let mut lookup = Lookup::new(own, key, purpose, known.into_iter().chain(lost), reply);
+        let mut lookup =
+            Lookup::new(own, self.peers.position, key, purpose, known.into_iter().chain(lost), reply);
         avoided.iter().for_each(|node| lookup.avoid(*node));
         if let Some([_]) = names {
-            lookup.accept_leases(leasing, lease_giver);
+            lookup.accept_leases(leasing);
         }
         if subject.reads_names() {
             let unregistered = self.unregistered(|_| false);
@@ -290,12 +304,33 @@ impl Locator {
         avoided: &BTreeSet<NodeId>,
     ) -> Reply {
         self.peers.statuses.note_heard(&member.node);
+        let change = subject.read_tag().and_then(|tag| {
+            let now_ms = self.peers.runtime.clock.unix_ms();
+            let stamps =
+                answer.changes.iter().filter(|change| change.name == *tag).map(|change| change.stamp);
+            // A change from the future is not merged, so it must not pass for the announced one.
+            stamps
+                .max()
+                .filter(|one| one.time_ms <= now_ms || one.time_ms <= self.peers.newest_plausible_ms())
+        });
         let Some(entry) = answer.entry.take() else {
             // An earlier release, or a member that does not share the repository.
             let listing = Listing { writers: std::mem::take(&mut answer.writers), ..Listing::default() };
-            return Reply { listing, ..Reply::default() };
+            return Reply { listing, change, ..Reply::default() };
         };
-        let Entry { status, claim, holders, writers, readers, closer, away, is_hot, lease_ms, .. } = entry;
+        let Entry {
+            status,
+            claim,
+            holders,
+            writers,
+            readers,
+            closer,
+            away,
+            announcement,
+            is_hot,
+            lease_ms,
+            ..
+        } = entry;
         self.peers.statuses.note(member, status);
         let meet = |hint: Hint| {
             let contact = hint.contact()?;
@@ -326,7 +361,9 @@ impl Locator {
             },
             away: away.iter().filter_map(|id| id.parse().ok()).collect(),
             closer: closer.into_iter().map(|node| (node, position_of_node(&node))).collect(),
-            lease: lease.map(|left_ms| (Duration::from_millis(left_ms), member.position)),
+            lease: lease.map(Duration::from_millis),
+            change,
+            announcement: announcement.and_then(|(hint, time_ms)| Some(Stamp { time_ms, node: meet(hint)? })),
         }
     }
 }

@@ -36,7 +36,7 @@ pub(super) struct Coverage {
     pub(super) answered: usize,
     /// Members that were asked in vain.
     pub(super) silent: BTreeSet<NodeId>,
-    /// Whether another member reported that the holders may be away.
+    /// Whether the holders may be away, or the lookup did not get as far as their directory.
     pub(super) holders_away: bool,
     /// If too few directories have answered, the largest number of storage members that another one reaches.
     pub(super) swarm_size: usize,

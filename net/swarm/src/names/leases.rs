@@ -3,7 +3,6 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dockless_meta::NodeId;
 use dockless_oci::{Reference, RepositoryName};
 use dockless_overlay::{Findings, Lease, Leasing, Purpose};
 use dockless_runtime::Lru;
@@ -37,10 +36,6 @@ impl Leases {
         change: impl FnOnce(&mut Lease) -> T,
     ) -> T {
         change(&mut lock(&self.0.get_or_insert_with(&(repository.clone(), name.clone()), 0, Arc::default)))
-    }
-
-    pub(crate) fn giver(&self, repository: &RepositoryName, name: &Reference) -> Option<NodeId> {
-        self.find(repository, name)?.giver
     }
 
     /// How much longer the ledger of this node is known to be current for a tag.

@@ -12,7 +12,7 @@ use super::NameResolver;
 use crate::compat;
 use crate::ledger::{self, CHANGED_MAX, latest_changes};
 use crate::message::{Request, Response};
-use crate::wire::{Changes, PAGE_MAX, position};
+use crate::wire::{Changes, Hint, PAGE_MAX, position};
 
 impl NameResolver {
     /// Handles `GET /peer/v1/changes`. The response has only the names for which `is_wanted` is true.
@@ -46,6 +46,11 @@ impl NameResolver {
         }
         if let (Some(entry), [name]) = (&mut entry, &names[..]) {
             entry.announced_by = self.writer_of(repository, name).map(|writer| writer.to_string());
+            if lookup == Some("read") {
+                let announcement = self.locator.announcement(repository, name);
+                entry.announcement =
+                    announcement.map(|one| (Hint::of(&self.peers.member(&one.node)), one.time_ms));
+            }
             let reader = match request.get("renewing") {
                 Some(_) => Leasing::Renews(position(repository).distance(asker.position)),
                 None => Leasing::Takes,
@@ -106,6 +111,7 @@ impl NameResolver {
         let now = self.peers.runtime.clock.monotonic();
         for name in names {
             self.note_writer(node, repository, name);
+            self.locator.announce(repository, name, node);
             // A manifest that comes with a tag is not being deleted. With replication, the holders of a tag get its
             // changes anyway.
             let is_expected = match name {

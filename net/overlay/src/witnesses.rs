@@ -1,0 +1,136 @@
+//! Decides whether a read may end with the leases of other members, instead of asking the replica holders.
+//!
+//! A liar can claim a lease on an outdated tag, and name accomplices that do the same. So a lease must be found on each
+//! of several disjoint paths, as in S/Kademlia. Each begins at a member that this node knew before. If one of them ends
+//! at an honest member, the read has the newest tag.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use dockless_meta::NodeId;
+
+use crate::spacing::Spacing;
+use crate::{DIRECTORY_MEMBERS, LEASE, Leasing};
+
+/// The number of paths in a large swarm. Liars name each other, and so take more than their share of a table: four paths
+/// too often begin at liars only. In a small swarm, the paths are the directory members themselves.
+const PATHS: usize = 6;
+
+/// About this many members closest to a hot repository have so many readers that each holds a lease.
+const NEAR: usize = 8;
+
+/// About this many closest members renew their leases at the replica holders. All others renew at these.
+const INNER: usize = 32;
+
+/// What a read does next.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// No member has offered a lease so far.
+    Unoffered,
+    /// It needs the answers of these members.
+    Awaits(Vec<NodeId>),
+    /// It ends, and its result holds for this time.
+    Confirmed(Duration),
+    /// It goes on to the directory.
+    Refused,
+}
+
+#[derive(Debug)]
+enum Answer {
+    Lease(Duration),
+    /// The members with which a path may continue, in the order of preference.
+    Hints(Vec<NodeId>),
+}
+
+/// The answers of one read about leases.
+#[derive(Debug)]
+pub(crate) struct Witnesses {
+    leasing: Leasing,
+    spacing: Option<Spacing>,
+    /// The members at which paths may begin, in the order of preference.
+    starts: Vec<NodeId>,
+    answers: BTreeMap<NodeId, Answer>,
+    expects_leases: bool,
+    is_refused: bool,
+}
+
+impl Witnesses {
+    /// `known` has other members with their distances, the closest first. `None` if the read takes no lease.
+    pub(crate) fn new(
+        leasing: Leasing,
+        spacing: Option<Spacing>,
+        mut known: Vec<(u64, NodeId)>,
+    ) -> Option<Self> {
+        let mut expects_leases = false;
+        match (leasing, spacing) {
+            (Leasing::Never, _) => return None,
+            (Leasing::Renews(own), Some(spacing)) => {
+                let inner = spacing.of(INNER);
+                if own <= inner {
+                    return None;
+                }
+                // Each member renews at other ones, which spares the closest.
+                known.sort_by_key(|(distance, _)| if *distance <= inner { distance ^ own } else { u64::MAX });
+                expects_leases = true;
+            }
+            _ => {}
+        }
+        let starts = known.into_iter().map(|(_, node)| node).collect();
+        Some(Self { leasing, spacing, starts, answers: BTreeMap::new(), expects_leases, is_refused: false })
+    }
+
+    /// A member at `distance` from the repository has answered with or without a lease, and has named `closer`, the
+    /// closest first.
+    pub(crate) fn on_reply(
+        &mut self,
+        node: NodeId,
+        distance: u64,
+        lease: Option<Duration>,
+        closer: &[(u64, NodeId)],
+    ) {
+        let lease = lease.filter(|left| match self.leasing {
+            Leasing::Renews(own) => distance < own && *left >= LEASE / 2,
+            Leasing::Takes | Leasing::Never => true,
+        });
+        if let Some(left) = lease {
+            self.expects_leases = true;
+            self.answers.insert(node, Answer::Lease(left));
+            return;
+        }
+        // If the tag were hot, a member so close would have a lease.
+        self.is_refused |= self.spacing.is_none_or(|spacing| distance <= spacing.of(NEAR));
+        // The farthest that make progress come first, which spares the closest.
+        let hints = closer.iter().rev().filter(|(hint, _)| *hint <= distance / 2);
+        self.answers.insert(node, Answer::Hints(hints.map(|(_, hint)| *hint).collect()));
+    }
+
+    /// Follows the paths, past the members for which `may_answer` is false.
+    pub(crate) fn verdict(&self, may_answer: impl Fn(&NodeId) -> bool) -> Verdict {
+        if self.is_refused {
+            return Verdict::Refused;
+        }
+        if !self.expects_leases {
+            return Verdict::Unoffered;
+        }
+        let paths = if self.spacing.is_some() { PATHS } else { DIRECTORY_MEMBERS };
+        let starts: Vec<NodeId> = self.starts.iter().copied().filter(&may_answer).take(paths).collect();
+        if starts.len() < paths {
+            return Verdict::Refused;
+        }
+        let mut used: BTreeSet<NodeId> = starts.iter().copied().collect();
+        let (mut awaited, mut shortest) = (Vec::new(), LEASE);
+        for mut node in starts {
+            while let Some(Answer::Hints(hints)) = self.answers.get(&node) {
+                let Some(next) = hints.iter().find(|hint| may_answer(hint) && used.insert(**hint)) else {
+                    return Verdict::Refused;
+                };
+                node = *next;
+            }
+            match self.answers.get(&node) {
+                Some(Answer::Lease(left)) => shortest = shortest.min(*left),
+                _ => awaited.push(node),
+            }
+        }
+        if awaited.is_empty() { Verdict::Confirmed(shortest) } else { Verdict::Awaits(awaited) }
+    }
+}
