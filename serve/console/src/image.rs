@@ -24,7 +24,9 @@ pub(super) const UNKNOWN_PLATFORM: &str = "unknown/unknown";
 pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response<ResponseBody>, ApiError> {
     let call = &visit.call;
     call.require(&name.repository, Action::Pull)?;
-    let shown = details(call, &name.repository, &name.reference).await?;
+    let mut shown = details(call, &name.repository, &name.reference).await?;
+    // ollama gives a model the config of an image, but it has neither files nor a platform.
+    shown.image.take_if(|_| shown.about.kind == kind::OLLAMA_MODEL);
     // The node's own results and the requests for them are in the table of scans.
     let is_listed =
         |row: &&ReferrerRow| row.scan.is_none() && row.artifact_type.as_deref() != Some(REQUEST_TYPE);
