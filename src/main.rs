@@ -1,5 +1,6 @@
 //! `dockless`: a container registry without a dock, in one binary.
 
+mod allocator;
 mod cli;
 mod config;
 mod encryption;
@@ -12,10 +13,6 @@ mod processes;
 mod telemetry;
 
 use std::process::ExitCode;
-
-/// Requests allocate many small values, which another thread often frees. The allocator of glibc is slow at that.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     // Must be the first step, because all TLS connections use this provider. The only possible error is that one is

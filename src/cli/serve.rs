@@ -159,6 +159,7 @@ impl Serve {
             load_settings: &again,
             json: self.json,
         };
+        crate::allocator::keep_returning_memory(&dockless_runtime::Runtime::on(runtime.handle().clone()));
         let ended = runtime.block_on(node::run(start));
         // Remaining tasks already had time to end.
         runtime.shutdown_background();
