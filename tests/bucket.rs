@@ -57,6 +57,8 @@ pub(crate) async fn saved(machines: &[Machine], bucket: &Bucket) {
 async fn a_cluster_merges_its_prefixes_stores_blobs_once_and_is_recovered() {
     let (bucket, old, new) = (Bucket::start(), image(1), image(2));
     let mut machines = ["a", "b", "c"].map(|prefix| machine(&bucket, &[("S3_PREFIX", prefix), SAVED_OFTEN]));
+    // It would read from the bucket at any time.
+    machines.iter_mut().for_each(|machine| machine.set("INDEX_BACKGROUND", "false"));
     form(&mut machines).await;
     machines[0].push("old", &old).await;
     settle(&machines).await;
