@@ -20,8 +20,11 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 const SWEEP_LOOK_MIN: Duration = Duration::from_secs(1);
 const SWEEP_LOOK_MAX: Duration = Duration::from_secs(3600);
 
-/// Saving takes at most one part in so many of the time, however large the tables are.
+/// Saving large tables takes about one part in so many of the time.
 const SAVING_SHARE: u32 = 10;
+
+/// So much of it does not count, because a slow bucket or a busy machine takes as long for small tables.
+const SAVING_SHORT: Duration = Duration::from_secs(20);
 
 /// The parts of the node, which the loops do not keep alive.
 #[derive(Clone)]
@@ -74,13 +77,16 @@ impl Upkeep {
             }
             let job = CancelledAtStop(self.runtime.job("saving the metadata into the bucket"));
             match Box::pin(bucket.save_metadata(&*ledger, &scratch, &job.0)).await {
-                Ok(index) => saved = Some(index),
+                Ok(index) => {
+                    let took = self.runtime.clock.monotonic().saturating_sub(began);
+                    saved = Some(index);
+                    pause = every.max(took.saturating_sub(SAVING_SHORT) * SAVING_SHARE);
+                }
                 Err(error) => {
                     tracing::warn!(%error, "cannot save the metadata into the bucket; a recovery would get an older state");
                     pause = every.min(RETRY_AFTER);
                 }
             }
-            pause = pause.max(self.runtime.clock.monotonic().saturating_sub(began) * SAVING_SHARE);
         }
     }
 
