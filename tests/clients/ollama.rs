@@ -64,7 +64,7 @@ fn ollama_logs_in_with_its_key_until_the_token_is_deleted() {
     contains_all(&machine.shell(pull).fails(), &["dockless token add"]);
     run(&machine, "With accounts");
     let elsewhere = "ollama cp 127.0.0.1:5000/alice/tiny:1 127.0.0.1:5000/bob/tiny:1; ollama push --insecure 127.0.0.1:5000/bob/tiny:1";
-    contains_all(&machine.shell(elsewhere).fails(), &["may not"]);
+    contains_all(&machine.shell(elsewhere).fails(), &["403"]);
     let private = "dockless token add mistake --for alice --key ~/.ollama/id_ed25519";
     contains_all(&machine.shell(private).fails(), &["not a public key"]);
     machine.shell("dockless token rm $(dockless token ls | tail -1 | cut -d' ' -f1)").ok();

@@ -74,6 +74,11 @@ fn signature(shown: &Details) -> Markup {
     }
 }
 
+/// A number of pulls in a table. Its unit shows where the table has no head.
+pub(super) fn pulls(count: u64) -> Markup {
+    html! { (count) span class="unit" { @if count == 1 { " pull" } @else { " pulls" } } }
+}
+
 /// The visibility as a word.
 pub(super) fn visibility(visibility: Visibility) -> Markup {
     let word = match visibility {

@@ -153,7 +153,7 @@ fn table(visit: &Visit<'_>, rows: &[Row]) -> Markup {
                                 }
                             }
                         }
-                        td class="number" { @if let Some(pulls) = row.pulls { (pulls) span class="unit" { " pulled" } } }
+                        td class="number" { @if let Some(pulls) = row.pulls { (overview::pulls(pulls)) } }
                         td class="number" {
                             @match row.bytes {
                                 Some(bytes) => { (size(bytes)) div class="second" { (count(row.tags, "tag")) } },

@@ -15,7 +15,7 @@ use maud::{Markup, html};
 use super::frame::{ago, repository_path, short, with_query};
 use super::image::UNKNOWN_PLATFORM;
 use super::repository::may_delete;
-use super::{ImageName, Visit, scans, trust};
+use super::{ImageName, Visit, overview, scans, trust};
 
 /// Images on one page.
 pub(super) const ROWS_MAX: usize = 50;
@@ -199,7 +199,7 @@ fn table(visit: &Visit<'_>, name: &RepositoryName, rows: &[(Image, Option<Facts>
                         @if has_scans { td { @if let Some(facts) = facts { (scans::brief(&facts.scans)) } } }
                         td class="number" {
                             @if let Some(digest) = &image.digest {
-                                (visit.call.registry.pull_count(name, Some(digest)).count) span class="unit" { " pulled" }
+                                (overview::pulls(visit.call.registry.pull_count(name, Some(digest)).count))
                             }
                         }
                         td class="number" { @if let Some(bytes) = facts.as_ref().and_then(|facts| facts.bytes) { (size(bytes)) } }
