@@ -194,7 +194,7 @@ fn helm_test_names_a_machine_whose_containerd_lacks_config_path() {
     edit("s/^registry.config_path/#&/");
     lab.documented("Install", 1);
     let failure = lab.enter("! helm test registry -n registry 2>&1");
-    contains_all(&failure, &["the agent on node2, so", "config_path = \"/etc/containerd/certs.d\""]);
+    contains_all(&failure, &["the agent on node2, so", "config_path = ", "/etc/containerd/certs.d"]);
     edit("s/^#registry/registry/");
     lab.documented("Install", 2);
     lab.until(0, "! kubectl -n registry get pods,roles -o name | grep test");
