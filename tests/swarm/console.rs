@@ -13,7 +13,7 @@ async fn a_member_shows_a_rollout_between_two_others() {
     let start = |knows: Option<u16>, role: &str| {
         let settings = [
             ("DOCKLESS_SWARM_ROLE", role),
-            ("DOCKLESS_SWARM_UPLOAD_LIMIT", "256KiB"),
+            ("DOCKLESS_SWARM_UPLOAD_LIMIT", "1MiB"),
             ("DOCKLESS_SWARM_COPIES", "1"),
         ];
         member(57, knows, &settings, &[])
@@ -23,7 +23,7 @@ async fn a_member_shows_a_rollout_between_two_others() {
     for member in [&source, &target, &viewer] {
         member.knows(2).await;
     }
-    let image = ImageBuilder::new(1).layers(1, 32 << 20).build();
+    let image = ImageBuilder::new(1).layers(1, 64 << 20).build();
     source.client().push_image("you/app", Some("v1"), &image).await;
     let (client, layer) = (target.client(), format!("/v2/you/app/blobs/{}", image.layers[0].digest));
     // The download outlasts the test, and ends with its runtime.
