@@ -3,8 +3,8 @@
 //! ```text
 //! type u8 | length of the rest u32 | rest        as for the other messages
 //! 9   channel  number u32           the following messages belong to this channel
-//! 10  open     text                 the digest of a blob, its repository, and `offers` if the node takes them
-//! 11  accept   size u64 | flags u8  the answer to open; flag 1: the node is a relay; 2: it takes offers
+//! 10  open     text                 the digest of a blob, a blank, and its repository
+//! 11  accept   size u64 | flags u8  the answer to open; flag 1: the node is a relay
 //! 12  close    -                    refuses or ends the exchange
 //! ```
 
@@ -26,8 +26,6 @@ pub enum Control {
         size: u64,
         /// The node has just received the blob itself, so that it is asked before those that had it from the beginning.
         is_relay: bool,
-        /// The node understands [`Message::Offer`](crate::Message::Offer).
-        takes_offers: bool,
     },
     /// Refuses or ends the exchange.
     Close,
@@ -46,10 +44,9 @@ impl Control {
         match self {
             Self::Channel(number) => framed(9, &number.to_be_bytes()),
             Self::Open(text) => framed(10, text.as_bytes()),
-            Self::Accept { size, is_relay, takes_offers } => framed(
-                11,
-                &[&size.to_be_bytes()[..], &[u8::from(*is_relay) | (u8::from(*takes_offers) << 1)]].concat(),
-            ),
+            Self::Accept { size, is_relay } => {
+                framed(11, &[&size.to_be_bytes()[..], &[u8::from(*is_relay)]].concat())
+            }
             Self::Close => framed(12, &[]),
         }
     }
@@ -67,7 +64,7 @@ impl Control {
             }
             (11, [size @ .., flags]) => {
                 let size = u64::from_be_bytes(size.try_into().map_err(|_| error)?);
-                Self::Accept { size, is_relay: flags & 1 != 0, takes_offers: flags & 2 != 0 }
+                Self::Accept { size, is_relay: flags & 1 != 0 }
             }
             (12, []) => Self::Close,
             (10..=12, _) => return Err(error),
@@ -83,12 +80,10 @@ mod tests {
 
     #[test]
     fn messages_have_fixed_bytes_and_are_decoded_again() {
-        let accept = |is_relay, takes_offers| Control::Accept { size: 7, is_relay, takes_offers };
-        let golden: [(Control, &[u8]); 5] = [
+        let golden: [(Control, &[u8]); 4] = [
             (Control::Channel(258), &[9, 0, 0, 0, 4, 0, 0, 1, 2]),
             (Control::Open("a b".to_owned()), b"\x0a\0\0\0\x03a b"),
-            (accept(true, false), &[11, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 7, 1]),
-            (accept(false, true), &[11, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 7, 2]),
+            (Control::Accept { size: 7, is_relay: true }, &[11, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 7, 1]),
             (Control::Close, &[12, 0, 0, 0, 0]),
         ];
         for (message, bytes) in golden {

@@ -10,8 +10,6 @@
 //! 6  list     index u32 | 32 bytes each   SHA-256 states at the borders of the pieces, from this one on
 //! 7  done     piece u32            the receiver has the whole piece
 //! 8  asks     one bit each         of the missing pieces, those that the other node may send
-//! 13 offer    piece u32            like begin, but the blocks wait for take or cancel
-//! 14 take     piece u32            the receiver wants the piece that was offered
 //! ```
 
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -55,10 +53,6 @@ pub enum Message {
     Done(usize),
     /// The pieces that the receiver of the message may send, as far as its sender lacks them.
     Asks(PieceSet),
-    /// The sender begins a piece that another node may be sending too. It waits for an answer before the first block.
-    Offer(usize),
-    /// The receiver wants the piece that was offered.
-    Take(usize),
 }
 
 /// A message is invalid.
@@ -100,8 +94,6 @@ impl Message {
             }
             Self::Done(piece) => (7, Bytes::copy_from_slice(&number(*piece).to_be_bytes())),
             Self::Asks(pieces) => (8, pieces.to_bytes().into()),
-            Self::Offer(piece) => (13, Bytes::copy_from_slice(&number(*piece).to_be_bytes())),
-            Self::Take(piece) => (14, Bytes::copy_from_slice(&number(*piece).to_be_bytes())),
         };
         let mut message = BytesMut::with_capacity(HEADER_BYTES + rest.len());
         message.put_u8(kind);
@@ -150,8 +142,6 @@ impl Message {
             }
             7 => Self::Done(piece()?),
             8 => Self::Asks(PieceSet::from_bytes(pieces, &rest).ok_or(error)?),
-            13 => Self::Offer(piece()?),
-            14 => Self::Take(piece()?),
             _ => return Err(error),
         })
     }
@@ -185,8 +175,6 @@ mod tests {
             Message::List { first: 4, states: vec![[7; 32]; 5] },
             Message::Done(4),
             Message::Asks(PieceSet::full(10)),
-            Message::Offer(9),
-            Message::Take(9),
         ] {
             assert_eq!(decode(&message.encode(), 10), Ok(message));
         }
@@ -216,8 +204,6 @@ mod tests {
             (6, b"\x00\x00\x00\x0a"),
             (7, b"\x00\x00\x00\x0a"),
             (8, b"\xff\xff"),
-            (13, b"\x00\x00\x00\x0a"),
-            (14, b""),
         ] {
             assert!(Message::decode(kind, Bytes::from_static(rest), 10).is_err(), "{kind} {rest:?}");
         }

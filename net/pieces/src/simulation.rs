@@ -3,7 +3,7 @@
 //! A link divides its rate between its transfers as TCP does: equally, and what one cannot use goes to the others.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::BinaryHeap;
 
 use fastrand::Rng;
 
@@ -12,23 +12,15 @@ use crate::{Due, Exchange, PieceSet, Slots, Status};
 /// The number of neighbours that each node connects to.
 const NEIGHBOURS: usize = 16;
 
-/// The layers that a node receives at the same time, and those of them that its client waits for.
-const LAYERS_AHEAD: usize = 16;
-const LAYERS_AWAITED: usize = 3;
-
 /// The time of one piece on a link of rate 1, in nanoseconds of simulated time.
 const PIECE_NS: f64 = 1e9;
 
-/// A simulated network. Node 0 has the blobs.
+/// A simulated network. Node 0 has the blob.
 #[derive(Clone)]
 struct Network {
     /// Rates of the links of the receiving nodes, in pieces per second; the source has rate 1.
     rates: Vec<f64>,
-    /// The pieces of each blob.
-    blobs: Vec<usize>,
-    /// Whether the nodes take offers, as those of earlier releases do not.
-    takes_offers: bool,
-    variant: u8,
+    pieces: usize,
     /// One-way latency in seconds.
     latency: f64,
     /// One of so many transfers pauses for a second, as after lost packets; 0 for none.
@@ -44,7 +36,6 @@ enum Event {
     Join(usize),
     Leave(usize),
     Heard {
-        blob: usize,
         to: usize,
         from: usize,
         lacks: Vec<u8>,
@@ -52,13 +43,11 @@ enum Event {
         next: usize,
     },
     Asked {
-        blob: usize,
         to: usize,
         from: usize,
         asks: Vec<u8>,
     },
     Began(usize),
-    Taken(usize),
     Refused(usize),
     /// The last byte was sent.
     Ended {
@@ -70,7 +59,6 @@ enum Event {
 }
 
 struct Transfer {
-    blob: usize,
     from: usize,
     to: usize,
     piece: usize,
@@ -81,17 +69,10 @@ struct Transfer {
     active: bool,
     /// Whether the receiver has the piece, or receives it from another node. The sender learns that later.
     refused: bool,
-    is_offer: bool,
 }
 
 struct Node {
-    exchanges: Vec<Exchange<usize>>,
-    /// The number of blobs whose exchange has begun.
-    opened: usize,
-    /// The blobs and neighbours of which it has a status.
-    heard: BTreeSet<(usize, usize)>,
-    /// Offers that wait for their answer.
-    offers: usize,
+    exchange: Exchange<usize>,
     slots: Slots,
     neighbours: Vec<usize>,
     rate: f64,
@@ -121,8 +102,6 @@ struct Outcome {
     ratio: f64,
     /// How often the source sent the blob.
     copies: f64,
-    /// What the nodes received twice, as a part of the blobs.
-    repeated: f64,
     /// Nodes that did not get everything.
     unfinished: usize,
 }
@@ -130,17 +109,12 @@ struct Outcome {
 impl Network {
     fn equal(nodes: usize, pieces: usize) -> Self {
         let (leaves, joins) = (Vec::new(), Vec::new());
-        let (rates, blobs) = (vec![1.0; nodes], vec![pieces]);
-        Self { rates, blobs, takes_offers: true, variant: 0, latency: 0.01, pauses: 0, leaves, joins }
-    }
-
-    fn pieces(&self) -> f64 {
-        self.blobs.iter().sum::<usize>() as f64
+        Self { rates: vec![1.0; nodes], pieces, latency: 0.01, pauses: 0, leaves, joins }
     }
 
     /// The minimum time: that of the slowest link and of all uploads together, and for the last piece to spread.
     fn minimum(&self) -> f64 {
-        let (nodes, pieces) = (self.rates.len() as f64, self.pieces());
+        let (nodes, pieces) = (self.rates.len() as f64, self.pieces as f64);
         let slowest = self.rates.iter().copied().fold(1.0, f64::min);
         let uploads = 1.0 + self.rates.iter().sum::<f64>();
         (pieces / slowest).max(nodes * pieces / uploads) + nodes.log2().floor()
@@ -163,16 +137,10 @@ impl Network {
             }
         }
         let node = |(node, neighbours): (usize, Vec<usize>)| {
-            let exchange = |(blob, pieces): (usize, &usize)| {
-                let have = if node == 0 { PieceSet::full(*pieces) } else { PieceSet::empty(*pieces) };
-                Exchange::new(have, seed ^ (node + blob * count) as u64)
-            };
+            let have = if node == 0 { PieceSet::full(self.pieces) } else { PieceSet::empty(self.pieces) };
             let rate = if node == 0 { 1.0 } else { self.rates[node - 1] };
             Node {
-                exchanges: self.blobs.iter().enumerate().map(exchange).collect(),
-                opened: 0,
-                heard: BTreeSet::new(),
-                offers: 0,
+                exchange: Exchange::new(have, seed ^ node as u64),
                 slots: Slots::default(),
                 neighbours,
                 rate,
@@ -223,12 +191,9 @@ impl Run {
         }
         let there = self.nodes[1..].iter().filter(|node| node.present);
         let last = there.clone().filter_map(|node| node.finished).fold(0.0, f64::max);
-        let refused = self.transfers.iter().filter(|transfer| transfer.refused && !transfer.is_offer);
-        let repeated: f64 = refused.map(|transfer| (1.0 - transfer.left).max(0.0)).sum();
         Outcome {
-            repeated: repeated / self.network.pieces() / self.network.rates.len() as f64,
             ratio: last / self.network.minimum(),
-            copies: self.nodes[0].sent as f64 / self.network.pieces(),
+            copies: self.nodes[0].sent as f64 / self.network.pieces as f64,
             unfinished: there.filter(|node| node.finished.is_none()).count(),
         }
     }
@@ -237,7 +202,7 @@ impl Run {
         match event {
             Event::Join(node) => {
                 self.nodes[node].present = true;
-                self.open_more(node);
+                self.nodes[node].neighbours.clone().into_iter().for_each(|to| self.tell(node, to));
             }
             Event::Leave(node) => {
                 self.nodes[node].present = false;
@@ -247,70 +212,38 @@ impl Run {
                     self.end(transfer);
                 }
                 for other in self.nodes[node].neighbours.clone() {
-                    for blob in 0..self.nodes[other].opened {
-                        self.nodes[other].exchanges[blob].leave(node);
-                        self.tell_due(other, blob);
-                    }
+                    self.nodes[other].exchange.leave(node);
+                    self.tell_due(other);
                     self.send_from(other);
                 }
             }
-            Event::Heard { blob, to, from, lacks, inbound, next }
-                if self.nodes[from].present && blob < self.nodes[to].opened =>
-            {
-                let (node, pieces) = (&mut self.nodes[to], self.network.blobs[blob]);
-                let (exchange, lacks) =
-                    (&mut node.exchanges[blob], PieceSet::from_bytes(pieces, &lacks).unwrap());
-                if from != 0 {
-                    exchange.add_relay(from);
-                }
-                assert!(exchange.on_status(from, Status { lacks, inbound, next }));
-                // As on a link, a neighbour asks for nothing at first.
-                if node.heard.insert((blob, from)) {
-                    exchange.on_request(from, PieceSet::empty(pieces));
-                }
-                self.tell_due(to, blob);
+            Event::Heard { to, from, lacks, inbound, next } if self.nodes[from].present => {
+                let lacks = PieceSet::from_bytes(self.network.pieces, &lacks).unwrap();
+                assert!(self.nodes[to].exchange.on_status(from, Status { lacks, inbound, next }));
+                self.tell_due(to);
                 self.send_from(to);
             }
-            Event::Asked { blob, to, from, asks } if self.nodes[from].present => {
-                let asks = PieceSet::from_bytes(self.network.blobs[blob], &asks).unwrap();
-                self.nodes[to].exchanges[blob].on_request(from, asks);
+            Event::Asked { to, from, asks } if self.nodes[from].present => {
+                let asks = PieceSet::from_bytes(self.network.pieces, &asks).unwrap();
+                self.nodes[to].exchange.on_request(from, asks);
                 self.send_from(to);
             }
             Event::Heard { .. } | Event::Asked { .. } => {}
             Event::Began(transfer) => {
-                let Transfer { blob, from, to, piece, is_offer, .. } = self.transfers[transfer];
-                if self.nodes[from].present && !self.nodes[to].exchanges[blob].begun(from, piece) {
+                let Transfer { from, to, piece, .. } = self.transfers[transfer];
+                if self.nodes[from].present && !self.nodes[to].exchange.begun(from, piece) {
                     self.transfers[transfer].refused = true;
                     self.at(self.now + self.network.latency, Event::Refused(transfer));
-                } else if is_offer {
-                    self.at(self.now + self.network.latency, Event::Taken(transfer));
                 }
-                self.tell_due(to, blob);
-            }
-            Event::Taken(transfer) => {
-                let Transfer { from, to, .. } = self.transfers[transfer];
-                self.nodes[from].offers -= 1;
-                if self.nodes[from].present && self.nodes[to].present {
-                    self.start(transfer);
-                } else {
-                    self.nodes[from].slots.ended(0);
-                }
-                self.send_from(from);
+                self.tell_due(to);
             }
             Event::Refused(transfer) => {
-                let Transfer { blob, from, to, piece, active, is_offer, .. } = self.transfers[transfer];
-                let sender = &mut self.nodes[from];
-                if !is_offer || self.network.variant & 1 == 0 {
-                    sender.exchanges[blob].declined(to);
-                }
-                if is_offer {
-                    sender.offers -= 1;
-                    sender.slots.ended(0);
-                }
+                let Transfer { from, to, piece, active, .. } = self.transfers[transfer];
+                self.nodes[from].exchange.declined(to);
                 if active {
                     self.end(transfer);
                 } else {
-                    sender.exchanges[blob].confirmed(to, piece);
+                    self.nodes[from].exchange.confirmed(to, piece);
                 }
                 self.send_from(from);
             }
@@ -325,138 +258,71 @@ impl Run {
                 }
             }
             Event::Received(transfer) => {
-                let Transfer { blob, to, piece, refused, .. } = self.transfers[transfer];
+                let Transfer { to, piece, refused, .. } = self.transfers[transfer];
                 let node = &mut self.nodes[to];
                 if !node.present || refused {
                     return;
                 }
-                node.exchanges[blob].arrived(piece);
-                if node.exchanges.iter().all(Exchange::is_complete) {
+                node.exchange.arrived(piece);
+                if node.exchange.is_complete() {
                     node.finished.get_or_insert(self.now);
                 }
-                self.tell_due(to, blob);
-                self.open_more(to);
+                self.tell_due(to);
                 self.send_from(to);
                 self.at(self.now + self.network.latency, Event::Confirmed(transfer));
             }
             Event::Confirmed(transfer) => {
-                let Transfer { blob, from, to, piece, .. } = self.transfers[transfer];
-                self.nodes[from].exchanges[blob].confirmed(to, piece);
+                let Transfer { from, to, piece, .. } = self.transfers[transfer];
+                self.nodes[from].exchange.confirmed(to, piece);
                 self.send_from(from);
             }
         }
     }
 
-    /// Begins the exchanges of the next layers, as a client and the node's read-ahead do.
-    fn open_more(&mut self, node: usize) {
-        let mut unfinished = 0;
-        for blob in 0..self.network.blobs.len() {
-            if unfinished == LAYERS_AHEAD {
-                return;
-            }
-            let exchange = &mut self.nodes[node].exchanges[blob];
-            if !exchange.is_complete() {
-                exchange.set_awaited(unfinished < LAYERS_AWAITED);
-                unfinished += 1;
-            }
-            if blob == self.nodes[node].opened {
-                self.nodes[node].opened += 1;
-                self.nodes[node].neighbours.clone().into_iter().for_each(|to| self.tell(node, to, blob));
-            }
-            self.tell_due(node, blob);
-        }
-    }
-
     /// Tells the neighbours of a node what they must learn.
-    fn tell_due(&mut self, from: usize, blob: usize) {
+    fn tell_due(&mut self, from: usize) {
         if !self.nodes[from].present {
             return;
         }
-        let due: Vec<usize> = self.nodes[from].exchanges[blob].due().collect();
+        let due: Vec<usize> = self.nodes[from].exchange.due().collect();
         for to in due {
-            let Due { status, asks } = self.nodes[from].exchanges[blob].take_due(to);
+            let Due { status, asks } = self.nodes[from].exchange.take_due(to);
             if status {
-                self.tell(from, to, blob);
+                self.tell(from, to);
             }
             if asks {
-                let asks = self.nodes[from].exchanges[blob].asks(to).to_bytes();
-                self.at(self.now + self.network.latency, Event::Asked { blob, to, from, asks });
+                let asks = self.nodes[from].exchange.asks(to).to_bytes();
+                self.at(self.now + self.network.latency, Event::Asked { to, from, asks });
             }
         }
     }
 
-    fn tell(&mut self, from: usize, to: usize, blob: usize) {
-        let Status { lacks, inbound, next } = self.nodes[from].exchanges[blob].status();
-        let event = Event::Heard { blob, to, from, lacks: lacks.to_bytes(), inbound, next };
+    fn tell(&mut self, from: usize, to: usize) {
+        let Status { lacks, inbound, next } = self.nodes[from].exchange.status();
+        let event = Event::Heard { to, from, lacks: lacks.to_bytes(), inbound, next };
         self.at(self.now + self.network.latency, event);
     }
 
-    /// The blob of which a node sends the next piece.
-    fn most_urgent(&mut self, node: usize) -> Option<usize> {
-        let exchanges = &mut self.nodes[node].exchanges;
-        if exchanges.len() == 1 {
-            return Some(0);
-        }
-        let unconfirmed = exchanges.iter().map(Exchange::unconfirmed).sum();
-        let ranked = exchanges.iter_mut().enumerate().filter_map(|(blob, exchange)| {
-            exchange.set_unconfirmed_in_all(unconfirmed);
-            Some((exchange.propose()?.urgency, blob))
-        });
-        ranked.min().map(|(_, blob)| blob)
-    }
-
     fn send_from(&mut self, from: usize) {
-        // A node averages its rate, which therefore does not drop while it waits for an answer.
-        let has_room = |run: &Self| {
-            let waits = run.nodes[from].offers > 0 && run.network.variant & 2 == 0;
-            run.nodes[from].slots.has_room(if waits { u64::MAX } else { run.rate_of(from) })
-        };
-        while self.nodes[from].present && has_room(self) {
-            let Some(blob) = self.most_urgent(from) else { return };
-            let Some((to, piece)) = self.nodes[from].exchanges[blob].choose() else { return };
+        while self.nodes[from].present && self.nodes[from].slots.has_room(self.rate_of(from)) {
+            let Some((to, piece)) = self.nodes[from].exchange.choose() else { return };
             if !self.nodes[to].present {
-                self.nodes[from].exchanges[blob].leave(to);
+                self.nodes[from].exchange.leave(to);
                 continue;
             }
             let transfer = self.transfers.len();
             let pause = self.network.pauses > 0 && self.random.u32(0..self.network.pauses) == 0;
             let left = if pause { 2.0 } else { 1.0 };
             let (rate, since, version) = (1.0, self.now, 0);
-            let (active, refused) = (false, false);
-            let is_offer = self.network.takes_offers
-                && (self.nodes[from].exchanges[blob].is_contested(to, piece)
-                    || self.network.variant & 4 != 0 && from != 0);
-            self.transfers.push(Transfer {
-                blob,
-                from,
-                to,
-                piece,
-                left,
-                rate,
-                since,
-                version,
-                active,
-                refused,
-                is_offer,
-            });
+            let (active, refused) = (true, false);
+            self.transfers.push(Transfer { from, to, piece, left, rate, since, version, active, refused });
+            self.nodes[from].sending.push(transfer);
             self.nodes[from].slots.began();
-            if is_offer {
-                self.nodes[from].offers += 1;
-            } else {
-                self.start(transfer);
-            }
+            self.nodes[from].sent += 1;
+            self.nodes[to].receiving.push(transfer);
+            self.share(from, to);
             self.at(self.now + self.network.latency, Event::Began(transfer));
         }
-    }
-
-    /// The bytes of a piece begin to flow.
-    fn start(&mut self, transfer: usize) {
-        let Transfer { from, to, .. } = self.transfers[transfer];
-        (self.transfers[transfer].active, self.transfers[transfer].since) = (true, self.now);
-        self.nodes[from].sending.push(transfer);
-        self.nodes[from].sent += 1;
-        self.nodes[to].receiving.push(transfer);
-        self.share(from, to);
     }
 
     /// The rate at which a node sends, in bytes per second of pieces of 1 MB.
@@ -469,16 +335,15 @@ impl Run {
         if !std::mem::take(&mut self.transfers[transfer].active) {
             return;
         }
-        let Transfer { blob, from, to, piece, .. } = self.transfers[transfer];
+        let Transfer { from, to, piece, .. } = self.transfers[transfer];
         self.release(transfer);
-        self.nodes[from].exchanges[blob].confirmed(to, piece);
+        self.nodes[from].exchange.confirmed(to, piece);
         self.share(from, to);
     }
 
     /// Gives the slot of a transfer, and its part of the links, to others.
     fn release(&mut self, transfer: usize) {
-        let Transfer { from, to, since, rate, .. } = self.transfers[transfer];
-        self.transfers[transfer].left -= (self.now - since) * rate;
+        let Transfer { from, to, .. } = self.transfers[transfer];
         self.nodes[from].last_rate = self.rate_of(from);
         self.nodes[from].sending.retain(|other| *other != transfer);
         self.nodes[to].receiving.retain(|other| *other != transfer);
@@ -595,32 +460,5 @@ fn messages_that_take_longer_than_a_piece_delay_the_blob_little() {
         network.latency = latency;
         let (ratio, copies) = worst(&network, 5);
         assert!(ratio < ratio_max && copies < 1.2, "{latency} s: {ratio:.2}, {copies:.2} copies");
-    }
-}
-
-/// The pieces of the layers of the benchmark's images, without those that are too small for an exchange.
-fn small_layers() -> Vec<usize> {
-    [4, 1, 10, 5, 1, 2, 3].repeat(8)
-}
-const TYPICAL_LAYERS: [usize; 12] = [111, 14, 50, 13, 2, 92, 10, 6, 15, 4, 31, 9];
-
-#[test]
-#[ignore = "long: prints the figures of images for docs/pieces.md"]
-#[expect(clippy::print_stdout, reason = "the figures are the result")]
-fn images_arrive_with_and_without_offers() {
-    for (name, blobs) in [("small", small_layers()), ("typical", TYPICAL_LAYERS.to_vec()), ("one", vec![64])]
-    {
-        for latency in [0.05, 0.3, 1.0] {
-            for (takes_offers, variant) in [(false, 0), (true, 0), (true, 1), (true, 2), (true, 3), (true, 6)]
-            {
-                let network =
-                    Network { blobs: blobs.clone(), takes_offers, variant, latency, ..Network::equal(16, 0) };
-                let Outcome { ratio, copies, repeated, unfinished } = network.run(1);
-                println!(
-                    "{name}, latency {latency}, offers {takes_offers} {variant}: {ratio:.2} x, {copies:.2} copies, {repeated:.3} repeated"
-                );
-                assert_eq!(unfinished, 0);
-            }
-        }
     }
 }

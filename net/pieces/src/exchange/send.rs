@@ -130,16 +130,6 @@ impl<P: Copy + Ord> Exchange<P> {
         Some((to, piece))
     }
 
-    /// Whether another node may begin to send the same piece before either learns of the other: the receiver has asked
-    /// that one, or is about to ask it instead of this source. Such a piece is offered first, because a cancellation would
-    /// come after most of its bytes.
-    #[must_use]
-    pub fn is_contested(&self, to: P, piece: usize) -> bool {
-        let asks = self.neighbours.get(&to).and_then(|neighbour| neighbour.asks.as_ref());
-        asks.is_some_and(|asks| !asks.contains(piece))
-            || self.is_source && self.forwarders(piece).any(|holder| holder != to)
-    }
-
     /// What [`Exchange::choose`] would choose, or an equal piece.
     pub fn propose(&mut self) -> Option<Choice<P>> {
         let waiting = |neighbour: &Neighbour| {

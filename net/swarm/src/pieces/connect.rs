@@ -28,9 +28,6 @@ const INTRODUCTION: &[u8; 9] = b"PIECES/1 ";
 const LINK: &str = "link";
 const LINK_ACCEPTED: &str = "ok link";
 
-/// Follows the repository when a channel is opened by a member that takes offers. Older members ignore it.
-const OFFERS: &str = "offers";
-
 /// The maximum length of the first line: a digest and the name of a repository.
 const LINE_BYTES_MAX: usize = 512;
 
@@ -188,10 +185,8 @@ impl Pieces {
     async fn accept_channel(self: Arc<Self>, node: NodeId, line: String, mut ends: Ends) {
         let Some(blob) = self.named_blob(&node, &line).await else { return };
         let is_relay = self.is_relay(&blob.digest);
-        let accept = Control::Accept { size: blob.size, is_relay, takes_offers: true };
-        if ends.output.write(&mut accept.encode()).await.is_ok() {
-            let takes_offers = line.split(' ').skip(2).any(|word| word == OFFERS);
-            let abilities = Abilities::Link { is_relay: true, takes_offers };
+        if ends.output.write(&mut Control::Accept { size: blob.size, is_relay }.encode()).await.is_ok() {
+            let abilities = Abilities::Link { is_relay: true };
             blob.exchange_with(&self, node, node, Neighbour { ends, abilities }).await;
         }
     }
@@ -211,12 +206,11 @@ async fn open_channel(
 ) -> io::Result<Option<Neighbour>> {
     let refused = || if link.is_closed() { Err(ErrorKind::ConnectionAborted.into()) } else { Ok(None) };
     let Some(Ends { mut input, mut output }) = link.open() else { return refused() };
-    output.write(&mut Control::Open(format!("{} {repository} {OFFERS}", blob.digest)).encode()).await?;
+    output.write(&mut Control::Open(format!("{} {repository}", blob.digest)).encode()).await?;
     let Ok((kind, rest)) = input.next().await else { return refused() };
     match Control::decode(kind, &rest) {
-        Ok(Some(Control::Accept { size, is_relay, takes_offers })) if size == blob.size => {
-            let abilities = Abilities::Link { is_relay, takes_offers };
-            Ok(Some(Neighbour { ends: Ends { input, output }, abilities }))
+        Ok(Some(Control::Accept { size, is_relay })) if size == blob.size => {
+            Ok(Some(Neighbour { ends: Ends { input, output }, abilities: Abilities::Link { is_relay } }))
         }
         _ => Ok(None),
     }

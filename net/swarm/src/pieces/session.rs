@@ -24,9 +24,6 @@ const STALL_MAX: Duration = Duration::from_secs(5);
 /// How long a member may take to confirm a piece after the last byte was written. Meanwhile, it is on its way.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(60);
 
-/// How long the blocks of an offered piece wait for the answer. The receiver's [`STALL_MAX`] is running meanwhile.
-const TAKEN_WITHIN: Duration = Duration::from_secs(1);
-
 /// A member is excluded once it has sent this many more cancelled pieces than wanted ones: it ignores cancellations. Honest
 /// members send some, because a whole piece can be on its way before they learn that another member sends it.
 const UNWANTED_PIECES_MAX: usize = 4;
@@ -57,8 +54,6 @@ struct Current {
     piece: Option<usize>,
     /// Whether the other end does not want it.
     cancelled: bool,
-    /// Whether it was offered, and the other end has not answered yet.
-    is_offered: bool,
 }
 
 /// Why a connection ended.
@@ -141,16 +136,13 @@ impl Connection {
                     self.pieces.send_more();
                 }
                 Message::List { first, states } => self.blob.vote(self.node, first, states),
-                Message::Begin(piece) | Message::Offer(piece) => {
+                Message::Begin(piece) => {
                     if let Some((unfinished, _)) = arriving.take() {
                         self.blob.failed(unfinished);
                     }
                     if self.blob.begun(self.node, piece) {
                         begun_at = self.now();
                         arriving = Some((piece, BytesMut::with_capacity(self.blob.length_of(piece))));
-                        if matches!(message, Message::Offer(_)) {
-                            self.tell(Message::Take(piece));
-                        }
                     } else {
                         self.tell(Message::Cancel(piece));
                     }
@@ -192,15 +184,12 @@ impl Connection {
                         self.blob.failed(piece);
                     }
                 }
-                Message::Take(piece) => self.answered(piece),
                 Message::Cancel(piece) => {
                     self.blob.declined(self.node);
                     lock(&self.sent_at).remove(&piece);
                     let mut current = self.current();
                     if current.piece == Some(piece) {
                         current.cancelled = true;
-                        drop(current);
-                        self.answered(piece);
                     } else {
                         // All of it was written already.
                         drop(current);
@@ -237,15 +226,6 @@ impl Connection {
         let _ = self.commands.try_send(Command::Tell(message));
     }
 
-    /// Wakes the transmission if it waits for the answer to the offer of this piece.
-    fn answered(&self, piece: usize) {
-        let mut current = self.current();
-        if current.piece == Some(piece) && std::mem::take(&mut current.is_offered) {
-            // A full queue wakes it as well.
-            let _ = self.commands.try_send(Command::News);
-        }
-    }
-
     /// The other member has a piece, or does not want it.
     fn confirmed(&self, piece: usize) {
         self.blob.confirmed(self.node, &self.commands, piece);
@@ -266,11 +246,8 @@ impl Connection {
                 waiting.take(command)?;
             }
             self.collect(&mut commands, &mut waiting)?;
-            if let Some((piece, is_offered)) = waiting.pieces.pop_front() {
-                *self.current() = Current { piece: Some(piece), cancelled: false, is_offered };
-                waiting.add(&if is_offered { Message::Offer(piece) } else { Message::Begin(piece) });
-                lock(&self.sent_at).insert(piece, self.now());
-                self.wait_for_answer(&mut write, &mut commands, &mut waiting).await?;
+            if let Some(piece) = waiting.pieces.pop_front() {
+                *self.current() = Current { piece: Some(piece), cancelled: false };
                 self.send(piece, &mut write, &mut commands, &mut waiting).await?;
                 if self.blob.written(self.node, &self.commands) {
                     self.pieces.upload_ended();
@@ -297,26 +274,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits for the answer to an offer, if there is one. Messages are sent meanwhile, because the other member may be
-    /// waiting for the answer to its own.
-    async fn wait_for_answer(
-        &self,
-        write: &mut Output,
-        commands: &mut mpsc::Receiver<Command>,
-        waiting: &mut Waiting,
-    ) -> io::Result<()> {
-        let (clock, until) = (&*self.pieces.peers.runtime.clock, self.now() + TAKEN_WITHIN);
-        while self.current().is_offered && self.now() < until {
-            self.within(STALL_MAX, write.write(&mut waiting.bytes)).await?;
-            if let Ok(command) = timeout(clock, until.saturating_sub(self.now()), commands.recv()).await {
-                waiting.take(command.ok_or(ErrorKind::BrokenPipe)?)?;
-                self.collect(commands, waiting)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Writes the blocks of a piece. Messages are small and urgent, so they are sent between its blocks.
+    /// Writes a piece. Messages are small and urgent, so they are sent between its blocks.
     async fn send(
         &self,
         piece: usize,
@@ -324,6 +282,8 @@ impl Connection {
         commands: &mut mpsc::Receiver<Command>,
         waiting: &mut Waiting,
     ) -> io::Result<()> {
+        waiting.add(&Message::Begin(piece));
+        lock(&self.sent_at).insert(piece, self.now());
         let (mut offset, length) = (0, self.blob.length_of(piece));
         let start = piece as u64 * piece_bytes(self.blob.size);
         let mut read = Bytes::new();
@@ -357,8 +317,7 @@ impl Connection {
 struct Waiting {
     /// Encoded messages. They are written together, because each write costs a packet and a wake-up at the other end.
     bytes: Vec<u8>,
-    /// Each with whether it is offered first.
-    pieces: VecDeque<(usize, bool)>,
+    pieces: VecDeque<usize>,
     /// Whether the other member must learn something: see [`SharedBlob::news`].
     has_news: bool,
     /// Whether the other end may only send.
@@ -369,10 +328,10 @@ impl Waiting {
     fn take(&mut self, command: Command) -> io::Result<()> {
         match command {
             Command::Tell(Message::List { .. }) if self.withholds => {}
-            Command::Send { .. } if self.withholds => return Err(ErrorKind::PermissionDenied.into()),
+            Command::Send(_) if self.withholds => return Err(ErrorKind::PermissionDenied.into()),
             Command::Tell(message) => self.add(&message),
             Command::News => self.has_news = true,
-            Command::Send { piece, is_offer } => self.pieces.push_back((piece, is_offer)),
+            Command::Send(piece) => self.pieces.push_back(piece),
             Command::Close => return Err(ErrorKind::ConnectionAborted.into()),
         }
         Ok(())

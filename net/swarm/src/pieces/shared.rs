@@ -34,7 +34,7 @@ pub(super) enum Abilities {
     /// It understands which pieces it is asked for.
     Asks,
     /// It always says what it asks for, and gets nothing before. A relay is not spared like a source.
-    Link { is_relay: bool, takes_offers: bool },
+    Link { is_relay: bool },
 }
 
 /// A blob that this node exchanges with others.
@@ -109,8 +109,8 @@ pub(super) enum Command {
     Tell(Message),
     /// What the node must learn by now: see [`SharedBlob::news`].
     News,
-    /// A piece, which may have to be offered first.
-    Send { piece: usize, is_offer: bool },
+    /// A piece.
+    Send(usize),
     /// Nothing more: the connection is closed.
     Close,
 }
@@ -350,7 +350,7 @@ impl SharedBlob {
         let _ = commands.try_send(Command::Tell(list));
         let _ = commands.try_send(Command::Tell(Message::Status(state.status())));
         state.exchange.leave(node);
-        if matches!(abilities, Abilities::Link { is_relay: true, .. }) {
+        if abilities == (Abilities::Link { is_relay: true }) {
             state.exchange.add_relay(node);
         }
         let session = Session {
@@ -506,13 +506,8 @@ impl SharedBlob {
         let mut state = self.state();
         state.ready_since = None;
         while let Some((node, piece)) = state.exchange.choose() {
-            let is_contested = state.exchange.is_contested(node, piece);
-            let command = |session: &Session| {
-                let takes_offers = matches!(session.abilities, Abilities::Link { takes_offers: true, .. });
-                Command::Send { piece, is_offer: is_contested && takes_offers }
-            };
             match state.sessions.get_mut(&node) {
-                Some(session) if session.commands.try_send(command(session)).is_ok() => {
+                Some(session) if session.commands.try_send(Command::Send(piece)).is_ok() => {
                     (session.unwritten, session.unconfirmed) =
                         (session.unwritten + 1, session.unconfirmed + 1);
                     return true;
@@ -831,26 +826,11 @@ mod tests {
     #[test]
     fn a_member_on_a_link_gets_no_piece_before_it_asks() {
         let (blob, node) = (half_a_blob(), NodeId([5; 32]));
-        let _joined = blob.join(node, node, Abilities::Link { is_relay: false, takes_offers: true });
+        let _joined = blob.join(node, node, Abilities::Link { is_relay: false });
         // It is busy, and so gets no pieces of others.
         assert!(blob.on_status(node, Status { lacks: PieceSet::full(PIECES), inbound: 3, next: 0 }));
         assert!(!blob.send_next());
         assert!(blob.on_request(node, PieceSet::full(PIECES)) && blob.send_next());
-    }
-
-    #[test]
-    fn a_piece_that_was_not_asked_for_is_offered_to_a_member_that_takes_offers() {
-        for (takes_offers, is_asked) in [(true, false), (true, true), (false, false)] {
-            let (blob, node) = (half_a_blob(), NodeId([5; 32]));
-            let abilities = Abilities::Link { is_relay: false, takes_offers };
-            let (_commands, mut waiting, _) = blob.join(node, node, abilities).unwrap();
-            assert!(blob.on_status(node, Status { lacks: PieceSet::full(PIECES), inbound: 0, next: 0 }));
-            assert!(!is_asked || blob.on_request(node, PieceSet::full(PIECES)));
-            while waiting.try_recv().is_ok() {}
-            assert!(blob.send_next());
-            let Ok(Command::Send { is_offer, .. }) = waiting.try_recv() else { panic!("no piece") };
-            assert_eq!(is_offer, takes_offers && !is_asked);
-        }
     }
 
     #[test]
