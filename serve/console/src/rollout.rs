@@ -1,7 +1,7 @@
 //! A running rollout on the page of the nodes: for each repository, who has how much, and from whom.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dockless_common::readable::{count, size};
 use dockless_oci::{Digest, RepositoryName};
@@ -13,12 +13,17 @@ use super::frame::repository_path;
 /// The senders that a row names.
 const SENDERS_MAX: usize = 3;
 
+/// The rows of nodes without a report.
+const INFERRED_MAX: usize = 100;
+
 /// The layers of a repository that are on their way, with their sizes.
 type Layers<'a> = BTreeMap<&'a Digest, u64>;
 
 /// What one node has of them.
 struct Share<'a> {
     held: u64,
+    /// Whether the node has not reported, and may have more than others say that they have sent to it.
+    is_inferred: bool,
     sent: u64,
     /// Bytes by sender, the most first.
     received: Vec<(&'a str, u64)>,
@@ -41,7 +46,20 @@ impl<'a> Share<'a> {
         }
         let mut received = Vec::from_iter(senders);
         received.sort_by_key(|(_, bytes)| Reverse(*bytes));
-        (!amounts.is_empty()).then(|| Self { held: sum(&amounts), sent, received })
+        (!amounts.is_empty()).then(|| Self { held: sum(&amounts), is_inferred: false, sent, received })
+    }
+
+    /// The share of a node that was not asked or has not answered, from the reports of its senders.
+    fn inferred(rollout: &'a Rollout, label: &str, layers: &Layers<'_>) -> Self {
+        let mut received: Vec<(&str, u64)> = Vec::new();
+        for node in &rollout.nodes {
+            let transfers = node.transfers.iter().filter(|transfer| layers.contains_key(&transfer.digest));
+            received.push((&node.node, sum(transfers.filter_map(|transfer| transfer.sent.get(label)))));
+        }
+        received.retain(|(_, bytes)| *bytes > 0);
+        received.sort_by_key(|(_, bytes)| Reverse(*bytes));
+        let held = sum(received.iter().map(|(_, bytes)| bytes)).min(sum(layers.values()));
+        Self { held, is_inferred: true, sent: 0, received }
     }
 }
 
@@ -88,6 +106,13 @@ fn table(rollout: &Rollout, repository: &RepositoryName, layers: &Layers<'_>) ->
     let total = sum(layers.values());
     let shares = rollout.nodes.iter().filter_map(|node| Some((node.node.as_str(), Share::of(node, layers)?)));
     let mut shares = Vec::from_iter(shares);
+    let transfers = rollout.nodes.iter().flat_map(|node| &node.transfers);
+    let transfers = transfers.filter(|transfer| layers.contains_key(&transfer.digest));
+    let mut receivers: BTreeSet<&String> = transfers.flat_map(|transfer| transfer.sent.keys()).collect();
+    receivers.retain(|label| rollout.nodes.iter().all(|node| node.node != **label));
+    for label in receivers.into_iter().take(INFERRED_MAX) {
+        shares.push((label.as_str(), Share::inferred(rollout, label, layers)));
+    }
     shares.sort_by_key(|(label, _)| *label);
     let complete = shares.iter().filter(|(_, share)| share.held == total).count();
     html! {
@@ -109,7 +134,7 @@ fn table(rollout: &Rollout, repository: &RepositoryName, layers: &Layers<'_>) ->
                         th scope="row" title=(label) { (name(rollout, label)) }
                         td class="progress" {
                             progress max="100" value=(percent) aria-hidden="true" {}
-                            span { (percent) " %" } span class="faint" { (size(share.held)) }
+                            span { (percent) " %" } span class="faint" { (size(share.held)) @if share.is_inferred { " or more" } }
                         }
                         td class="senders" {
                             @for (sender, bytes) in share.received.iter().take(SENDERS_MAX) {
@@ -138,7 +163,7 @@ mod tests {
         let [one, two] = [b"1", b"2"].map(|bytes| Digest::sha256(bytes));
         let transfer = |digest: &Digest, held: u64| {
             json!({ "digest": digest, "repository": "you/app", "size": 2048, "held": held,
-                    "received": { "<b>a</b> aaaaaaaa": held }, "sent": {} })
+                    "received": { "<b>a</b> aaaaaaaa": held }, "sent": { "f ffffffff": 512 } })
         };
         let rollout = json!({ "silent": ["b eeeeeeee"], "unasked": 2, "nodes": [
             { "node": "<b>a</b> aaaaaaaa", "transfers": [], "stored": [one, two] },
@@ -148,7 +173,8 @@ mod tests {
         ] });
         let text = section(&from_value(rollout).unwrap()).into_string();
         for part in [
-            "complete on 1 of 3 nodes",
+            "complete on 1 of 4 nodes",
+            "1.50 KiB or more",
             "100 %",
             "75 %",
             "50 %",
