@@ -8,6 +8,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use dockless_oci::Digest;
+use dockless_runtime::timeout;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 
 use crate::batches::Batches;
@@ -23,6 +24,9 @@ const AT_ONCE: usize = 16;
 
 /// How long a member may take to answer.
 const ANSWER_MAX: Duration = APPLIED_WITHIN.saturating_add(Duration::from_secs(1));
+
+/// How long a push waits for its answer. The batch before may hang on a connection that is lost.
+const WAITED_MAX: Duration = Duration::from_secs(2);
 
 /// By member: some blobs and the entry that must be applied first, and whether the member has them all.
 pub(crate) type Confirmations = Batches<u64, (Vec<Digest>, u64), bool>;
@@ -55,7 +59,8 @@ impl Member {
             }
             .boxed()
         };
-        self.confirmations.ask(&self.runtime, id, (digests.to_vec(), applied), send).await == Some(true)
+        let asking = self.confirmations.ask(&self.runtime, id, (digests.to_vec(), applied), send);
+        matches!(timeout(&*self.runtime.clock, WAITED_MAX, asking).await, Ok(Some(true)))
     }
 }
 
