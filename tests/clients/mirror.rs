@@ -75,7 +75,9 @@ fn section_with_accounts() {
     let config = "version: 0.1\nstorage: { inmemory: {} }\n\
                   http: { addr: '192.168.77.1:443', tls: { certificate: hub.crt, key: hub.key } }\n";
     machine.sandbox.write("hub.yml", config);
-    let _hub = machine.start("hub", "docker-registry serve hub.yml", "curl -fk https://192.168.77.1/v2/");
+    // The registry takes every variable with its prefix for a setting.
+    let registry = "-u REGISTRY_AUTH_FILE docker-registry serve hub.yml";
+    let _hub = machine.start("hub", registry, "curl -fk https://192.168.77.1/v2/");
     let mut layout = Layout::new(machine.sandbox.path("layout"));
     layout.runnable("v1", Flavour::Oci, 1);
     for name in ["library/alpine", "grafana/grafana"] {
