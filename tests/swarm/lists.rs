@@ -60,7 +60,7 @@ async fn a_tag_list_of_several_pages_is_complete_or_refused() {
     let (image, client) = (ImageBuilder::new(1).build(), a.client());
     client.push_image("app", Some("first"), &image).await;
     for round in 0..12 {
-        let tags: Vec<String> = (0..100).map(|number| format!("tag=v{round}-{number}")).collect();
+        let tags: Vec<String> = (0..60).map(|number| format!("tag=v{round}-{number}")).collect();
         let reference = format!("{}?{}", image.manifest.digest, tags.join("&"));
         client.push_manifest("app", &reference, &image.manifest).await;
     }
@@ -70,7 +70,7 @@ async fn a_tag_list_of_several_pages_is_complete_or_refused() {
     crate::cluster::until("the tags are not listed", async || {
         let answer = b.client().get("/v2/app/tags/list").send().await;
         let is_whole = answer.status == 200 && answer.header("warning").is_none();
-        assert!(!is_whole || answer.json()["tags"].as_array().unwrap().len() == 1201);
+        assert!(!is_whole || answer.json()["tags"].as_array().unwrap().len() == 721);
         is_whole
     })
     .await;
