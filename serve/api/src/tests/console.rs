@@ -141,7 +141,7 @@ fn a_long_list_continues_on_the_next_page() {
     for number in 10..70 {
         node.push_manifest(&format!("app{number}"), "v1", &manifest("m")).expect(201);
     }
-    let (_, first) = browse(&node, "/?q=app");
+    let (_, first) = browse(&node, "/?q=app&sort=name");
     assert!(first.contains("/app59\"") && !first.contains("/app60\""));
     let link = first.split("rel=\"next\" href=\"").nth(1).unwrap().split('"').next().unwrap();
     let (_, second) = browse(&node, &link.replace("&amp;", "&"));
