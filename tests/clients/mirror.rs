@@ -71,7 +71,9 @@ fn docker_pulls_with_a_registry_mirror() {
 fn section_with_accounts() {
     let machine = IsolatedMachine::new();
     machine.sandbox.write("etc/hosts", "192.168.77.1 registry-1.docker.io\n");
-    machine.make_certificate("registry-1.docker.io", "hub");
+    let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=hub \
+                   -addext subjectAltName=DNS:registry-1.docker.io -addext basicConstraints=CA:FALSE";
+    machine.sandbox.tool("openssl").words(request).words("-keyout hub.key -out hub.crt").ok();
     let config = "version: 0.1\nstorage: { inmemory: {} }\n\
                   http: { addr: '192.168.77.1:443', tls: { certificate: hub.crt, key: hub.key } }\n";
     machine.sandbox.write("hub.yml", config);
