@@ -32,6 +32,7 @@ mod kill;
 mod lazy;
 #[cfg(test)]
 mod listing;
+#[cfg(test)]
 mod metrics;
 #[cfg(test)]
 mod mirror;

@@ -372,7 +372,7 @@ impl SettingsApi for LiveSettings {
         new: NewSettings,
         is_operator: bool,
     ) -> Result<AppliedSettings, SettingsRefusal> {
-        change::apply(self, new, is_operator).await
+        Box::pin(change::apply(self, new, is_operator)).await
     }
 
     fn replication(&self) -> Vec<RuleStatus> {
