@@ -144,6 +144,7 @@ async fn three_nodes_agree_and_go_on_when_any_of_them_stops() {
         nodes[(leader + 2) % 3].as_ref().unwrap().has("shared", &value).await;
         let back = stopped.restart().await;
         back.has("shared", &value).await;
+        until("the node takes no changes", || back.cluster.ledger().check().is_ok()).await;
         nodes[leader] = Some(back);
     }
 }
