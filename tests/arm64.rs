@@ -73,7 +73,9 @@ async fn push_and_pull_work_with_and_without_sha_instructions() {
         let client = node.client();
         for algorithm in Algorithm::ALL {
             let image = ImageBuilder::new(1).algorithm(algorithm).layers(2, 1_300_001).build();
-            client.push_image("you/app", Some("1"), &image).await;
+            // A manifest that is pushed with a tag is stored under its SHA-256.
+            client.push_image("you/app", None, &image).await;
+            client.push_manifest("you/app", "1", &image.manifest).await;
             pull(&client, "you/app", "1", &image).await;
         }
         // Around the ends of the blocks and of the padding of SHA-256.
