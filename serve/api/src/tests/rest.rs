@@ -336,7 +336,7 @@ fn every_described_operation_answers_as_described() {
             answered += 1;
         }
     }
-    assert_eq!(answered, 44);
+    assert_eq!(answered, 45);
 }
 
 #[test]
