@@ -104,13 +104,13 @@ fn binaries_outside_the_root_package_are_refused() {
 
 #[test]
 fn crates_in_core_are_independent() {
-    let map = format!("{MAP}| **core/store** | is\n");
+    let map = format!("{MAP}| **core/trust** | is\n");
     let files = [
         ("ARCHITECTURE.md", map.as_str()),
-        ("core/store/Cargo.toml", &manifest("dockless-store", &["dockless-meta"])),
-        ("core/store/src/lib.rs", "//! Blobs.\n"),
+        ("core/trust/Cargo.toml", &manifest("dockless-trust", &["dockless-meta"])),
+        ("core/trust/src/lib.rs", "//! Keys.\n"),
     ];
-    refused(&files, "core/store/Cargo.toml", "only on lower layers");
+    refused(&files, "core/trust/Cargo.toml", "only on lower layers");
 }
 
 #[test]
