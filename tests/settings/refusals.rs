@@ -156,7 +156,8 @@ async fn the_console_compares_and_applies_without_scripts() {
         (response.status, String::from_utf8_lossy(&response.body).into_owned())
     };
     let (status, page) = send("apply", "</textarea><script>").await;
-    assert!(status == 400 && page.contains("&lt;/textarea&gt;") && !page.contains("<script>"), "{page}");
+    assert!(status == 400 && page.contains("&lt;/textarea&gt;"), "{page}");
+    assert_eq!(page.matches("<script").count(), 1, "only the console's own script may be in {page}");
     let text = "[access]%0D%0Atoken_lifetime%3D'5m'";
     assert!(send("compare", text).await.1.contains("+ access.token_lifetime") && !show(&node).contains("5m"));
     assert!(send("apply", text).await.1.contains("in force") && show(&node).contains("5m"));
