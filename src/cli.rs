@@ -21,10 +21,12 @@ mod files;
 mod fsck;
 mod gc;
 mod healthcheck;
+mod help;
 mod history;
 mod hold_mounts;
 mod import;
 mod inspect;
+mod jobs;
 mod kubernetes;
 mod login;
 mod logins;
@@ -210,7 +212,7 @@ enum Commands {
     Token(token::Token),
     /// Choose which repositories everybody may pull
     Public(public::Public),
-    /// Make docker, podman and containerd on this machine trust a node's certificate
+    /// Make docker, podman, helm and other clients here trust a node's certificate
     Trust(trust::Trust),
     /// Let docker, podman, containerd and BuildKit on this machine pull through a node
     Mirror(mirror::Mirror),
@@ -240,6 +242,18 @@ enum Commands {
 }
 
 impl Commands {
+    /// Whether the command mounts, or serves mounts.
+    fn needs_linux(&self) -> bool {
+        matches!(
+            self,
+            Self::Mount(_)
+                | Self::Unmount(_)
+                | Self::Snapshotter(_)
+                | Self::HoldMounts(_)
+                | Self::ShareVolume(_)
+        )
+    }
+
     /// Whether the command is about a node that may be elsewhere. Those with [`NodeArgs`] decide by themselves.
     fn takes_host(&self) -> bool {
         !matches!(
@@ -356,6 +370,8 @@ pub(crate) fn run() -> ExitCode {
     let Cli { remote, command } = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let done = if remote.is_some() && !command.takes_host() {
         Err(only_here())
+    } else if !cfg!(target_os = "linux") && command.needs_linux() {
+        Err(Failure::failed(dockless_fuse::NEEDS_LINUX))
     } else {
         addresses::check(&definition, &matches).and_then(|()| dispatch(command))
     };
@@ -441,7 +457,7 @@ fn block_on(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failu
 
 /// The command line as clap sees it, for completion and the reference page.
 fn command() -> clap::Command {
-    Cli::command()
+    help::grouped(Cli::command())
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The configuration of a node: one TOML file, overridden by the environment, overridden by the flags.
 
+mod acme;
 mod agent;
 mod bucket;
 mod cluster;
@@ -11,9 +12,11 @@ mod file_or_text;
 mod index;
 pub(crate) mod issuer;
 mod keys;
+pub(crate) mod ldap;
 pub(crate) mod ndn;
 pub(crate) mod openid;
 mod parts;
+mod patterns;
 pub(crate) mod reference;
 pub(crate) mod replication;
 mod s3;
@@ -178,7 +181,7 @@ impl Settings {
             return contradiction(format!(
                 "the rule of `gc.retention` for `{}` keeps nothing, so it would delete every tag there; set `keep_newest`, \
                  `keep_pushed_within`, `keep_pulled_within`, `keep_tags` or `untagged_after`",
-                rule.repositories.as_str()
+                rule.repositories
             ));
         }
         let most = Size(MANIFEST_BYTES_MAX as u64);
@@ -217,6 +220,7 @@ impl Settings {
                 "`access.rules` is set but `access.htpasswd` is not, so nobody could log in; set it, or `access.accounts`",
             );
         }
+        self.check_acme()?;
         agent::Agent::check(self)?;
         self.engine.check()?;
         upstream::Upstream::check(&self.upstream)?;
@@ -224,6 +228,7 @@ impl Settings {
         self.volumes.check()?;
         bucket::check(&self.storage)?;
         openid::OpenId::check(self)?;
+        ldap::Ldap::check(self)?;
         issuer::Issuer::check(self)?;
         scan::Scan::check(&self.scan)?;
         self.trust.check_scans(!self.scan.is_empty())?;

@@ -8,6 +8,8 @@ pub(crate) mod agent;
 mod audit;
 mod bind;
 mod blobs;
+mod bucket;
+mod certificates;
 mod cluster;
 mod comparison;
 mod data;
@@ -203,7 +205,10 @@ impl Services {
             .collect();
         let opened = open_registry(context, &access, &swarm, others, &own_hosts, unsaved_key, &via);
         let ((registry, engines, cluster, live), tls) =
-            tokio::try_join!(opened, open_certificates(runtime, settings, directory))?;
+            tokio::try_join!(opened, certificates::open(runtime, settings, directory))?;
+        if let Some(tls) = &tls {
+            certificates::connect(context, tls, live.ledger.clone()).await?;
+        }
         if let Some(ndn) = ndn {
             live.add_ndn(ndn).await;
         }
@@ -290,13 +295,18 @@ async fn open_registry(
     let Context { runtime, settings, metrics, directory, .. } = context;
     let (within, rules) = (runtime.clone(), settings.decryption.clone());
     let load = move || rules.iter().map(|rule| rule.load(&within)).collect::<Result<Vec<_>, Failure>>();
-    let decryption = runtime.blocking("read keys", load).await.map_err(failed("cannot read the keys"))??;
-    let blobs = blobs::open(runtime, settings, directory);
+    let decryption =
+        runtime.blocking("read keys", load).await.map_err(failed("cannot read the keys"))??.concat();
+    let blobs = blobs::open_disk(runtime, settings, directory);
     let (cluster, blobs) = tokio::join!(cluster::open(runtime, settings, directory), blobs);
     let cluster = cluster?;
     let ledger = swarm.ledger(cluster.ledger());
     let opened = settings::Opened::new(context, &*ledger, access, unsaved_key, via).await?;
-    let own_blobs = blobs?;
+    let blobs = Box::pin(blobs::open(runtime, settings, directory, blobs?, cluster.ledger())).await?;
+    if let Some(bucket) = &blobs.bucket {
+        bucket::start(context, bucket, &cluster);
+    }
+    let own_blobs = blobs.store;
     swarm.share_uploads(own_blobs.clone());
     let blobs =
         SharedUploads::new(own_blobs.clone(), runtime.clock.clone(), vec![cluster.clone(), swarm.clone()]);
@@ -354,27 +364,6 @@ async fn open_registry(
     Ok((registry, sources, cluster, live))
 }
 
-/// Reads the configured certificates, or else those of the node's own authority.
-async fn open_certificates(
-    runtime: &Runtime,
-    settings: &Settings,
-    directory: &DataDirectory,
-) -> Result<Option<Arc<Certificates>>, Failure> {
-    if settings.http.plain_http {
-        return Ok(None);
-    }
-    let refused = failed("cannot open the certificates");
-    let opened = match (&settings.tls.certificate, &settings.tls.key) {
-        (Some(certificate), Some(key)) => {
-            let opened = Certificates::given(runtime, certificate, key).await;
-            let hint = "`tls.certificate` and `tls.key` must name PEM files that this user may read";
-            opened.map_err(|error| refused(error).hint(hint))?
-        }
-        _ => Certificates::own(runtime, &directory.keys(), &settings.tls.names).await.map_err(refused)?,
-    };
-    Ok(Some(opened))
-}
-
 impl Start<'_> {
     /// Reloads the configuration, and applies the settings that can change at run time.
     fn reload(&self, runtime: &Runtime, live: &Arc<LiveSettings>, tls: Option<&Arc<Certificates>>) {
@@ -403,6 +392,7 @@ impl Start<'_> {
             }
         }
         if let Some(tls) = tls.cloned() {
+            tls.retry_orders();
             runtime.spawn("certificate reload", async move {
                 if let Err(error) = tls.refresh().await {
                     tracing::error!(%error, "cannot reload the certificates; the previous ones stay in use");

@@ -5,7 +5,11 @@ mod access;
 #[cfg(test)]
 mod agents;
 #[cfg(test)]
+mod arm64;
+#[cfg(test)]
 mod bad_input;
+#[cfg(test)]
+mod bucket;
 #[cfg(test)]
 mod cli;
 #[cfg(test)]
@@ -26,6 +30,8 @@ mod guests;
 mod kill;
 #[cfg(test)]
 mod lazy;
+#[cfg(test)]
+mod listing;
 #[cfg(test)]
 mod metrics;
 #[cfg(test)]

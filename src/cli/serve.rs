@@ -30,6 +30,8 @@ Examples:
   dockless serve --listen 0.0.0.0:5000 --htpasswd users
       for other machines too, with TLS and logins; create the file of users
       with: htpasswd -B -c users alice
+  dockless serve --domain registry.example.org --accounts
+      on the internet, with a certificate that every client trusts
   dockless serve --engine unix:///var/run/docker.sock
       the images of this machine's docker, too: no push, no copy
   dockless serve --upstream docker.io
@@ -60,6 +62,13 @@ pub(crate) struct Serve {
     /// Start without logins although the data directory had them, which makes its private images public
     #[arg(long)]
     open: bool,
+    /// A public name of this node, with a certificate from Let's Encrypt; may be given several times
+    ///
+    /// The node orders and renews the certificate by ACME, which accepts the terms of the authority. Port 443 of the name
+    /// must lead to the node, which listens there unless --listen is given. Requires logins. `tls.acme_directory` in the
+    /// configuration file names another authority.
+    #[arg(long, value_name = "NAME")]
+    domain: Vec<String>,
     /// Another name or address for the node's own certificate; may be given several times
     ///
     /// The names and addresses of this machine are always included, and certificates for other host names are created
@@ -125,6 +134,7 @@ impl Serve {
             tracer.map(|endpoint| Tracer::new(endpoint, env!("CARGO_PKG_VERSION"), &environment)).transpose();
         let tracer = tracer.map_err(|error| Failure::usage(error.to_string()))?;
         let log = telemetry::start(&settings.log, tracer.as_ref());
+        #[cfg(target_os = "linux")]
         if settings.volumes.is_plugin(&data) || settings.volumes.csi().is_some() {
             // The node's allocations then never wait for pages that only the node can write. Threads inherit this, and
             // it needs CAP_SYS_RESOURCE.
@@ -149,6 +159,7 @@ impl Serve {
             load_settings: &again,
             json: self.json,
         };
+        crate::allocator::keep_returning_memory(&dockless_runtime::Runtime::on(runtime.handle().clone()));
         let ended = runtime.block_on(node::run(start));
         // Remaining tasks already had time to end.
         runtime.shutdown_background();
@@ -171,6 +182,9 @@ impl Serve {
         if !self.engine.is_empty() {
             let addresses = self.engine.iter().map(|address| Value::String(address.to_string()));
             set("engine.addresses", Value::Array(addresses.collect()));
+        }
+        if !self.domain.is_empty() {
+            set("tls.domains", Value::Array(self.domain.iter().cloned().map(Value::String).collect()));
         }
         if !self.tls_name.is_empty() {
             set("tls.names", Value::Array(self.tls_name.iter().cloned().map(Value::String).collect()));

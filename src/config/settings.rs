@@ -4,8 +4,7 @@ use std::path::PathBuf;
 
 use dockless_registry::access::Pattern;
 use schemars::JsonSchema;
-use serde::de::Error as _;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 use super::agent::Agent;
 use super::bucket::{self, Driver};
@@ -14,8 +13,10 @@ use super::decryption::Decryption;
 use super::engine::Engine;
 use super::index::Index;
 use super::issuer::Issuer;
+use super::ldap::Ldap;
 use super::ndn::Ndn;
 use super::openid::OpenId;
+use super::patterns::{self, Patterns};
 use super::replication::Replication;
 use super::s3::S3;
 use super::scan::Scan;
@@ -41,8 +42,8 @@ pub(crate) struct Settings {
     /// `admin.sock` in the data directory, or a file below `/run` or `/tmp` if no socket can be created there, as on
     /// some network shares and for long paths. The commands find it through the data directory.
     pub(crate) admin_socket: Option<PathBuf>,
-    /// The addresses to listen on: `ADDR:PORT` or `unix:PATH`. If empty: `127.0.0.1:5000` and `[::1]:5000`. Loopback
-    /// addresses accept plain HTTP and TLS on the same port. Other addresses accept only TLS, unless `http.plain_http`
+    /// The addresses to listen on: `ADDR:PORT` or `unix:PATH`. If empty: `127.0.0.1:5000` and `[::1]:5000`, and with
+    /// `tls.domains` also port 443 of all addresses. Loopback addresses accept plain HTTP and TLS on the same port. Other addresses accept only TLS, unless `http.plain_http`
     /// is set. Unix sockets accept only plain HTTP; the umask decides who may connect. Sockets that systemd opened for
     /// the node are used, too.
     pub(crate) listen: Vec<String>,
@@ -66,6 +67,9 @@ pub(crate) struct Settings {
     pub(crate) access: Access,
     /// A provider of OpenID Connect, where users can log in to the web console. Needs `access.accounts`.
     pub(crate) openid: OpenId,
+    /// An LDAP directory or Active Directory, whose users log in with their password there; see `docs/ldap.md`. Needs
+    /// `access.accounts`.
+    pub(crate) ldap: Ldap,
     /// Object storage with the Amazon S3 protocol, on a separate port.
     pub(crate) s3: S3,
     /// Volumes for containers; see `docs/volumes.md`.
@@ -215,6 +219,14 @@ pub(crate) struct Tls {
     /// names and the addresses of its interfaces. For other host names that clients request, certificates are created
     /// on demand.
     pub(crate) names: Vec<String>,
+    /// Public names of this node, such as `registry.example.org`, whose certificates are ordered and renewed by ACME; see
+    /// `docs/certificates.md`. This accepts the terms of the authority. Port 443 of each name must lead to the node, which
+    /// listens there unless `listen` is set. Requires logins, or `access.open` at each start.
+    pub(crate) domains: Vec<String>,
+    /// The URL of the ACME directory for `tls.domains`. If not set: that of Let's Encrypt.
+    pub(crate) acme_directory: Option<String>,
+    /// A PEM file with the authority that signed the certificate of `tls.acme_directory`, if that is not a public one.
+    pub(crate) acme_ca: Option<PathBuf>,
 }
 
 /// Authentication and access rules.
@@ -228,7 +240,7 @@ pub(crate) struct Access {
     /// the like. If on, all users must log in, except for public repositories.
     pub(crate) accounts: bool,
     /// Start without logins although this data directory had them. Everybody may then pull, push and delete everything
-    /// in it. Needed only once.
+    /// in it. Needed only once, but at each start of a node with `tls.domains`.
     pub(crate) open: bool,
     /// Users who may manage the node and its accounts from other machines, beside those that `dockless user` made
     /// administrators.
@@ -265,6 +277,7 @@ pub(crate) struct Rule {
     /// Volumes are reached only by a pattern that begins with `volumes/`, and buckets for `anonymous` only by one that
     /// begins with `s3/`.
     #[schemars(with = "Vec<String>")]
+    #[serde(deserialize_with = "patterns::repositories")]
     pub(crate) repositories: Vec<Pattern>,
     /// The granted actions: `pull`, `push`, `delete`, `catalog` (list the repositories).
     pub(crate) actions: Vec<GrantedAction>,
@@ -328,6 +341,12 @@ pub(crate) struct Storage {
     pub(crate) azure: bucket::Azure,
     /// The bucket for the driver `google`.
     pub(crate) google: bucket::Google,
+    /// Answer the download of a blob with a signed address of the bucket that is valid for five minutes. Clients must reach
+    /// the bucket's `endpoint`, and the node cannot verify what they get there.
+    pub(crate) redirect: bool,
+    /// How often tags, manifests, accounts and settings are saved into the bucket, if they have changed, for `dockless restore
+    /// --from-bucket`; `never` disables it.
+    pub(crate) save_metadata_every: PeriodOrNever,
     /// Pushes leave this much of the data directory's disk free, caches twice as much, and volumes half of it. Pulls and
     /// deletes always work. If not set: `limits.disk_free_min`, its older name.
     pub(crate) reserve: Option<Size>,
@@ -342,9 +361,10 @@ pub(crate) struct Storage {
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Quota {
-    /// A pattern of the repositories: `team/app`, `team/**` for a namespace, `**` for the whole node.
-    #[schemars(with = "String")]
-    pub(crate) repositories: Pattern,
+    /// Patterns of the repositories, which share the quota: `team/app`, `team/**` for a namespace, `**` for the whole
+    /// node.
+    #[schemars(with = "Vec<String>")]
+    pub(crate) repositories: Patterns,
     /// The maximum size of their manifests and blobs. A blob counts in each repository that holds it, but for `**` only
     /// once.
     pub(crate) bytes: Size,
@@ -373,9 +393,9 @@ pub(crate) struct Gc {
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Retention {
-    /// A pattern of the repositories.
-    #[schemars(with = "String")]
-    pub(crate) repositories: Pattern,
+    /// Patterns of the repositories.
+    #[schemars(with = "Vec<String>")]
+    pub(crate) repositories: Patterns,
     /// The number of most recently pushed tags to keep.
     #[serde(default)]
     pub(crate) keep_newest: usize,
@@ -387,7 +407,7 @@ pub(crate) struct Retention {
     pub(crate) keep_pulled_within: Option<Period>,
     /// Patterns of tags, such as `v*`.
     #[schemars(with = "Vec<String>")]
-    #[serde(default, deserialize_with = "tag_patterns")]
+    #[serde(default, deserialize_with = "patterns::tags")]
     pub(crate) keep_tags: Vec<Pattern>,
     /// Replaces `gc.untagged_after` in these repositories. A rule with only this key keeps all tags.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -408,22 +428,13 @@ impl Retention {
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ImmutableTags {
-    /// A pattern of repository names; `**` matches all.
-    #[schemars(with = "String")]
-    pub(crate) repositories: Pattern,
-    /// A pattern of tag names, such as `v*`.
-    #[schemars(with = "String")]
-    #[serde(deserialize_with = "tag_pattern")]
-    pub(crate) tags: Pattern,
-}
-
-fn tag_pattern<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Pattern, D::Error> {
-    Pattern::parse_tags(&String::deserialize(deserializer)?).map_err(D::Error::custom)
-}
-
-pub(super) fn tag_patterns<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Pattern>, D::Error> {
-    let texts = Vec::<String>::deserialize(deserializer)?;
-    texts.iter().map(|text| Pattern::parse_tags(text).map_err(D::Error::custom)).collect()
+    /// Patterns of repository names; `**` matches all.
+    #[schemars(with = "Vec<String>")]
+    pub(crate) repositories: Patterns,
+    /// Patterns of tag names, such as `v*`.
+    #[schemars(with = "Vec<String>")]
+    #[serde(deserialize_with = "Patterns::of_tags")]
+    pub(crate) tags: Patterns,
 }
 
 /// Bounds on connections, memory and disk.
@@ -529,6 +540,8 @@ impl Default for Storage {
             s3: bucket::S3::default(),
             azure: bucket::Azure::default(),
             google: bucket::Google::default(),
+            redirect: false,
+            save_metadata_every: PeriodOrNever(Some(bucket::SAVED_EVERY)),
             reserve: None,
             quotas: Vec::new(),
             scrub_every,

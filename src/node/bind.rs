@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use dockless_runtime::Runtime;
-use socket2::SockRef;
+use dockless_runtime::tcp::limit_unsent;
 use tokio::net::{TcpListener, TcpSocket, UnixListener, UnixSocket, UnixStream};
 
 use super::activation::{self, PassedSocket};
@@ -22,8 +22,8 @@ const BACKLOG: u32 = 4096;
 /// connections of the machine. Half a frame is enough for fast clients.
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
-/// The maximum length of a unix socket's path on Linux (unix(7)), without the terminating zero.
-const SOCKET_PATH_BYTES_MAX: usize = 107;
+/// The maximum length of a unix socket's path (unix(7)), without the terminating zero.
+const SOCKET_PATH_BYTES_MAX: usize = if cfg!(target_os = "linux") { 107 } else { 103 };
 
 /// A listening socket.
 pub(super) enum Bound {
@@ -46,7 +46,8 @@ impl Bound {
     }
 }
 
-/// Opens the configured sockets that are not among the `passed` ones. If there are neither, opens the default ones.
+/// Opens the configured sockets that are not among the `passed` ones. If there are neither, opens the default ones,
+/// which include port 443 if the node `is_public`.
 ///
 /// # Errors
 /// The error of the first socket that cannot be opened. If IPv6 was not configured explicitly, a machine without it is
@@ -55,6 +56,7 @@ pub(super) async fn bind(
     runtime: &Runtime,
     named: &[String],
     passed: Vec<PassedSocket>,
+    is_public: bool,
 ) -> Result<Vec<Bound>, Failure> {
     let addresses = named.iter().map(|text| text.parse::<Address>()).collect::<Result<Vec<_>, _>>();
     let mut addresses = addresses.map_err(|error| Failure::usage(error.to_string()))?;
@@ -65,6 +67,7 @@ pub(super) async fn bind(
     addresses.retain(|address| !bound.iter().any(|bound| bound.is(address)));
     let by_default = addresses.is_empty() && bound.is_empty();
     if by_default {
+        addresses.extend(Address::public().into_iter().filter(|_| is_public));
         addresses.extend(Address::defaults());
     }
     for address in &addresses {
@@ -73,7 +76,7 @@ pub(super) async fn bind(
             Address::Tcp(address) => match tcp(*address, &addresses) {
                 Ok(listener) => bound.push(listener),
                 Err(error) if by_default && address.is_ipv6() && has_no_such_address(&error) => {
-                    tracing::info!(%address, "this machine has no IPv6 loopback; listening on IPv4 alone");
+                    tracing::info!(%address, "this machine has no such IPv6 address; listening on IPv4 alone");
                 }
                 Err(error) => return Err(refused(runtime, *address, &error)),
             },
@@ -93,7 +96,7 @@ fn adopt(socket: PassedSocket) -> io::Result<Bound> {
     match socket {
         PassedSocket::Tcp(listener) => {
             listener.set_nonblocking(true)?;
-            SockRef::from(&listener).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
+            limit_unsent(&listener, UNSENT_BYTES_MAX)?;
             let address = listener.local_addr()?;
             Ok(Bound::Tcp(TcpListener::from_std(listener)?, address))
         }
@@ -120,7 +123,7 @@ fn tcp(address: SocketAddr, all: &[Address]) -> io::Result<Bound> {
         rustix::net::sockopt::set_ipv6_v6only(&socket, true)?;
     }
     // Accepted connections inherit this option.
-    SockRef::from(&socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
+    limit_unsent(&socket, UNSENT_BYTES_MAX)?;
     socket.bind(address)?;
     let listener = socket.listen(BACKLOG)?;
     let address = listener.local_addr()?;
@@ -146,13 +149,21 @@ async fn unix(runtime: &Runtime, path: &Path) -> Result<Bound, Failure> {
     Ok(Bound::Unix(listener, path.to_owned()))
 }
 
-/// Creates and binds a unix socket. Its mode is set before it gets its name, so that other users can never connect.
+/// Creates and binds a unix socket. Its mode is set before it listens, so that other users can never connect.
 fn open_unix(path: &Path, mode: Option<rustix::fs::Mode>) -> io::Result<UnixListener> {
     let socket = UnixSocket::new_stream()?;
-    if let Some(mode) = mode {
-        rustix::fs::fchmod(&socket, mode)?;
+    match mode {
+        None => socket.bind(path)?,
+        Some(mode) if cfg!(target_os = "linux") => {
+            rustix::fs::fchmod(&socket, mode)?;
+            socket.bind(path)?;
+        }
+        // Elsewhere a socket has no mode until it has a name.
+        Some(mode) => {
+            socket.bind(path)?;
+            rustix::fs::chmod(path, mode)?;
+        }
     }
-    socket.bind(path)?;
     socket.listen(BACKLOG)
 }
 
@@ -224,7 +235,7 @@ mod tests {
         let connected = tokio::net::TcpStream::connect(address);
         let (accepted, _client) = tokio::join!(listener.accept(), connected);
         let (accepted, _) = accepted.unwrap();
-        assert_eq!(SockRef::from(&accepted).tcp_notsent_lowat().unwrap(), UNSENT_BYTES_MAX);
+        assert_eq!(dockless_runtime::tcp::unsent_limit(&accepted), UNSENT_BYTES_MAX);
     }
 
     #[tokio::test]
@@ -238,7 +249,7 @@ mod tests {
         let other = directory.path().join("own.sock");
         let named =
             [address.to_string(), format!("unix:{}", path.display()), format!("unix:{}", other.display())];
-        let bound = bind(&Runtime::real(), &named, passed).await.unwrap();
+        let bound = bind(&Runtime::real(), &named, passed, false).await.unwrap();
         let [Bound::Tcp(_, tcp), Bound::PassedUnix(_, passed), Bound::Unix(_, own)] = bound.as_slice() else {
             panic!("{} sockets", bound.len())
         };

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use dockless_registry::access::{Access, Principal};
 use dockless_runtime::Runtime;
 use dockless_tls::Certificates;
 use serde::Serialize;
 use tokio::net::UnixStream;
 
-use super::address::Address;
+use super::address::{Address, HTTPS_PORT};
 use super::bind::Bound;
 use crate::config::Settings;
 use crate::output;
@@ -63,7 +64,7 @@ impl Listening {
         listening
     }
 
-    /// The `HOST:PORT` of `tls.names` with the ports of the registry, and that of `http.public_url`.
+    /// The `HOST:PORT` of `tls.names` with the ports of the registry, and those of `tls.domains` and `http.public_url`.
     pub(super) fn declared_names(&self, settings: &Settings) -> Vec<String> {
         let ports = self.urls.iter().filter_map(|url| url.rsplit_once(':')?.1.parse::<u16>().ok());
         let with_port = |port| settings.tls.names.iter().map(move |name| format!("{name}:{port}"));
@@ -72,7 +73,8 @@ impl Listening {
             let default_port = if url.scheme_str() == Some("http") { 80 } else { 443 };
             Some(format!("{}:{}", url.host()?, url.port_u16().unwrap_or(default_port)))
         });
-        ports.flat_map(with_port).chain(public).collect::<BTreeSet<_>>().into_iter().collect()
+        let domains = settings.tls.domains.iter().map(|name| format!("{name}:{HTTPS_PORT}"));
+        ports.flat_map(with_port).chain(domains).chain(public).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Deletes the files of closed unix sockets.
@@ -89,7 +91,9 @@ impl Listening {
             return;
         }
         let addresses = self.wide.join(", ");
-        if let Some(trust) = tls.map(Certificates::trust).filter(|trust| trust.own) {
+        if let Some(trust) =
+            tls.map(Certificates::trust).filter(|trust| trust.own && trust.domains.is_empty())
+        {
             let fingerprint = trust.fingerprint;
             tracing::info!(
                 fingerprint,
@@ -112,6 +116,17 @@ impl Listening {
             tracing::warn!(
                 "passwords cross the network unencrypted on {addresses}; leave out `--plain-http`, \
                  or put a proxy that speaks TLS in front"
+            );
+        }
+    }
+
+    /// Says why docker will not use this node as its mirror. docker itself says nothing.
+    pub(super) fn explain_private_hub(settings: &Settings, access: &Access) {
+        let is_public = || access.may_pull(&Principal::Anonymous, "docker.io/library/alpine");
+        if !settings.agent.is_on() && access.has_mirrored("docker.io") && !is_public() {
+            tracing::info!(
+                "docker cannot log in to a mirror, and goes to Docker Hub instead; `dockless public add 'docker.io/**'`, \
+                 or a rule for `anonymous`, lets it use this cache"
             );
         }
     }

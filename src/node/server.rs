@@ -35,7 +35,7 @@ impl Sockets {
         let Context { runtime, settings, directory, .. } = context;
         let (admin, admin_path) =
             admin_socket::bind(runtime, directory, settings.admin_socket.as_deref()).await?;
-        let clients = bind::bind(runtime, &settings.listen, passed).await?;
+        let clients = bind::bind(runtime, &settings.listen, passed, !settings.tls.domains.is_empty()).await?;
         Ok(Self { admin, admin_path, clients, objects: objects::bind(runtime, settings).await? })
     }
 
@@ -81,6 +81,12 @@ impl Server {
         let joined = swarm::start(runtime, settings, services).await?;
         let listening = Listening::new(&sockets.clients, &sockets.objects, settings).await;
         listening.warn(settings, access.required(), tls.as_deref());
+        Listening::explain_private_hub(settings, access);
+        if access.required() && access.has_anonymous_writes() && !settings.tls.domains.is_empty() {
+            tracing::warn!(
+                "this node has a public name, and a rule of `access.rules` lets `anonymous` change images"
+            );
+        }
         namespaces::warn(access, registry, &*cluster.ledger()).await;
         let objects = objects::open(runtime, settings, registry, access, cluster.clone())?;
         let audit = audit::open(runtime, settings).await?;

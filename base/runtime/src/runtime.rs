@@ -1,4 +1,4 @@
-//! The four traits and the disk budget in one handle.
+//! The four traits, the disk budget and the jobs in one handle.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use crate::budget::DiskBudget;
 use crate::clock::{Clock, real::RealClock};
 use crate::disk::{Disk, RealDisk};
 use crate::entropy::{Entropy, real::RealEntropy};
+use crate::job::RunningJobs;
 use crate::spawn::{Spawn, real::RealSpawn};
 
 /// Access to the machine for all parts of the node.
@@ -25,6 +26,8 @@ pub struct Runtime {
     pub disk: Arc<dyn Disk>,
     /// The free space of the data directory.
     pub budget: Arc<DiskBudget>,
+    /// The long work that is running.
+    pub jobs: Arc<RunningJobs>,
 }
 
 impl std::fmt::Debug for Runtime {
@@ -60,6 +63,7 @@ impl Runtime {
             spawn: Arc::new(RealSpawn::new(handle)),
             disk: Arc::new(RealDisk),
             budget: Arc::default(),
+            jobs: Arc::default(),
         }
     }
 
@@ -73,14 +77,22 @@ impl Runtime {
         name: &'static str,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, TaskLost> {
-        let (done, result) = oneshot::channel();
-        self.spawn.spawn_blocking(
-            name,
-            Box::new(move || {
-                // The caller may be gone.
-                let _ = done.send(work());
-            }),
-        );
+        let (work, result) = with_result(work);
+        self.spawn.spawn_blocking(name, work);
+        result.await.map_err(|_| TaskLost { name })
+    }
+
+    /// Like [`Runtime::blocking`], for a computation that nobody waits for urgently.
+    ///
+    /// # Errors
+    /// [`TaskLost`] if there is no result.
+    pub async fn at_low_priority<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, TaskLost> {
+        let (work, result) = with_result(work);
+        self.spawn.spawn_at_low_priority(name, work);
         result.await.map_err(|_| TaskLost { name })
     }
 
@@ -88,4 +100,13 @@ impl Runtime {
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn.spawn(name, Box::pin(task));
     }
+}
+
+/// `work` as a task, and where its result arrives.
+fn with_result<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> (Box<dyn FnOnce() + Send>, oneshot::Receiver<T>) {
+    let (done, result) = oneshot::channel();
+    // The caller may be gone.
+    (Box::new(move || drop(done.send(work()))), result)
 }

@@ -1,5 +1,7 @@
 //! Truth at one moment, and every question that may be asked of it.
 
+mod job;
+
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -189,6 +191,29 @@ impl View {
         self.page(Table::ContentHolders, &prefix, None, limit, |row| {
             key::repository(&row.key[prefix.len()..])
         })
+    }
+
+    /// The first manifests, or blobs, whose SHA-256 digest begins with these hexadecimal digits, each with a repository
+    /// that holds it. Other text finds nothing.
+    ///
+    /// # Errors
+    /// See [`View`].
+    pub fn holders_by_digits(
+        &self,
+        kind: ReferenceKind,
+        digits: &str,
+        limit: usize,
+    ) -> Result<Vec<(Digest, RepositoryName)>, LedgerError> {
+        let Ok(lowest) = Digest::parse(&format!("sha256:{digits:0<64}")) else { return Ok(Vec::new()) };
+        let table = if kind == ReferenceKind::Blob { Table::Holders } else { Table::ContentHolders };
+        // The key begins with one byte for the algorithm.
+        let prefix = &key::of_digest(&lowest)[..=digits.len() / 2];
+        let mut holders = self.page(table, prefix, None, limit, |row| {
+            let (digest, repository) = key::split_digest(&row.key)?;
+            Ok((digest, key::repository(repository)?))
+        })?;
+        holders.retain(|(digest, _)| digest.hex().starts_with(digits));
+        Ok(holders)
     }
 
     /// Whether the repository holds anything: a manifest, a tag or a blob.
@@ -664,6 +689,27 @@ impl View {
             changes.extend(row.map(|row| named(repository, name, row)));
         }
         Ok((changes, end.map(|end| key::name(&end[prefix.len()..])).transpose()?))
+    }
+
+    /// Whether [`Command::ForgetDeletions`](crate::Command::ForgetDeletions) would find one. Reads all changes.
+    ///
+    /// # Errors
+    /// See [`View`].
+    pub fn has_deletions_before(&self, before_ms: u64) -> Result<bool, LedgerError> {
+        let mut found = false;
+        rows::each(&*self.tables, Table::Changes, &[], None, &mut |row| {
+            found = change::is_deletion_before(&row, before_ms)?;
+            Ok(if found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
+        Ok(found)
+    }
+
+    /// Whether the last [`Command::ForgetDeletions`](crate::Command::ForgetDeletions) has left changes for the next.
+    ///
+    /// # Errors
+    /// See [`View`].
+    pub fn is_forgetting_deletions(&self) -> Result<bool, LedgerError> {
+        Ok(self.tables.get(Table::Meta, meta::FORGET_FROM)?.is_some())
     }
 
     /// One page of the rows whose keys begin with `prefix`, after the key `after`.

@@ -9,7 +9,7 @@ use dockless_meta::view::View;
 use dockless_oci::RepositoryName;
 use dockless_runtime::BoxFuture;
 
-use crate::access::Caller;
+use crate::access::{Caller, Namespaces};
 use crate::error::Error;
 use crate::name_cache;
 use crate::page::{PAGE_ITEMS_MAX, Page};
@@ -77,9 +77,9 @@ impl Registry {
             if self.mirror.is_empty() {
                 return Ok(here);
             }
-            let mut elsewhere = self.mirror.repositories(&caller.principal()).await;
-            elsewhere.retain(|name| terms.are_in(name.as_str()) && caller.sees(name));
-            Ok(here.merged(elsewhere, last, limit))
+            let mut elsewhere = self.mirror.repositories(&caller.principal(), last, limit).await;
+            elsewhere.items.retain(|name| terms.are_in(name.as_str()) && caller.sees(name));
+            Ok(here.merged_with_page(elsewhere, last, limit))
         })
     }
 
@@ -148,7 +148,11 @@ impl Registry {
             let items = self.local.view()?.repositories(last, limit)?;
             let next = items.last().filter(|_| items.len() == limit).map(RepositoryName::to_string);
             let here = Page { items, next };
-            Ok(here.merged(self.mirror.repositories(&Principal::Owner).await, last, limit))
+            Ok(here.merged_with_page(
+                self.mirror.repositories(&Principal::Owner, last, limit).await,
+                last,
+                limit,
+            ))
         })
     }
 
@@ -186,6 +190,22 @@ impl Registry {
     }
 }
 
+#[async_trait::async_trait]
+impl Namespaces for Registry {
+    /// The node's own repositories count, those of engines and members, and mirrored ones.
+    async fn has_repositories(&self, name: &str) -> Option<bool> {
+        let mirrored = self.mirror.upstream_names().into_iter().map(|upstream| format!("{upstream}/{name}/"));
+        let prefixes: Vec<_> = mirrored.chain([format!("{name}/")]).collect();
+        for prefix in prefixes {
+            let next = self.repositories(1, Some(&prefix)).await.ok()?;
+            if next.items.iter().any(|found| found.as_str().starts_with(&prefix)) {
+                return Some(true);
+            }
+        }
+        Some(false)
+    }
+}
+
 /// What a user searches for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SearchTerms(Vec<String>);
@@ -205,7 +225,7 @@ impl SearchTerms {
 }
 
 /// The prefixes of all visible names, in byte order. None is a prefix of another.
-fn prefixes(caller: &Caller) -> Vec<String> {
+pub(crate) fn prefixes(caller: &Caller) -> Vec<String> {
     let mut prefixes = caller.visible_prefixes();
     prefixes.sort_unstable();
     prefixes.dedup_by(|later, earlier| later.starts_with(*earlier));

@@ -153,6 +153,7 @@ impl From<StoreError> for Error {
             StoreError::NotSealed => Self::BlobUploadInvalid(
                 "another request changed this upload while it was being finished".to_owned(),
             ),
+            StoreError::Unavailable(reason) => Self::Unavailable(reason),
             StoreError::Io(reason) => {
                 tracing::error!(%reason, "an operation of the blob store failed; the request fails with an internal error");
                 Self::Internal("the blob store failed; the log of the registry says why".to_owned())
@@ -181,6 +182,7 @@ impl From<Rejection> for Error {
             )),
             // Only changes of accounts get this rejection, and they are retried.
             Rejection::AccountChanged { .. } => Self::Unavailable(rejection.to_string()),
+            Rejection::NotStored => Self::Unavailable(rejection.to_string()),
             Rejection::TooLarge { limit } => {
                 Self::ManifestInvalid(format!("the request exceeds a limit: {limit}"))
             }

@@ -27,8 +27,10 @@ pub mod gc;
 mod history;
 mod internal;
 pub mod jobs;
+pub mod kind;
 mod layers;
 mod layout;
+mod listing;
 mod local;
 mod maintenance;
 mod mirror;
@@ -66,7 +68,7 @@ mod usage;
 mod volumes;
 
 pub use accounts::LedgerAccounts;
-pub use backup::REGISTRY_ID_FILE;
+pub use backup::{BACKUP_JOB, REGISTRY_ID_FILE};
 pub use catalog::SearchTerms;
 pub use changes::{ChangesPage, PastChange};
 pub use content::{BlobBody, BlobContent, Manifest, ManifestHead};
@@ -83,8 +85,9 @@ pub use gc::eviction::ReplicaHolders;
 pub use history::TaggedImage;
 pub use internal::InternalRegistry;
 pub use layout::LayoutFile;
+pub use listing::{ListOrder, ListQuery, Listed};
 pub use local::Membership;
-pub use maintenance::Settled;
+pub use maintenance::{MOVE_JOB, Settled};
 pub use mirror::report::SourceReport;
 pub use names::{Freshness, Names, NamesError};
 pub use page::{PAGE_ITEMS_MAX, Page};
@@ -124,8 +127,8 @@ pub use dockless_access::{
 pub use dockless_index::{self as index, INDEX_BYTES_MAX};
 pub use dockless_meta::command::TagCondition;
 pub use dockless_spans::{
-    IfUnindexed, ImageProgress, ImageRecord, IndexSettings, LayerPart, LazyImage, PART_MEDIA_TYPE,
-    PartRequest, SPAN_RANGE_BYTES_MAX, SpanError,
+    IfUnindexed, ImageProgress, ImageRecord, IndexSettings, IndexesFor, LayerPart, LazyImage,
+    PART_MEDIA_TYPE, PartRequest, SPAN_RANGE_BYTES_MAX, SpanError,
 };
 pub use dockless_store::{Blob, BlobRead, StoreError, UploadId, UploadStatus, UploadWriter};
 pub use dockless_trust::signatures::{SIGNATURE_BYTES_MAX, merge_cosign_manifests};

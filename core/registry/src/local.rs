@@ -1,6 +1,7 @@
 //! What this node stores: the ledger and the blobs, with their locks and their cache. It never asks a source.
 
 mod expiry;
+mod pushed;
 mod read;
 mod write;
 
@@ -13,15 +14,17 @@ use arc_swap::ArcSwap;
 use dockless_meta::command::{Command, Rejection};
 use dockless_meta::event::Event;
 use dockless_meta::view::View;
-use dockless_meta::{Ledger, LedgerError};
+use dockless_meta::{Ledger, LedgerError, SharedChange};
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::{BoxFuture, Runtime, Shutdown, ShutdownTrigger, shutdown};
-use dockless_store::BlobStore;
+use dockless_store::{BlobStore, Sharing};
 use tokio::sync::{MutexGuard, RwLock, oneshot};
 
+use self::pushed::PushedFiles;
 use crate::cache::Cache;
 use crate::deltas::Deltas;
 use crate::error::Error;
+use crate::layers::IndexDuties;
 use crate::settings::Settings;
 use crate::statistics::Statistics;
 
@@ -29,7 +32,7 @@ use crate::statistics::Statistics;
 const REPOSITORY_LOCKS: usize = 64;
 
 /// The number of locks for blob files: one for each first byte of a digest, like the directories.
-pub(crate) const FILE_LOCKS: usize = 256;
+const FILE_LOCKS: usize = 256;
 
 /// The maximum number of digests that are remembered as missing on the disk. The others are found missing again when
 /// they are pulled.
@@ -42,6 +45,9 @@ pub trait Membership: Send + Sync {
 
     /// The name of the node, if it is in one.
     fn name(&self) -> Option<String>;
+
+    /// Whether this node does what one member does for all.
+    fn leads(&self) -> bool;
 
     /// Whether all members are known to have this node's retention rules and immutable tags.
     fn shares_retention(&self) -> bool;
@@ -66,6 +72,8 @@ pub(crate) struct LocalStorage {
     pub(crate) current_settings: ArcSwap<Settings>,
     cache: Cache,
     pub(crate) deltas: Deltas,
+    pub(crate) index_duties: IndexDuties,
+    pub(crate) pushed: Arc<PushedFiles>,
     pub(crate) statistics: Statistics,
     repository_locks: Vec<tokio::sync::Mutex<()>>,
     file_locks: Vec<RwLock<()>>,
@@ -95,6 +103,8 @@ impl LocalStorage {
         Self {
             cache: Cache::new(settings.cache_bytes_max),
             deltas: Deltas::new(&runtime, &settings),
+            index_duties: IndexDuties::default(),
+            pushed: PushedFiles::new(&runtime),
             current_settings: ArcSwap::from_pointee(settings.clone()),
             ledger,
             blobs,
@@ -154,6 +164,13 @@ impl LocalStorage {
 
     /// Submits a command to the ledger; returns its events, or why it was refused.
     pub(crate) async fn submit(&self, command: Command) -> Result<Result<Vec<Event>, Rejection>, Error> {
+        let command = match command {
+            // The lock of its file does not keep other members from collecting it.
+            Command::LinkBlob { repository, digest, size } if self.blobs.sharing(&digest) != Sharing::Own => {
+                Command::ChangeShared(SharedChange::Link { repository, digest, size })
+            }
+            command => command,
+        };
         Ok(self.ledger.submit(command).await?.outcome)
     }
 

@@ -136,6 +136,16 @@ impl Registry {
         })
     }
 
+    /// The repository of an upstream registry that a client may mean, whether or not the node has one of that name.
+    pub fn upstream_name(&self, context: &RequestContext) -> Option<UpstreamName> {
+        self.mirror.upstream_name(context)
+    }
+
+    /// Whether this node stores anything in the repository.
+    pub fn has_repository(&self, repository: &RepositoryName) -> Result<bool, Error> {
+        Ok(self.local.view()?.repository_exists(repository)?)
+    }
+
     /// Whether the repository mirrors an upstream registry, so that nothing can be pushed to it.
     pub fn is_mirrored(&self, repository: &RepositoryName) -> bool {
         self.mirror.is_mirrored(repository)
@@ -180,15 +190,19 @@ impl Registry {
         digest: &'a Digest,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let is_here = {
-                // The garbage collector may be about to remove a file that was linked again a moment ago.
-                let _staying = self.local.file_lock(digest).read().await;
-                !self.local.is_missing(digest) && self.local.blobs.open(digest).await?.is_some()
-            };
-            if is_here {
+            if self.holds_blob(digest).await? {
                 return Ok(());
             }
             self.mirror.copy(&RequestContext::by_owner(repository), digest).await.map(drop)
+        })
+    }
+
+    /// Whether [`Registry::hold_blob`] would have nothing to copy.
+    pub fn holds_blob<'a>(&'a self, digest: &'a Digest) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            // The garbage collector may be about to remove a file that was linked again a moment ago.
+            let _staying = self.local.file_lock(digest).read().await;
+            Ok(!self.local.is_missing(digest) && self.local.blobs.open(digest).await?.is_some())
         })
     }
 

@@ -36,7 +36,7 @@ pub struct UserRow {
     pub created_ms: u64,
     /// Whether the user can log in with a password.
     pub password: bool,
-    /// The identity at the OpenID provider.
+    /// The identity at the OpenID provider or in the LDAP directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
     /// The groups at the provider that count now.
@@ -53,7 +53,7 @@ pub struct UserRow {
 pub struct NewUser {
     /// The user name.
     pub name: String,
-    /// Absent for a user who logs in at the OpenID provider.
+    /// Absent for a user who logs in at the OpenID provider or LDAP directory.
     pub password: Option<String>,
     /// Whether the user may do everything.
     #[serde(default)]
@@ -72,11 +72,11 @@ pub struct ChangedUser {
     pub disabled: Option<bool>,
 }
 
-/// A request to link a user to an identity at the OpenID provider.
+/// A request to link a user to an identity at the OpenID provider or in the LDAP directory.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewIdentity {
-    /// The `sub` claim of that identity.
+    /// The `sub` claim of that identity, or `ldap:NAME`.
     pub subject: String,
 }
 
@@ -122,7 +122,7 @@ pub struct NewMember {
 pub struct NewTeam {
     /// Its members.
     pub members: BTreeSet<String>,
-    /// Groups of the OpenID provider whose users are in it.
+    /// Groups of the OpenID provider or LDAP directory whose users are in it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub groups: BTreeSet<String>,
     /// Its permissions.
@@ -181,6 +181,9 @@ pub struct NewToken {
     /// The workloads that log in as this robot, instead of a secret.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub workload: Option<Workload>,
+    /// The public key with which ollama logs in, instead of a secret: `ssh-ed25519 ...`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
 }
 
 /// A new token. No other response has its secrets.
@@ -190,7 +193,7 @@ pub struct MadeToken {
     pub id: String,
     /// The user name of a login with it.
     pub user: String,
-    /// The password; null for the robot of a workload.
+    /// The password; null for a token with a key, and for the robot of a workload.
     pub token: Option<String>,
     /// The secret access key for object storage.
     pub signing_secret: Option<String>,

@@ -5,9 +5,12 @@
 //! apply the same commands. Blobs are copied to every node; until they have arrived, [`ClusterSource`] gives them to the
 //! registry. Volumes have a raft group of their own.
 
+mod batches;
 mod cluster;
+mod confirmation;
 mod copies;
 mod entry;
+mod file_check;
 mod founding;
 pub mod fuzz;
 mod identity;
@@ -15,6 +18,7 @@ mod jobs;
 mod keyring;
 mod ledger;
 mod log;
+mod log_hold;
 mod machine;
 mod member;
 mod member_error;

@@ -19,10 +19,13 @@ use openraft::impls::ProgressResponder;
 use openraft::{Config, Instant as _, SnapshotPolicy};
 use tokio::sync::watch;
 
+use crate::batches::Batches;
+use crate::confirmation::Confirmations;
 use crate::copies;
 use crate::entry::{LeaderId, Members, Node, Progress, Proposal, from_json};
 use crate::keyring::Keyring;
 use crate::log::RaftLog;
+use crate::log_hold::LogHold;
 use crate::machine::{Machine, Raft, Tickets};
 use crate::message::{Answer, Proposed, Request, Seen};
 use crate::network::Network;
@@ -129,6 +132,7 @@ pub(crate) struct Member {
     pub(crate) peers: Arc<Peers>,
     pub(crate) raft: Raft,
     pub(crate) log: RaftLog,
+    pub(crate) log_hold: Arc<LogHold>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) tickets: Arc<Tickets>,
     /// The term of the last applied entry.
@@ -145,6 +149,9 @@ pub(crate) struct Member {
     pub(crate) visible: Visible,
     pub(crate) volumes: MemberVolumes,
     proposed: Mutex<ProposedTickets>,
+    /// The proposals of this node, by the term and the id of their leader.
+    pub(crate) offers: Batches<(u64, u64), Proposal, Proposed>,
+    pub(crate) confirmations: Confirmations,
     /// When a slow check of all files ended, and the last entry that it covered.
     pub(crate) slow_check: tokio::sync::Mutex<Option<(Duration, u64)>>,
     /// When this node last had everything that a leader with a majority had.
@@ -227,12 +234,12 @@ impl Member {
         let log = log.map_err(io::Error::other)?;
         let (tickets, snapshots) = (Arc::new(Tickets::default()), directory.join("snapshots"));
         let machine = Machine::new(runtime.clone(), replica.clone(), snapshots.clone(), tickets.clone())?;
-        let term = machine.term();
+        let (term, log_hold) = (machine.term(), machine.log_hold.clone());
         let network = Network {
             runtime: runtime.clone(),
             peers: peers.clone(),
             election_floor: election_floor.clone(),
-            ledger: Some((replica.clone(), directory.join("outgoing"))),
+            ledger: Some((replica.clone(), directory.join("outgoing"), log_hold.clone())),
         };
         let config = config().map_err(io::Error::other)?;
         let raft = Raft::new(id, config, network, log.clone(), machine).await.map_err(io::Error::other)?;
@@ -260,12 +267,15 @@ impl Member {
             visible: Visible::default(),
             volumes: MemberVolumes::new(directory.join(crate::volumes::DIRECTORY)),
             proposed: Mutex::default(),
+            offers: Batches::default(),
+            confirmations: Confirmations::default(),
             runtime,
             id,
             node,
             peers,
             raft,
             log,
+            log_hold,
             replica,
             tickets,
             term,
@@ -318,6 +328,11 @@ impl Member {
         let metrics = metrics.borrow_watched();
         let leader = metrics.vote.leader_id;
         (metrics.vote.committed && metrics.current_leader == Some(leader.node_id)).then_some(leader)
+    }
+
+    /// Whether a leader has contacted this node, which may not know the members yet.
+    pub(crate) fn has_heard_leader(&self) -> bool {
+        self.raft.metrics().borrow_watched().vote.committed
     }
 
     /// The members of the cluster.
@@ -555,6 +570,7 @@ impl Member {
         let mut applied = self.replica.applied();
         while !self.stopping.is_requested() {
             self.pause(CHECKPOINT_EVERY).await;
+            self.review_log_hold();
             if !applied.has_changed().unwrap_or(false) || self.stopping.is_requested() {
                 continue;
             }
@@ -564,12 +580,23 @@ impl Member {
             if let Ok(Err(error)) = done {
                 tracing::error!(%error, "cannot write a checkpoint of the tables; the raft log still has the changes");
             }
-            if self.log.bytes() > CUT_AFTER_BYTES {
+            if self.log.bytes() > CUT_AFTER_BYTES && !self.log_hold.is_held(self.runtime.clock.monotonic()) {
                 // Errors mean that the raft has ended, which `check` reports.
                 let _ = self.raft.trigger().snapshot().await;
                 let _ = self.raft.trigger().purge_log(index.saturating_sub(KEPT_ENTRIES_MIN)).await;
             }
         }
+    }
+
+    fn review_log_hold(&self) {
+        let matched = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let members = metrics.replication.iter().flatten();
+            members.map(|(id, at)| (*id, at.map_or(0, |at| at.index))).collect()
+        };
+        let kept_from = self.applied().saturating_sub(KEPT_ENTRIES);
+        self.log_hold.review(matched, kept_from, self.log.bytes(), self.runtime.clock.monotonic());
     }
 
     /// Waits, but not beyond the stop.

@@ -6,13 +6,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_meta::snapshot;
+use dockless_meta::{Replica, snapshot};
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::disk::{create_dir_durable, remove_durable, write_all_at};
 use dockless_runtime::{OpenMode, timeout};
 use dockless_store::READ_BYTES_MAX;
 use dockless_store::shared_uploads::UploadRequest;
 use dockless_transport::{PeerStream, Secret, SecureChannel};
+use futures_util::future::join_all;
 use openraft::alias::SnapshotMetaOf;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
@@ -22,6 +23,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
+use crate::confirmation::lacking;
 use crate::entry::{Entry, LeaderId, LogId, Progress, Proposal, Types, Vote, decode_entry};
 use crate::machine::State;
 use crate::member::Member;
@@ -40,6 +42,9 @@ const STALL_MAX: Duration = Duration::from_secs(20);
 
 /// Bytes of a snapshot that are written at once.
 const PIECE_BYTES: usize = 1 << 20;
+
+/// How often the sender of a snapshot is told that its installation advances.
+const REPORT_EVERY: Duration = Duration::from_secs(5);
 
 /// Accepts connections until the node leaves the cluster or stops.
 pub(crate) async fn run(member: Arc<Member>, listener: TcpListener) {
@@ -204,8 +209,8 @@ impl Member {
             Request::Vote { .. } | Request::Lead { .. } => {
                 answer_raft(&self.raft, &self.election_floor, request, Vec::new()).await?
             }
-            Request::Install { vote, progress, bytes } => {
-                let installed = self.install(stream, vote.into(), &progress, bytes).await;
+            Request::Install { vote, progress, bytes, reports } => {
+                let installed = Box::pin(self.install(stream, vote.into(), &progress, bytes, reports)).await;
                 Answer::Installed { vote: installed?.into() }
             }
             Request::Propose { term, leader, ticket } => {
@@ -213,6 +218,16 @@ impl Member {
                     parts.into_iter().next().ok_or(MemberError::Protocol("the proposal has no command"))?;
                 let leader = LeaderId { term, node_id: leader };
                 Answer::Proposed(self.propose(leader, Proposal { ticket, record }).await)
+            }
+            Request::ProposeAll { term, leader, tickets } => {
+                if tickets.len() != parts.len() {
+                    return Err(MemberError::Protocol("the proposals and their commands differ in number"));
+                }
+                let (leader, mut proposing) = (LeaderId { term, node_id: leader }, Vec::new());
+                for (ticket, record) in tickets.into_iter().zip(parts) {
+                    proposing.push(self.propose(leader, Proposal { ticket, record }));
+                }
+                Answer::ProposedAll(join_all(proposing).await)
             }
             Request::Join { id, node, returns } => {
                 self.admit(id, node, returns).await?;
@@ -261,6 +276,10 @@ impl Member {
                 self.hold(&repository, &digests).await?;
                 Answer::Done
             }
+            Request::Has { digests, applied } => {
+                self.reach(applied, APPLIED_WITHIN).await?;
+                Answer::Lacks(lacking(&self.content, digests).await)
+            }
             Request::Greet => Answer::Greeting(Greeting { joined: true, has_images: true }),
             Request::FindUpload { id } => Answer::Upload(self.held_upload(&id).await),
             Request::Uses { repository } => Answer::Uses(self.uses(&repository).await?),
@@ -291,6 +310,7 @@ impl Member {
         vote: Vote,
         progress: &Progress,
         bytes: u64,
+        reports: bool,
     ) -> io::Result<Vote> {
         let _alone = self.installing.lock().await;
         let index = progress.applied.map_or(0, |position| position.index);
@@ -302,6 +322,8 @@ impl Member {
             disk.open(&place, OpenMode::CreateNewPrivate)
         };
         let file = self.runtime.blocking("raft-install", make).await.map_err(io::Error::other)??;
+        let job = self.runtime.job(Replica::INSTALL_JOB);
+        job.begin_step("bytes received", Some(bytes));
         let mut received = 0;
         while received < bytes {
             let length = usize::try_from(bytes - received).unwrap_or(usize::MAX).min(PIECE_BYTES);
@@ -312,15 +334,26 @@ impl Member {
             let write = move || write_all_at(&*file, &piece, offset);
             self.runtime.blocking("raft-install", write).await.map_err(io::Error::other)??;
             received += length as u64;
+            job.advance(length);
         }
-        drop(file);
+        drop((file, job));
         tracing::info!(bytes, "got the state of the cluster as a snapshot from its leader");
         let meta: SnapshotMetaOf<Types> = SnapshotMeta {
             last_log_id: progress.applied.map(LogId::from),
             last_membership: progress.membership()?,
         };
         let snapshot = Snapshot { meta, snapshot: State::File(index) };
-        let answer = self.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
+        let mut installing = std::pin::pin!(self.raft.install_full_snapshot(vote, snapshot));
+        let answer = loop {
+            if let Ok(answer) = timeout(&*self.runtime.clock, REPORT_EVERY, &mut installing).await {
+                break answer.map_err(io::Error::other)?;
+            }
+            let jobs = self.runtime.jobs.list();
+            if reports && jobs.iter().any(|job| job.name == Replica::INSTALL_JOB && job.idle < REPORT_EVERY) {
+                // The snapshot is of use even if its sender is gone.
+                let _ = message::send(stream, &Answer::Installing, &[]).await;
+            }
+        };
         let disk = self.runtime.disk.clone();
         self.runtime
             .blocking("raft-install", move || remove_durable(&*disk, &path))

@@ -144,7 +144,28 @@ async fn three_nodes_agree_and_go_on_when_any_of_them_stops() {
         nodes[(leader + 2) % 3].as_ref().unwrap().has("shared", &value).await;
         let back = stopped.restart().await;
         back.has("shared", &value).await;
+        until("the node takes no changes", || back.cluster.ledger().check().is_ok()).await;
         nodes[leader] = Some(back);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_changes_at_a_follower_share_messages() {
+    const CHANGES: u64 = 200;
+    let nodes = three().await;
+    let follower = nodes.iter().rev().find(|node| !leads(node)).unwrap();
+    let member = follower.cluster.member().unwrap();
+    let batch = crate::message::Request::ProposeAll { term: 0, leader: 0, tickets: Vec::new() };
+    until("the versions are not known", || member.others().keys().all(|id| member.understands(*id, &batch)))
+        .await;
+    let tags: Vec<String> = (0..CHANGES).map(|number| format!("t{number}")).collect();
+    let indexes = futures_util::future::join_all(tags.iter().map(|tag| follower.set(tag, tag))).await;
+    assert_eq!(std::collections::BTreeSet::from_iter(indexes).len(), tags.len());
+    let messages = member.offers.sent.get();
+    // A loaded machine may have elected this node meanwhile.
+    assert!(messages < CHANGES / 2 && (messages > 0 || leads(follower)), "{messages} messages");
+    for tag in &tags {
+        nodes[0].has(tag, tag).await;
     }
 }
 
@@ -310,4 +331,26 @@ async fn founders_begin_one_cluster_by_themselves_and_keep_the_images_of_one() {
     second.set("after", "two").await;
     third.has("after", "two").await;
     assert_eq!(second.cluster.status().await.members.len(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_log_is_not_cut_while_a_snapshot_is_on_its_way() {
+    use openraft::async_runtime::watch::WatchReceiver as _;
+
+    let node = Node::start().await;
+    node.cluster.create().await.unwrap();
+    let member = node.cluster.member().unwrap();
+    // The raft cuts its log only up to its latest snapshot.
+    let may_cut =
+        |index| member.raft.metrics().borrow_watched().snapshot.is_some_and(|last| last.index >= index);
+    let hold = member.log_hold.for_snapshot();
+    let index = node.set("held", "one").await;
+    for number in 0..20 {
+        member.raft.trigger().snapshot().await.unwrap();
+        node.set("later", &number.to_string()).await;
+    }
+    assert!(!may_cut(index));
+    drop(hold);
+    member.raft.trigger().snapshot().await.unwrap();
+    until("the log is never cut", || may_cut(index)).await;
 }

@@ -3,11 +3,13 @@
 //! A read or a change begins with a lookup, whose changes are merged into the ledger, unless a [`recent`] result or one
 //! of the [`leases`] still holds. [`serve`] answers the lookups of others, and [`absence`] decides between 404 and 503.
 //! A pull by digest asks nobody, so [`deletions`] are announced. [`links`] finds blobs that no manifest references yet.
+//! [`long_lists`] are read by jobs.
 
 mod absence;
 mod deletions;
 mod leases;
 mod links;
+mod long_lists;
 mod recent;
 mod referrers;
 mod serve;
@@ -18,12 +20,14 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_overlay::{Findings, Leasing, Purpose};
+use dockless_overlay::{Claim, Findings, Leasing, Purpose};
 use dockless_registry::{Freshness, NamesError};
 use dockless_runtime::Lru;
+use dockless_transport::Member;
 
 use self::absence::{Coverage, Evidence};
 use self::leases::Leases;
+use self::long_lists::{Arrival, LongLists};
 use self::recent::{DONE_WITHIN, RecentQueries};
 use crate::locator::{Locator, LookupRequest, Positions};
 use crate::peers::{Peers, check_clock};
@@ -40,6 +44,14 @@ struct NameLookup {
     is_reusable: bool,
     coverage: Coverage,
     found: Findings,
+    /// Members that have more names than they have sent.
+    unfinished: Vec<Member>,
+}
+
+impl NameLookup {
+    fn partial(self) -> Self {
+        Self { freshness: Freshness::Partial, is_reusable: false, ..self }
+    }
 }
 
 /// What this node knows about the names on other members, beyond its ledger.
@@ -48,7 +60,8 @@ pub(crate) struct NameResolver {
     locator: Arc<Locator>,
     asked: RecentQueries,
     /// Up to where the changes of each member are merged.
-    merged: Positions,
+    merged: Arc<Positions>,
+    long_lists: Arc<LongLists>,
     leases: Leases,
     evidence: Evidence,
     /// When the referrers of a manifest were last gathered from all their holders.
@@ -57,8 +70,10 @@ pub(crate) struct NameResolver {
 
 impl NameResolver {
     pub(crate) fn new(peers: Arc<Peers>, locator: Arc<Locator>) -> Arc<Self> {
-        let (asked, merged, leases, evidence, referrers_listed) = Default::default();
-        Arc::new(Self { peers, locator, asked, merged, leases, evidence, referrers_listed })
+        let (asked, leases, evidence, referrers_listed) = Default::default();
+        let merged = Arc::<Positions>::default();
+        let long_lists = LongLists::new(peers.clone(), merged.clone());
+        Arc::new(Self { peers, locator, asked, merged, long_lists, leases, evidence, referrers_listed })
     }
 
     /// See [`dockless_registry::Names::refresh`].
@@ -111,11 +126,61 @@ impl NameResolver {
 
     /// Merges the changes that other members know of some names, or all names, of a repository.
     async fn look_up_names(&self, subject: LookupRequest<'_>) -> NameLookup {
+        self.look_up_since(LookupRequest { merged: Some(&*self.merged), ..subject }).await
+    }
+
+    /// Like [`NameResolver::look_up_names`]. Without positions in `subject`, the members send everything once more.
+    async fn look_up_since<'a>(&'a self, mut subject: LookupRequest<'a>) -> NameLookup {
+        let mut may_repeat = true;
+        loop {
+            let mut lookup = self.look_up_once(subject).await;
+            if subject.names.is_some() {
+                return lookup;
+            }
+            let members = std::mem::take(&mut lookup.unfinished);
+            if members.is_empty() {
+                return self.unless_holders_are_silent(subject.repository, lookup);
+            }
+            match Box::pin(self.long_lists.read(subject.repository, members, subject.merged.is_none())).await
+            {
+                Arrival::Complete => return lookup,
+                Arrival::Earlier if may_repeat => (may_repeat, subject.merged) = (false, Some(&*self.merged)),
+                _ => return lookup.partial(),
+            }
+        }
+    }
+
+    /// A node that has only pulled from a repository knows few of its names. If all replica holders are connected and
+    /// silent, their first page may have been too long for the link.
+    fn unless_holders_are_silent(&self, repository: &RepositoryName, lookup: NameLookup) -> NameLookup {
+        let silent = self.silent_holders(&lookup, &BTreeSet::new());
+        let mut holders = lookup.found.holders.iter().filter(|(_, claim)| **claim >= Claim::Replica);
+        if silent.len() < self.peers.sharing.settings.copies
+            || holders.any(|(node, _)| !silent.contains(node))
+            || self.peers.registry.is_mirrored(repository)
+            || self.locator.claim(repository) >= Some(Claim::Replica)
+        {
+            return lookup;
+        }
+        self.long_lists.start(repository, silent.iter().map(|node| self.peers.member(node)).collect(), false);
+        lookup.partial()
+    }
+
+    /// The connected replica holders that have not answered a lookup, or are among the `failed`.
+    fn silent_holders(&self, lookup: &NameLookup, failed: &BTreeSet<NodeId>) -> Vec<NodeId> {
+        let holders = lookup.found.holders.iter().filter(|(_, claim)| **claim >= Claim::Replica);
+        holders.map(|(node, _)| *node).filter(|node| self.has_not_answered(lookup, failed, node)).collect()
+    }
+
+    fn has_not_answered(&self, lookup: &NameLookup, failed: &BTreeSet<NodeId>, node: &NodeId) -> bool {
+        let is_silent = lookup.coverage.silent.contains(node) && self.peers.statuses.silent().contains(node);
+        (is_silent || failed.contains(node)) && self.peers.member(node).is_reachable()
+    }
+
+    async fn look_up_once(&self, subject: LookupRequest<'_>) -> NameLookup {
         let LookupRequest { repository, names, purpose, .. } = subject;
         let begun = self.peers.runtime.clock.monotonic();
-        let lease_giver = if let Some([name]) = names { self.leases.giver(repository, name) } else { None };
-        let mut outcome =
-            self.locator.look_up(LookupRequest { lease_giver, merged: Some(&self.merged), ..subject }).await;
+        let mut outcome = self.locator.look_up(subject).await;
         if let (Some(writer), Some([name, ..])) = (outcome.writer, names) {
             self.note_writer(writer, repository, name);
         }
@@ -145,20 +210,27 @@ impl NameResolver {
             answered: if outcome.is_cut_short { 0 } else { found.answered.len() },
             silent: &found.silent | &self.peers.statuses.silent(),
             holders_away: outcome.holders_away
+                || found.is_exhausted
                 || found.replica_holders_away >= self.peers.sharing.settings.copies,
             swarm_size: if found.horizon.is_some() { 0 } else { outcome.swarm_size },
         };
-        let is_passed_on = found.lease.is_some_and(|(giver, _)| giver.is_some());
-        if purpose == Purpose::Read && !is_passed_on {
+        if purpose == Purpose::Read && !found.is_passed_on {
             self.note_coverage(repository, names, &coverage);
         }
         let is_current = coverage.answered > 0 || self.peers.is_only_member();
         let freshness = if is_current { Freshness::Current } else { Freshness::Unconfirmed };
-        let is_reusable = found.writers.is_empty() && !is_passed_on;
-        if !is_passed_on && (!is_current || found.lacks_holder || coverage.holders_away) {
+        let is_reusable = found.writers.is_empty() && !found.is_passed_on;
+        if !found.is_passed_on && (!is_current || found.lacks_holder || coverage.holders_away) {
             self.peers.note_gap(Some(repository));
         }
-        NameLookup { freshness, clocks: outcome.clocks, is_reusable, coverage, found: outcome.found }
+        NameLookup {
+            freshness,
+            clocks: outcome.clocks,
+            is_reusable,
+            coverage,
+            found: outcome.found,
+            unfinished: outcome.unfinished,
+        }
     }
 
     /// Asks the replica holders about some names, or all names, of a repository.
@@ -193,8 +265,7 @@ impl NameResolver {
                 || now > refreshed_at + REFRESH_EVERY
             {
                 for repository in self.peers.sharing.shared_here().unwrap_or_default() {
-                    self.merged.forget(&repository);
-                    self.read_names(&repository, None).await;
+                    self.look_up_since(LookupRequest::new(&repository, None, Purpose::Read)).await;
                 }
                 refreshed_at = now;
             }

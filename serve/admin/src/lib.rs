@@ -1,7 +1,7 @@
 //! The REST API: `/api/v1` for everybody, with the permissions of the registry, and `/admin/v1` on a unix socket that only the
 //! operator can open.
 
-pub mod about;
+mod about;
 mod accounts;
 pub mod changes;
 mod digest;
@@ -10,8 +10,9 @@ pub mod files;
 mod gc;
 pub mod health;
 mod image;
-mod image_size;
+pub mod image_size;
 pub mod inspect;
+pub mod jobs;
 pub mod nodes;
 mod openapi;
 mod operation;
@@ -70,6 +71,12 @@ pub struct NodeFacts {
     pub is_guest: bool,
 }
 
+/// An agent, which has no users: the registry behind it decides about logins.
+pub trait AgentState: Send + Sync {
+    /// Whether that registry asks clients to log in; also if it does not answer.
+    fn needs_login(&self) -> dockless_runtime::BoxFuture<'_, bool>;
+}
+
 /// What the admin API reports on.
 pub struct Node<'a> {
     /// The registry of this node.
@@ -90,6 +97,8 @@ pub struct Node<'a> {
     pub connections: i64,
     /// The node's part in a swarm.
     pub swarm: Option<&'a SwarmParts>,
+    /// Set on an agent or guest.
+    pub agent: Option<&'a dyn AgentState>,
     /// The node's volumes.
     pub volumes: Option<&'a Arc<VolumeService>>,
     /// The settings of the registry.
@@ -120,6 +129,7 @@ pub enum Place {
     Changes,
     Gc,
     Disk,
+    Jobs,
     Backup,
     /// Moving blobs to where new ones are kept.
     Settle,
@@ -215,6 +225,7 @@ pub async fn answer(
         (Place::Prune, &Method::POST) => gc::prune(call).await,
         (Place::Prune, _) => Err(ApiError::wrong_method("POST")),
         (Place::Disk, _) if reading => gc::disk(registry).await,
+        (Place::Jobs, _) if reading => json(&jobs::list(node.runtime)),
         (Place::Gc, _) if reading => gc::outlook(registry).await,
         (Place::Gc, &Method::POST) => gc::collect(registry, call.body).await,
         (Place::Backup, &Method::POST) => status::backup(node).await,
@@ -264,6 +275,7 @@ fn place(path: &str) -> Result<Place, ApiError> {
         "backup" => return Ok(Place::Backup),
         "storage/move" => return Ok(Place::Settle),
         "disk" => return Ok(Place::Disk),
+        "jobs" => return Ok(Place::Jobs),
         "gc" => return Ok(Place::Gc),
         "prefetch/images" => return Ok(Place::Prefetch(prefetch::Step::Images)),
         "prefetch/plan" => return Ok(Place::Prefetch(prefetch::Step::Plan)),

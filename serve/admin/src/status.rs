@@ -42,7 +42,7 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
         .await
         .map_err(|lost| ApiError::internal(&lost.to_string()))?;
     let quota = |QuotaUse { quota, used }| QuotaStatus {
-        repositories: quota.repositories,
+        repositories: quota.name(),
         each: quota.each,
         bytes: quota.bytes,
         used,
@@ -59,7 +59,10 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
         ready: reasons.is_empty(),
         reasons,
         warnings,
-        login: node.access.required(),
+        login: match node.agent {
+            Some(agent) => agent.needs_login().await,
+            None => node.access.required(),
+        },
         read_only: node.registry.settings().read_only,
         connections: node.connections,
         upstreams,
@@ -67,6 +70,7 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
         disk: disk.map(|disk| DiskStatus { free: disk.free, reserve: disk.reserve }),
         quotas,
         scrub: ScrubProgress { began_ms, finished_ms, blobs, bytes, damaged },
+        jobs: super::jobs::list(node.runtime).jobs,
         guest: nodes::get(node, Group::Swarm, "guest").await,
     })
 }
@@ -80,7 +84,7 @@ pub(super) async fn backup(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
     };
     let snapshot = node.registry.write_snapshot(directory.clone()).await?;
     let volumes = frozen.map(|directory| BackupVolumes { directory, left_out });
-    json(&BackupSnapshot { directory, snapshot, volumes })
+    json(&BackupSnapshot { directory, snapshot, has_bucket: node.registry.has_bucket(), volumes })
 }
 
 /// `GET trust`

@@ -8,6 +8,7 @@ mod head;
 mod legacy;
 mod member;
 mod objects;
+mod ollama;
 mod route;
 mod settings;
 mod trace;
@@ -36,7 +37,7 @@ use dockless_common::telemetry::record::RequestRecord;
 use dockless_common::telemetry::{Telemetry, audit, target};
 use dockless_legacy::Legacy;
 use dockless_registry::Registry;
-use dockless_registry::access::Access;
+use dockless_registry::access::{Access, Namespaces};
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::{MetricRegistry, Runtime};
 use dockless_tls::Certificates;
@@ -90,6 +91,8 @@ type Answer = Result<Response<ResponseBody>, ApiError>;
 pub struct Handler {
     pub(crate) registry: Registry,
     pub(crate) access: Arc<Access>,
+    /// `access` has only a weak reference, because the sources of the registry have `access`.
+    _namespaces: Arc<dyn Namespaces>,
     pub(crate) runtime: Runtime,
     pub(crate) settings: Settings,
     pub(crate) registered: Arc<MetricRegistry>,
@@ -131,7 +134,10 @@ impl Handler {
         parts.settings.check()?;
         let guard = parts.settings.guard()?;
         let metrics = Arc::new(HttpMetrics::register(&parts.metrics));
+        let namespaces: Arc<dyn Namespaces> = Arc::new(parts.registry.clone());
+        parts.access.connect_namespaces(Arc::downgrade(&namespaces));
         Ok(Arc::new(Self {
+            _namespaces: namespaces,
             registry: parts.registry,
             access: parts.access,
             began: parts.runtime.clock.monotonic(),
@@ -185,6 +191,7 @@ impl Handler {
             // Whatever a guest says, its requests are not those of a client on this machine.
             parts.headers.insert(reply::AGENT, HeaderValue::from_static("1"));
         }
+        ollama::move_token_to_header(&mut parts);
         let origin = self.proxies.origin(connection, &parts.uri, &parts.headers);
         let mut record = self.record(&parts, connection, &origin);
         let clock = &self.runtime.clock;
@@ -232,6 +239,7 @@ impl Handler {
         if is_open_read && let Some(refusal) = self.refusal_if_closed(&parts).await {
             response = refusal.into_response();
         }
+        self.locate_for_ollama(&mut response, &parts, &origin, record.route);
         self.set_common_headers(&mut response, &parts, &record);
         if parts.version < Version::HTTP_2 {
             close::discard_body(&mut response, &parts, &mut body, connection, &*self.runtime.clock).await;

@@ -1,6 +1,5 @@
 //! An image: platforms or layers, how it runs, and what refers to it.
 
-use dockless_admin::about::kind_of;
 use dockless_admin::inspect::details;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
@@ -8,12 +7,14 @@ use dockless_common::readable::size;
 use dockless_oci::Reference;
 use dockless_oci::manifest::ReferenceKind;
 use dockless_registry::access::Action;
+use dockless_registry::kind;
 use dockless_registry::scans::{REQUEST_TYPE, RESULT_TYPE};
 use dockless_rest::images::{Details, ImageConfiguration, ReferenceRow, ReferrerRow};
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
-use super::frame::{bar, page, pull_commands, repository_path, short, with_query};
+use super::commands::pull_commands;
+use super::frame::{bar, page, repository_path, short, with_query};
 use super::repository::may_delete;
 use super::{ImageName, Visit, html as respond, overview, scans, trust};
 
@@ -23,7 +24,9 @@ pub(super) const UNKNOWN_PLATFORM: &str = "unknown/unknown";
 pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response<ResponseBody>, ApiError> {
     let call = &visit.call;
     call.require(&name.repository, Action::Pull)?;
-    let shown = details(call, &name.repository, &name.reference).await?;
+    let mut shown = details(call, &name.repository, &name.reference).await?;
+    // ollama gives a model the config of an image, but it has neither files nor a platform.
+    shown.image.take_if(|_| shown.about.kind == kind::OLLAMA_MODEL);
     // The node's own results and the requests for them are in the table of scans.
     let is_listed =
         |row: &&ReferrerRow| row.scan.is_none() && row.artifact_type.as_deref() != Some(REQUEST_TYPE);
@@ -60,7 +63,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response
                     @let kind = row.artifact_type.as_deref().unwrap_or(&row.media_type);
                     li {
                         a href=(ImageName::by_digest(&name.repository, &row.digest).path()) {
-                            (kind_of(kind).unwrap_or(kind))
+                            (kind::of_type(kind).unwrap_or(kind))
                             @if kind == RESULT_TYPE { " from elsewhere, which does not count" }
                         }
                         code class="faint" { (short(&row.digest)) }

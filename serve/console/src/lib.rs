@@ -2,10 +2,12 @@
 
 mod account;
 mod activity;
+mod commands;
 mod compare;
 mod delete;
 mod disk;
 mod files;
+mod filters;
 mod frame;
 mod history;
 mod image;
@@ -14,13 +16,16 @@ mod nodes;
 mod openid;
 mod organisations;
 mod overview;
+mod prefix;
 mod replication;
 mod repositories;
 mod repository;
 mod retention;
+mod rollout;
 mod scans;
 mod session;
 mod settings;
+mod tags;
 mod trust;
 mod users;
 mod volumes;
@@ -43,12 +48,8 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use maud::Markup;
 
+pub use prefix::PathPrefix;
 pub use session::caller;
-
-/// Nothing but the stylesheet and the icon is loaded, no script runs, and forms are sent to this node only.
-const CONTENT_SECURITY_POLICY: HeaderValue = HeaderValue::from_static(
-    "default-src 'none'; style-src 'self'; img-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
-);
 
 /// The largest form: names and a password.
 const FORM_BYTES_MAX: usize = 64 << 10;
@@ -127,8 +128,12 @@ impl FromStr for ImageName {
     }
 }
 
-/// The page at a path. Registry clients, which do not ask for HTML, get none at `/`.
-pub fn page(path: &str, parts: &Parts) -> Option<Page> {
+/// The page at a path, which may begin with the prefix. Registry clients, which do not ask for HTML, get none at `/`.
+pub fn page(path: &str, parts: &Parts, prefix: &PathPrefix) -> Option<Page> {
+    prefix.strip(path).and_then(|rest| page_at(rest, parts)).or_else(|| page_at(path, parts))
+}
+
+fn page_at(path: &str, parts: &Parts) -> Option<Page> {
     Some(match path {
         "/" if wants_html(&parts.method, &parts.headers) => Page::Repositories,
         "/compare" => Page::Compare,
@@ -178,8 +183,10 @@ pub struct Visit<'a> {
     pub call: Call<'a>,
     /// The state of the node.
     pub node: Node<'a>,
-    /// The path as the browser sent it.
+    /// The path of the request.
     pub path: &'a str,
+    /// What a proxy puts in front of all paths.
+    pub prefix: PathPrefix,
     /// The name of the registry for clients.
     pub host: String,
     /// Whether the browser uses TLS.
@@ -225,11 +232,20 @@ pub fn address(public_url: Option<&str>, origin: &RequestOrigin) -> (Scheme, Str
 }
 
 /// Answers a request for a page. Errors become pages as well.
-pub async fn answer(mut visit: Visit<'_>, page: Page) -> Response<ResponseBody> {
-    match try_answer(&mut visit, page).await {
-        Ok(response) => response,
-        Err(error) => frame::error(&visit, error),
-    }
+/// `unchecked` says why the browser's session cannot be checked now; it can still log out, or in as somebody else.
+pub async fn answer(mut visit: Visit<'_>, page: Page, unchecked: Option<ApiError>) -> Response<ResponseBody> {
+    visit.path = visit.prefix.strip(visit.path).unwrap_or(visit.path);
+    // Image names have no room for the path of the public URL.
+    visit.host.truncate(visit.host.find('/').unwrap_or(visit.host.len()));
+    let is_for_login = matches!(page, Page::Login | Page::Logout | Page::BeginOpenId | Page::FinishOpenId);
+    let is_asset = matches!(page, Page::Style | Page::Icon | Page::Script);
+    let answer = match unchecked.filter(|_| !is_for_login && !is_asset) {
+        Some(error) => Err(error),
+        None => try_answer(&mut visit, page).await,
+    };
+    let mut response = answer.unwrap_or_else(|error| frame::error(&visit, error));
+    visit.prefix.add_to_headers(response.headers_mut());
+    response
 }
 
 async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<ResponseBody>, ApiError> {
@@ -259,7 +275,7 @@ async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<Respon
         Page::Volumes => volumes::show(visit).await,
         Page::Settings => settings::show(visit).await,
         Page::Nodes => nodes::show(visit).await,
-        Page::Repositories => repositories::show(visit).await,
+        Page::Repositories => Box::pin(repositories::show(visit)).await,
         Page::Repository(name) => Box::pin(repository::show(visit, &name)).await,
         Page::Image(name) => Box::pin(image::show(visit, &name)).await,
         Page::Scans(name) => Box::pin(scans::show(visit, &name)).await,
@@ -281,7 +297,7 @@ async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<Respon
 fn html(status: StatusCode, markup: Markup) -> Response<ResponseBody> {
     let mut response = reply::content(status, "text/html; charset=utf-8", Bytes::from(markup.into_string()));
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY);
+    reply::set(headers, header::CONTENT_SECURITY_POLICY, &frame::security_policy(false));
     headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("same-origin"));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(header::VARY, HeaderValue::from_static("Accept, Cookie"));

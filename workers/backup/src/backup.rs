@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use dockless_meta::snapshot;
 use dockless_oci::Digest;
-use dockless_oci::digest::Hasher;
+use dockless_oci::digest::{Algorithm, Hasher};
 use dockless_registry::REGISTRY_ID_FILE;
 use dockless_registry::gc::uses::mark_uses_unknown;
 use dockless_runtime::disk::{
@@ -29,6 +29,9 @@ use crate::error::Error;
 /// The number of bytes that are copied at once.
 const PIECE_BYTES: usize = 1 << 20;
 
+/// Blobs that are copied at the same time. Most are small, and each waits for two syncs.
+const BLOBS_AT_ONCE: usize = 8;
+
 /// Directories with small files that are copied unchanged: keys, certificates and the swarm membership.
 const SMALL: [&str; 2] = ["keys", "swarm"];
 
@@ -37,6 +40,9 @@ const PIECES: &str = "swarm/pieces";
 
 /// The maximum size of a file in these directories.
 const SMALL_BYTES_MAX: usize = 16 << 20;
+
+/// Marks a backup whose blobs without a file are in the bucket of its node.
+const HAS_BUCKET: &str = "blobs-in-bucket";
 
 /// The source of a copy.
 pub struct Origin {
@@ -47,6 +53,8 @@ pub struct Origin {
     index: u64,
     /// The blobs of the snapshot with their sizes.
     pub blobs: BTreeMap<Digest, u64>,
+    /// Whether those without a file are in a bucket, where they stay.
+    pub has_bucket: bool,
     /// The volumes, if there are any.
     pub volumes: Option<volumes::Origin>,
     /// What it is known to lack, such as volumes that the node could not read.
@@ -60,6 +68,8 @@ pub struct Copied {
     pub blobs: u64,
     /// Their size in bytes.
     pub bytes: u64,
+    /// The number of further blobs, which are only in the bucket.
+    pub blobs_in_bucket: u64,
     /// The number of volumes in the copy.
     pub volumes: u64,
     /// The bytes of their chunks.
@@ -116,7 +126,8 @@ impl Origin {
     pub fn new(disk: &dyn Disk, data: &Path, snapshots: &Path, index: u64) -> Result<Self, Error> {
         let blobs = snapshot::blobs(disk, snapshots, index).map_err(unreadable)?;
         let snapshot = disk.open(&snapshot::path_of(snapshots, index), OpenMode::Read).map_err(unreadable)?;
-        Ok(Self { data: data.to_owned(), snapshot, index, blobs, volumes: None, left_out: Vec::new() })
+        let data = data.to_owned();
+        Ok(Self { data, snapshot, index, blobs, has_bucket: false, volumes: None, left_out: Vec::new() })
     }
 
     /// Uses the newest state of a backup, or the `previous` one that an incomplete backup has kept.
@@ -138,7 +149,17 @@ impl Origin {
             ([index, ..], true) | ([.., index], false) => Self::new(disk, data, &snapshots, *index),
         };
         let left_out = if previous { incomplete.previous.unwrap_or_default() } else { incomplete.newest };
-        Ok(Self { volumes: Some(volumes::Origin { directory, previous }), left_out, ..origin? })
+        let has_bucket = disk.stat(&data.join(HAS_BUCKET)).is_ok();
+        Ok(Self { volumes: Some(volumes::Origin { directory, previous }), left_out, has_bucket, ..origin? })
+    }
+
+    /// Whether a blob is in the bucket instead of a file.
+    pub fn is_in_bucket(&self, disk: &dyn Disk, digest: &Digest) -> bool {
+        let store = self.data.join("store");
+        let is_absent =
+            |path: PathBuf| disk.stat(&path).is_err_and(|error| error.kind() == ErrorKind::NotFound);
+        // Other digests never move to a bucket.
+        self.has_bucket && digest.algorithm() == Algorithm::Sha256 && is_absent(blob_path(&store, digest))
     }
 
     /// Makes this the newest state of the backup `to`, as [`Origin::copy`] does, and removes earlier states.
@@ -147,7 +168,7 @@ impl Origin {
         machine: &Arc<dyn Disk>,
         to: &DataDirectory,
         quick: bool,
-        progress: impl Fn(u64),
+        progress: impl Fn(u64) + Sync,
     ) -> io::Result<Copied> {
         let (disk, place) = (&**machine, to.path());
         let before = Incomplete::read(disk, place)?;
@@ -156,9 +177,16 @@ impl Origin {
         // The volumes take effect during the copy, which may be interrupted afterwards.
         let newest = [&self.left_out[..], &before.newest[..]].concat();
         Incomplete { newest, previous: previous.clone() }.write(disk, place)?;
+        // The snapshot takes effect last, and must not be read without the mark.
+        if self.has_bucket {
+            write_file_durable(disk, &place.join(HAS_BUCKET), b"", false)?;
+        }
         let copied = self.copy(machine, to, quick, progress)?;
         Incomplete { newest: copied.left_out.clone(), previous }.write(disk, place)?;
         self.remove_earlier(machine, to, &copied)?;
+        if copied.blobs_in_bucket == 0 && copied.left_out.is_empty() {
+            remove_durable(disk, &place.join(HAS_BUCKET))?;
+        }
         Ok(copied)
     }
 
@@ -169,29 +197,12 @@ impl Origin {
         machine: &Arc<dyn Disk>,
         to: &DataDirectory,
         quick: bool,
-        progress: impl Fn(u64),
+        progress: impl Fn(u64) + Sync,
     ) -> io::Result<Copied> {
         let (disk, mut copied) = (&**machine, Copied::default());
         // First, so that an interrupted backup is recognised and continued.
         self.copy_small(disk, Path::new(REGISTRY_ID_FILE), to.path(), &mut copied)?;
-        for (digest, size) in &self.blobs {
-            let path = blob_path(&to.store(), digest);
-            let has_size = disk.stat(&path).is_ok_and(|stat| stat.size == *size);
-            if has_size && (quick || read_blob(disk, &path, digest, |_, _| Ok(())).is_ok()) {
-                progress(*size);
-            } else {
-                match self.copy_blob(disk, digest, &path, &progress) {
-                    Ok(()) => copied.copied_bytes += size,
-                    Err(CopyError::Destination(error)) => return Err(error),
-                    Err(CopyError::Origin(error)) => {
-                        copied.left_out.push(LeftOut { item: digest.to_string(), error });
-                        continue;
-                    }
-                }
-            }
-            copied.blobs += 1;
-            copied.bytes += size;
-        }
+        self.copy_blobs(disk, to, quick, &progress, &mut copied)?;
         let place = to.path().join(dockless_volume::DIRECTORY);
         let of_volumes =
             volumes::copy(machine, self.volumes.as_ref(), &place, quick).map_err(io::Error::other)?;
@@ -256,6 +267,64 @@ impl Origin {
             }
         }
         Ok(())
+    }
+
+    /// Copies the blobs that `to` lacks, so that the next backup continues an interrupted one.
+    fn copy_blobs(
+        &self,
+        disk: &dyn Disk,
+        to: &DataDirectory,
+        quick: bool,
+        progress: &(impl Fn(u64) + Sync),
+        copied: &mut Copied,
+    ) -> io::Result<()> {
+        let (store, shared) = (to.store(), Mutex::new((self.blobs.iter(), &mut *copied, None::<io::Error>)));
+        let lock = || shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let next = || {
+            let (waiting, _, failure) = &mut *lock();
+            if failure.is_some() { None } else { waiting.next() }
+        };
+        let work = || {
+            while let Some((digest, size)) = next() {
+                let path = blob_path(&store, digest);
+                let has_size = disk.stat(&path).is_ok_and(|stat| stat.size == *size);
+                let new_bytes =
+                    if has_size && (quick || read_blob(disk, &path, digest, |_, _| Ok(())).is_ok()) {
+                        progress(*size);
+                        Ok(0)
+                    } else if self.is_in_bucket(disk, digest) {
+                        Err(CopyError::Origin("it has no file".to_owned()))
+                    } else {
+                        self.copy_blob(disk, digest, &path, progress).map(|()| *size)
+                    };
+                // Also one that has moved there just now.
+                if matches!(new_bytes, Err(CopyError::Origin(_))) && self.is_in_bucket(disk, digest) {
+                    progress(*size);
+                    lock().1.blobs_in_bucket += 1;
+                    continue;
+                }
+                let (_, copied, failure) = &mut *lock();
+                match new_bytes {
+                    Ok(new_bytes) => {
+                        copied.blobs += 1;
+                        copied.bytes += size;
+                        copied.copied_bytes += new_bytes;
+                    }
+                    Err(CopyError::Origin(error)) => {
+                        copied.left_out.push(LeftOut { item: digest.to_string(), error })
+                    }
+                    Err(CopyError::Destination(error)) => *failure = Some(error),
+                }
+            }
+        };
+        std::thread::scope(|threads| {
+            for _ in 0..BLOBS_AT_ONCE {
+                threads.spawn(work);
+            }
+        });
+        let failure = lock().2.take();
+        copied.left_out.sort_by(|a, b| a.item.cmp(&b.item));
+        failure.map_or(Ok(()), Err)
     }
 
     fn copy_blob(

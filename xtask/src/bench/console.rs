@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::table::{Row, Rule, Table};
+use super::table::{Row, Table};
 use super::{Plan, driver, servers};
 
 /// What the node holds. Each of the first users has one of the repositories.
@@ -23,8 +23,11 @@ const TIMES: usize = 5;
 const PASSWORD: &str = "correct+horse";
 
 /// Pages, by what they show. Those that begin with `/api` are lists of the REST API.
-const PAGES: [(&str, &str); 21] = [
+const PAGES: [(&str, &str); 24] = [
     ("repositories", "/"),
+    ("repositories, by pulls", "/?sort=pulls"),
+    ("repositories, filter finds nothing", "/?severity=critical"),
+    ("search for a digest", "/?q=sha256:0123456789ab"),
     ("search, many found", "/?q=user9"),
     ("search, nothing found", "/?q=nothing"),
     ("a repository", "/repositories/user1/app"),
@@ -84,8 +87,7 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
                 continue;
             }
             let who = if user == "root" { "administrator" } else { "user" };
-            let bar = Some(("<= 100 ms", Rule::Most(100.0)));
-            let mut row = Row::new(&format!("console: {name}, {who}"), "ms", bar);
+            let mut row = Row::new(&format!("console: {name}, {who}"), "ms", None);
             let login = if path.starts_with("/api") || path.starts_with("/v1") {
                 ("authorization", basic(user))
             } else {

@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::program::Program;
 
 /// What the tests start, by the file that shows it is there, and the package that brings it.
-const PACKAGES: [(&str, &str); 40] = [
+const PACKAGES: [(&str, &str); 43] = [
     ("/usr/bin/docker", "docker.io"),
     ("/usr/sbin/dockerd", "docker.io"),
     ("/usr/bin/podman", "podman"),
@@ -16,6 +16,7 @@ const PACKAGES: [(&str, &str); 40] = [
     ("/usr/sbin/runc", "runc"),
     ("/usr/bin/docker-registry", "docker-registry"),
     ("/usr/sbin/nginx", "nginx-light"),
+    ("/usr/bin/pebble", "pebble"),
     ("/usr/bin/busybox", "busybox-static"),
     ("/usr/sbin/ip", "iproute2"),
     ("/usr/sbin/nft", "nftables"),
@@ -26,6 +27,8 @@ const PACKAGES: [(&str, &str); 40] = [
     ("/usr/bin/htpasswd", "apache2-utils"),
     ("/usr/bin/curl", "curl"),
     ("/usr/sbin/debootstrap", "debootstrap"),
+    ("/usr/sbin/slapd", "slapd"),
+    ("/usr/bin/ldapmodify", "ldap-utils"),
     ("/usr/bin/aria2c", "aria2"),
     ("/usr/lib/python3/dist-packages/libtorrent.egg-info", "python3-libtorrent"),
     ("/usr/bin/gpg", "gnupg"),
@@ -81,6 +84,17 @@ pub(crate) fn install_databases() -> Result<(), String> {
     apt(&["install", "--yes", "--quiet", "--no-install-recommends", "postgresql-15", "sqlite3"])
 }
 
+/// Installs the C compiler for arm64, and its emulator.
+pub(crate) fn install_arm64() -> Result<(), String> {
+    let files = ["bin/aarch64-linux-gnu-gcc", "aarch64-linux-gnu/lib/libc.a", "bin/qemu-aarch64-static"];
+    if files.iter().all(|path| Path::new("/usr").join(path).exists()) {
+        return Ok(());
+    }
+    apt(&["update", "--quiet"])?;
+    let packages = ["gcc-aarch64-linux-gnu", "libc6-dev-arm64-cross", "qemu-user-static"];
+    apt(&[&["install", "--yes", "--quiet", "--no-install-recommends"][..], &packages].concat())
+}
+
 /// Installs what the long tests of Kubernetes run. Debian has no Kubernetes, so that goes into `folder`.
 pub(crate) fn install_kubernetes(folder: &Path) -> Result<(), String> {
     if !["/usr/lib/cni/bridge", "/usr/sbin/iptables", "/usr/bin/pgrep"]
@@ -99,6 +113,18 @@ pub(crate) fn install_kubernetes(folder: &Path) -> Result<(), String> {
         .arguments([folder])
         .arguments(["kubernetes-server=1.34", "kubernetes-node=1.34", "kubernetes-client=1.34"])
         .arguments(["kubernetes-helm", "etcd", "coredns"])
+        .run()
+}
+
+/// Installs the clients that Debian 12 lacks into `folder`.
+pub(crate) fn install_conda_clients(folder: &Path) -> Result<(), String> {
+    if ["bin/apptainer", "bin/traefik", "bin/ollama"].iter().all(|path| folder.join(path).exists()) {
+        return Ok(());
+    }
+    Program::new("micromamba", "micromamba, which installs apptainer, Traefik and ollama")
+        .arguments(["create", "--quiet", "--yes", "--channel=conda-forge", "--prefix"])
+        .arguments([folder])
+        .arguments(["apptainer=1.4", "traefik=3", "ollama=0.24.0=cpu*"])
         .run()
 }
 

@@ -9,6 +9,7 @@ use super::source::{RustFile, words};
 const PACKAGES: &[(&[&str], &[&str])] = &[
     (&["redb"], &["core/meta"]),
     (&["aws-lc-sys"], &["base/sha256"]),
+    (&["libz-rs-sys"], &["base/inflate"]),
     (
         &["reqwest"],
         &[
@@ -16,11 +17,13 @@ const PACKAGES: &[(&[&str], &[&str])] = &[
             "base/telemetry",
             "sources/upstream",
             "core/access",
+            "serve/tls",
             "sources/ndn",
             "workers/webhooks",
         ],
     ),
     (&["tokio-tungstenite"], &["sources/ndn"]),
+    (&["instant-acme"], &["serve/tls"]),
     (&["rcgen"], &["serve/tls", "net/transport"]),
     (&["x509-parser"], &["serve/tls", "net/transport", "core/trust", ""]),
     (
@@ -55,7 +58,7 @@ const PACKAGES: &[(&[&str], &[&str])] = &[
     (&["tonic"], &["base/grpc"]),
     (&["toml"], &["", "xtask"]),
     (&["prometheus-client", "getrandom"], &["base/runtime"]),
-    (&["bcrypt", "hmac"], &["core/access"]),
+    (&["bcrypt", "hmac", "ldap3"], &["core/access"]),
     (&["object_store"], &["core/store"]),
     (&["openraft"], &["net/cluster"]),
     (&["libp2p", "libp2p-stream"], &["net/transport"]),

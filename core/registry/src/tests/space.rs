@@ -15,7 +15,11 @@ use crate::{Caller, Error, ImmutableTags, Quota, Settings};
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 fn limited(repositories: &str, bytes: u64, each: bool) -> Settings {
-    let quotas = vec![Quota { repositories: Pattern::parse(repositories).unwrap(), bytes, each }];
+    let quotas = vec![Quota {
+        repositories: repositories.split(' ').map(|one| Pattern::parse(one).unwrap()).collect(),
+        bytes,
+        each,
+    }];
     Settings { quotas, ..Settings::default() }
 }
 
@@ -57,6 +61,17 @@ fn a_quota_ignores_expired_uploads_and_other_repositories() {
     machine.begin(&caller, "other", &[1; 5_000]);
     machine.simulation.run_for(2 * DAY);
     machine.begin(&caller, "team/b", &[1; 1_000]);
+}
+
+#[test]
+fn the_patterns_of_a_quota_share_it_and_count_a_repository_once() {
+    let machine = Machine::memory(limited("team/** team/a other", 1_000, false));
+    machine.push_blob("team/a", &[1; 600]);
+    machine.push_blob("other", &[2; 400]);
+    machine.push_blob("free", &[3; 2_000]);
+    machine.simulation.run_for(Duration::from_secs(60));
+    assert_eq!(machine.registry.quotas().unwrap()[0].used, 1_000);
+    is_refused(machine.run(machine.registry.begin_upload(&Caller::anonymous(), &name("team/b"), None)));
 }
 
 #[test]
@@ -219,4 +234,22 @@ fn a_damaged_blob_is_reported_until_it_is_pushed_again() {
     machine.push_blob("a", b"lost by the disk");
     assert_eq!(machine.run(machine.registry.scrub_status()).unwrap().damaged, []);
     assert_eq!(machine.blob("a", &damaged).unwrap(), &b"damaged by the disk"[..]);
+}
+
+#[test]
+fn the_scrub_goes_on_behind_a_blob_that_cannot_be_opened() {
+    let settings = Settings { data_directory: Some(DATA.into()), ..Settings::default() };
+    let machine = Machine::durable(Simulation::new(7), settings);
+    let first = [b"x", b"y", b"z"].map(|bytes| machine.push_blob("a", bytes)).into_iter().min().unwrap();
+    machine.lose_file(&first);
+    machine.simulation.disk().create_dir_all(&blob_file(&first)).unwrap();
+    machine.simulation.run_for(Duration::from_secs(700));
+    assert_eq!(
+        machine.run(machine.registry.scrub_status()).unwrap().finished_ms,
+        None,
+        "it may be an outage"
+    );
+    machine.simulation.run_for(Duration::from_secs(1300));
+    let status = machine.run(machine.registry.scrub_status()).unwrap();
+    assert_eq!((status.blobs, status.finished_ms.is_some()), (2, true));
 }

@@ -24,7 +24,7 @@ use dockless_v2 as v2;
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode, header};
 
-use super::{Answer, Handler, Incoming, head};
+use super::{Answer, Handler, Incoming, head, ollama};
 
 /// The `Via` header of a node that queries the registry configured under `beside`. Two such nodes would query each
 /// other without end.
@@ -90,7 +90,7 @@ impl Handler {
             path if path == "/volume" || path.starts_with("/volume/") => {
                 self.answer_dockyard(path, query, request).await
             }
-            path => match console::page(path, parts) {
+            path => match console::page(path, parts, &self.path_prefix(parts)) {
                 Some(page) => self.answer_console(page, query, request).await,
                 None => Err(ApiError::no_such_endpoint()),
             },
@@ -234,13 +234,23 @@ impl Handler {
         record.route = "page";
         // People type their password into the field for the user, too.
         record.body = (page != console::Page::Login).then(|| body.copy());
-        let caller = console::caller(&self.access, &parts.headers, origin).await;
-        let caller = caller.map_err(|refusal| token::refused(refusal, "", self.access.service(), &[]))?;
+        let refused = |refusal| token::refused(refusal, "", self.access.service(), &[]);
+        let (caller, error) = match console::caller(&self.access, &parts.headers, origin).await {
+            Ok(caller) => (caller, None),
+            Err(refusal) => {
+                (self.access.authenticate(Credentials::None).await.map_err(refused)?, Some(refused(refusal)))
+            }
+        };
         record.identify(&caller);
         let (scheme, host) = console::address(self.settings.public_url.as_deref(), origin);
         let call = self.call(query, parts, caller, origin, body);
-        let visit = console::Visit { host, scheme, path: parts.uri.path(), call, node: self.node() };
-        Ok(console::answer(visit, page).await)
+        let (path, prefix) = (parts.uri.path(), self.path_prefix(parts));
+        let visit = console::Visit { host, scheme, path, prefix, call, node: self.node() };
+        Ok(console::answer(visit, page, error).await)
+    }
+
+    fn path_prefix(&self, parts: &Parts) -> console::PathPrefix {
+        console::PathPrefix::of(self.settings.public_url.as_deref(), &parts.headers)
     }
 
     /// `GET /v1/search`, for docker and podman.
@@ -293,7 +303,13 @@ impl Handler {
             address: origin.client,
             body,
         };
-        request.answer(record).await
+        match ollama::signed_login(parts).filter(|_| parts.method == Method::GET) {
+            Some(login) => {
+                let caller = Box::pin(self.ollama_caller(&login, parts, origin, &request.query)).await?;
+                request.answer_for(&caller, record)
+            }
+            None => request.answer(record).await,
+        }
     }
 
     async fn answer_health(&self, path: &str, query: &Query, request: Incoming<'_>) -> Answer {
@@ -336,6 +352,7 @@ impl Handler {
             draining: self.draining.load(Ordering::Relaxed),
             connections: self.metrics.connections.get(),
             swarm: self.swarm.as_ref(),
+            agent: self.agent.get().map(|role| role as &dyn admin::AgentState),
             settings: self.registry_settings.get(),
             volumes: self.volumes.get().map(|(service, _)| service),
         }
