@@ -47,8 +47,8 @@ await ctr version
 echo ready; read -r _
 ctr images pull $pull --snapshotter $snapshotter "$IMAGE" >pull.log
 # All hosts share the cgroups of the machine, whose names follow from that of the container.
-ctr run --cgroup= --snapshotter $snapshotter "$IMAGE" "bench-$(basename "$PWD")" sh -c 'echo printed' </dev/null
-read -r _"#;
+# The container keeps running, because ctr can lose the output of one that ends at once.
+ctr run --cgroup= --snapshotter $snapshotter "$IMAGE" "bench-$(basename "$PWD")" sh -c 'echo printed; read _'"#;
 
 /// How the hosts get the image.
 #[derive(Clone, Copy, PartialEq, Eq)]
