@@ -28,6 +28,8 @@ pub(crate) struct State {
     /// The number of those that wait, and the most that have.
     pub(crate) waiting: usize,
     pub(crate) waiting_max: usize,
+    /// As a policy without the right to delete.
+    pub(crate) refuses_deletions: bool,
 }
 
 /// Serves the bucket `images` until it is dropped.
@@ -169,6 +171,9 @@ impl State {
                     source.and_then(|source| self.objects.get(source.split_once("images/")?.1).cloned());
                 self.objects.insert(key.clone(), copied.unwrap_or_else(|| body.clone()));
                 (200, String::new(), Vec::new())
+            }
+            ("DELETE", _) if self.refuses_deletions => {
+                (403, String::new(), b"<Error><Code>AccessDenied</Code></Error>".to_vec())
             }
             ("DELETE", _) => {
                 self.objects.remove(key);

@@ -171,13 +171,15 @@ pub(crate) struct GarbageCollector {
     forecasting: tokio::sync::Mutex<()>,
     /// The space that will become free, and when that was calculated.
     known_space: Mutex<Option<(Duration, Space)>>,
+    /// Why the store did not delete files in the latest run that got so far.
+    pub(crate) deletion_problem: Mutex<Option<String>>,
 }
 
 impl GarbageCollector {
     pub(crate) fn new(local: Arc<LocalStorage>, layers: Arc<Layers>) -> Self {
         let (uses, wanted) = (Arc::new(UseTracker::new(local.clone())), Wanted::default());
-        let (deleted, running, forecasting, known_space) = Default::default();
-        Self { local, layers, uses, wanted, deleted, running, forecasting, known_space }
+        let (deleted, running, forecasting, known_space, deletion_problem) = Default::default();
+        Self { local, layers, uses, wanted, deleted, running, forecasting, known_space, deletion_problem }
     }
 
     /// Lets a later run remove the signature tags of an image that was deleted, unless it is pushed again.
@@ -317,6 +319,7 @@ impl GarbageCollector {
         if let Cursor::Files(after) = cursor
             && run.remove_files(after).await?
         {
+            *self.deletion_problem.lock().unwrap_or_else(PoisonError::into_inner) = None;
             self.layers.trim(&*self.local).await?;
             run.done.complete = true;
         }
@@ -411,7 +414,10 @@ impl GarbageCollector {
             }
         }
         drop(view);
-        let bytes = self.local.blobs.delete(&loose).await?;
+        let bytes = self.local.blobs.delete(&loose).await.inspect_err(|error| {
+            let problem = format!("garbage collection cannot delete unused blobs: {error}");
+            *self.deletion_problem.lock().unwrap_or_else(PoisonError::into_inner) = Some(problem);
+        })?;
         self.layers.forget(&loose).await?;
         let forgetting = loose.iter().map(|digest| {
             self.local.note_present(digest);

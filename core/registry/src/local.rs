@@ -203,7 +203,7 @@ impl LocalStorage {
             missing.clear();
         }
         if missing.insert(digest.clone()) {
-            tracing::error!(%digest, "a linked blob is missing or damaged on the disk; pushing it again repairs it");
+            tracing::error!(%digest, "a linked blob is missing or damaged in the store; pushing it again repairs it");
             self.statistics.blobs_missing.inc();
         }
     }
@@ -217,8 +217,11 @@ impl LocalStorage {
         self.missing.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
     }
 
+    /// Whether a blob counts as unknown without a look at the store. One in a shared bucket never does, because another
+    /// member may have repaired it.
     pub(crate) fn is_missing(&self, digest: &Digest) -> bool {
-        self.missing.lock().unwrap_or_else(PoisonError::into_inner).contains(digest)
+        let is_noted = self.missing.lock().unwrap_or_else(PoisonError::into_inner).contains(digest);
+        is_noted && self.blobs.sharing(digest) != Sharing::Stored
     }
 
     pub(crate) fn set_membership(&self, membership: Weak<dyn Membership>) {

@@ -1,6 +1,6 @@
 //! Maintenance while the registry works: garbage collection, retention, scrubbing, and moving blobs between stores.
 
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
 
 use dockless_oci::{Digest, RepositoryName};
@@ -157,6 +157,11 @@ impl Registry {
     /// Why the latest collection kept content that may have expired.
     pub fn retention_problem(&self) -> Option<String> {
         self.gc.uses.problem()
+    }
+
+    /// Why the latest collection could not delete files. It may name paths and the bucket, so it is only for operators.
+    pub fn deletion_problem(&self) -> Option<String> {
+        self.gc.deletion_problem.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The uses in a repository that this node knows.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::BoxFuture;
+use dockless_store::Sharing;
 
 use crate::content::{BlobContent, Manifest, Origin};
 use crate::error::Error;
@@ -165,7 +166,7 @@ impl Registry {
         digest: &'a Digest,
     ) -> BoxFuture<'a, Result<u64, Error>> {
         Box::pin(async move {
-            match self.local.blob_size(&context.repository, digest) {
+            match self.local.confirmed_size(&context.repository, digest).await {
                 Err(Error::BlobUnknown) if !self.mirror.is_empty() => {}
                 here => return here,
             }
@@ -202,7 +203,12 @@ impl Registry {
         Box::pin(async move {
             // The garbage collector may be about to remove a file that was linked again a moment ago.
             let _staying = self.local.file_lock(digest).read().await;
-            Ok(!self.local.is_missing(digest) && self.local.blobs.open(digest).await?.is_some())
+            let is_held = !self.local.is_missing(digest) && self.local.blobs.open(digest).await?.is_some();
+            if is_held && self.local.blobs.sharing(digest) == Sharing::Stored {
+                // Another member may have repaired it.
+                self.local.note_present(digest);
+            }
+            Ok(is_held)
         })
     }
 

@@ -112,14 +112,18 @@ impl Scrubber {
 
     pub(crate) async fn status(&self) -> Result<ScrubStatus, Error> {
         let mut status = self.read_status().await?;
-        let mut damaged = Vec::new();
+        // Requests find most of them before the scrub does.
+        self.local.all_missing().iter().for_each(|digest| status.note_damaged(digest));
+        let mut checks = Vec::new();
         for digest in std::mem::take(&mut status.damaged) {
-            let is_linked = !self.local.view()?.blob_holders(&digest, None, 1)?.is_empty();
-            if is_linked && !matches!(self.local.blobs.open(&digest).await, Ok(Some(_))) {
-                damaged.push(digest);
+            if !self.local.view()?.blob_holders(&digest, None, 1)?.is_empty() {
+                checks.push(
+                    async move { (self.local.has_file(&digest).await != Ok(true)).then_some(digest) }.boxed(),
+                );
             }
         }
-        Ok(ScrubStatus { damaged, ..status })
+        let checked: Vec<_> = stream::iter(checks).buffered(SMALL_AT_ONCE).collect().await;
+        Ok(ScrubStatus { damaged: checked.into_iter().flatten().collect(), ..status })
     }
 
     async fn scrub_if_due(&self, mirror: &Mirror, every: Duration) -> Result<(), Error> {

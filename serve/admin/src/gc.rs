@@ -43,7 +43,11 @@ pub(super) async fn collect(
     let run = if bytes.is_empty() { Collect::default() } else { parse_body(&bytes)? };
     let cursor: Cursor = run.after.map(|after| parse_body(after.as_bytes())).transpose()?.unwrap_or_default();
     let wait = if run.now { Wait::None } else { Wait::Full };
-    let (done, cursor) = registry.collect_from(cursor, wait, RUN_MAX).await?;
+    let collected = registry.collect_from(cursor, wait, RUN_MAX).await;
+    let (done, cursor) = collected.map_err(|error| match (error, registry.deletion_problem()) {
+        (Error::Internal(_), Some(problem)) => Error::Unavailable(problem),
+        (error, _) => error,
+    })?;
     let after = serde_json::to_string(&cursor).ok().filter(|_| !done.complete);
     let deleted = Deleted {
         tags: done.tags,

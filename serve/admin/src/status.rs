@@ -20,6 +20,7 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
     let reasons: Vec<String> = reasons.into_iter().map(|reason| reason.message).collect();
     let warnings = health::warnings(node.registry, health::problems(node.access, node.tls)).await;
     let mut warnings: Vec<String> = warnings.into_iter().map(|warning| warning.message).collect();
+    warnings.extend(node.registry.deletion_problem());
     if let Some(settings) = node.settings {
         warnings.extend(settings.problems().await);
     }

@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use dockless_meta::view::View;
 use dockless_oci::manifest::{ManifestFacts, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_store::{Blob, StoreError};
+use dockless_store::{Blob, Sharing, StoreError};
 
 use super::LocalStorage;
 use crate::cache::ITEM_BYTES_MAX;
@@ -53,21 +53,47 @@ impl LocalStorage {
                 return Ok((BlobContent { size, body: BlobBody::Cached(bytes) }, Origin::Memory));
             }
         }
-        let blob = match self.blobs.open(digest).await {
-            Ok(Some(blob)) if blob.size == size => blob,
-            // It is still on its way from the node that got it.
-            Ok(None) if self.ledger.is_replicated() => return Err(Error::BlobUnknown),
-            Ok(_) | Err(StoreError::Damaged(_)) => {
-                self.note_missing(digest);
-                return Err(Error::BlobUnknown);
-            }
-            Err(error) => return Err(error.into()),
-        };
+        let blob = self.open_linked(digest, size).await?;
         let body = match small {
             Some(size) => BlobBody::Cached(self.load_blob(digest, &blob, size).await?),
             None => BlobBody::File(blob),
         };
         Ok((BlobContent { size, body }, Origin::Store))
+    }
+
+    /// Opens a blob that the ledger has, and notes it if the store has lost it.
+    async fn open_linked(&self, digest: &Digest, size: u64) -> Result<Blob, Error> {
+        // Before the look, because the blob may be stored meanwhile.
+        let sharing = self.blobs.sharing(digest);
+        match self.blobs.open(digest).await {
+            Ok(Some(blob)) if blob.size == size => {
+                if sharing == Sharing::Stored {
+                    self.note_present(digest);
+                }
+                Ok(blob)
+            }
+            // It is still on its way from the node that got it.
+            Ok(None) if self.ledger.is_replicated() && sharing != Sharing::Stored => Err(Error::BlobUnknown),
+            Ok(_) | Err(StoreError::Damaged(_)) => {
+                self.note_missing(digest);
+                Err(Error::BlobUnknown)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// As [`LocalStorage::blob_size`], but a shared bucket is asked: the member that found a blob lost is rarely the one
+    /// that takes its next push.
+    pub(crate) async fn confirmed_size(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<u64, Error> {
+        let size = self.blob_size(repository, digest)?;
+        if self.blobs.sharing(digest) != Sharing::Own {
+            self.open_linked(digest, size).await?;
+        }
+        Ok(size)
     }
 
     pub(crate) fn blob_size(&self, repository: &RepositoryName, digest: &Digest) -> Result<u64, Error> {

@@ -19,7 +19,7 @@ use object_store::path::Path;
 pub use self::ownership::forget_cluster;
 pub(super) use self::ownership::is_foreign;
 
-use super::{Inside, encode_list, of_ledger};
+use super::{Inside, encode_list, failed, of_ledger};
 use crate::blob::Blob;
 use crate::chain::piece_bytes;
 use crate::error::StoreError;
@@ -168,13 +168,27 @@ impl Shared {
     pub(super) async fn delete(self: &Arc<Self>, digests: &[Digest]) -> Result<u64, StoreError> {
         let mut freed = 0;
         for digests in digests.chunks(RETIRED_MAX) {
-            let mut rows = Vec::new();
-            for digest in digests {
-                rows.extend(self.row(digest)?.map(|row| (digest.clone(), row)));
-            }
+            let finding: Vec<_> = digests.iter().map(|digest| self.rows_to_delete(digest).boxed()).collect();
+            let rows = stream::iter(finding).buffer_unordered(DELETED_AT_ONCE).try_concat().await?;
             freed += self.delete_rows(rows, 0).await?.iter().map(|row| row.size).sum::<u64>();
         }
         Ok(freed)
+    }
+
+    /// The row of a blob. Without one, its objects in the bucket: an earlier deletion may have failed after it retired them.
+    async fn rows_to_delete(&self, digest: &Digest) -> Result<Vec<(Digest, SharedBlob)>, StoreError> {
+        if let Some(row) = self.row(digest)? {
+            return Ok(vec![(digest.clone(), row)]);
+        }
+        let (name, mut rows) = (self.inside.blob(digest), Vec::new());
+        let mut listed = self.inside.bucket.list_with_offset(name.parent().as_ref(), &name);
+        while let Some(object) = listed.try_next().await.map_err(failed)? {
+            let is_its = object.location.as_ref().starts_with(name.as_ref());
+            let Some((_, generation)) = parse_name(&object.location).filter(|_| is_its) else { break };
+            let row = SharedBlob { generation, size: object.size, is_stored: false, claimed_ms: 0 };
+            rows.push((digest.clone(), row));
+        }
+        Ok(rows)
     }
 
     /// Retires generations and deletes their objects; returns those that were retired.
@@ -221,7 +235,7 @@ impl Shared {
         std::iter::once(inside.blob(digest)).chain(chain).collect()
     }
 
-    /// After an error, the sweep finds the rest.
+    /// After an error, the next deletion or the sweep finds the rest.
     async fn remove_all(&self, places: Vec<Path>) -> Result<(), StoreError> {
         let removing: Vec<_> = places.iter().map(|place| self.inside.remove(place).boxed()).collect();
         stream::iter(removing).buffer_unordered(DELETED_AT_ONCE).try_collect().await
