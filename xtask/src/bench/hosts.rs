@@ -68,12 +68,15 @@ impl Hosts {
         Ok(hosts)
     }
 
+    /// Fails if the programs for [`Hosts::distant`] are missing.
+    pub(super) fn can_be_distant() -> Result<(), String> {
+        let found = servers::which("vde_switch").and(servers::which("wirefilter"));
+        found.map(drop).ok_or("wirefilter is missing: apt-get install vde-switch vde-wirefilter".to_owned())
+    }
+
     /// Like [`Hosts::make`], with a round trip of 100 ms and 1 % of the packets lost. Not every kernel has netem, so the
     /// packets of each host pass through `wirefilter`, whose sockets are in `folder`.
     pub(super) fn distant(count: usize, mbit: u32, folder: &Path) -> Result<Self, String> {
-        if servers::which("vde_switch").and(servers::which("wirefilter")).is_none() {
-            return Err("wirefilter is missing: apt-get install vde-switch vde-wirefilter".to_owned());
-        }
         let mut hosts = Self::make(count, mbit)?;
         for host in 0..count {
             let script = format!(

@@ -43,6 +43,11 @@ const REPOSITORY: &str = "http://127.0.0.1:5000/v2/bench/app";
 
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
     let (mbit, many) = (plan.mbit, plan.hosts);
+    let distant = format!("images: 100 ms and 1 % loss, typical layers to {FEW} hosts at {mbit} Mbit/s");
+    // A group that fails loses the rows that it has measured.
+    if distant.contains(&plan.only) {
+        Hosts::can_be_distant()?;
+    }
     let mixes = [
         ("typical", TYPICAL.to_vec(), mbit),
         // At the full rate, the processors would be the limit. Layers also wait long for their turn here.
@@ -54,9 +59,8 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
         let hosts = || Hosts::make(many + 1, mbit);
         over_links(root, plan, table, (&name, 1.25, mbit), &sizes, &hosts)?;
     }
-    let name = format!("images: 100 ms and 1 % loss, typical layers to {FEW} hosts at {mbit} Mbit/s");
     let hosts = || Hosts::distant(FEW + 1, mbit, &plan.scratch);
-    over_links(root, plan, table, (&name, 1.5, mbit), &TYPICAL, &hosts)?;
+    over_links(root, plan, table, (&distant, 1.5, mbit), &TYPICAL, &hosts)?;
     unshaped(root, plan, table)?;
     disturbed(root, plan, table)
 }
