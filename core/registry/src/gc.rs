@@ -171,7 +171,7 @@ pub(crate) struct GarbageCollector {
     forecasting: tokio::sync::Mutex<()>,
     /// The space that will become free, and when that was calculated.
     known_space: Mutex<Option<(Duration, Space)>>,
-    /// Why the store did not delete files in the latest run that got so far.
+    /// The error of the latest failed deletion. A complete run clears it.
     pub(crate) deletion_problem: Mutex<Option<String>>,
 }
 

@@ -217,8 +217,8 @@ impl LocalStorage {
         self.missing.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
     }
 
-    /// Whether a blob counts as unknown without a look at the store. One in a shared bucket never does, because another
-    /// member may have repaired it.
+    /// Whether a blob is known to be missing. Always false for an object of a shared bucket, because another member may
+    /// have repaired it.
     pub(crate) fn is_missing(&self, digest: &Digest) -> bool {
         let is_noted = self.missing.lock().unwrap_or_else(PoisonError::into_inner).contains(digest);
         is_noted && self.blobs.sharing(digest) != Sharing::Stored

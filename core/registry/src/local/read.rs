@@ -63,7 +63,7 @@ impl LocalStorage {
 
     /// Opens a blob that the ledger has, and notes it if the store has lost it.
     async fn open_linked(&self, digest: &Digest, size: u64) -> Result<Blob, Error> {
-        // Before the look, because the blob may be stored meanwhile.
+        // Read first, so that a blob that is stored during the lookup does not count as lost.
         let sharing = self.blobs.sharing(digest);
         match self.blobs.open(digest).await {
             Ok(Some(blob)) if blob.size == size => {
@@ -82,8 +82,8 @@ impl LocalStorage {
         }
     }
 
-    /// As [`LocalStorage::blob_size`], but a shared bucket is asked: the member that found a blob lost is rarely the one
-    /// that takes its next push.
+    /// As [`LocalStorage::blob_size`], but checks that a shared bucket has the object. Members do not tell each other
+    /// about a lost one.
     pub(crate) async fn confirmed_size(
         &self,
         repository: &RepositoryName,
