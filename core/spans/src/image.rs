@@ -25,8 +25,6 @@ use crate::{DOWNLOADS_MAX, IndexSettings, Layers, lock, order};
 
 /// Layers that are opened at once.
 const OPENED_AT_ONCE: usize = 16;
-/// The rest of an image is downloaded once no reader has waited for this long.
-const QUIET: Duration = Duration::from_millis(500);
 /// Once readers have waited for this share of the spans, they probably want all, and the download no longer pauses.
 const MISSED_SHARE: u64 = 4;
 /// The same, at least. A start reads most of a small layer.
@@ -354,9 +352,14 @@ impl LazyImage {
     async fn try_to_complete(&self) -> Result<(), SpanError> {
         let began = self.shared.runtime.clock.monotonic();
         let mut failure = self.fetch(self.recorded_spans().await?, None).await.err();
-        let spans = self.layers.iter().enumerate().rev();
-        let rest = spans.flat_map(|(position, (layer, _))| {
-            (0..layer.index().span_count()).map(move |span| (position, span))
+        // Nodes that start an image together begin at different spans, and so have something to send to each other.
+        let mut random = [0; size_of::<usize>()];
+        self.shared.runtime.entropy.fill(&mut random);
+        let random = usize::from_le_bytes(random);
+        let rest = self.layers.iter().enumerate().rev().flat_map(|(position, (layer, _))| {
+            let count = layer.index().span_count();
+            let first = if layer.index().layout == Layout::Seekable { random % count.max(1) } else { 0 };
+            (first..count).chain(0..first).map(move |span| (position, span))
         });
         failure = self.fetch(rest.collect(), Some(began)).await.err().or(failure);
         for (layer, origin) in self.layers.iter().filter(|(layer, _)| !layer.is_rejected()) {
@@ -433,11 +436,11 @@ impl LazyImage {
             let misses = sum(|layer| layer.misses.load(Ordering::Relaxed));
             let wants_all = misses * MISSED_SHARE
                 >= sum(|layer| layer.index().span_count() as u64).max(MISSES_MIN * MISSED_SHARE);
-            let last_miss = Duration::from_millis(self.shared.shared.last_miss_ms.load(Ordering::Relaxed));
-            let quiet_at = pauses_since.filter(|_| !wants_all).map(|since| last_miss.max(since) + QUIET);
-            let Some(left) = quiet_at.and_then(|at| at.checked_sub(clock.monotonic())) else { return permit };
+            let since = pauses_since.filter(|_| !wants_all);
+            let left = since.and_then(|since| self.shared.shared.pauses.left(since, clock.monotonic()));
+            let Some(left) = left else { return permit };
             drop(permit);
-            clock.sleep(left + Duration::from_millis(1)).await;
+            clock.sleep(left).await;
         }
     }
 }

@@ -208,7 +208,10 @@ impl Layer {
             }
             let attempt = async {
                 let origin = origin.ok_or(SpanError::Offline)?;
-                let _waiting = lock(&origin.local).is_none().then(|| Miss::begin(self));
+                let _waiting = lock(&origin.local).is_none().then(|| {
+                    self.misses.fetch_add(1, Ordering::Relaxed);
+                    self.shared.pauses.reader_waits(clock)
+                });
                 self.get(origin, span, true).await
             };
             match timeout(clock, deadline.saturating_sub(now), attempt).await {
@@ -430,31 +433,6 @@ impl Layer {
             record.write(&*layer.runtime.disk, &layer.cached.directory)
         };
         self.runtime.blocking("note a layer's use", save).await?.map_err(disk_error)
-    }
-}
-
-/// While a reader waits for a source, and shortly after, background downloads pause.
-struct Miss<'a>(&'a Layer);
-
-impl<'a> Miss<'a> {
-    fn begin(layer: &'a Layer) -> Self {
-        layer.misses.fetch_add(1, Ordering::Relaxed);
-        let miss = Self(layer);
-        miss.note();
-        miss
-    }
-
-    fn note(&self) {
-        self.0
-            .shared
-            .last_miss_ms
-            .store(self.0.runtime.clock.monotonic().as_millis() as u64, Ordering::Relaxed);
-    }
-}
-
-impl Drop for Miss<'_> {
-    fn drop(&mut self) {
-        self.note();
     }
 }
 

@@ -14,6 +14,7 @@ mod open;
 mod order;
 mod origin;
 mod parts;
+mod pauses;
 mod ranges;
 mod received;
 mod repository;
@@ -42,6 +43,7 @@ pub use self::image::{ImageProgress, ImageRecord, LazyImage};
 use self::layer::Layer;
 pub use self::open::IfUnindexed;
 pub use self::parts::{IndexesFor, LayerPart, PART_MEDIA_TYPE, PartRequest};
+use self::pauses::Pauses;
 pub use self::ranges::SPAN_RANGE_BYTES_MAX;
 pub use self::repository::{PartCheck, ReceivedPart, Repository};
 pub use self::trim::IsReferenced;
@@ -118,8 +120,7 @@ pub struct Layers {
 /// The part of [`Layers`] that each open layer refers to.
 struct Shared {
     decompressed: Lru<(u64, usize), Bytes>,
-    /// When a reader last had to wait for a source, in monotonic milliseconds.
-    last_miss_ms: AtomicU64,
+    pauses: Pauses,
     /// The bytes that were cached since the cache was last trimmed.
     written: AtomicU64,
     next_serial: AtomicU64,
@@ -152,7 +153,7 @@ impl Layers {
             may_trim: AtomicBool::new(false),
             shared: Arc::new(Shared {
                 decompressed: Lru::with_cost(1024, DECOMPRESSED_BYTES_MAX),
-                last_miss_ms: AtomicU64::new(0),
+                pauses: Pauses::default(),
                 written: AtomicU64::new(0),
                 next_serial: AtomicU64::new(0),
                 received: Family::default(),
