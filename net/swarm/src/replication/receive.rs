@@ -148,14 +148,14 @@ impl Replication {
         if !self.peers.merge(repository, changes).await? {
             return Err(ReplicationError::FutureChange);
         }
-        let (mut receipt, mut blobs) = (Receipt::default(), BTreeSet::new());
+        let (mut receipt, mut blobs, mut seen) = (Receipt::default(), Vec::new(), BTreeSet::new());
         // Manifests go first: they have the sizes of the blobs, and keep them from garbage collection.
         let storing =
             manifests.into_iter().map(|offered| self.store_manifest(sender, repository, offered, parts));
         let mut storing = stream::iter(storing).buffer_unordered(AT_ONCE);
         while let Some(stored) = storing.next().await {
             match stored {
-                Ok(needed) => blobs.extend(needed),
+                Ok(needed) => blobs.extend(needed.into_iter().filter(|blob| seen.insert(blob.clone()))),
                 Err(error) => receipt.problem = Some(error.to_string()),
             }
         }
@@ -199,14 +199,15 @@ impl Replication {
         Ok(accepted)
     }
 
-    /// Copies a manifest from the sender unless it is intact here and needs no renewal. Returns its blobs in `parts`.
+    /// Copies a manifest from the sender unless it is intact here and needs no renewal. Returns its blobs in `parts`, in
+    /// the order in which clients pull them: during a rollout, each piece of a replica then helps the other members too.
     async fn store_manifest(
         &self,
         sender: NodeId,
         repository: &RepositoryName,
         offered: OfferedManifest,
         parts: Option<Parts>,
-    ) -> Result<BTreeSet<Digest>, ReplicationError> {
+    ) -> Result<Vec<Digest>, ReplicationError> {
         let needs_renewal = self.needs_renewal(repository, &offered)?;
         let OfferedManifest { digest, media_type, expires_in_ms } = offered;
         let is_intact = |bytes: &[u8]| Digest::of(digest.algorithm(), bytes) == digest;
@@ -221,6 +222,9 @@ impl Replication {
                 .await?;
             self.inherit_expiry(repository, &digest, expires_in_ms);
         }
-        Ok(blobs_in(&self.peers.registry.snapshot()?, repository, &digest, parts)?)
+        let view = self.peers.registry.snapshot()?;
+        let mut blobs = blobs_in(&view, repository, &digest, parts)?;
+        let listed = view.facts(repository, &digest)?.unwrap_or_default().references;
+        Ok(listed.iter().filter_map(|reference| blobs.take(&reference.digest)).collect())
     }
 }
