@@ -323,3 +323,20 @@ async fn a_removal_at_a_cache_names_the_tags_of_the_swarm() {
     removed.assert_stderr("it concerns a, b, c");
     storage.lacks("/v2/app/manifests/c").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_fetches_layers_in_the_order_of_the_manifest() {
+    const AT_ONCE: usize = 4;
+    let [origin, replica] = swarm_of(243, &[TWO_COPIES]).await;
+    let image = ImageBuilder::new(1).layers(24, 1_000).build();
+    origin.client().push_image("app", Some("v1"), &image).await;
+    let mut arrivals = Vec::new();
+    for (position, layer) in image.layers.iter().enumerate() {
+        let copied = format!("copied a blob from a source repository=app digest={}", layer.digest);
+        let line = replica.process.stderr_line(&copied);
+        arrivals.push((replica.process.stderr().find(&line).unwrap(), position));
+    }
+    arrivals.sort_unstable();
+    let is_in_turn = arrivals.iter().enumerate().all(|(turn, (_, position))| *position < turn + AT_ONCE);
+    assert!(is_in_turn, "{arrivals:?}");
+}
