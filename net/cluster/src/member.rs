@@ -23,6 +23,7 @@ use crate::batches::Batches;
 use crate::confirmation::Confirmations;
 use crate::copies;
 use crate::entry::{LeaderId, Members, Node, Progress, Proposal, from_json};
+use crate::jobs::FailedSurveys;
 use crate::keyring::Keyring;
 use crate::log::RaftLog;
 use crate::log_hold::LogHold;
@@ -169,8 +170,7 @@ pub(crate) struct Member {
     pub(crate) election_floor: Arc<ElectionFloor>,
     /// Whether the other members were asked since the start.
     pub(crate) has_surveyed: AtomicBool,
-    /// The members that answered the last survey and accept changes.
-    pub(crate) answered: Mutex<Vec<u64>>,
+    pub(crate) failed_surveys: Mutex<FailedSurveys>,
     /// Whether they know another running node by this one's key.
     pub(crate) is_duplicate: AtomicBool,
     /// Whether the leader sent a record of a later release.
@@ -257,7 +257,7 @@ impl Member {
             agreed: Mutex::default(),
             sees_leader: AtomicBool::new(false),
             has_surveyed: AtomicBool::new(false),
-            answered: Mutex::default(),
+            failed_surveys: Mutex::default(),
             is_duplicate: AtomicBool::new(false),
             is_outdated: AtomicBool::new(false),
             seeds: Mutex::new(seeds),

@@ -54,9 +54,9 @@ impl Member {
         let others = self.others();
         let asking: Vec<_> = others.values().map(|node| self.announce_to(node).boxed()).collect();
         let answers = join_all(asking).await;
-        let is_writable = |seen: &Option<Seen>| seen.as_ref().is_some_and(|seen| seen.writable);
-        let answered = others.keys().zip(&answers).filter_map(|(id, seen)| is_writable(seen).then_some(*id));
-        *self.answered.lock().unwrap_or_else(PoisonError::into_inner) = answered.collect();
+        let writable = answers.iter().map(|seen| seen.as_ref().is_some_and(|seen| seen.writable));
+        let survey = others.keys().copied().zip(writable);
+        self.failed_surveys.lock().unwrap_or_else(PoisonError::into_inner).record(survey);
         let (mut committed, mut of_volumes, mut is_duplicate, mut silent) = (0, 0, false, Vec::new());
         for ((id, node), seen) in others.iter().zip(answers) {
             let Some(seen) = seen else {
