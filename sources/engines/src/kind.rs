@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dockless_registry::SourceError;
 use dockless_runtime::timeout;
+use futures_util::future::BoxFuture;
 use http::StatusCode;
 
 use super::containerd::{self, Containerd};
@@ -16,8 +17,12 @@ use super::driver::Driver;
 use super::resources::Resources;
 use super::socket::{Socket, SocketError};
 
-/// Time limit for the detection. Even a busy engine reports its version at once.
-const ASK_TIME_MAX: Duration = Duration::from_secs(5);
+/// Time limit for the first answer, which even a busy engine gives at once.
+const GREETING_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Time limit for the whole detection. podman runs the package manager for `/version` and for `/info`, which takes
+/// seconds on a busy machine.
+const DETECTION_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Time limit for confirming the known engine, before a new detection.
 const COMPARE_TIME_MAX: Duration = Duration::from_secs(2);
@@ -59,22 +64,16 @@ pub(super) async fn find(
     resources: Arc<Resources>,
     before: Option<PreviousEngine>,
 ) -> Result<Known, SourceError> {
-    let (clock, address) = (resources.runtime.clock.clone(), resources.address.clone());
     if let Some(PreviousEngine { known, doubted }) = before {
-        let compared = timeout(&*clock, COMPARE_TIME_MAX, known.kind.is_still_at(&resources)).await;
+        let compared =
+            timeout(&*resources.runtime.clock, COMPARE_TIME_MAX, known.kind.is_still_at(&resources)).await;
         // If the comparison times out, the known engine is kept unless it is in doubt: it may be busy.
         if compared.ok().flatten().unwrap_or(!doubted) {
             return Ok(known);
         }
     }
-    let found =
-        timeout(&*clock, ASK_TIME_MAX, async { Ok(Kind::at(&resources).await?.known(resources).await) });
-    let found = found.await.unwrap_or_else(|_| {
-        let seconds = ASK_TIME_MAX.as_secs();
-        Err(SourceError::Unavailable(format!(
-            "the engine at {address} did not identify itself within {seconds} s: does it hang?"
-        )))
-    });
+    let detection = async { Ok(Kind::at(&resources).await?.known(resources.clone()).await) };
+    let found = within(&resources, DETECTION_TIME_MAX, Box::pin(detection)).await;
     // An engine that does not identify itself counts as unavailable.
     found.map_err(|error| match error {
         SourceError::Refused(words) => SourceError::Unavailable(words),
@@ -82,19 +81,48 @@ pub(super) async fn find(
     })
 }
 
-impl Kind {
-    async fn at(resources: &Resources) -> Result<Self, SourceError> {
-        let socket = match negotiate(&resources.socket).await {
+async fn within<T>(
+    resources: &Resources,
+    limit: Duration,
+    step: BoxFuture<'_, Result<T, SourceError>>,
+) -> Result<T, SourceError> {
+    timeout(&*resources.runtime.clock, limit, step).await.unwrap_or_else(|_| {
+        let (address, seconds) = (&resources.address, limit.as_secs());
+        Err(SourceError::Unavailable(format!(
+            "the engine at {address} did not identify itself within {seconds} s: does it hang?"
+        )))
+    })
+}
+
+/// The first answer of an engine, which shows its protocol.
+enum Greeting {
+    /// The socket for requests in the newest common API version.
+    Http(Socket),
+    Containerd(containerd::ContainerdInfo),
+}
+
+impl Greeting {
+    async fn of(resources: &Resources) -> Result<Self, SourceError> {
+        match negotiate(&resources.socket).await {
             // gRPC servers answer an HTTP/1.1 request with HTTP/2 frames.
             Err(SocketError::Foreign(_)) => {
-                return Ok(Self::Containerd(containerd::ContainerdInfo::of(resources).await?));
+                Ok(Self::Containerd(containerd::ContainerdInfo::of(resources).await?))
             }
             // Some answer before the request is read. Or this is any engine that is stopping.
             Err(SocketError::Silent(words)) => {
                 let about = containerd::ContainerdInfo::of(resources).await;
-                return about.map(Self::Containerd).map_err(|_| SourceError::Unavailable(words));
+                about.map(Self::Containerd).map_err(|_| SourceError::Unavailable(words))
             }
-            socket => socket?,
+            socket => Ok(Self::Http(socket?)),
+        }
+    }
+}
+
+impl Kind {
+    async fn at(resources: &Resources) -> Result<Self, SourceError> {
+        let socket = match within(resources, GREETING_TIME_MAX, Box::pin(Greeting::of(resources))).await? {
+            Greeting::Http(socket) => socket,
+            Greeting::Containerd(about) => return Ok(Self::Containerd(about)),
         };
         let Some(version) = socket.json::<Version>("/version", ABOUT_BYTES_MAX).await? else {
             return Err(SourceError::Unavailable(format!(

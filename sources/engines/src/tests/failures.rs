@@ -175,8 +175,9 @@ async fn unreadable_storage_is_reported() {
 async fn a_hanging_engine_times_out() {
     let place = Place::new(vec![app()]);
     for (path, limit, words) in [
-        ("/version", 5, "did not identify itself within 5 s: does it hang?"),
-        ("/info", 5, "did not identify itself within 5 s: does it hang?"),
+        ("/_ping", 5, "did not identify itself within 5 s: does it hang?"),
+        ("/version", 10, "did not answer within 10 s: does it hang?"),
+        ("/info", 10, "did not answer within 10 s: does it hang?"),
         ("/images/docker.io", 10, "did not answer within 10 s: does it hang?"),
         ("/get", 15 * 60, "did not answer within 900 s: does it hang?"),
     ] {
@@ -187,7 +188,12 @@ async fn a_hanging_engine_times_out() {
             early = &mut ask => panic!("{path}: {early:?}"),
             () = place.fake.hanging.notified() => {}
         }
-        place.clock.advance(Duration::from_secs(limit));
+        place.clock.advance(Duration::from_secs(limit - 1));
+        for _ in 0..10 {
+            tokio::task::yield_now().await;
+            assert!(polled(&mut ask).await.is_pending(), "{path}");
+        }
+        place.clock.advance(Duration::from_secs(1));
         let told = match path {
             // This affects only one image.
             "/get" => refused(ask.await),
@@ -195,7 +201,7 @@ async fn a_hanging_engine_times_out() {
         };
         assert!(told.ends_with(words), "{path}: {told}");
         // After a slow failure, the next attempt is delayed.
-        if path == "/version" {
+        if path == "/_ping" {
             assert_eq!(unavailable(place.tagged("app", "1").await), told);
         }
         place.clock.advance(Duration::from_secs(limit));
