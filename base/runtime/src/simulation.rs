@@ -7,6 +7,8 @@ mod disk;
 mod entropy;
 mod executor;
 mod manual_clock;
+#[cfg(target_os = "linux")]
+mod ports;
 mod random;
 
 use std::future::Future;
@@ -21,6 +23,8 @@ pub use disk::{Fault, Operation, OperationKind, SimDisk};
 pub use entropy::SimEntropy;
 pub use executor::SimSpawn;
 pub use manual_clock::ManualClock;
+#[cfg(target_os = "linux")]
+pub use ports::free_port;
 pub use random::Random;
 
 use crate::runtime::Runtime;

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use dockless_runtime::simulation::free_port;
 use dockless_runtime::{Runtime, timeout};
 use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -36,7 +37,7 @@ fn settings(number: u8, secret: u8, bootstrap: &[SocketAddr]) -> Settings {
 }
 
 fn free_address() -> SocketAddr {
-    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
+    SocketAddr::from(([127, 0, 0, 1], free_port()))
 }
 
 async fn start(settings: &Settings) -> (Discovery, Incoming) {

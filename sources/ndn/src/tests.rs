@@ -1,7 +1,6 @@
 //! A producer, a forwarder and consumers, connected over real sockets.
 
 use std::collections::HashMap;
-use std::net::TcpListener;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,6 +13,7 @@ use crate::protocol::{LpPacket, Name, Signer, Verifier};
 use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::Digest;
+use dockless_runtime::simulation::free_port;
 use dockless_runtime::{Runtime, ShutdownTrigger, shutdown};
 
 use crate::consumer::ReadError;
@@ -56,10 +56,6 @@ impl BlobParts for Memory {
 
 fn prefix() -> Name {
     "/example/docker".parse().unwrap()
-}
-
-fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 /// A forwarder at an address, and a producer that is connected to it.

@@ -3,6 +3,7 @@
 use std::sync::Mutex;
 
 use crate::protocol::Signer;
+use dockless_runtime::simulation::free_port;
 use http_body_util::Empty;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -98,8 +99,7 @@ impl Scene {
                 within.spawn("registry answer", answering.clone().answer(socket));
             }
         });
-        let socket = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-        let address: FaceAddress = format!("tcp://{socket}").parse().unwrap();
+        let address: FaceAddress = format!("tcp://127.0.0.1:{}", free_port()).parse().unwrap();
         let node = Node::start(&runtime, 1 << 20);
         node.accept(listen(&runtime, &address, MTU_DEFAULT).await.unwrap(), false);
         let prefix: Name = "/test".parse().unwrap();
