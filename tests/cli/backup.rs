@@ -217,6 +217,7 @@ fn add_blobs(backup: &Path, count: u32) {
 }
 
 #[tokio::test]
+#[ignore = "long: restores half a million blobs"]
 async fn the_memory_of_a_copy_does_not_grow_with_the_blobs() {
     let (node, image) = (Process::start(&Options::default()), ImageBuilder::new(1).build());
     node.client().push_image("you/app", Some("1"), &image).await;

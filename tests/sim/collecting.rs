@@ -379,7 +379,7 @@ fn variable(name: &str) -> Option<u64> {
 fn the_disk_contains_exactly_the_tagged_content() {
     let (first, count) = (variable("DOCKLESS_SEED"), variable("DOCKLESS_SEEDS"));
     let count =
-        count.unwrap_or(if first.is_some() { 1 } else { dockless_testkit::tier::count(SEEDS / 4, SEEDS) });
+        count.unwrap_or(if first.is_some() { 1 } else { dockless_testkit::tier::count(SEEDS / 10, SEEDS) });
     for seed in (first.unwrap_or(0)..).take(usize::try_from(count).unwrap()) {
         let ran = std::panic::catch_unwind(|| run(seed));
         assert!(ran.is_ok(), "seed {seed} failed: DOCKLESS_SEED={seed} repeats it");

@@ -49,17 +49,27 @@ pub(crate) fn operations(scenario: &Scenario) -> (u64, Vec<Operation>) {
     (prepared.operations(), left.operation_log())
 }
 
-/// Cuts the power at every operation of the scenario, including the start, and checks the state after each crash.
-/// Returns the first violated guarantee.
-pub(crate) fn sweep(scenario: &Scenario, seeds: u64) -> Result<(), String> {
+/// The distance between the operations that are interrupted. The long tier interrupts all of them.
+pub(crate) fn stride() -> usize {
+    dockless_testkit::tier::count(3, 1)
+}
+
+/// Cuts the power during the scenario, including the start, and checks the state after each crash. Returns a violated
+/// guarantee.
+fn sweep(scenario: &Scenario) -> Result<(), String> {
     let (prepared, knowledge) = prepare(scenario);
     let (begin, log) = operations(scenario);
-    for cut in (begin..=log.len() as u64).filter(|cut| !is_one_of_many(&log, *cut)) {
+    for cut in cuts(begin, &log) {
         let disk = prepared.fork();
         disk.fail_from(cut);
-        check_cut(&disk, scenario, &knowledge, cut, seeds)?;
+        check_cut(&disk, scenario, &knowledge, cut, SEEDS)?;
     }
     Ok(())
+}
+
+/// Counts from the end, so that the cut after all operations is always among them.
+fn cuts(begin: u64, log: &[Operation]) -> impl Iterator<Item = u64> {
+    (begin..=log.len() as u64).rev().filter(|cut| !is_one_of_many(log, *cut)).step_by(stride())
 }
 
 /// Runs the scenario until the power is cut, and checks the state after each crash.
@@ -85,12 +95,12 @@ pub(crate) fn check_cut(
     Ok(())
 }
 
-/// Kills the process at every operation of the scenario. The next process does more work before the power is cut: it
+/// Kills the process during the scenario. The next process does more work before the power is cut: it
 /// must not treat content of the page cache as durable.
 fn sweep_kills(scenario: &Scenario) -> Result<(), String> {
     let (prepared, knowledge) = prepare(scenario);
     let (begin, log) = operations(scenario);
-    for number in (begin..=log.len() as u64).filter(|number| !is_one_of_many(&log, *number)) {
+    for number in cuts(begin, &log) {
         let disk = prepared.fork();
         disk.fail_from(number);
         let (left, knowledge, _) = run(&disk, scenario, &knowledge);
@@ -149,7 +159,7 @@ fn broken(disk: &SimDisk, cut: u64, seed: u64, error: &str) -> String {
 
 #[track_caller]
 fn holds(scenario: &Scenario) {
-    if let Err(broken) = sweep(scenario, SEEDS).and_then(|()| sweep_kills(scenario)) {
+    if let Err(broken) = sweep(scenario).and_then(|()| sweep_kills(scenario)) {
         panic!("{broken}");
     }
 }

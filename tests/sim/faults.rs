@@ -14,13 +14,13 @@ use super::knowledge::ClientKnowledge;
 use super::machine::Machine;
 use super::scenario::{Clients, Doubt, Image, Step, blob, context, image, more_work};
 
-/// Lets every operation for which `picked` is true fail in turn, including those of the start.
+/// Lets the operations for which `picked` is true fail in turn, including those of the start.
 #[track_caller]
 fn survives(scenario: &Scenario, fault: Fault, picked: impl Fn(&Operation) -> bool) {
     let (prepared, knowledge) = prepare(scenario);
     let (begin, log) = operations(scenario);
-    let numbers = begin..log.len() as u64;
-    for number in numbers.filter(|number| picked(&log[usize::try_from(*number).unwrap()])) {
+    let numbers = (begin..log.len() as u64).filter(|number| picked(&log[usize::try_from(*number).unwrap()]));
+    for number in numbers.step_by(cuts::stride()) {
         let disk = prepared.fork();
         disk.fail_with(number, fault);
         let checked = check_fault(&disk, scenario, &knowledge, number, fault);

@@ -79,8 +79,8 @@ fn new_directory() -> Arc<SimDisk> {
     machine.crashed(0)
 }
 
-/// Cuts the power at every operation after the first sync of the data. Returns the first violated guarantee.
-fn sweep(mutate: &dyn Fn(&SimDisk)) -> Result<(), String> {
+/// Cuts the power at every `stride`th operation after the first sync of the data. Returns a violated guarantee.
+fn sweep(stride: usize, mutate: &dyn Fn(&SimDisk)) -> Result<(), String> {
     let (prepared, bytes) = (new_directory(), bytes());
     let log = {
         let machine = Machine::start(&prepared.fork(), 2).unwrap();
@@ -89,7 +89,7 @@ fn sweep(mutate: &dyn Fn(&SimDisk)) -> Result<(), String> {
     };
     let is_first = |operation: &Operation| operation.kind == OperationKind::SyncData && is_data(operation);
     let first = log.iter().position(is_first).expect("so much is synced") as u64;
-    for cut in (first..=log.len() as u64).rev() {
+    for cut in (first..=log.len() as u64).rev().step_by(stride) {
         let disk = prepared.fork();
         mutate(&disk);
         disk.fail_from(cut);
@@ -111,14 +111,14 @@ fn is_data(operation: &Operation) -> bool {
 
 #[test]
 fn a_power_cut_loses_at_most_64_mib_of_an_upload() {
-    sweep(&|_| ()).unwrap();
+    sweep(super::cuts::stride(), &|_| ()).unwrap();
 }
 
 #[track_caller]
 fn needs_sync(ignored: fn(&str) -> bool) {
     let mutate =
         move |disk: &SimDisk| disk.ignore_syncs_matching(move |path| ignored(&path.to_string_lossy()));
-    sweep(&mutate).unwrap_err();
+    sweep(1, &mutate).unwrap_err();
 }
 
 #[test]
