@@ -4,6 +4,7 @@ mod cosign;
 pub(crate) mod long;
 pub(crate) mod node_packages;
 pub(crate) mod packages;
+mod panics;
 mod runner;
 mod summary;
 mod tools;

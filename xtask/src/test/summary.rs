@@ -4,6 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::panics::Panics;
+
 /// The length of the list of slowest tests.
 const SLOWEST_SHOWN: usize = 20;
 
@@ -17,6 +19,7 @@ pub(crate) struct Summary {
     lines: Vec<String>,
     /// The runner's names of failed tests.
     failures: Vec<String>,
+    panics: Panics,
     /// The duration of each test, by binary and name. Only nextest prints it.
     durations: BTreeMap<String, Duration>,
     /// A run that ended badly though no test failed: something did not compile, or died.
@@ -33,6 +36,7 @@ impl Summary {
         {
             self.failures.push(name.to_owned());
         }
+        self.panics.read(line);
         self.durations.extend(duration(line));
         // nextest names a failed test twice.
         if let Some(name) = line.strip_prefix("FAIL [").and_then(|rest| rest.rsplit(' ').next())
@@ -71,6 +75,7 @@ impl Summary {
         for (name, duration) in self.slowest() {
             println!("{:8.1} s  {name}", duration.as_secs_f64());
         }
+        self.panics.messages().for_each(|message| println!("\n{message}"));
         println!("\nsummary of the runners:");
         self.lines.iter().for_each(|line| println!("{line}"));
         self.failures.iter().for_each(|name| println!("failed: {name}"));
