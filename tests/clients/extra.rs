@@ -92,6 +92,7 @@ fn notation_signs_and_verifies() {
 }
 
 #[test]
+#[ignore = "long: builds distribution 3"]
 fn distribution_3_takes_the_tokens_of_a_node() {
     crate::tokens::check_registry(crate::inside::sandbox::tools().join("registry"));
 }

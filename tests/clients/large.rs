@@ -29,6 +29,7 @@ fn large(layout: &mut Layout) -> Stored {
 }
 
 #[test]
+#[ignore = "long: moves a gigabyte"]
 fn an_image_of_a_gigabyte_is_pushed_and_pulled_by_all_clients() {
     let (node, sandbox) = (Node::start(), Sandbox::new());
     let mut layout = Layout::new(sandbox.path("layout"));
@@ -62,6 +63,7 @@ fn an_image_of_a_gigabyte_is_pushed_and_pulled_by_all_clients() {
 }
 
 #[test]
+#[ignore = "long: pushes 10,000 tags"]
 fn ten_thousand_tags_are_listed_and_pulled() {
     let (node, sandbox) = (Node::start(), Sandbox::new());
     let mut layout = Layout::new(sandbox.path("layout"));

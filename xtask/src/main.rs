@@ -9,6 +9,7 @@
 mod architecture;
 mod bench;
 mod binary;
+mod ci;
 mod cross;
 mod image;
 mod package;
@@ -25,7 +26,8 @@ const USAGE: &str = "usage: cargo xtask <command>
 
   verify            reads only: format, tidy, licences and bans, clippy, docs, generated pages, tests
   verify --quick    the same without the tests
-  verify --clients  the same with the tests and the real clients, as CI does
+  verify --clients  the same with the tests and the real clients
+  ci                `verify --clients` without rustdoc, and with clippy as the compiler: the fastest for a fresh clone
   fix               writes: clippy's fixes, format, generated pages
   tidy              layers, owners, names and documents, in a second
   test              the quick tier: every test that needs no root, the real binary's included
@@ -33,6 +35,7 @@ const USAGE: &str = "usage: cargo xtask <command>
   test --long [AREA [TEST]...]
                     faults: many seeds and kills, large swarms, upgrades; discovery: lookups among many nodes;
                     volumes: databases on volumes under faults; needs root;
+                    clients: real clients with large images and repositories; needs root;
                     kubernetes: the Helm chart on a real Kubernetes; needs root;
                     installs: the image and the package as they ship, and cargo install; needs root;
                     platforms: `cross`, then the arm64 binary under qemu
@@ -55,11 +58,14 @@ fn main() -> ExitCode {
     let outcome = match words.as_slice() {
         ["verify"] => verify::checks(&root).and_then(|()| test::quick(&root)),
         ["verify", "--quick"] => verify::checks(&root),
-        ["verify", "--clients"] => test::with_clients(&root, || verify::checks(&root)),
+        ["verify", "--clients"] => {
+            test::with_clients(&root, &[], || verify::checks(&root).and_then(|()| test::binary(&root)))
+        }
+        ["ci"] => ci::run(&root),
         ["fix"] => verify::fix(&root),
         ["tidy"] => tidy::run(&root),
         ["test"] => test::quick(&root),
-        ["test", "--clients" | "--clients=all"] => test::with_clients(&root, || Ok(())),
+        ["test", "--clients" | "--clients=all"] => test::with_clients(&root, &[], || test::build(&root)),
         ["test", "--long", rest @ ..] => test::long::run(&root, rest),
         ["cross", rest @ ..] => cross::run(&root, rest),
         ["bench", rest @ ..] => bench::run(&root, rest),

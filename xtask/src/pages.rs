@@ -9,12 +9,11 @@ use crate::program::Program;
 const PAGES: [&str; 3] = ["configuration", "commands", "api"];
 
 /// Fails if a committed page differs from the output of the binary.
-pub(crate) fn check(root: &Path) -> Result<(), String> {
-    let binary = crate::test::build(root)?;
+pub(crate) fn check(root: &Path, binary: &Path) -> Result<(), String> {
     for page in PAGES {
         let path = path(page);
         let committed = fs::read_to_string(root.join(&path)).map_err(|error| format!("{path}: {error}"))?;
-        compare(&path, &committed, &print(&binary, page)?)?;
+        compare(&path, &committed, &print(binary, page)?)?;
     }
     println!("pages: {} generated pages are up to date", PAGES.len());
     Ok(())

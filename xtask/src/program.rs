@@ -64,6 +64,11 @@ impl Program {
         self
     }
 
+    pub(crate) fn variables<'a>(mut self, variables: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
+        self.command.envs(variables);
+        self
+    }
+
     /// Sets a variable unless the environment of this task has it.
     pub(crate) fn default_variable(self, name: &str, value: impl AsRef<OsStr>) -> Self {
         if std::env::var_os(name).is_some() { self } else { self.variable(name, value) }

@@ -1,6 +1,6 @@
 //! `cargo xtask test`: the three tiers of tests, and one line at the end that says how many passed.
 
-mod cosign;
+mod conda;
 pub(crate) mod long;
 pub(crate) mod node_packages;
 pub(crate) mod packages;
@@ -22,10 +22,17 @@ pub(crate) fn quick(root: &Path) -> Result<(), String> {
     runner.finish()
 }
 
-/// The quick tier and the real clients, after `checks`. The clients are installed while cargo compiles.
-pub(crate) fn with_clients(root: &Path, checks: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
-    let binary = while_installing_clients(root, || checks().and_then(|()| build(root)))?;
+/// The quick tier and the real clients, which are installed while `build` makes the binary. cargo gets `variables`.
+pub(crate) fn with_clients(
+    root: &Path,
+    variables: &[(&'static str, &str)],
+    build: impl FnOnce() -> Result<PathBuf, String>,
+) -> Result<(), String> {
+    let binary = while_installing_clients(root, build)?;
     let mut runner = Runner::new(root, &binary)?;
+    for (name, value) in variables {
+        runner.set(name, value);
+    }
     runner.run(Suite::Workspace, &[])?;
     runner.run(Suite::Clients, &[])?;
     runner.finish()
@@ -38,9 +45,8 @@ fn while_installing_clients<T>(root: &Path, work: impl FnOnce() -> Result<T, Str
         let installation = scope.spawn(|| {
             packages::install()?;
             tools::build(root, &target)?;
-            packages::install_conda_clients(&target.join("tools/conda-clients"))?;
+            conda::install_clients(&target.join("tools"))?;
             node_packages::install(root, &target)?;
-            cosign::fetch(&target.join("tools"))?;
             trixie::make(&target.join("tools"))
         });
         let done = work()?;
@@ -65,5 +71,10 @@ pub(crate) fn build(root: &Path) -> Result<PathBuf, String> {
     Program::cargo(root)
         .arguments(["build", "--locked", "--workspace", "--bin=dockless", "--test=it"])
         .run()?;
+    binary(root)
+}
+
+/// The path of the binary that the tests run.
+pub(crate) fn binary(root: &Path) -> Result<PathBuf, String> {
     Ok(target(root)?.join("debug").join("dockless"))
 }

@@ -3,12 +3,14 @@
 use std::path::Path;
 
 use crate::program::Program;
-use crate::{pages, tidy};
+use crate::{pages, test, tidy};
 
 /// The arguments for `cargo deny`. [`advisories`] runs the check that needs the network.
 const DENY: [&str; 6] = ["deny", "--workspace", "check", "bans", "licenses", "sources"];
 /// The supported version of `cargo-deny`.
 const DENY_SOURCE: &str = "cargo install --locked cargo-deny@0.20.2";
+/// The arguments for `cargo test` that select the test of `cargo deny`.
+pub(crate) const DENY_TEST: [&str; 5] = ["--locked", "--quiet", "--", "--ignored", "deny"];
 
 /// The arguments for clippy. The client tests are disabled by default, so `--all-targets` leaves them out.
 const CLIPPY: [&[&str]; 2] = [
@@ -18,19 +20,24 @@ const CLIPPY: [&[&str]; 2] = [
 
 /// Runs all checks but the tests, the fastest first.
 pub(crate) fn checks(root: &Path) -> Result<(), String> {
-    cargo(root, &["fmt", "--all", "--check"]).run()?;
-    tidy::run(root)?;
-    deny(root)?;
-    cargo(root, &["test", "--package", "xtask", "--locked", "--quiet", "--", "--ignored", "deny"]).run()?;
+    sources(root)?;
+    cargo(root, &["test", "--package", "xtask"]).arguments(DENY_TEST).run()?;
     for words in CLIPPY {
         cargo(root, words).arguments(["--", "-D", "warnings"]).run()?;
     }
     cargo(root, &["doc", "--workspace", "--no-deps", "--locked"])
         .variable("RUSTDOCFLAGS", "-D warnings")
         .run()?;
-    pages::check(root)?;
+    pages::check(root, &test::build(root)?)?;
     println!("verify: the checks passed");
     Ok(())
+}
+
+/// Runs the checks that compile nothing.
+pub(crate) fn sources(root: &Path) -> Result<(), String> {
+    cargo(root, &["fmt", "--all", "--check"]).run()?;
+    tidy::run(root)?;
+    deny(root)
 }
 
 /// Formats the code, applies clippy's fixes, and generates the pages.

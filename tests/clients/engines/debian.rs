@@ -32,6 +32,7 @@ touch -d '1960-02-03 04:05:06' old; touch -d '2021-02-03 04:05:06.123456789' pre
 const NET_RAW: &[u8] = b"\x01\x00\x00\x02\x00\x20\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00";
 
 #[test]
+#[ignore = "long: moves gigabytes"]
 fn all_layers_of_a_debian_match_their_digests() {
     let machine = Machine::new();
     let (archive, added) = (machine.sandbox.path("debian.tar"), machine.sandbox.path("added"));

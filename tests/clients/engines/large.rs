@@ -21,6 +21,7 @@ const STEP_BYTES: usize = 1 << 20;
 const RECEIVE_BYTES: u32 = 256 << 10;
 
 #[test]
+#[ignore = "long: moves gigabytes"]
 fn twenty_clients_share_one_read_of_a_large_layer() {
     let (machine, sandbox) = (Machine::new(), Sandbox::new());
     let node = serve(&[machine.engine.host()], &[]);

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::runner::{Runner, Suite};
-use super::{build, packages, target, while_installing_clients};
+use super::{build, packages, target, tools, while_installing_clients};
 use crate::architecture::Architecture;
 use crate::binary::SHIPPING_PROFILE;
 use crate::program::Program;
@@ -22,6 +22,9 @@ const DENY: &str = "deny_rejects";
 /// The client tests of the area `volumes`.
 const VOLUMES: &str = "volumes::";
 
+/// The tests of the area `clients`.
+const CLIENTS: [&str; 3] = ["large::", "engines::debian::", "distribution_3"];
+
 /// The client tests of the area `kubernetes`. The test of the chart without Kubernetes has this in its name, too, but is
 /// not ignored.
 const KUBERNETES: &str = "kubernetes::";
@@ -31,10 +34,11 @@ const ARM64: &str = "arm64::";
 
 type Area = fn(&Path, &mut Runner<'_>, &[&str]) -> Result<(), String>;
 
-const AREAS: [(&str, Area); 6] = [
+const AREAS: [(&str, Area); 7] = [
     ("faults", faults),
     ("discovery", discovery),
     ("volumes", volumes),
+    ("clients", clients),
     ("installs", installs),
     ("kubernetes", kubernetes),
     ("platforms", platforms),
@@ -80,6 +84,13 @@ fn volumes(_: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), Stri
     runner.run(Suite::Clients, &[&["--ignored"], tests].concat())
 }
 
+/// Real clients with large images and repositories, and distribution 3.
+fn clients(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), String> {
+    while_installing_clients(root, || tools::build_distribution(root, &target(root)?))?;
+    let tests = if tests.is_empty() { &CLIENTS[..] } else { tests };
+    runner.run(Suite::Clients, &[&["--ignored"], tests].concat())
+}
+
 /// The container image and the Debian package as they ship, and `cargo install`.
 fn installs(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), String> {
     let target = target(root)?;
@@ -93,7 +104,9 @@ fn installs(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), 
     })?;
     runner.set("DOCKLESS_IMAGE", image);
     runner.set("DOCKLESS_PACKAGE", package);
-    runner.run(Suite::Clients, &[&["--ignored", "--skip", VOLUMES, "--skip", KUBERNETES], tests].concat())
+    let others = [VOLUMES, KUBERNETES].into_iter().chain(CLIENTS);
+    let skipped: Vec<_> = others.flat_map(|name| ["--skip", name]).collect();
+    runner.run(Suite::Clients, &[&["--ignored"], &skipped[..], tests].concat())
 }
 
 /// The Helm chart on a real Kubernetes, with the image as it ships unless `DOCKLESS_IMAGE` names one.

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use super::conda;
 use crate::program::Program;
 
 /// What the tests start, by the file that shows it is there, and the package that brings it.
@@ -105,27 +106,8 @@ pub(crate) fn install_kubernetes(folder: &Path) -> Result<(), String> {
         let packages = ["containernetworking-plugins", "iptables", "procps"];
         apt(&[&["install", "--yes", "--quiet", "--no-install-recommends"][..], &packages].concat())?;
     }
-    if folder.join("bin/coredns").exists() {
-        return Ok(());
-    }
-    Program::new("micromamba", "micromamba, which installs Kubernetes")
-        .arguments(["create", "--quiet", "--yes", "--channel=conda-forge", "--prefix"])
-        .arguments([folder])
-        .arguments(["kubernetes-server=1.34", "kubernetes-node=1.34", "kubernetes-client=1.34"])
-        .arguments(["kubernetes-helm", "etcd", "coredns"])
-        .run()
-}
-
-/// Installs the clients that Debian 12 lacks into `folder`.
-pub(crate) fn install_conda_clients(folder: &Path) -> Result<(), String> {
-    if ["bin/apptainer", "bin/traefik", "bin/ollama"].iter().all(|path| folder.join(path).exists()) {
-        return Ok(());
-    }
-    Program::new("micromamba", "micromamba, which installs apptainer, Traefik and ollama")
-        .arguments(["create", "--quiet", "--yes", "--channel=conda-forge", "--prefix"])
-        .arguments([folder])
-        .arguments(["apptainer=1.4", "traefik=3", "ollama=0.24.0=cpu*"])
-        .run()
+    let kubernetes = ["kubernetes-server=1.34", "kubernetes-node=1.34", "kubernetes-client=1.34"];
+    conda::install(folder, &[&kubernetes[..], &["kubernetes-helm", "etcd", "coredns"]].concat())
 }
 
 fn apt(arguments: &[&str]) -> Result<(), String> {

@@ -5,14 +5,9 @@ use std::path::Path;
 
 use crate::program::Program;
 
-/// Which module builds which tools. Several modules, because tools in one module share their dependencies' versions.
-const USUAL: (&str, &[&str]) = ("tests/clients", &["crane", "oras", "regctl"]);
-const HEAVY: (&str, &[&str]) = ("tests/clients/heavy", &["cosign", "helm", "notation"]);
-const REGISTRIES: (&str, &[&str]) = ("xtask/peers", &["registry"]);
-
-/// Without inlining and debug information, which take compile time and change nothing that is tested.
+/// Without optimisation and debug information, which take compile time and change nothing that is tested.
 const GO_BUILD: [&str; 6] =
-    ["build", "-trimpath", "-buildvcs=false", "-gcflags=all=-l -dwarf=false", "-ldflags=-s -w", "-o"];
+    ["build", "-trimpath", "-buildvcs=false", "-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w", "-o"];
 
 /// A client of object storage, and a server that others wrote, with the packages that it needs as a program.
 const OBJECTS: &[&str] = &["boto3==1.45.7", "moto[s3]==5.2.7", "flask==3.1.3", "flask-cors==6.0.5"];
@@ -26,21 +21,30 @@ const SCHEMAS: &[&str] = &["kubernetes-validate==1.37.0"];
 /// Builds the tools; Go's own cache makes a second call cheap.
 pub(crate) fn build(root: &Path, target: &Path) -> Result<(), String> {
     let folder = target.join("tools");
-    for (module, names) in [USUAL, HEAVY, REGISTRIES] {
-        let mut output = folder.clone().into_os_string();
-        output.push("/"); // a slash makes it a folder to fill
-        Program::new("go", "Go 1.26 or newer; Debian 12's is too old")
-            .arguments(GO_BUILD)
-            .arguments([output])
-            .arguments(["tool"])
-            .within(&root.join(module))
-            .run()?;
-        if let Some(lost) = names.iter().find(|name| !folder.join(name).is_file()) {
-            return Err(format!("{module}/go.mod built no {lost}: its tool line is missing"));
-        }
-    }
+    build_module(&root.join("tests/clients"), &["crane", "notation", "oras", "regctl"], &folder)?;
     python(&folder.join("python"))?;
     actool(&folder)
+}
+
+/// Builds distribution 3, which takes minutes.
+pub(crate) fn build_distribution(root: &Path, target: &Path) -> Result<(), String> {
+    build_module(&root.join("xtask/peers"), &["registry"], &target.join("tools"))
+}
+
+/// Builds the tools of a Go module, which must have these `names` among them.
+fn build_module(module: &Path, names: &[&str], folder: &Path) -> Result<(), String> {
+    let mut output = folder.as_os_str().to_owned();
+    output.push("/"); // a slash makes it a folder to fill
+    Program::new("go", "Go 1.26 or newer; Debian 12's is too old")
+        .arguments(GO_BUILD)
+        .arguments([output])
+        .arguments(["tool"])
+        .within(module)
+        .run()?;
+    match names.iter().find(|name| !folder.join(name).is_file()) {
+        Some(lost) => Err(format!("{}/go.mod built no {lost}: its tool line is missing", module.display())),
+        None => Ok(()),
+    }
 }
 
 /// Installs packages from PyPI into an environment of their own.
@@ -50,7 +54,7 @@ fn python(folder: &Path) -> Result<(), String> {
         .arguments([folder])
         .run()?;
     Program::new(&folder.join("bin/python").display().to_string(), "Debian's package python3-venv")
-        .arguments(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"])
+        .arguments(["-m", "pip", "install", "--quiet", "--no-compile", "--disable-pip-version-check"])
         .arguments([OBJECTS, NDN, SCHEMAS].concat())
         .run()
 }

@@ -76,7 +76,7 @@ fn unpack(root: &Path) -> Result<(), String> {
 }
 
 /// Where this machine gets its own Debian from: the newer one is there too.
-pub(super) fn mirror() -> Result<String, String> {
+fn mirror() -> Result<String, String> {
     if let Some(mirror) = main_archive(&sources()?) {
         return Ok(mirror);
     }

@@ -56,6 +56,14 @@ impl ExampleCrate {
         let mut command = Command::new("cargo");
         command.current_dir(&self.0).args(arguments).env("RUSTDOCFLAGS", "-D warnings");
         command.env("CARGO_TARGET_DIR", self.0.join("target"));
+        for (name, value) in crate::ci::VARIABLES {
+            // Only CI lints while it builds.
+            if arguments == BUILD {
+                command.env(name, value)
+            } else {
+                command.env_remove(name)
+            };
+        }
         let output = command.output().unwrap();
         let printed = [output.stdout, output.stderr].concat();
         (output.status.success(), String::from_utf8_lossy(&printed).into_owned())
@@ -81,12 +89,13 @@ impl Drop for ExampleCrate {
 }
 
 const CLIPPY: [&str; 4] = ["clippy", "--", "-D", "warnings"];
+const BUILD: [&str; 1] = ["build"];
 const CORRECT: &str = "/// Adds one.\n#[must_use]\npub const fn next(number: u8) -> Option<u8> {\n    number.checked_add(1)\n}\n";
 
 #[test]
 fn a_correct_crate_passes() {
     let crate_ = ExampleCrate::new("correct", CORRECT);
-    for arguments in [&["fmt", "--check"][..], &CLIPPY, &["doc", "--no-deps"]] {
+    for arguments in [&["fmt", "--check"][..], &CLIPPY, &BUILD, &["doc", "--no-deps"]] {
         crate_.passes(arguments);
     }
 }
@@ -120,7 +129,9 @@ fn clippy_rejects_banned_functions_and_constructs() {
         ("print", "pub fn f() { println!(\"x\"); }", "println"),
         ("unsafe", "pub fn f() -> u8 { unsafe { *std::ptr::null::<u8>() } }", "unsafe"),
     ] {
-        ExampleCrate::new(name, &format!("/// Breaks a rule.\n{body}\n")).is_rejected(&CLIPPY, because);
+        let crate_ = ExampleCrate::new(name, &format!("/// Breaks a rule.\n{body}\n"));
+        crate_.is_rejected(&CLIPPY, because);
+        crate_.is_rejected(&BUILD, because);
     }
     ExampleCrate::new("undocumented", "pub fn f() {}\n").is_rejected(&CLIPPY, "missing documentation");
 }
