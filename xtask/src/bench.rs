@@ -4,6 +4,7 @@
 //! run does not. Server CPU comes from the kernel's own account of the process.
 
 mod chart;
+mod client;
 mod cluster;
 mod collecting;
 mod connections;

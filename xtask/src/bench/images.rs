@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
+use super::client::Client;
 use super::faults::Fault;
 use super::hosts::{GOODPUT, Hosts, Node};
 use super::seed::{digest_of, random_file};
@@ -32,9 +33,6 @@ const FEW: usize = 4;
 
 /// How long the nodes get to know each other before the push.
 const SETTLE: Duration = Duration::from_secs(5);
-
-/// The time limit for one layer.
-const LAYER_SECONDS_MAX: &str = "600";
 
 const GIB: f64 = (1_u64 << 30) as f64;
 
@@ -184,28 +182,22 @@ struct Layer {
 }
 
 impl Layer {
-    /// Downloads it on a host, and compares all bytes. Returns the longest time in which none arrived.
-    fn download(&self, host: usize) -> Result<Duration, String> {
-        let url = format!("{REPOSITORY}/blobs/{}", self.digest);
-        let failed = |error: std::io::Error| format!("host {host}, {url}: {error}");
-        let mut curl = Hosts::within(host, "curl");
-        curl.args(["-sSfN", "-m", LAYER_SECONDS_MAX, &url]).stdout(Stdio::piped());
-        let mut curl = Node(curl.spawn().map_err(failed)?);
-        let mut body = curl.0.stdout.take().ok_or("no output of curl")?;
-        let mut file = File::open(&self.file).map_err(failed)?;
-        let (mut got, mut expected) = (vec![0; 64 << 10], vec![0; 64 << 10]);
+    /// Downloads it, and compares all bytes. Returns the longest time in which none arrived.
+    fn download(&self, client: &mut Client) -> std::io::Result<Duration> {
         let (mut left, mut last, mut longest) = (self.size, Instant::now(), Duration::ZERO);
+        let mut body = client.get(&format!("/v2/bench/app/blobs/{}", self.digest), self.size)?;
+        let mut file = File::open(&self.file)?;
+        let (mut got, mut expected) = (vec![0; 64 << 10], vec![0; 64 << 10]);
         while left > 0 {
-            let length = body.read(&mut got).map_err(failed)?;
+            let length = body.read(&mut got)?;
             longest = longest.max(std::mem::replace(&mut last, Instant::now()).elapsed());
-            file.read_exact(&mut expected[..length]).map_err(failed)?;
+            file.read_exact(&mut expected[..length])?;
             if length == 0 || got[..length] != expected[..length] {
-                return Err(format!("host {host}, {url}: the last {left} bytes are missing or wrong"));
+                return Err(std::io::Error::other(format!("the last {left} bytes are missing or wrong")));
             }
             left -= length as u64;
         }
-        let status = curl.0.wait().map_err(failed)?;
-        if status.success() { Ok(longest) } else { Err(format!("host {host}, {url}: {status}")) }
+        Ok(longest)
     }
 }
 
@@ -273,9 +265,13 @@ impl Image {
         driver::run(curl.args(["-sSfo", "/dev/null", &format!("{REPOSITORY}/manifests/v1")]))?;
         let waiting = Mutex::new(self.blobs());
         let next = || waiting.lock().ok()?.next();
-        let longer = |longest: Duration, layer: &Layer| Ok(longest.max(layer.download(host)?));
-        let longest =
-            all_at_once(0..DOWNLOADS, |_| std::iter::from_fn(next).try_fold(Duration::ZERO, longer));
+        let longest = all_at_once(0..DOWNLOADS, |_| {
+            let mut client = Client::on(host).map_err(|error| format!("host {host}: {error}"))?;
+            std::iter::from_fn(next).try_fold(Duration::ZERO, |longest, layer| {
+                let failed = |error| format!("host {host}, layer {}: {error}", layer.digest);
+                Ok(longest.max(layer.download(&mut client).map_err(failed)?))
+            })
+        });
         longest.into_iter().try_fold(Duration::ZERO, |longest, one| Ok(longest.max(one?)))
     }
 }
