@@ -13,8 +13,9 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use self::review::Wait;
-pub use self::send::{Choice, Urgency};
+pub use self::send::Urgency;
 use crate::piece_set::PieceSet;
+use crate::traffic::Flow;
 
 /// The number of pieces that a node receives at the same time. With fewer, links stay idle where a message takes as long as
 /// several pieces, for example behind a full buffer.
@@ -71,6 +72,8 @@ pub struct Exchange<P> {
     relays: BTreeSet<P>,
     /// The pieces of other blobs that this node has sent and that are not confirmed.
     unconfirmed_elsewhere: usize,
+    /// Since when a piece could be sent.
+    ready_since: Option<Duration>,
     /// Since when this node waits for neighbours about pieces.
     waits: BTreeMap<(Wait, P, usize), Duration>,
     /// How often a neighbour has got a piece since it joined.
@@ -88,6 +91,8 @@ struct Neighbour {
     /// The number of pieces that were sent to it, and of those that were not confirmed.
     sent: usize,
     unconfirmed: usize,
+    /// Its pieces of other blobs.
+    elsewhere: Flow,
     /// The number of pieces that it did not want.
     declined: usize,
     /// The pieces that are on their way to it. A status that it sent before they began still lacks them.
@@ -99,6 +104,11 @@ struct Neighbour {
 }
 
 impl Neighbour {
+    /// Its pieces of this blob.
+    fn flow(&self) -> Flow {
+        Flow { missing: self.status.lacks.count(), inbound: self.status.inbound, sent: self.sent }
+    }
+
     /// Whether it has a piece or is receiving it.
     fn holds(&self, piece: usize) -> bool {
         !self.status.lacks.contains(piece)
@@ -124,6 +134,7 @@ impl<P: Copy + Ord> Exchange<P> {
             is_awaited: true,
             relays: BTreeSet::new(),
             unconfirmed_elsewhere: 0,
+            ready_since: None,
             waits: BTreeMap::new(),
             gained: 0,
             random: Rng::with_seed(seed),
@@ -238,6 +249,7 @@ impl<P: Copy + Ord> Exchange<P> {
                     is_source,
                     sent,
                     unconfirmed,
+                    elsewhere: Flow::default(),
                     declined,
                     on_way,
                     lags: false,

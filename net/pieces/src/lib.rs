@@ -13,10 +13,12 @@ mod piece_set;
 #[cfg(test)]
 mod simulation;
 mod slots;
+mod traffic;
 
 pub use control::Control;
-pub use exchange::{Choice, Due, Exchange, INBOUND_MAX, Status, Urgency};
+pub use exchange::{Due, Exchange, INBOUND_MAX, Status, Urgency};
 pub use laggards::Laggards;
 pub use message::{BLOCK_BYTES_MAX, HEADER_BYTES, Message, MessageError, message_length};
 pub use piece_set::PieceSet;
-pub use slots::{SLOTS_MAX, Slots};
+pub use slots::Slots;
+pub use traffic::Traffic;

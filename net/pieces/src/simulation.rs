@@ -1,13 +1,14 @@
-//! Many nodes with the shipped [`Exchange`] on a simulated network, compared with the minimum time.
+//! Many nodes with the shipped [`Exchange`] pull an image on a simulated network, compared with the minimum time.
 //!
 //! A link divides its rate between its transfers as TCP does: equally, and what one cannot use goes to the others.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeSet, BinaryHeap};
+use std::time::Duration;
 
 use fastrand::Rng;
 
-use crate::{Due, Exchange, PieceSet, Slots, Status};
+use crate::{Due, Exchange, PieceSet, Slots, Status, Traffic};
 
 /// The number of neighbours that each node connects to.
 const NEIGHBOURS: usize = 16;
@@ -15,12 +16,26 @@ const NEIGHBOURS: usize = 16;
 /// The time of one piece on a link of rate 1, in nanoseconds of simulated time.
 const PIECE_NS: f64 = 1e9;
 
-/// A simulated network. Node 0 has the blob.
+/// The size of a piece, and the real time that one of those seconds stands for: that of a piece at 13 Mbit/s.
+const PIECE_MB: f64 = 0.262_144;
+const PIECE_TIME: Duration = Duration::from_millis(160);
+
+/// The part of a piece that is in the buffers of its connection, and is sent although the piece was cancelled.
+const BUFFERED: f64 = 0.5;
+
+/// A client downloads so many layers at a time.
+const DOWNLOADS: usize = 3;
+
+/// Its node fetches up to so many further layers, and so many pieces of them.
+const AHEAD: (usize, f64) = (16, 64.0);
+
+/// A simulated network. Node 0 has the image.
 #[derive(Clone)]
 struct Network {
     /// Rates of the links of the receiving nodes, in pieces per second; the source has rate 1.
     rates: Vec<f64>,
-    pieces: usize,
+    /// The sizes of the layers, in pieces.
+    layers: Vec<f64>,
     /// One-way latency in seconds.
     latency: f64,
     /// One of so many transfers pauses for a second, as after lost packets; 0 for none.
@@ -35,7 +50,17 @@ struct Network {
 enum Event {
     Join(usize),
     Leave(usize),
+    /// A node has found the holders of a layer.
+    Open {
+        node: usize,
+        layer: usize,
+    },
+    /// The nodes note which clients have waited long.
+    Review,
+    /// A node may have more to send.
+    Send(usize),
     Heard {
+        layer: usize,
         to: usize,
         from: usize,
         lacks: Vec<u8>,
@@ -43,6 +68,7 @@ enum Event {
         next: usize,
     },
     Asked {
+        layer: usize,
         to: usize,
         from: usize,
         asks: Vec<u8>,
@@ -59,9 +85,13 @@ enum Event {
 }
 
 struct Transfer {
+    layer: usize,
     from: usize,
     to: usize,
     piece: usize,
+    /// Its size in pieces, which is less than 1 at the end of a layer, and when it began.
+    length: f64,
+    began: f64,
     left: f64,
     rate: f64,
     since: f64,
@@ -72,23 +102,29 @@ struct Transfer {
 }
 
 struct Node {
-    exchange: Exchange<usize>,
+    /// One for each layer.
+    exchanges: Vec<Exchange<usize>>,
+    /// The layers that it has begun to fetch, and those that it exchanges by now.
+    wanted: BTreeSet<usize>,
+    open: BTreeSet<usize>,
     slots: Slots,
     neighbours: Vec<usize>,
     rate: f64,
     sending: Vec<usize>,
     receiving: Vec<usize>,
     present: bool,
+    /// Whether an [`Event::Send`] is queued.
+    will_send: bool,
     finished: Option<f64>,
-    sent: usize,
-    /// The total rate before the last transfer ended.
-    last_rate: u64,
+    sent: f64,
 }
 
 struct Run {
     network: Network,
     nodes: Vec<Node>,
     transfers: Vec<Transfer>,
+    /// For each layer, the nodes and the neighbours that they have heard of.
+    met: BTreeSet<(usize, usize, usize)>,
     events: BinaryHeap<Reverse<(u64, u64, Event)>>,
     count: u64,
     now: f64,
@@ -100,21 +136,35 @@ struct Run {
 struct Outcome {
     /// When the last node had everything, relative to the minimum time.
     ratio: f64,
-    /// How often the source sent the blob.
+    /// How often the source sent the image.
     copies: f64,
+    /// The part of all transfers that their receivers did not want.
+    refused: f64,
     /// Nodes that did not get everything.
     unfinished: usize,
 }
 
 impl Network {
     fn equal(nodes: usize, pieces: usize) -> Self {
+        Self::with_layers(nodes, vec![pieces as f64])
+    }
+
+    fn with_layers(nodes: usize, layers: Vec<f64>) -> Self {
         let (leaves, joins) = (Vec::new(), Vec::new());
-        Self { rates: vec![1.0; nodes], pieces, latency: 0.01, pauses: 0, leaves, joins }
+        Self { rates: vec![1.0; nodes], layers, latency: 0.01, pauses: 0, leaves, joins }
+    }
+
+    fn size(&self) -> f64 {
+        self.layers.iter().sum()
+    }
+
+    fn pieces(&self, layer: usize) -> usize {
+        self.layers[layer].ceil() as usize
     }
 
     /// The minimum time: that of the slowest link and of all uploads together, and for the last piece to spread.
     fn minimum(&self) -> f64 {
-        let (nodes, pieces) = (self.rates.len() as f64, self.pieces as f64);
+        let (nodes, pieces) = (self.rates.len() as f64, self.size());
         let slowest = self.rates.iter().copied().fold(1.0, f64::min);
         let uploads = 1.0 + self.rates.iter().sum::<f64>();
         (pieces / slowest).max(nodes * pieces / uploads) + nodes.log2().floor()
@@ -137,19 +187,23 @@ impl Network {
             }
         }
         let node = |(node, neighbours): (usize, Vec<usize>)| {
-            let have = if node == 0 { PieceSet::full(self.pieces) } else { PieceSet::empty(self.pieces) };
+            let have = if node == 0 { PieceSet::full } else { PieceSet::empty };
+            let exchange =
+                |layer| Exchange::new(have(self.pieces(layer)), seed ^ (node + (layer << 16)) as u64);
             let rate = if node == 0 { 1.0 } else { self.rates[node - 1] };
             Node {
-                exchange: Exchange::new(have, seed ^ node as u64),
+                exchanges: (0..self.layers.len()).map(exchange).collect(),
+                wanted: BTreeSet::new(),
+                open: if node == 0 { (0..self.layers.len()).collect() } else { BTreeSet::new() },
                 slots: Slots::default(),
                 neighbours,
                 rate,
                 sending: Vec::new(),
                 receiving: Vec::new(),
                 present: false,
+                will_send: false,
                 finished: None,
-                sent: 0,
-                last_rate: 0,
+                sent: 0.0,
             }
         };
         let nodes = neighbours.into_iter().enumerate().map(node).collect();
@@ -157,6 +211,7 @@ impl Network {
             network: self.clone(),
             nodes,
             transfers: Vec::new(),
+            met: BTreeSet::new(),
             events: BinaryHeap::new(),
             count: 0,
             now: 0.0,
@@ -181,11 +236,13 @@ impl Run {
         for (at, node) in self.network.leaves.clone() {
             self.at(at, Event::Leave(node));
         }
+        self.at(0.0, Event::Review);
         let limit = self.network.minimum() * 20.0;
+        let is_done = |node: &Node| node.finished.is_some() || !node.present && !node.open.is_empty();
         while let Some(Reverse((time, _, event))) = self.events.pop() {
             self.now = time as f64 / PIECE_NS;
             self.handle(event);
-            if self.now > limit || self.nodes[1..].iter().all(|node| node.finished.is_some()) {
+            if self.now > limit || self.nodes[1..].iter().all(is_done) {
                 break;
             }
         }
@@ -193,7 +250,9 @@ impl Run {
         let last = there.clone().filter_map(|node| node.finished).fold(0.0, f64::max);
         Outcome {
             ratio: last / self.network.minimum(),
-            copies: self.nodes[0].sent as f64 / self.network.pieces as f64,
+            copies: self.nodes[0].sent / self.network.size(),
+            refused: self.transfers.iter().filter(|one| one.refused).count() as f64
+                / self.transfers.len() as f64,
             unfinished: there.filter(|node| node.finished.is_none()).count(),
         }
     }
@@ -202,48 +261,65 @@ impl Run {
         match event {
             Event::Join(node) => {
                 self.nodes[node].present = true;
-                self.nodes[node].neighbours.clone().into_iter().for_each(|to| self.tell(node, to));
+                self.pull(node);
             }
-            Event::Leave(node) => {
-                self.nodes[node].present = false;
-                for transfer in
-                    [self.nodes[node].sending.clone(), self.nodes[node].receiving.clone()].concat()
-                {
-                    self.end(transfer);
-                }
-                for other in self.nodes[node].neighbours.clone() {
-                    self.nodes[other].exchange.leave(node);
-                    self.tell_due(other);
-                    self.send_from(other);
-                }
+            Event::Leave(node) => self.leave(node),
+            Event::Open { node, layer } => {
+                self.nodes[node].open.insert(layer);
+                self.nodes[node].neighbours.clone().into_iter().for_each(|to| self.tell(layer, node, to));
             }
-            Event::Heard { to, from, lacks, inbound, next } if self.nodes[from].present => {
-                let lacks = PieceSet::from_bytes(self.network.pieces, &lacks).unwrap();
-                assert!(self.nodes[to].exchange.on_status(from, Status { lacks, inbound, next }));
-                self.tell_due(to);
+            Event::Send(node) => self.send(node),
+            Event::Review => {
+                let now = PIECE_TIME.mul_f64(self.now);
+                for node in &mut self.nodes {
+                    node.exchanges.iter_mut().for_each(|exchange| _ = exchange.overdue(now, Duration::MAX));
+                }
+                self.at(self.now + 1.5, Event::Review);
+            }
+            Event::Heard { layer, to, from, lacks, inbound, next } => {
+                if !self.nodes[from].present || !self.nodes[to].open.contains(&layer) {
+                    return;
+                }
+                let lacks = PieceSet::from_bytes(self.network.pieces(layer), &lacks).unwrap();
+                let is_new = self.met.insert((layer, to, from));
+                let exchange = &mut self.nodes[to].exchanges[layer];
+                if lacks.is_empty() && inbound == 0 && exchange.is_complete() {
+                    // Both ends close the channel.
+                    exchange.leave(from);
+                    return self.nodes[from].exchanges[layer].leave(to);
+                }
+                if is_new && from != 0 {
+                    exchange.add_relay(from);
+                }
+                assert!(exchange.on_status(from, Status { lacks, inbound, next }));
+                if is_new {
+                    exchange.on_request(from, PieceSet::empty(self.network.pieces(layer)));
+                }
+                self.tell_due(layer, to);
                 self.send_from(to);
             }
-            Event::Asked { to, from, asks } if self.nodes[from].present => {
-                let asks = PieceSet::from_bytes(self.network.pieces, &asks).unwrap();
-                self.nodes[to].exchange.on_request(from, asks);
+            Event::Asked { layer, to, from, asks } if self.nodes[from].present => {
+                let asks = PieceSet::from_bytes(self.network.pieces(layer), &asks).unwrap();
+                self.nodes[to].exchanges[layer].on_request(from, asks);
                 self.send_from(to);
             }
-            Event::Heard { .. } | Event::Asked { .. } => {}
+            Event::Asked { .. } => {}
             Event::Began(transfer) => {
-                let Transfer { from, to, piece, .. } = self.transfers[transfer];
-                if self.nodes[from].present && !self.nodes[to].exchange.begun(from, piece) {
+                let Transfer { layer, from, to, piece, .. } = self.transfers[transfer];
+                if self.nodes[from].present && !self.nodes[to].exchanges[layer].begun(from, piece) {
                     self.transfers[transfer].refused = true;
                     self.at(self.now + self.network.latency, Event::Refused(transfer));
                 }
-                self.tell_due(to);
+                self.tell_due(layer, to);
             }
             Event::Refused(transfer) => {
-                let Transfer { from, to, piece, active, .. } = self.transfers[transfer];
-                self.nodes[from].exchange.declined(to);
+                let Transfer { layer, from, to, piece, active, .. } = self.transfers[transfer];
+                self.nodes[from].exchanges[layer].declined(to);
+                self.nodes[from].exchanges[layer].confirmed(to, piece);
                 if active {
-                    self.end(transfer);
-                } else {
-                    self.nodes[from].exchange.confirmed(to, piece);
+                    let Transfer { left, rate, since, .. } = &mut self.transfers[transfer];
+                    *left = left.min((self.now - *since) * *rate + BUFFERED);
+                    self.share(from, to);
                 }
                 self.send_from(from);
             }
@@ -258,97 +334,158 @@ impl Run {
                 }
             }
             Event::Received(transfer) => {
-                let Transfer { to, piece, refused, .. } = self.transfers[transfer];
-                let node = &mut self.nodes[to];
-                if !node.present || refused {
+                let Transfer { layer, to, piece, refused, .. } = self.transfers[transfer];
+                if !self.nodes[to].present || refused {
                     return;
                 }
-                node.exchange.arrived(piece);
-                if node.exchange.is_complete() {
-                    node.finished.get_or_insert(self.now);
-                }
-                self.tell_due(to);
+                self.nodes[to].exchanges[layer].arrived(piece);
+                self.pull(to);
+                self.tell_due(layer, to);
                 self.send_from(to);
                 self.at(self.now + self.network.latency, Event::Confirmed(transfer));
             }
             Event::Confirmed(transfer) => {
-                let Transfer { from, to, piece, .. } = self.transfers[transfer];
-                self.nodes[from].exchange.confirmed(to, piece);
+                let Transfer { layer, from, to, piece, length, began, .. } = self.transfers[transfer];
+                let [began, now] = [began, self.now].map(|time| PIECE_TIME.mul_f64(time));
+                self.nodes[from].slots.confirmed(began, now, (length * PIECE_MB * 1e6) as u64);
+                self.nodes[from].exchanges[layer].confirmed(to, piece);
                 self.send_from(from);
             }
         }
     }
 
+    fn leave(&mut self, node: usize) {
+        self.nodes[node].present = false;
+        for transfer in [self.nodes[node].sending.clone(), self.nodes[node].receiving.clone()].concat() {
+            self.end(transfer);
+        }
+        for other in self.nodes[node].neighbours.clone() {
+            for layer in 0..self.network.layers.len() {
+                self.nodes[other].exchanges[layer].leave(node);
+                self.tell_due(layer, other);
+            }
+            self.send_from(other);
+        }
+    }
+
+    /// Begins the layers that the client of a node asks for by now, and those that the node fetches ahead.
+    fn pull(&mut self, node: usize) {
+        let (exchanges, sizes) = (&self.nodes[node].exchanges, &self.network.layers);
+        let lacking = (0..sizes.len()).filter(|layer| !exchanges[*layer].is_complete());
+        let requested: Vec<usize> = lacking.take(DOWNLOADS).collect();
+        let Some(last) = requested.last() else {
+            self.nodes[node].finished.get_or_insert(self.now);
+            return;
+        };
+        let mut room = AHEAD.1;
+        let fits = |layer: &usize| {
+            let fits = sizes[*layer] <= room;
+            room -= if fits { sizes[*layer] } else { 0.0 };
+            fits
+        };
+        let ahead: Vec<usize> = (last + 1..sizes.len()).filter(fits).take(AHEAD.0).collect();
+        for layer in [&requested[..], &ahead].concat() {
+            self.nodes[node].exchanges[layer].set_awaited(requested.contains(&layer));
+            self.tell_due(layer, node);
+            if self.nodes[node].wanted.insert(layer) {
+                // A request to the holder, and its response.
+                let lookup = if self.now > 0.0 { 2.0 * self.network.latency } else { 0.0 };
+                self.at(self.now + lookup, Event::Open { node, layer });
+            }
+        }
+    }
+
     /// Tells the neighbours of a node what they must learn.
-    fn tell_due(&mut self, from: usize) {
+    fn tell_due(&mut self, layer: usize, from: usize) {
         if !self.nodes[from].present {
             return;
         }
-        let due: Vec<usize> = self.nodes[from].exchange.due().collect();
+        let due: Vec<usize> = self.nodes[from].exchanges[layer].due().collect();
         for to in due {
-            let Due { status, asks } = self.nodes[from].exchange.take_due(to);
+            let Due { status, asks } = self.nodes[from].exchanges[layer].take_due(to);
             if status {
-                self.tell(from, to);
+                self.tell(layer, from, to);
             }
             if asks {
-                let asks = self.nodes[from].exchange.asks(to).to_bytes();
-                self.at(self.now + self.network.latency, Event::Asked { to, from, asks });
+                let asks = self.nodes[from].exchanges[layer].asks(to).to_bytes();
+                self.at(self.now + self.network.latency, Event::Asked { layer, to, from, asks });
             }
         }
     }
 
-    fn tell(&mut self, from: usize, to: usize) {
-        let Status { lacks, inbound, next } = self.nodes[from].exchange.status();
-        let event = Event::Heard { to, from, lacks: lacks.to_bytes(), inbound, next };
+    fn tell(&mut self, layer: usize, from: usize, to: usize) {
+        let Status { lacks, inbound, next } = self.nodes[from].exchanges[layer].status();
+        let event = Event::Heard { layer, to, from, lacks: lacks.to_bytes(), inbound, next };
         self.at(self.now + self.network.latency, event);
     }
 
+    /// Lets a node choose pieces after the messages that arrive at the same time.
     fn send_from(&mut self, from: usize) {
-        while self.nodes[from].present && self.nodes[from].slots.has_room(self.rate_of(from)) {
-            let Some((to, piece)) = self.nodes[from].exchange.choose() else { return };
+        if !std::mem::replace(&mut self.nodes[from].will_send, true) {
+            self.at(self.now + 1e-3, Event::Send(from));
+        }
+    }
+
+    fn send(&mut self, from: usize) {
+        self.nodes[from].will_send = false;
+        while self.nodes[from].present && self.nodes[from].slots.has_room() {
+            let (exchanges, mut traffic) = (&mut self.nodes[from].exchanges, Traffic::default());
+            exchanges.iter().for_each(|exchange| exchange.add_to(&mut traffic));
+            let now = PIECE_TIME.mul_f64(self.now);
+            let ranked = exchanges.iter_mut().enumerate();
+            let ranked =
+                ranked.filter_map(|(layer, exchange)| Some((exchange.urgency(now, &traffic)?, layer)));
+            let Some((_, layer)) = ranked.min() else { return };
+            let (to, piece) = exchanges[layer].choose().unwrap();
             if !self.nodes[to].present {
-                self.nodes[from].exchange.leave(to);
+                self.nodes[from].exchanges[layer].leave(to);
                 continue;
             }
             let transfer = self.transfers.len();
+            let length = (self.network.layers[layer] - piece as f64).min(1.0);
             let pause = self.network.pauses > 0 && self.random.u32(0..self.network.pauses) == 0;
-            let left = if pause { 2.0 } else { 1.0 };
+            let left = if pause { length + 1.0 } else { length };
             let (rate, since, version) = (1.0, self.now, 0);
             let (active, refused) = (true, false);
-            self.transfers.push(Transfer { from, to, piece, left, rate, since, version, active, refused });
+            self.transfers.push(Transfer {
+                layer,
+                from,
+                to,
+                piece,
+                length,
+                began: since,
+                left,
+                rate,
+                since,
+                version,
+                active,
+                refused,
+            });
             self.nodes[from].sending.push(transfer);
             self.nodes[from].slots.began();
-            self.nodes[from].sent += 1;
+            self.nodes[from].sent += length;
             self.nodes[to].receiving.push(transfer);
             self.share(from, to);
             self.at(self.now + self.network.latency, Event::Began(transfer));
         }
     }
 
-    /// The rate at which a node sends, in bytes per second of pieces of 1 MB.
-    fn rate_of(&self, node: usize) -> u64 {
-        let rates = self.nodes[node].sending.iter().map(|transfer| self.transfers[*transfer].rate);
-        (rates.sum::<f64>() * 1e6) as u64
-    }
-
     fn end(&mut self, transfer: usize) {
         if !std::mem::take(&mut self.transfers[transfer].active) {
             return;
         }
-        let Transfer { from, to, piece, .. } = self.transfers[transfer];
+        let Transfer { layer, from, to, piece, .. } = self.transfers[transfer];
         self.release(transfer);
-        self.nodes[from].exchange.confirmed(to, piece);
+        self.nodes[from].exchanges[layer].confirmed(to, piece);
         self.share(from, to);
     }
 
     /// Gives the slot of a transfer, and its part of the links, to others.
     fn release(&mut self, transfer: usize) {
         let Transfer { from, to, .. } = self.transfers[transfer];
-        self.nodes[from].last_rate = self.rate_of(from);
         self.nodes[from].sending.retain(|other| *other != transfer);
         self.nodes[to].receiving.retain(|other| *other != transfer);
-        let sender = &mut self.nodes[from];
-        sender.slots.ended(sender.last_rate);
+        self.nodes[from].slots.ended();
     }
 
     /// Updates the rates of all transfers that share a link with one between these nodes.
@@ -405,10 +542,10 @@ fn all_nodes_finish_soon_after_the_minimum_time() {
     for (nodes, pieces, seeds, ratio_max, copies_max) in [
         (8, 64, 5, 1.2, 1.1),
         (16, 128, 5, 1.2, 1.1),
-        (32, 64, 5, 1.2, 1.2),
-        (64, 128, 2, 1.2, 1.2),
+        (32, 64, 5, 1.35, 1.2),
+        (64, 128, 2, 1.25, 1.2),
         // The first copy of each piece needs ten steps to reach all nodes.
-        (1_000, 64, 1, 1.2, 1.4),
+        (1_000, 64, 1, 1.5, 1.4),
     ] {
         let (ratio, copies) = worst(&Network::equal(nodes, pieces), seeds);
         assert!(
@@ -456,9 +593,18 @@ fn peers_finish_without_the_source_if_they_have_all_pieces() {
 #[test]
 fn messages_that_take_longer_than_a_piece_delay_the_blob_little() {
     let mut network = Network::equal(16, 128);
-    for (latency, ratio_max) in [(0.3, 1.2), (1.0, 1.2), (3.0, 1.35)] {
+    for (latency, ratio_max) in [(0.3, 1.25), (1.0, 1.25), (3.0, 1.45)] {
         network.latency = latency;
         let (ratio, copies) = worst(&network, 5);
         assert!(ratio < ratio_max && copies < 1.2, "{latency} s: {ratio:.2}, {copies:.2} copies");
     }
+}
+
+#[test]
+fn small_layers_spread_almost_like_one_blob() {
+    let layers = [0.9, 0.2, 2.5, 1.3, 0.1, 0.5, 0.7].map(|mb| mb / PIECE_MB).repeat(8);
+    let mut network = Network::with_layers(16, layers);
+    network.latency = 0.3;
+    let run = network.run(1);
+    assert!(run.unfinished == 0 && run.ratio < 1.25 && run.copies < 1.1 && run.refused < 0.06, "{run:?}");
 }

@@ -1,38 +1,57 @@
 //! How many pieces a node sends at the same time.
+//!
+//! Too few leave the uplink idle. Too many fill the queues of the links, so that messages come late and pieces are sent twice.
+//! Like TCP Vegas, a node compares the pieces that it delivers with the fastest recent one.
 
-/// The usual number of transfers. The receiver can pass a piece on sooner if that has the whole uplink.
-const SLOTS_USUAL: usize = 1;
+use std::time::Duration;
 
-/// The number of transfers until the rate of the uplink is known. A single one might stall.
-const SLOTS_FIRST: usize = 2;
+/// The transfers beyond those that do not slow each other down. They fill gaps, and find out whether the uplink has more room.
+const SPARE: usize = 2;
 
 /// The maximum number of transfers.
-pub const SLOTS_MAX: usize = 8;
+const SLOTS_MAX: usize = 8;
 
 /// The maximum number of further transfers to receivers that lag.
 const STUCK_MAX: usize = 4 * SLOTS_MAX;
 
-/// Part of the highest rate, in percent, below which the uplink has room for another transfer.
-const FILLED_PERCENT: u64 = 70;
+/// The limit is computed anew after this time, once as many pieces were confirmed as it allows.
+const WINDOW: Duration = Duration::from_millis(500);
+
+/// How long the fastest transfer is remembered. Its receiver may have had a faster link than those that are left.
+const FASTEST_FOR: Duration = Duration::from_secs(20);
 
 /// Decides whether a node may begin another transfer: as many as fill its uplink, which takes more if the receivers are
 /// slow.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug)]
 pub struct Slots {
     active: usize,
     /// Those of them whose receivers lag. They hardly use the uplink.
     stuck: usize,
-    /// The highest total rate so far, in bytes per second.
-    highest: u64,
+    limit: usize,
+    /// The highest rate of a single transfer in bytes per second, and when it ended.
+    fastest: (u64, Duration),
+    window: Option<Window>,
+}
+
+/// The pieces that were confirmed since a time.
+#[derive(Debug)]
+struct Window {
+    since: Duration,
+    pieces: usize,
+    bytes: u64,
+}
+
+impl Default for Slots {
+    fn default() -> Self {
+        Self { active: 0, stuck: 0, limit: SPARE, fastest: (0, Duration::ZERO), window: None }
+    }
 }
 
 impl Slots {
-    /// Whether another transfer may begin while the running ones have a total rate of `rate` bytes per second.
+    /// Whether another transfer may begin.
     #[must_use]
-    pub fn has_room(&self, rate: u64) -> bool {
-        let usual = if self.highest == 0 { SLOTS_FIRST } else { SLOTS_USUAL };
-        let active = self.active.saturating_sub(self.stuck);
-        active < usual || active < SLOTS_MAX && rate < self.highest / 100 * FILLED_PERCENT
+    pub fn has_room(&self) -> bool {
+        self.active.saturating_sub(self.stuck) < self.limit
     }
 
     /// Records the number of transfers to receivers that lag.
@@ -45,28 +64,79 @@ impl Slots {
         self.active += 1;
     }
 
-    /// Records that a transfer ended. The total rate before was `rate`.
-    pub fn ended(&mut self, rate: u64) {
+    /// Records that a transfer was written or given up.
+    pub fn ended(&mut self) {
         self.active = self.active.saturating_sub(1);
-        self.highest = self.highest.max(rate);
     }
+
+    /// Records that a piece of `bytes` was confirmed. Written bytes would not show the rate, since buffers take them at once.
+    pub fn confirmed(&mut self, began: Duration, now: Duration, bytes: u64) {
+        let own = rate(bytes, now.saturating_sub(began));
+        if own > self.fastest.0 || now >= self.fastest.1 + FASTEST_FOR {
+            self.fastest = (own, now);
+        }
+        let window = self.window.get_or_insert(Window { since: began, pieces: 0, bytes: 0 });
+        (window.pieces, window.bytes) = (window.pieces + 1, window.bytes + bytes);
+        let passed = now.saturating_sub(window.since);
+        if passed >= WINDOW && window.pieces >= self.limit {
+            let unhindered = rate(window.bytes, passed).div_ceil(self.fastest.0);
+            self.limit =
+                usize::try_from(unhindered).map_or(SLOTS_MAX, |count| (count + SPARE).min(SLOTS_MAX));
+            self.window = Some(Window { since: now, pieces: 0, bytes: 0 });
+        }
+    }
+}
+
+/// Bytes per second, at least one.
+fn rate(bytes: u64, time: Duration) -> u64 {
+    u64::try_from(u128::from(bytes) * 1_000_000 / time.as_micros().max(1)).unwrap_or(u64::MAX).max(1)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn slow_receivers_get_company() {
-        let mut slots = Slots::default();
-        for _ in 0..SLOTS_FIRST {
-            assert!(slots.has_room(0));
-            slots.began();
+    const PIECE: u64 = 1 << 18;
+
+    /// Sends as many pieces at once as are allowed, for so many rounds. Returns their number in the last round.
+    fn send(slots: &mut Slots, now: &mut Duration, rounds: usize, time_for: impl Fn(u32) -> Duration) -> u32 {
+        let mut count = 0;
+        for _ in 0..rounds {
+            count = 0;
+            while slots.has_room() {
+                slots.began();
+                count += 1;
+            }
+            let began = std::mem::replace(now, *now + time_for(count));
+            for _ in 0..count {
+                slots.ended();
+                slots.confirmed(began, *now, PIECE);
+            }
         }
-        assert!(!slots.has_room(0), "the uplink is not known yet");
-        slots.ended(1_000_000);
-        assert!(!slots.has_room(900_000) && slots.has_room(500_000));
-        (SLOTS_USUAL..SLOTS_MAX).for_each(|_| slots.began());
-        assert!(!slots.has_room(0));
+        count
+    }
+
+    #[test]
+    fn transfers_that_share_a_full_uplink_stay_few() {
+        let (mut slots, mut now) = (Slots::default(), Duration::from_millis(200));
+        slots.confirmed(Duration::ZERO, now, PIECE);
+        assert_eq!(send(&mut slots, &mut now, 10, |count| Duration::from_millis(200) * count), 3);
+    }
+
+    #[test]
+    fn slow_receivers_get_more_transfers_once_a_fast_one_is_forgotten() {
+        let (mut slots, mut now) = (Slots::default(), Duration::from_millis(10));
+        slots.confirmed(Duration::ZERO, now, PIECE);
+        assert_eq!(send(&mut slots, &mut now, 15, |_| Duration::from_secs(1)), 3);
+        assert_eq!(send(&mut slots, &mut now, 15, |_| Duration::from_secs(1)), 8);
+    }
+
+    #[test]
+    fn transfers_to_lagging_receivers_take_no_slot() {
+        let mut slots = Slots::default();
+        (0..SPARE).for_each(|_| slots.began());
+        assert!(!slots.has_room());
+        slots.set_stuck(1);
+        assert!(slots.has_room());
     }
 }

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_pieces::{Laggards, Slots};
+use dockless_pieces::{Laggards, Slots, Traffic};
 use dockless_rest::nodes::Transfer;
 use dockless_runtime::Lru;
 use dockless_transport::PeerStream;
@@ -52,9 +52,6 @@ const RELAYED_MAX: usize = 1_024;
 /// How long the pieces of an interrupted download are kept. Clients try again soon.
 const INTERRUPTED_KEPT: Duration = Duration::from_secs(3600);
 
-/// The time after which the upload rate is computed anew.
-const RATE_WINDOW: Duration = Duration::from_millis(250);
-
 /// The exchanges of a node.
 pub(crate) struct Pieces {
     peers: Arc<Peers>,
@@ -68,23 +65,14 @@ pub(crate) struct Pieces {
     /// Held while a file for pieces is opened, so that two downloads of a blob get the same one.
     opening: tokio::sync::Mutex<()>,
     links: Links,
-    uploads: Mutex<Uploads>,
+    /// The running uploads of all exchanges.
+    uploads: Mutex<Slots>,
     /// The bytes of all blobs that have arrived.
     arrived: AtomicU64,
     /// When the last piece of each blob arrived.
     relayed: Lru<Digest, Duration>,
     /// Blobs that this node fetches from an upstream registry for other members.
     fetched: Mutex<HashSet<Digest>>,
-}
-
-/// The running uploads of all exchanges.
-#[derive(Default)]
-struct Uploads {
-    slots: Slots,
-    sent: u64,
-    since: Duration,
-    /// Bytes per second in the last window.
-    rate: u64,
 }
 
 impl Pieces {
@@ -134,7 +122,7 @@ impl Pieces {
         self.blobs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn uploads(&self) -> MutexGuard<'_, Uploads> {
+    fn uploads(&self) -> MutexGuard<'_, Slots> {
         self.uploads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -184,14 +172,15 @@ impl Pieces {
     fn send_more(&self) {
         let now = self.peers.runtime.clock.monotonic();
         let mut uploads = self.uploads();
-        while uploads.has_room(now) {
+        while uploads.has_room() {
             let blobs: Vec<_> = self.blobs().values().filter_map(Weak::upgrade).collect();
-            let unconfirmed: usize = blobs.iter().map(|blob| blob.unconfirmed()).sum();
-            let ranked = blobs.iter().filter_map(|blob| Some((blob.rank(now, unconfirmed)?, blob)));
+            let mut traffic = Traffic::default();
+            blobs.iter().for_each(|blob| blob.add_to(&mut traffic));
+            let ranked = blobs.iter().filter_map(|blob| Some((blob.urgency(now, &traffic)?, blob)));
             let Some((_, first)) = ranked.min_by_key(|(rank, _)| *rank) else { return };
             if first.send_next() {
-                uploads.slots.began();
-                uploads.slots.set_stuck(blobs.iter().map(|blob| blob.stuck_uploads()).sum());
+                uploads.began();
+                uploads.set_stuck(blobs.iter().map(|blob| blob.stuck_uploads()).sum());
             }
         }
     }
@@ -202,37 +191,6 @@ impl Pieces {
         blobs.iter().map(|blob| blob.progress(&name)).collect()
     }
 
-    /// Counts bytes that were sent.
-    fn sent(&self, bytes: usize) {
-        self.uploads().sent += bytes as u64;
-    }
-
-    /// An upload has ended.
-    fn upload_ended(&self) {
-        let mut uploads = self.uploads();
-        let rate = uploads.rate(self.peers.runtime.clock.monotonic());
-        uploads.slots.ended(rate);
-    }
-}
-
-impl Uploads {
-    fn has_room(&mut self, now: Duration) -> bool {
-        let rate = self.rate(now);
-        self.slots.has_room(rate)
-    }
-
-    fn rate(&mut self, now: Duration) -> u64 {
-        let passed = now.saturating_sub(self.since);
-        if passed >= RATE_WINDOW {
-            let millis = u64::try_from(passed.as_millis()).unwrap_or(u64::MAX);
-            self.rate = self.sent.saturating_mul(1_000) / millis.max(1);
-            (self.sent, self.since) = (0, now);
-        }
-        self.rate
-    }
-}
-
-impl Pieces {
     /// The exchange of a blob that another member may read: a running one, or a new one of a stored blob.
     async fn blob_for(
         self: &Arc<Self>,

@@ -45,6 +45,18 @@ impl<P: Copy + Ord> Exchange<P> {
         }
     }
 
+    /// Asks another neighbour for each missing piece that several can forward, because the asked one is busy or withholds it.
+    /// Unlike [`Exchange::ask_all`], that causes at most one duplicate.
+    pub fn ask_another(&mut self) {
+        for piece in 0..self.have.length() {
+            let Some(asked) = self.asked[piece].filter(|_| self.is_missing(piece)) else { continue };
+            let others: Vec<P> = self.forwarders(piece).filter(|other| *other != asked).collect();
+            if let Some(other) = self.random.choice(others) {
+                self.ask(piece, Some(other));
+            }
+        }
+    }
+
     fn ask(&mut self, piece: usize, neighbour: Option<P>) {
         let before = std::mem::replace(&mut self.asked[piece], neighbour);
         if before != neighbour {

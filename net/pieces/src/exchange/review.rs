@@ -126,7 +126,7 @@ impl<P: Copy + Ord> Exchange<P> {
     }
 
     /// The neighbours that have received a piece, and can be expected to pass it on.
-    fn forwarders(&self, piece: usize) -> impl Iterator<Item = P> {
+    pub(super) fn forwarders(&self, piece: usize) -> impl Iterator<Item = P> {
         self.timely_holders(piece).filter(|holder| !self.neighbours[holder].is_source)
     }
 

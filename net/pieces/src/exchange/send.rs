@@ -1,7 +1,10 @@
 //! Chooses the next piece to send and its receiver, and tracks it until it is confirmed.
 
+use std::time::Duration;
+
 use super::{Exchange, INBOUND_MAX, Neighbour};
 use crate::piece_set::PieceSet;
+use crate::traffic::Traffic;
 
 /// The number of pieces that are on their way to one neighbour. The second one keeps the link busy until the first one is
 /// confirmed.
@@ -25,6 +28,16 @@ pub(super) const LOW_LATENCY_UNCONFIRMED_MAX: usize = 3;
 
 /// A neighbour that receives fewer pieces than this also gets pieces that it asked other nodes for, because those are busy.
 pub(super) const IDLE_INBOUND_MAX: usize = 2;
+
+/// That holds only while it lacks at most so many pieces of all blobs. With more, each of its neighbours is asked for some, and
+/// unrequested pieces would mostly be duplicates.
+pub(super) const LAST_PIECES: usize = 4;
+
+/// A blob whose pieces have given way to others for this long sends the next one, so that no transfer stands still.
+pub(super) const PASSED_OVER_MAX: Duration = Duration::from_secs(1);
+
+/// The same for a piece that others can send. Many small layers would otherwise fill the link of a source with repetitions.
+pub(super) const DISPENSABLE_PASSED_OVER_MAX: Duration = Duration::from_secs(8);
 
 /// A neighbour that declined so many pieces gets only those that it asks for. It excludes nodes that send it too many others.
 pub(super) const DECLINED_MAX: usize = 2;
@@ -53,10 +66,11 @@ struct Rank {
     group: usize,
 }
 
-/// How busy a receiver is.
+/// How busy a receiver is, with all blobs.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Load {
-    /// The pieces that it got from this node, in steps of [`AHEAD_PIECES`].
+    /// The pieces that it got from this node, in steps of [`AHEAD_PIECES`]. A source counts each: whoever gets a first copy is
+    /// asked for it by all others.
     ahead: usize,
     /// The pieces in flight to it from all nodes; zero if its status may be stale.
     inbound: usize,
@@ -64,18 +78,18 @@ struct Load {
 
 /// The piece that an exchange would send next.
 #[derive(Clone, Copy, Debug)]
-pub struct Choice<P> {
-    /// The receiver.
-    pub to: P,
-    /// The piece.
-    pub piece: usize,
+pub(super) struct Choice<P> {
+    to: P,
+    pub(super) piece: usize,
     /// Decides between the choices of several blobs.
-    pub urgency: Urgency,
+    pub(super) urgency: Urgency,
 }
 
 /// The rank of a piece among those of other blobs. Fields are compared in order, and the lowest is sent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Urgency {
+    /// The blob has not been passed over for long.
+    had_turn: bool,
     /// No client has waited long for the piece, or others can send it.
     can_wait: bool,
     /// Others can send it as well: a source has sent it before, or the receiver asked another node.
@@ -101,14 +115,29 @@ impl<P: Copy + Ord> Exchange<P> {
     }
 
     /// The pieces that were sent and are not confirmed.
-    #[must_use]
-    pub fn unconfirmed(&self) -> usize {
+    fn unconfirmed(&self) -> usize {
         self.neighbours.values().map(|neighbour| neighbour.unconfirmed).sum()
     }
 
-    /// Records the same number for all exchanges of this node together, since they share its link.
-    pub fn set_unconfirmed_in_all(&mut self, all: usize) {
-        self.unconfirmed_elsewhere = all.saturating_sub(self.unconfirmed());
+    /// Adds the transfers of this blob to those of the others.
+    pub fn add_to(&self, traffic: &mut Traffic<P>) {
+        traffic.unconfirmed += self.unconfirmed();
+        self.neighbours.iter().for_each(|(node, neighbour)| traffic.add(*node, neighbour.flow()));
+    }
+
+    /// The rank of the next piece among those of other blobs; `None` if there is none. `traffic` is that of all blobs, and
+    /// also guides the next [`Exchange::choose`].
+    pub fn urgency(&mut self, now: Duration, traffic: &Traffic<P>) -> Option<Urgency> {
+        self.unconfirmed_elsewhere = traffic.unconfirmed.saturating_sub(self.unconfirmed());
+        for (node, neighbour) in &mut self.neighbours {
+            neighbour.elsewhere = traffic.without(node, neighbour.flow());
+        }
+        let Some(Choice { urgency, .. }) = self.propose() else {
+            self.ready_since = None;
+            return None;
+        };
+        let limit = if urgency.is_dispensable { DISPENSABLE_PASSED_OVER_MAX } else { PASSED_OVER_MAX };
+        Some(Urgency { had_turn: now < *self.ready_since.get_or_insert(now) + limit, ..urgency })
     }
 
     /// Whether messages are quick compared with pieces.
@@ -118,6 +147,7 @@ impl<P: Copy + Ord> Exchange<P> {
 
     /// Chooses the next piece to send, and to whom. The caller must then send it and call [`Exchange::confirmed`].
     pub fn choose(&mut self) -> Option<(P, usize)> {
+        self.ready_since = None;
         let Choice { to, piece, .. } = self.propose()?;
         self.sent[piece] = self.sent[piece].saturating_add(1);
         if let Some(neighbour) = self.neighbours.get_mut(&to) {
@@ -131,7 +161,7 @@ impl<P: Copy + Ord> Exchange<P> {
     }
 
     /// What [`Exchange::choose`] would choose, or an equal piece.
-    pub fn propose(&mut self) -> Option<Choice<P>> {
+    pub(super) fn propose(&mut self) -> Option<Choice<P>> {
         let waiting = |neighbour: &Neighbour| {
             neighbour.unconfirmed < UNCONFIRMED_MAX && neighbour.status.inbound < INBOUND_MAX
         };
@@ -142,13 +172,16 @@ impl<P: Copy + Ord> Exchange<P> {
         for (to, neighbour) in self.neighbours.iter().filter(|(_, neighbour)| waiting(neighbour)) {
             let held = self.have.length() - neighbour.status.lacks.count();
             let progress = held * PROGRESS_STEPS / self.have.length().max(1);
-            let inbound = if has_low_latency { neighbour.status.inbound } else { 0 };
-            let load = Load { ahead: neighbour.sent / AHEAD_PIECES, inbound };
+            let all = neighbour.flow().plus(neighbour.elsewhere);
+            let inbound = if has_low_latency { all.inbound } else { 0 };
+            let load =
+                Load { ahead: if self.is_source { all.sent } else { all.sent / AHEAD_PIECES }, inbound };
             // A source is spared: others can send most of what its neighbours lack.
             let may_send_unasked = has_low_latency
                 && !self.is_source
                 && neighbour.unconfirmed == 0
                 && inbound < IDLE_INBOUND_MAX
+                && all.missing <= LAST_PIECES
                 && neighbour.declined < DECLINED_MAX;
             for piece in neighbour.status.lacks.intersection(&self.have).iter() {
                 let is_asked = neighbour.asks.as_ref().is_none_or(|asks| asks.contains(piece));
@@ -183,6 +216,7 @@ impl<P: Copy + Ord> Exchange<P> {
         let (rank, to, piece) = best?;
         let status = &self.neighbours.get(&to)?.status;
         let urgency = Urgency {
+            had_turn: true,
             can_wait: rank.can_wait,
             is_dispensable: rank.is_unrequested || rank.is_dead_end || self.is_source && rank.times_sent > 0,
             is_background: status.next >= self.have.length(),

@@ -1,7 +1,11 @@
 //! The decisions of a single node.
 
-use super::send::{AHEAD_PIECES, DECLINED_MAX, GROUP_PIECES, IDLE_INBOUND_MAX, LOW_LATENCY_UNCONFIRMED_MAX};
+use super::send::{
+    AHEAD_PIECES, DECLINED_MAX, DISPENSABLE_PASSED_OVER_MAX, GROUP_PIECES, IDLE_INBOUND_MAX, LAST_PIECES,
+    LOW_LATENCY_UNCONFIRMED_MAX, PASSED_OVER_MAX,
+};
 use super::*;
+use crate::Traffic;
 
 fn status(lacks: &[usize], inbound: usize, next: usize) -> Status {
     let mut set = PieceSet::empty(8);
@@ -242,7 +246,7 @@ fn an_idle_neighbour_gets_pieces_that_it_asks_others_for() {
     let mut first = PieceSet::empty(8);
     (0..4).for_each(|piece| _ = first.insert(piece));
     let asks_nothing = |exchange: &mut Exchange<char>, inbound: usize| {
-        exchange.on_status('a', status(&[0, 1, 2, 3, 5], inbound, 0));
+        exchange.on_status('a', status(&[0, 1, 2, 5], inbound, 0));
         exchange.on_request('a', PieceSet::empty(8));
     };
     let mut exchange = Exchange::new(first, 1);
@@ -300,4 +304,67 @@ fn a_member_that_has_just_received_a_blob_is_asked_instead_of_its_source() {
         node.on_status(neighbour, Status { lacks: PieceSet::empty(8), inbound: 0, next: 0 });
     }
     assert_eq!([1, 2, 3].map(|neighbour| node.asks(neighbour).count()), [0, 8, 0]);
+}
+
+/// The urgency of each of these blobs beside the others.
+fn urgencies<P: Copy + Ord>(blobs: &mut [Exchange<P>], now: Duration) -> Vec<Option<Urgency>> {
+    let mut traffic = Traffic::default();
+    blobs.iter().for_each(|blob| blob.add_to(&mut traffic));
+    blobs.iter_mut().map(|blob| blob.urgency(now, &traffic)).collect()
+}
+
+#[test]
+fn a_source_spreads_the_first_copies_of_small_layers_evenly() {
+    let mut layers = [(); 6].map(|()| source_of(1, 0));
+    let mut sent = [0; 2];
+    for layer in 0..layers.len() {
+        urgencies(&mut layers, Duration::ZERO);
+        sent[usize::from(layers[layer].choose().unwrap().0)] += 1;
+        assert!(sent[0].max(sent[1]) <= layer / 2 + 1, "{sent:?}");
+    }
+}
+
+#[test]
+fn a_neighbour_that_needs_other_layers_gets_only_what_it_asks_for() {
+    for (missing, inbound, is_idle) in [(LAST_PIECES - 1, 0, true), (LAST_PIECES, 0, false), (0, 2, false)] {
+        let mut layers = [1, 2].map(|seed| Exchange::new(PieceSet::empty(8), seed));
+        layers[0].arrived(0);
+        layers[0].on_status('a', status(&[0], 0, 0));
+        layers[0].on_request('a', PieceSet::empty(8));
+        layers[1].on_status('a', status(&Vec::from_iter(0..missing), inbound, 0));
+        assert_eq!(urgencies(&mut layers, Duration::ZERO)[0].is_some(), is_idle, "{missing}, {inbound}");
+    }
+}
+
+#[test]
+fn a_blob_that_is_passed_over_gets_its_turn_and_a_repetition_much_later() {
+    for (is_repetition, limit) in [(false, PASSED_OVER_MAX), (true, DISPENSABLE_PASSED_OVER_MAX)] {
+        let mut blobs = [source_of(1, 1), source_of(100, 0)];
+        if is_repetition {
+            blobs[0].choose().unwrap();
+        }
+        for (now, has_turn) in [(Duration::ZERO, false), (limit.mul_f64(0.9), false), (limit, true)] {
+            // The other blob has just sent a piece.
+            blobs[1] = source_of(100, 0);
+            let urgencies = urgencies(&mut blobs, now);
+            assert_eq!(urgencies[0].unwrap() < urgencies[1].unwrap(), has_turn, "{now:?} of {limit:?}");
+        }
+        blobs[0].choose().unwrap();
+        let after = urgencies(&mut blobs, limit);
+        assert!(after[0].is_none_or(|urgency| urgency > after[1].unwrap()), "it has had its turn");
+    }
+}
+
+#[test]
+fn a_late_piece_is_asked_of_one_other_neighbour_and_not_of_the_source() {
+    let mut exchange = Exchange::new(PieceSet::empty(8), 1);
+    exchange.on_status('s', status(&[], 0, 0));
+    exchange.on_status('a', status(&[2, 3, 4, 5, 6, 7], 0, 0));
+    exchange.on_status('b', status(&[1, 2, 3, 4, 5, 6, 7], 0, 0));
+    let before = asked(&exchange, 0);
+    exchange.ask_another();
+    assert_eq!(
+        [0, 1, 2].map(|piece| asked(&exchange, piece)),
+        ["ab".replace(&before, ""), "a".into(), "s".into()]
+    );
 }

@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
+use dockless_pieces::Exchange;
 use dockless_registry::ArrivingFile;
 use dockless_runtime::{Priority, timeout};
 use dockless_store::{BlobRead, READ_BYTES_MAX, StoreError, VerifiedFile, piece_bytes};
@@ -278,9 +279,11 @@ impl PieceDownload {
             }
             // Before the first bytes, members are busy with others, or have no pieces yet. While other blobs arrive, this
             // one probably waits for its turn.
-            let has_stopped = before > self.began.1 && (!others_arrive || waited > PROGRESS_WITHIN / 2);
-            if has_stopped || waited > TURN_WITHIN / 3 {
+            let has_begun = before > self.began.1;
+            if has_begun && !others_arrive || waited > TURN_WITHIN / 3 {
                 self.blob.ask_all();
+            } else if has_begun && waited > PROGRESS_WITHIN / 2 {
+                self.blob.review(Exchange::ask_another);
             }
             // Members that had no pieces before may have some now.
             self.connect();

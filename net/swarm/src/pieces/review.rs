@@ -67,7 +67,7 @@ impl Pieces {
         let lags = |node| self.peers.silence(&node) >= SILENT_AFTER || self.laggards().lags(now, node);
         blobs.iter().for_each(|blob| blob.review(|exchange| exchange.avoid(lags)));
         let stuck = blobs.iter().map(|blob| blob.stuck_uploads()).sum();
-        self.uploads().slots.set_stuck(stuck);
+        self.uploads().set_stuck(stuck);
         self.send_more();
     }
 }

@@ -80,7 +80,7 @@ impl SharedBlob {
         Neighbour { ends: Ends { input: read, output: write }, abilities }: Neighbour,
     ) {
         let Some((commands, received, replaced)) = self.join(node, initiator, abilities) else { return };
-        (0..replaced).for_each(|_| pieces.upload_ended());
+        (0..replaced).for_each(|_| pieces.uploads().ended());
         let connection = Connection {
             pieces: pieces.clone(),
             blob: self.clone(),
@@ -101,7 +101,7 @@ impl SharedBlob {
             tracing::warn!(digest = %self.digest, ?node, "a member sent corrupt pieces or ignored cancellations; it is excluded from this exchange");
         }
         for _ in 0..self.leave(node, &commands, lied) {
-            pieces.upload_ended();
+            pieces.uploads().ended();
         }
         pieces.send_more();
     }
@@ -199,8 +199,9 @@ impl Connection {
                 Message::Done(piece) => {
                     let sent_at = lock(&self.sent_at).remove(&piece);
                     if let Some(sent_at) = sent_at {
-                        let bytes = self.blob.length_of(piece) as u64;
-                        self.pieces.laggards().transferred(bytes, self.now() - sent_at);
+                        let (now, bytes) = (self.now(), self.blob.length_of(piece) as u64);
+                        self.pieces.laggards().transferred(bytes, now - sent_at);
+                        self.pieces.uploads().confirmed(sent_at, now, bytes);
                     }
                     self.confirmed(piece);
                 }
@@ -250,7 +251,7 @@ impl Connection {
                 *self.current() = Current { piece: Some(piece), cancelled: false };
                 self.send(piece, &mut write, &mut commands, &mut waiting).await?;
                 if self.blob.written(self.node, &self.commands) {
-                    self.pieces.upload_ended();
+                    self.pieces.uploads().ended();
                 }
                 if std::mem::take(&mut *self.current()).cancelled {
                     self.blob.confirmed(self.node, &self.commands, piece);
@@ -304,7 +305,6 @@ impl Connection {
             // A member that does not read must not keep a slot for uploads.
             self.within(STALL_MAX, write.write(&mut waiting.bytes)).await?;
             offset += block.len();
-            self.pieces.sent(block.len());
             self.blob.count_sent(self.node, block.len());
             self.collect(commands, waiting)?;
         }

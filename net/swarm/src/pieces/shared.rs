@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_pieces::{Due, Exchange, Message, PieceSet, Status, Urgency};
+use dockless_pieces::{Due, Exchange, Message, PieceSet, Status, Traffic, Urgency};
 use dockless_rest::nodes::Transfer;
 use dockless_runtime::timeout;
 use dockless_store::{Blob, BlobRead, ChainList, READ_BYTES_MAX, VerifiedFile, piece_bytes, piece_length};
@@ -22,9 +22,6 @@ const COMMANDS_MAX: usize = 1_024;
 
 /// How long a piece waits for a list to verify it with.
 const LISTED_WITHIN: Duration = Duration::from_secs(10);
-
-/// A blob whose pieces have given way to others for this long sends the next one, so that no transfer stands still.
-const PASSED_OVER_MAX: Duration = Duration::from_secs(1);
 
 /// What another member understands.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,8 +73,6 @@ struct State {
     /// The lists that other nodes sent. That of the majority is used.
     lists: HashMap<NodeId, Vec<[u8; 32]>>,
     sessions: BTreeMap<NodeId, Session>,
-    /// Since when a piece could be sent.
-    ready_since: Option<Duration>,
     /// Nodes to which connections are being opened.
     opening: BTreeSet<NodeId>,
     /// Nodes that sent wrong pieces.
@@ -174,7 +169,6 @@ impl SharedBlob {
             was_list_replaced: false,
             lists: HashMap::new(),
             sessions: BTreeMap::new(),
-            ready_since: None,
             opening: BTreeSet::new(),
             banned: BTreeSet::new(),
             received: BTreeMap::new(),
@@ -483,28 +477,19 @@ impl SharedBlob {
         state.exchange.arrived(piece);
     }
 
-    /// The pieces that were sent and are not confirmed.
-    pub(super) fn unconfirmed(&self) -> usize {
-        self.state().exchange.unconfirmed()
+    /// See [`Exchange::add_to`].
+    pub(super) fn add_to(&self, traffic: &mut Traffic<NodeId>) {
+        self.state().exchange.add_to(traffic);
     }
 
-    /// The rank of the next piece among those of other blobs, the lowest first; `None` if there is none. `unconfirmed` counts
-    /// the pieces of all blobs.
-    pub(super) fn rank(&self, now: Duration, unconfirmed: usize) -> Option<(bool, Urgency)> {
-        let mut state = self.state();
-        state.exchange.set_unconfirmed_in_all(unconfirmed);
-        let Some(choice) = state.exchange.propose() else {
-            state.ready_since = None;
-            return None;
-        };
-        let can_wait = now < *state.ready_since.get_or_insert(now) + PASSED_OVER_MAX;
-        Some((can_wait, choice.urgency))
+    /// See [`Exchange::urgency`].
+    pub(super) fn urgency(&self, now: Duration, traffic: &Traffic<NodeId>) -> Option<Urgency> {
+        self.state().exchange.urgency(now, traffic)
     }
 
     /// Chooses a piece to send and passes it to its connection. Returns `false` if there is none.
     pub(super) fn send_next(&self) -> bool {
         let mut state = self.state();
-        state.ready_since = None;
         while let Some((node, piece)) = state.exchange.choose() {
             match state.sessions.get_mut(&node) {
                 Some(session) if session.commands.try_send(Command::Send(piece)).is_ok() => {
@@ -831,20 +816,6 @@ mod tests {
         assert!(blob.on_status(node, Status { lacks: PieceSet::full(PIECES), inbound: 3, next: 0 }));
         assert!(!blob.send_next());
         assert!(blob.on_request(node, PieceSet::full(PIECES)) && blob.send_next());
-    }
-
-    #[test]
-    fn a_blob_that_was_passed_over_for_long_comes_first() {
-        let [background, awaited] = [PIECES, 0].map(|next| {
-            let (blob, node) = (half_a_blob(), NodeId([5; 32]));
-            let joined = blob.join(node, node, Abilities::Asks);
-            assert!(blob.on_status(node, Status { lacks: PieceSet::full(PIECES), inbound: 0, next }));
-            (blob, joined)
-        });
-        let is_first = |now| background.0.rank(now, 0).unwrap() < awaited.0.rank(now, 0).unwrap();
-        assert!(!is_first(Duration::ZERO) && awaited.0.send_next());
-        assert!(is_first(PASSED_OVER_MAX) && background.0.send_next());
-        assert!(!is_first(PASSED_OVER_MAX));
     }
 
     #[test]
