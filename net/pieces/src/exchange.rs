@@ -91,7 +91,7 @@ struct Neighbour {
     /// The number of pieces that were sent to it, and of those that were not confirmed.
     sent: usize,
     unconfirmed: usize,
-    /// Its pieces of other blobs.
+    /// Its piece counts in the exchanges of other blobs.
     elsewhere: Flow,
     /// The number of pieces that it did not want.
     declined: usize,
@@ -104,7 +104,7 @@ struct Neighbour {
 }
 
 impl Neighbour {
-    /// Its pieces of this blob.
+    /// Its piece counts in this exchange.
     fn flow(&self) -> Flow {
         Flow { missing: self.status.lacks.count(), inbound: self.status.inbound, sent: self.sent }
     }

@@ -16,8 +16,9 @@ const NEIGHBOURS: usize = 16;
 /// The time of one piece on a link of rate 1, in nanoseconds of simulated time.
 const PIECE_NS: f64 = 1e9;
 
-/// The size of a piece, and the real time that one of those seconds stands for: that of a piece at 13 Mbit/s.
 const PIECE_MB: f64 = 0.262_144;
+
+/// The real time of one simulated second: a piece at 13 Mbit/s.
 const PIECE_TIME: Duration = Duration::from_millis(160);
 
 /// The part of a piece that is in the buffers of its connection, and is sent although the piece was cancelled.

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-/// The transfers beyond those that do not slow each other down. They fill gaps, and find out whether the uplink has more room.
+/// Transfers beyond the number that fills the uplink. They cover pauses and probe for more bandwidth.
 const SPARE: usize = 2;
 
 /// The maximum number of transfers.

@@ -29,8 +29,8 @@ pub(super) const LOW_LATENCY_UNCONFIRMED_MAX: usize = 3;
 /// A neighbour that receives fewer pieces than this also gets pieces that it asked other nodes for, because those are busy.
 pub(super) const IDLE_INBOUND_MAX: usize = 2;
 
-/// That holds only while it lacks at most so many pieces of all blobs. With more, each of its neighbours is asked for some, and
-/// unrequested pieces would mostly be duplicates.
+/// Unrequested pieces go only to a neighbour that lacks at most so many pieces of all blobs (the endgame). Earlier, most of
+/// them would be duplicates.
 pub(super) const LAST_PIECES: usize = 4;
 
 /// A blob whose pieces have given way to others for this long sends the next one, so that no transfer stands still.
@@ -69,8 +69,8 @@ struct Rank {
 /// How busy a receiver is, with all blobs.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Load {
-    /// The pieces that it got from this node, in steps of [`AHEAD_PIECES`]. A source counts each: whoever gets a first copy is
-    /// asked for it by all others.
+    /// The pieces that it got from this node, in steps of [`AHEAD_PIECES`]. A source counts single pieces, because the
+    /// receiver of a first copy must forward it to all others.
     ahead: usize,
     /// The pieces in flight to it from all nodes; zero if its status may be stale.
     inbound: usize,
