@@ -65,7 +65,6 @@ mod version;
 mod volume;
 
 use std::path::PathBuf;
-use std::process::ExitCode;
 
 use admin_client::AdminClient;
 use admin_client::remote::Remote;
@@ -363,8 +362,8 @@ fn path_value(path: &std::path::Path) -> Result<toml::Value, Failure> {
     Ok(toml::Value::String(text.to_owned()))
 }
 
-/// Runs the command that was given on the command line.
-pub(crate) fn run() -> ExitCode {
+/// Runs the command that was given on the command line, and returns its exit code.
+pub(crate) fn run() -> u8 {
     let mut definition = command();
     let matches = definition.get_matches_mut();
     let Cli { remote, command } = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
@@ -376,10 +375,10 @@ pub(crate) fn run() -> ExitCode {
         addresses::check(&definition, &matches).and_then(|()| dispatch(command))
     };
     match done {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(()) => 0,
         Err(failure) => {
             output::failure(&failure);
-            failure.code()
+            failure.exit as u8
         }
     }
 }

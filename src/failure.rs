@@ -1,7 +1,5 @@
 //! Errors of commands: an exit code, a message and a hint.
 
-use std::process::ExitCode;
-
 use dockless_oci::target::{NotARepository, TargetError};
 
 use crate::config::ConfigError;
@@ -45,11 +43,6 @@ impl Failure {
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
-    }
-
-    /// The exit code of the process.
-    pub(crate) fn code(&self) -> ExitCode {
-        ExitCode::from(self.exit as u8)
     }
 }
 

@@ -4,6 +4,7 @@ mod allocator;
 mod cli;
 mod config;
 mod encryption;
+mod exit;
 mod failure;
 mod kubernetes;
 mod node;
@@ -12,11 +13,9 @@ mod output;
 mod processes;
 mod telemetry;
 
-use std::process::ExitCode;
-
-fn main() -> ExitCode {
+fn main() {
     // Must be the first step, because all TLS connections use this provider. The only possible error is that one is
     // already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    cli::run()
+    exit::immediately(cli::run())
 }

@@ -419,6 +419,6 @@ impl ShareVolume {
             Failure::failed(format!("cannot share {}: {error}", self.directory.display()))
         })?;
         // Dropping the runtime would wait for the threads of the node's idle connections.
-        std::process::exit(0)
+        crate::exit::immediately(0)
     }
 }

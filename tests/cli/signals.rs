@@ -107,3 +107,16 @@ fn the_stop_command_ends_the_node_and_waits_for_that() {
     let _ = node.stderr_line("stopped");
     on(&node.data(), &["stop"]).expect(4);
 }
+
+/// The loader of glibc reports the handlers that it calls. The crash that they cause needs a rare timing.
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+#[test]
+fn no_exit_handler_runs_beside_the_threads_of_a_node() {
+    let directory = tempfile::tempdir().unwrap();
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let (data, address) = (directory.path().to_str().unwrap(), taken.local_addr().unwrap().to_string());
+    let ended = super::run_with(&[("LD_DEBUG", "files")], &["serve", "--data", data, "--listen", &address]);
+    let ended = ended.expect(1);
+    ended.assert_stderr("calling init");
+    assert!(!ended.stderr.contains("calling fini"), "{}", ended.stderr);
+}
