@@ -7,15 +7,16 @@ use std::time::Duration;
 
 use dockless_runtime::Clock as _;
 use dockless_runtime::clock::real::RealClock;
-use dockless_testkit::process::{Options, binary};
+use dockless_testkit::process::{Options, binary, free_port};
 use dockless_testkit::{Client, Image, ImageBuilder, Process};
 use tempfile::TempDir;
 
 use crate::inside::layout::GREETING;
 use crate::inside::tool::{ToolOutput, contains_all};
 use crate::inside::{Dockerd, Node, Sandbox};
+use crate::swarm::members::{connected, environment, received_in_all, until};
 
-/// What a loaded machine may need until the node notices that there is sandbox.
+/// What a loaded machine may need until the node notices that there is room.
 const LIMIT: Duration = Duration::from_secs(60);
 
 struct SmallDisk(Arc<TempDir>);
@@ -201,6 +202,39 @@ fn docker_and_podman_say_what_is_full_and_push_again_when_there_is_room() {
     }
     fill(&disk, 0);
     engines.pull(&names("large"));
+}
+
+#[test]
+fn a_rollout_reaches_all_members_although_the_disk_of_one_fills() {
+    let first = free_port();
+    let options = |port: u16, (name, value): (&str, &str)| {
+        let mut environment = environment(port, first);
+        environment.push((name.to_owned(), value.to_owned()));
+        Options { environment, ..Options::default() }
+    };
+    let (disk, reserve) = (SmallDisk::new("128m"), ("DOCKLESS_STORAGE_RESERVE", "1MiB"));
+    let source = Node::with(&options(first, ("DOCKLESS_SWARM_UPLOAD_LIMIT", "4MiB")));
+    let pullers = [
+        Node::within(disk.0.clone(), &options(free_port(), reserve)),
+        Node::with(&options(free_port(), reserve)),
+    ];
+    until("the members are connected", || pullers.iter().all(|node| connected(node) == 2));
+    // The disk fills during the first layer, and is full before the second.
+    let image = ImageBuilder::new(1).layers(2, 12 << 20).build();
+    source.block_on(source.client().push_image("app", Some("v1"), &image));
+    std::thread::scope(|scope| {
+        for node in &pullers {
+            scope.spawn(|| {
+                node.get("/v2/app/manifests/v1").expect(200);
+                node.block_on(pull(node.client(), &image));
+            });
+        }
+        until("pieces arrive", || received_in_all(&pullers[0]) > 1 << 20);
+        // Unlike `fill`, this cannot fail because the node writes at the same time.
+        let mut other = std::fs::File::create(disk.0.path().join("other")).unwrap();
+        let error = std::io::copy(&mut std::io::repeat(1), &mut other).unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
+    });
 }
 
 /// Leaves only so many bytes of a disk free.

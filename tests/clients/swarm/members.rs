@@ -29,17 +29,8 @@ impl Swarm {
     #[track_caller]
     pub(super) fn with(arguments: &[Vec<String>]) -> Self {
         let first = free_port();
-        let secret = u8::try_from(first % 251).unwrap();
-        let token = Token::new(Secret([secret; 32]), vec![format!("127.0.0.1:{first}")]).to_string();
         let node = |(number, arguments): (usize, &Vec<String>)| {
-            let port = if number == 0 { first } else { free_port() };
-            let environment = [
-                ("DOCKLESS_SWARM_TOKEN", token.clone()),
-                ("DOCKLESS_SWARM_LISTEN", format!("127.0.0.1:{port}")),
-                ("DOCKLESS_SWARM_MDNS", "false".to_owned()),
-                ("DOCKLESS_SWARM_COPIES", "1".to_owned()),
-            ];
-            let environment = environment.map(|(name, value)| (name.to_owned(), value)).to_vec();
+            let environment = environment(if number == 0 { first } else { free_port() }, first);
             Node::with(&Options { arguments: arguments.clone(), environment, port: None })
         };
         let swarm = Self(arguments.iter().enumerate().map(node).collect());
@@ -64,7 +55,21 @@ impl Deref for Swarm {
     }
 }
 
-fn connected(node: &Node) -> usize {
+/// The settings of a member that listens on `port`, in the swarm whose first member listens on `first`.
+pub(crate) fn environment(port: u16, first: u16) -> Vec<(String, String)> {
+    let secret = u8::try_from(first % 251).unwrap();
+    let token = Token::new(Secret([secret; 32]), vec![format!("127.0.0.1:{first}")]).to_string();
+    let environment = [
+        ("DOCKLESS_SWARM_TOKEN", token),
+        ("DOCKLESS_SWARM_LISTEN", format!("127.0.0.1:{port}")),
+        ("DOCKLESS_SWARM_MDNS", "false".to_owned()),
+        ("DOCKLESS_SWARM_COPIES", "1".to_owned()),
+    ];
+    environment.map(|(name, value)| (name.to_owned(), value)).to_vec()
+}
+
+/// The number of other members that a node is connected to.
+pub(crate) fn connected(node: &Node) -> usize {
     let status: Value = serde_json::from_str(&node.command("swarm status --json").ok()).unwrap();
     let members = status["members"].as_array().map(Vec::as_slice).unwrap_or_default();
     members.iter().filter(|member| member["connected"] == true).count()
@@ -84,13 +89,15 @@ pub(crate) fn until(what: &str, holds: impl Fn() -> bool) {
 
 /// The number of bytes of blobs that a node received from other members during `work`.
 pub(super) fn received(node: &Node, work: impl FnOnce()) -> u64 {
-    let count = || -> u64 {
-        let page = node.get("/metrics").expect(200);
-        let lines = std::str::from_utf8(&page.body).unwrap().lines();
-        let counters = lines.filter(|line| line.starts_with("dockless_swarm_received_bytes_total{"));
-        counters.map(|line| line.rsplit_once(' ').unwrap().1.parse::<u64>().unwrap()).sum()
-    };
-    let before = count();
+    let before = received_in_all(node);
     work();
-    count() - before
+    received_in_all(node) - before
+}
+
+/// The same since the start of the node.
+pub(crate) fn received_in_all(node: &Node) -> u64 {
+    let page = node.get("/metrics").expect(200);
+    let lines = std::str::from_utf8(&page.body).unwrap().lines();
+    let counters = lines.filter(|line| line.starts_with("dockless_swarm_received_bytes_total{"));
+    counters.map(|line| line.rsplit_once(' ').unwrap().1.parse::<u64>().unwrap()).sum()
 }
