@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 use super::Pieces;
 use super::link::{Ends, Input, Output};
-use super::shared::{Abilities, Command, SharedBlob};
+use super::shared::{Abilities, Command, Joined, SharedBlob};
 use crate::lock;
 
 /// How long a member may pause in the middle of a piece.
@@ -41,8 +41,7 @@ pub(super) struct Neighbour {
 struct Connection {
     pieces: Arc<Pieces>,
     blob: Arc<SharedBlob>,
-    node: NodeId,
-    commands: mpsc::Sender<Command>,
+    joined: Joined,
     current: Mutex<Current>,
     /// When each piece began that is not confirmed yet.
     sent_at: Mutex<BTreeMap<usize, Duration>>,
@@ -79,13 +78,12 @@ impl SharedBlob {
         initiator: NodeId,
         Neighbour { ends: Ends { input: read, output: write }, abilities }: Neighbour,
     ) {
-        let Some((commands, received, replaced)) = self.join(node, initiator, abilities) else { return };
+        let Some((joined, received, replaced)) = self.join(node, initiator, abilities) else { return };
         (0..replaced).for_each(|_| pieces.uploads().ended());
         let connection = Connection {
             pieces: pieces.clone(),
             blob: self.clone(),
-            node,
-            commands: commands.clone(),
+            joined,
             current: Mutex::default(),
             sent_at: Mutex::default(),
         };
@@ -100,7 +98,7 @@ impl SharedBlob {
         if lied {
             tracing::warn!(digest = %self.digest, ?node, "a member sent corrupt pieces or ignored cancellations; it is excluded from this exchange");
         }
-        for _ in 0..self.leave(node, &commands, lied) {
+        for _ in 0..self.leave(&connection.joined, lied) {
             pieces.uploads().ended();
         }
         pieces.send_more();
@@ -117,30 +115,28 @@ impl Connection {
             let message = read_message(&mut read, pieces);
             let limit = match &arriving {
                 Some(_) => STALL_MAX,
-                None if self.blob.awaits(self.node) => CONFIRMED_WITHIN,
+                None if self.blob.awaits(self.joined.node) => CONFIRMED_WITHIN,
                 // Nothing is expected, and the next message may take as long as the whole exchange.
                 None => Duration::MAX,
             };
             let message =
                 if limit == Duration::MAX { message.await? } else { self.within(limit, message).await? };
-            self.pieces.peers.heard(&self.node);
+            self.pieces.peers.heard(&self.joined.node);
             match message {
                 Message::Status(status) => {
                     let finished = status.lacks.is_empty() && status.inbound == 0 && self.blob.is_complete();
-                    if !self.blob.on_status(self.node, status) {
-                        return Err(io::Error::from(ErrorKind::InvalidData).into());
-                    }
+                    self.blob.on_status(&self.joined, status)?;
                     if finished {
                         return Ok(());
                     }
                     self.pieces.send_more();
                 }
-                Message::List { first, states } => self.blob.vote(self.node, first, states),
+                Message::List { first, states } => self.blob.vote(&self.joined, first, states)?,
                 Message::Begin(piece) => {
                     if let Some((unfinished, _)) = arriving.take() {
-                        self.blob.failed(unfinished);
+                        self.blob.failed(&self.joined, unfinished);
                     }
-                    if self.blob.begun(self.node, piece) {
+                    if self.blob.begun(&self.joined, piece)? {
                         begun_at = self.now();
                         arriving = Some((piece, BytesMut::with_capacity(self.blob.length_of(piece))));
                     } else {
@@ -168,24 +164,24 @@ impl Connection {
                         arriving = None;
                         self.tell(Message::Done(piece));
                         let now = self.now();
-                        self.pieces.laggards().received(now, self.node, length as u64, now - begun_at);
-                        if !self.blob.arrived(piece, bytes).await? {
+                        self.pieces.laggards().received(now, self.joined.node, length as u64, now - begun_at);
+                        if !self.blob.arrived(&self.joined, piece, bytes).await? {
                             return Err(End::Lied);
                         }
                         wanted += length;
                         self.pieces.relayed.insert(self.blob.digest.clone(), now);
-                        self.pieces.peers.received_from(&self.node, length as u64);
-                        self.blob.count_received(self.node, length);
+                        self.pieces.peers.received_from(&self.joined.node, length as u64);
+                        self.blob.count_received(self.joined.node, length);
                         self.pieces.send_more();
                     }
                 }
                 Message::Stop => {
                     if let Some((piece, _)) = arriving.take() {
-                        self.blob.failed(piece);
+                        self.blob.failed(&self.joined, piece);
                     }
                 }
                 Message::Cancel(piece) => {
-                    self.blob.declined(self.node);
+                    self.blob.declined(&self.joined)?;
                     lock(&self.sent_at).remove(&piece);
                     let mut current = self.current();
                     if current.piece == Some(piece) {
@@ -206,8 +202,7 @@ impl Connection {
                     self.confirmed(piece);
                 }
                 Message::Asks(pieces) => {
-                    // Without a status before, they are ignored: then all pieces may be sent.
-                    self.blob.on_request(self.node, pieces);
+                    self.blob.on_request(&self.joined, pieces)?;
                     self.pieces.send_more();
                 }
             }
@@ -224,12 +219,12 @@ impl Connection {
 
     fn tell(&self, message: Message) {
         // A full queue means that the other end does not read; the connection then ends by a timeout.
-        let _ = self.commands.try_send(Command::Tell(message));
+        let _ = self.joined.commands.try_send(Command::Tell(message));
     }
 
     /// The other member has a piece, or does not want it.
     fn confirmed(&self, piece: usize) {
-        self.blob.confirmed(self.node, &self.commands, piece);
+        self.blob.confirmed(&self.joined, piece);
         self.pieces.send_more();
     }
 
@@ -239,7 +234,7 @@ impl Connection {
 
     /// Sends messages and pieces.
     async fn transmit(&self, mut write: Output, mut commands: mpsc::Receiver<Command>) -> io::Result<()> {
-        let withholds = self.pieces.peers.withholds(&self.node, &self.blob.digest);
+        let withholds = self.pieces.peers.withholds(&self.joined.node, &self.blob.digest);
         let mut waiting = Waiting { withholds, ..Waiting::default() };
         loop {
             if waiting.pieces.is_empty() {
@@ -250,11 +245,11 @@ impl Connection {
             if let Some(piece) = waiting.pieces.pop_front() {
                 *self.current() = Current { piece: Some(piece), cancelled: false };
                 self.send(piece, &mut write, &mut commands, &mut waiting).await?;
-                if self.blob.written(self.node, &self.commands) {
+                if self.blob.written(&self.joined) {
                     self.pieces.uploads().ended();
                 }
                 if std::mem::take(&mut *self.current()).cancelled {
-                    self.blob.confirmed(self.node, &self.commands, piece);
+                    self.blob.confirmed(&self.joined, piece);
                 }
                 self.pieces.send_more();
             }
@@ -270,7 +265,7 @@ impl Connection {
         // The status comes last: it is newer than the other messages, and the other member ignores that a piece is
         // missing until it was confirmed or cancelled.
         if std::mem::take(&mut waiting.has_news) {
-            self.blob.news(&self.node, &self.commands).iter().for_each(|message| waiting.add(message));
+            self.blob.news(&self.joined).iter().for_each(|message| waiting.add(message));
         }
         Ok(())
     }
@@ -305,7 +300,7 @@ impl Connection {
             // A member that does not read must not keep a slot for uploads.
             self.within(STALL_MAX, write.write(&mut waiting.bytes)).await?;
             offset += block.len();
-            self.blob.count_sent(self.node, block.len());
+            self.blob.count_sent(self.joined.node, block.len());
             self.collect(commands, waiting)?;
         }
         Ok(())

@@ -97,6 +97,12 @@ struct Session {
     has_news: bool,
 }
 
+/// A connection that takes part in the exchange, until another one with the same node replaces it.
+pub(super) struct Joined {
+    pub(super) node: NodeId,
+    pub(super) commands: mpsc::Sender<Command>,
+}
+
 /// What a connection has to send.
 #[derive(Debug)]
 pub(super) enum Command {
@@ -332,7 +338,7 @@ impl SharedBlob {
         node: NodeId,
         initiator: NodeId,
         abilities: Abilities,
-    ) -> Option<(mpsc::Sender<Command>, mpsc::Receiver<Command>, usize)> {
+    ) -> Option<(Joined, mpsc::Receiver<Command>, usize)> {
         let (commands, received) = mpsc::channel(COMMANDS_MAX);
         let mut state = self.state();
         let taken = state.sessions.get(&node).is_some_and(|other| other.initiator <= initiator);
@@ -361,17 +367,25 @@ impl SharedBlob {
             // It may have ended already.
             let _ = replaced.commands.try_send(Command::Close);
         }
-        Some((commands, received, replaced.map_or(0, |replaced| replaced.unwritten)))
+        Some((Joined { node, commands }, received, replaced.map_or(0, |replaced| replaced.unwritten)))
+    }
+
+    /// The state, for a message that arrived on a connection. An error if that was replaced: nothing would undo what its
+    /// late messages change. For example, a piece that it begins would count as arriving forever.
+    fn state_for(&self, joined: &Joined) -> io::Result<MutexGuard<'_, State>> {
+        let mut state = self.state();
+        state.session(joined).ok_or_else(|| io::Error::other("another connection has replaced it"))?;
+        Ok(state)
     }
 
     /// Removes a connection, unless it was replaced; returns the number of upload slots that it used. `ban` excludes the
     /// node from this exchange.
-    pub(super) fn leave(&self, node: NodeId, commands: &mpsc::Sender<Command>, ban: bool) -> usize {
-        let (mut state, mut unwritten) = (self.state(), 0);
+    pub(super) fn leave(&self, joined: &Joined, ban: bool) -> usize {
+        let (mut state, node, mut unwritten) = (self.state(), joined.node, 0);
         if ban {
             state.banned.insert(node);
         }
-        if state.session(&node, commands).is_some() {
+        if state.session(joined).is_some() {
             unwritten = state.sessions.remove(&node).map_or(0, |session| session.unwritten);
             state.lists.remove(&node);
             state.exchange.leave(node);
@@ -391,8 +405,8 @@ impl SharedBlob {
     }
 
     /// Records the status of another node.
-    pub(super) fn on_status(&self, node: NodeId, status: Status) -> bool {
-        let mut state = self.state();
+    pub(super) fn on_status(&self, joined: &Joined, status: Status) -> io::Result<()> {
+        let (mut state, node) = (self.state_for(joined)?, joined.node);
         let is_valid = state.exchange.on_status(node, status);
         if let Some(session) = state.sessions.get_mut(&node)
             && !std::mem::replace(&mut session.has_status, true)
@@ -402,24 +416,25 @@ impl SharedBlob {
             state.exchange.on_request(node, PieceSet::empty(pieces_of(self.size)));
         }
         state.announce_news();
-        is_valid
+        if is_valid { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) }
     }
 
     /// What a node must learn. Changes that follow each other while its connection is busy become one message.
-    pub(super) fn news(&self, node: &NodeId, commands: &mpsc::Sender<Command>) -> Vec<Message> {
+    pub(super) fn news(&self, joined: &Joined) -> Vec<Message> {
         let mut state = self.state();
-        let Some(session) = state.session(node, commands) else { return Vec::new() };
+        let Some(session) = state.session(joined) else { return Vec::new() };
         session.has_news = false;
         let knows_asks = session.abilities != Abilities::Basic;
-        let Due { status, asks } = state.exchange.take_due(*node);
+        let Due { status, asks } = state.exchange.take_due(joined.node);
         let status = status.then(|| Message::Status(state.status()));
-        let asks = (asks && knows_asks).then(|| Message::Asks(state.exchange.asks(*node)));
+        let asks = (asks && knows_asks).then(|| Message::Asks(state.exchange.asks(joined.node)));
         status.into_iter().chain(asks).collect()
     }
 
-    /// Records which pieces another node asks this one for.
-    pub(super) fn on_request(&self, node: NodeId, pieces: PieceSet) -> bool {
-        self.state().exchange.on_request(node, pieces)
+    /// Records which pieces another node asks this one for. Without a status before, all pieces may be sent.
+    pub(super) fn on_request(&self, joined: &Joined, pieces: PieceSet) -> io::Result<()> {
+        self.state_for(joined)?.exchange.on_request(joined.node, pieces);
+        Ok(())
     }
 
     /// Asks all other nodes for all missing pieces, because some do not send what they are asked for.
@@ -436,14 +451,14 @@ impl SharedBlob {
 
     /// Records a part of the chain list of another node. The list that agrees with most others is used, so that a
     /// single malicious node cannot make this one reject correct pieces.
-    pub(super) fn vote(&self, node: NodeId, first: usize, states: Vec<[u8; 32]>) {
-        let mut state = self.state();
+    pub(super) fn vote(&self, joined: &Joined, first: usize, states: Vec<[u8; 32]>) -> io::Result<()> {
+        let (mut state, node) = (self.state_for(joined)?, joined.node);
         if !state.receives {
-            return;
+            return Ok(());
         }
         let list = state.lists.entry(node).or_default();
         if first > list.len() {
-            return;
+            return Ok(());
         }
         list.truncate(first);
         list.extend(states);
@@ -464,6 +479,7 @@ impl SharedBlob {
             drop(state);
             self.notify();
         }
+        Ok(())
     }
 
     /// The next piece arrived from the upstream registry. `state` is that of the hash after it; `None` for the last piece.
@@ -506,14 +522,14 @@ impl SharedBlob {
     /// All bytes of a piece were written to the connection, or it was given up. Returns `false` if there was none.
     ///
     /// If the node is the only receiver, more pieces may follow at once; otherwise the choice waits until one has arrived.
-    pub(super) fn written(&self, node: NodeId, commands: &mpsc::Sender<Command>) -> bool {
+    pub(super) fn written(&self, joined: &Joined) -> bool {
         let mut state = self.state();
-        let Some(session) = state.session(&node, commands).filter(|session| session.unwritten > 0) else {
+        let Some(session) = state.session(joined).filter(|session| session.unwritten > 0) else {
             return false;
         };
         session.unwritten -= 1;
         if state.exchange.has_one_receiver() {
-            state.exchange.written(node);
+            state.exchange.written(joined.node);
         }
         true
     }
@@ -524,41 +540,49 @@ impl SharedBlob {
     }
 
     /// A node has confirmed a piece, or does not want it.
-    pub(super) fn confirmed(&self, node: NodeId, commands: &mpsc::Sender<Command>, piece: usize) {
+    pub(super) fn confirmed(&self, joined: &Joined, piece: usize) {
         let mut state = self.state();
-        if let Some(session) = state.session(&node, commands) {
+        if let Some(session) = state.session(joined) {
             session.unconfirmed = session.unconfirmed.saturating_sub(1);
-            state.exchange.confirmed(node, piece);
+            state.exchange.confirmed(joined.node, piece);
         }
     }
 
     /// A node does not want a piece.
-    pub(super) fn declined(&self, node: NodeId) {
-        self.state().exchange.declined(node);
+    pub(super) fn declined(&self, joined: &Joined) -> io::Result<()> {
+        self.state_for(joined)?.exchange.declined(joined.node);
+        Ok(())
     }
 
     /// A node begins to send a piece. Returns whether it is wanted.
-    pub(super) fn begun(&self, node: NodeId, piece: usize) -> bool {
-        let mut state = self.state();
-        let wanted = state.exchange.begun(node, piece);
+    pub(super) fn begun(&self, joined: &Joined, piece: usize) -> io::Result<bool> {
+        let mut state = self.state_for(joined)?;
+        let wanted = state.exchange.begun(joined.node, piece);
         if wanted {
             state.announce_news();
         }
-        wanted
+        Ok(wanted)
     }
 
     /// A piece was not received completely.
-    pub(super) fn failed(&self, piece: usize) {
-        let mut state = self.state();
-        state.exchange.failed(piece);
-        state.announce_news();
+    pub(super) fn failed(&self, joined: &Joined, piece: usize) {
+        // The replacement of a connection has already given up its pieces.
+        if let Ok(mut state) = self.state_for(joined) {
+            state.exchange.failed(piece);
+            state.announce_news();
+        }
     }
 
     /// Verifies and stores a received piece. Returns `false` if it is wrong. Without a list for it, it must be sent again.
-    pub(super) async fn arrived(self: &Arc<Self>, piece: usize, bytes: Bytes) -> io::Result<bool> {
+    pub(super) async fn arrived(
+        self: &Arc<Self>,
+        joined: &Joined,
+        piece: usize,
+        bytes: Bytes,
+    ) -> io::Result<bool> {
         let PieceStorage::Partial(file) = &self.content else { return Ok(true) };
         let Some(list) = self.list_for(piece, file).await else {
-            self.failed(piece);
+            self.failed(joined, piece);
             return Ok(true);
         };
         // The job keeps the exchange alive, so that no later one opens the file before it is written.
@@ -573,7 +597,7 @@ impl SharedBlob {
         if is_right {
             self.hold(piece, file);
         } else {
-            self.failed(piece);
+            self.failed(joined, piece);
         }
         Ok(is_right)
     }
@@ -706,8 +730,8 @@ impl SharedBlob {
 
 impl State {
     /// The connection with a node, unless it was replaced.
-    fn session(&mut self, node: &NodeId, commands: &mpsc::Sender<Command>) -> Option<&mut Session> {
-        self.sessions.get_mut(node).filter(|session| session.commands.same_channel(commands))
+    fn session(&mut self, joined: &Joined) -> Option<&mut Session> {
+        self.sessions.get_mut(&joined.node).filter(|session| session.commands.same_channel(&joined.commands))
     }
 
     fn status(&self) -> Status {
@@ -769,24 +793,39 @@ mod tests {
         let (blob, node) = (half_a_blob(), NodeId([5; 32]));
         let status = Status { lacks: PieceSet::full(PIECES), inbound: 0, next: 0 };
         let (old, _waiting, _) = blob.join(node, NodeId([5; 32]), Abilities::Asks).unwrap();
-        assert!(blob.on_status(node, status) && blob.send_next());
+        blob.on_status(&old, status).unwrap();
+        assert!(blob.send_next());
         assert!(blob.join(node, NodeId([6; 32]), Abilities::Asks).is_none(), "the lower id decides");
         let (_new, _waiting, replaced) = blob.join(node, NodeId([4; 32]), Abilities::Asks).unwrap();
         assert_eq!(replaced, 1);
-        assert!(!blob.written(node, &old) && blob.leave(node, &old, false) == 0, "it has none any more");
+        assert!(!blob.written(&old) && blob.leave(&old, false) == 0, "it has none any more");
+    }
+
+    #[test]
+    fn late_messages_of_a_replaced_connection_change_nothing() {
+        let (blob, node, piece) = (half_a_blob(), NodeId([5; 32]), PIECES - 1);
+        let (old, _waiting, _) = blob.join(node, node, Abilities::Asks).unwrap();
+        let (new, _waiting, _) = blob.join(node, NodeId([4; 32]), Abilities::Asks).unwrap();
+        let status = Status { lacks: PieceSet::full(PIECES), inbound: 0, next: 0 };
+        assert!(blob.on_status(&old, status).is_err() && !blob.send_next());
+        assert!(blob.begun(&old, piece).is_err());
+        assert!(blob.begun(&new, piece).unwrap(), "the piece does not count as arriving");
+        blob.failed(&old, piece);
+        blob.leave(&old, false);
+        assert_eq!(blob.state().status().inbound, 1);
     }
 
     #[test]
     fn several_changes_become_one_message() {
         let (blob, node) = (half_a_blob(), NodeId([5; 32]));
-        let (commands, mut waiting, _) = blob.join(node, node, Abilities::Asks).unwrap();
+        let (joined, mut waiting, _) = blob.join(node, node, Abilities::Asks).unwrap();
         while waiting.try_recv().is_ok() {}
-        assert!(blob.on_status(node, Status { lacks: PieceSet::empty(PIECES), inbound: 0, next: 0 }));
+        blob.on_status(&joined, Status { lacks: PieceSet::empty(PIECES), inbound: 0, next: 0 }).unwrap();
         (PIECES / 2..PIECES).for_each(|piece| blob.want(piece as u64 * piece_bytes(blob.size)));
         assert!(matches!(waiting.try_recv(), Ok(Command::News)) && waiting.try_recv().is_err());
-        let news = blob.news(&node, &commands);
+        let news = blob.news(&joined);
         assert!(matches!(news[..], [Message::Status(_), Message::Asks(_)]), "{news:?}");
-        assert!(blob.news(&node, &commands).is_empty());
+        assert!(blob.news(&joined).is_empty());
     }
 
     #[test]
@@ -794,13 +833,15 @@ mod tests {
         let right = vec![[1; 32]; PIECES - 1];
         for lied in [false, true] {
             let blob = half_a_blob();
+            let [liar, second, third] =
+                [1, 2, 3].map(|id| blob.join(NodeId([id; 32]), NodeId([id; 32]), Abilities::Asks).unwrap().0);
             if lied {
-                blob.vote(NodeId([1; 32]), 0, vec![[2; 32]; PIECES - 1]);
+                blob.vote(&liar, 0, vec![[2; 32]; PIECES - 1]).unwrap();
             }
             // The list may grow, as long as its beginning stays the same.
-            blob.vote(NodeId([2; 32]), 0, right[..3].to_vec());
-            blob.vote(NodeId([2; 32]), 3, right[3..].to_vec());
-            blob.vote(NodeId([3; 32]), 0, right.clone());
+            blob.vote(&second, 0, right[..3].to_vec()).unwrap();
+            blob.vote(&second, 3, right[3..].to_vec()).unwrap();
+            blob.vote(&third, 0, right.clone()).unwrap();
             assert!(blob.whole().is_none() && blob.held() == blob.size / 2);
             (PIECES / 2..PIECES).for_each(|piece| blob.grew(piece, None));
             assert_eq!(blob.held(), blob.size);
@@ -811,17 +852,18 @@ mod tests {
     #[test]
     fn a_member_on_a_link_gets_no_piece_before_it_asks() {
         let (blob, node) = (half_a_blob(), NodeId([5; 32]));
-        let _joined = blob.join(node, node, Abilities::Link { is_relay: false });
+        let (joined, _waiting, _) = blob.join(node, node, Abilities::Link { is_relay: false }).unwrap();
         // It is busy, and so gets no pieces of others.
-        assert!(blob.on_status(node, Status { lacks: PieceSet::full(PIECES), inbound: 3, next: 0 }));
+        blob.on_status(&joined, Status { lacks: PieceSet::full(PIECES), inbound: 3, next: 0 }).unwrap();
         assert!(!blob.send_next());
-        assert!(blob.on_request(node, PieceSet::full(PIECES)) && blob.send_next());
+        blob.on_request(&joined, PieceSet::full(PIECES)).unwrap();
+        assert!(blob.send_next());
     }
 
     #[test]
     fn an_exchange_goes_on_until_its_last_download_ends() {
         let (blob, node) = (half_a_blob(), NodeId([5; 32]));
-        let (_commands, mut waiting, _) = blob.join(node, node, Abilities::Asks).unwrap();
+        let (_joined, mut waiting, _) = blob.join(node, node, Abilities::Asks).unwrap();
         while waiting.try_recv().is_ok() {}
         (0..2).for_each(|_| blob.begin_download());
         blob.end_download();
