@@ -45,12 +45,14 @@ impl<P: Copy + Ord> Exchange<P> {
         }
     }
 
-    /// Asks another neighbour for each missing piece that several can forward, because the asked one is busy or withholds it.
-    /// Unlike [`Exchange::ask_all`], that causes at most one duplicate.
-    pub fn ask_another(&mut self) {
+    /// Moves each request of a neighbour that is busy or withholds pieces to another one that can forward the piece. Unlike
+    /// [`Exchange::ask_all`], that causes at most one duplicate.
+    pub(super) fn ask_another(&mut self, instead_of: P) {
         for piece in 0..self.have.length() {
-            let Some(asked) = self.asked[piece].filter(|_| self.is_missing(piece)) else { continue };
-            let others: Vec<P> = self.forwarders(piece).filter(|other| *other != asked).collect();
+            if self.asked[piece] != Some(instead_of) || !self.is_missing(piece) {
+                continue;
+            }
+            let others: Vec<P> = self.forwarders(piece).filter(|other| *other != instead_of).collect();
             if let Some(other) = self.random.choice(others) {
                 self.ask(piece, Some(other));
             }

@@ -24,11 +24,13 @@ pub(super) enum Wait {
     Forwarding,
     /// That its client gets the piece for which it waits.
     Client,
+    /// That it begins the piece for which a client of this node waits. It may be busy without lagging.
+    OwnClient,
 }
 
 impl<P: Copy + Ord> Exchange<P> {
-    /// Notes what this node waits for at `now`, and returns the neighbours for which it has waited for `patience`. The
-    /// caller does this several times a second.
+    /// Notes what this node waits for at `now`, and returns the neighbours for which it has waited for `patience`. If a
+    /// neighbour keeps a client of this node waiting, others are asked instead. The caller does this several times a second.
     pub fn overdue(&mut self, now: Duration, patience: Duration) -> BTreeSet<P> {
         let since = |wait| (wait, self.waits.get(&wait).copied().unwrap_or(now));
         self.waits = self.current_waits().into_iter().map(since).collect::<BTreeMap<_, _>>();
@@ -37,16 +39,34 @@ impl<P: Copy + Ord> Exchange<P> {
             neighbour.starved_of =
                 since.filter(|since| now >= **since + STARVED_AFTER).map(|_| neighbour.status.next);
         }
-        let overdue = self.waits.iter().filter(|(_, since)| now.saturating_sub(**since) >= patience);
-        overdue
-            .filter(|((wait, ..), _)| *wait != Wait::Client)
-            .map(|((_, neighbour, _), _)| *neighbour)
-            .collect()
+        // The neighbour prefers the piece only once the client has starved.
+        let busy = self
+            .waited(now, patience.saturating_add(STARVED_AFTER))
+            .find(|(wait, _)| *wait == Wait::OwnClient);
+        if let Some((_, neighbour)) = busy {
+            self.ask_another(neighbour);
+        }
+        let overdue =
+            self.waited(now, patience).filter(|(wait, _)| !matches!(wait, Wait::Client | Wait::OwnClient));
+        overdue.map(|(_, neighbour)| neighbour).collect()
+    }
+
+    /// The waits that have lasted for `time`.
+    fn waited(&self, now: Duration, time: Duration) -> impl Iterator<Item = (Wait, P)> {
+        let long = self.waits.iter().filter(move |(_, since)| now.saturating_sub(**since) >= time);
+        long.map(|((wait, neighbour, _), _)| (*wait, *neighbour))
     }
 
     fn current_waits(&self) -> Vec<(Wait, P, usize)> {
         let mut waits: Vec<_> =
             self.arriving.iter().map(|(piece, from)| (Wait::Rest, *from, *piece)).collect();
+        let next = self.status().next;
+        if let Some(asked) = self.asked.get(next).copied().flatten()
+            && !self.is_paused
+            && self.is_missing(next)
+        {
+            waits.push((Wait::OwnClient, asked, next));
+        }
         for (to, neighbour) in &self.neighbours {
             if !neighbour.holds(neighbour.status.next) {
                 waits.push((Wait::Client, *to, neighbour.status.next));
@@ -175,6 +195,27 @@ mod tests {
             assert!(exchange.asks('a').is_empty());
             exchange.avoid(|_| false);
             assert_eq!(exchange.asks('a').count(), 2, "it has recovered");
+        }
+    }
+
+    #[test]
+    fn a_client_does_not_wait_long_for_a_neighbour_that_sends_other_pieces() {
+        for is_awaited in [true, false] {
+            let mut exchange = receiver();
+            exchange.set_awaited(is_awaited);
+            for neighbour in ['b', 'c'] {
+                exchange.on_status(neighbour, lacking(&[1, 2, 3]));
+            }
+            let asked = |exchange: &Exchange<char>| -> String {
+                "sabc".chars().filter(|neighbour| exchange.asks(*neighbour).contains(0)).collect()
+            };
+            assert_eq!(overdue(&mut exchange), "", "the piece is spreading");
+            assert_eq!(asked(&exchange), "a");
+            assert!(exchange.begun('s', 1));
+            exchange.arrived(1);
+            assert!(exchange.overdue(PATIENCE + STARVED_AFTER, PATIENCE).is_empty());
+            let expected: &[&str] = if is_awaited { &["b", "c"] } else { &["a"] };
+            assert!(expected.contains(&asked(&exchange).as_str()), "{}", asked(&exchange));
         }
     }
 

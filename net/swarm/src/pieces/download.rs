@@ -9,7 +9,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_pieces::Exchange;
 use dockless_registry::ArrivingFile;
 use dockless_runtime::{Priority, timeout};
 use dockless_store::{BlobRead, READ_BYTES_MAX, StoreError, VerifiedFile, piece_bytes};
@@ -282,8 +281,6 @@ impl PieceDownload {
             let has_begun = before > self.began.1;
             if has_begun && !others_arrive || waited > TURN_WITHIN / 3 {
                 self.blob.ask_all();
-            } else if has_begun && waited > PROGRESS_WITHIN / 2 {
-                self.blob.review(Exchange::ask_another);
             }
             // Members that had no pieces before may have some now.
             self.connect();
