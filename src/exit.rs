@@ -7,7 +7,7 @@ use std::io::Write;
 /// Other threads may still be running, and these handlers destroy state that they use. For example, aws-lc aborts the
 /// process if a thread asks for random bytes afterwards.
 pub(crate) fn immediately(code: u8) -> ! {
-    // Errors of standard output were reported when it was written.
+    // A return from `main` does the same: it flushes the last partial line and ignores errors.
     let _ = std::io::stdout().flush();
     signal_hook::low_level::exit(code.into())
 }

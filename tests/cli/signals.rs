@@ -108,7 +108,7 @@ fn the_stop_command_ends_the_node_and_waits_for_that() {
     on(&node.data(), &["stop"]).expect(4);
 }
 
-/// The loader of glibc reports the handlers that it calls. The crash that they cause needs a rare timing.
+/// The crash itself is rare, so this reads the debug output of the glibc loader, which lists the handlers that it calls.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 #[test]
 fn no_exit_handler_runs_beside_the_threads_of_a_node() {

@@ -94,7 +94,7 @@ pub(super) fn received(node: &Node, work: impl FnOnce()) -> u64 {
     received_in_all(node) - before
 }
 
-/// The same since the start of the node.
+/// The number of bytes of blobs that a node has received from other members since it started.
 pub(crate) fn received_in_all(node: &Node) -> u64 {
     let page = node.get("/metrics").expect(200);
     let lines = std::str::from_utf8(&page.body).unwrap().lines();

@@ -39,7 +39,7 @@ impl<P: Copy + Ord> Exchange<P> {
             neighbour.starved_of =
                 since.filter(|since| now >= **since + STARVED_AFTER).map(|_| neighbour.status.next);
         }
-        // The neighbour prefers the piece only once the client has starved.
+        // The neighbour gives the piece priority only after `STARVED_AFTER`, so the limit includes that time.
         let busy = self
             .waited(now, patience.saturating_add(STARVED_AFTER))
             .find(|(wait, _)| *wait == Wait::OwnClient);

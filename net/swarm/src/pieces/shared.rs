@@ -370,8 +370,8 @@ impl SharedBlob {
         Some((Joined { node, commands }, received, replaced.map_or(0, |replaced| replaced.unwritten)))
     }
 
-    /// The state, for a message that arrived on a connection. An error if that was replaced: nothing would undo what its
-    /// late messages change. For example, a piece that it begins would count as arriving forever.
+    /// Locks the state to handle a message. Fails if the connection was replaced, because nothing cleans up after such a
+    /// connection: a piece that it begins would count as arriving forever.
     fn state_for(&self, joined: &Joined) -> io::Result<MutexGuard<'_, State>> {
         let mut state = self.state();
         state.session(joined).ok_or_else(|| io::Error::other("another connection has replaced it"))?;
