@@ -1,7 +1,8 @@
 //! Hosts with links of a given rate, in network namespaces of this machine.
 
 use std::fmt::{Display, Write as _};
-use std::path::Path;
+use std::fs::File;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -191,5 +192,46 @@ impl Drop for Node {
     fn drop(&mut self) {
         let _already_gone = self.0.kill();
         let _status = self.0.wait();
+    }
+}
+
+/// A node on each host. Their logs are kept if a pull fails.
+pub(super) struct Fleet {
+    pub(super) nodes: Vec<Node>,
+    data: PathBuf,
+}
+
+impl Fleet {
+    /// Starts `count` nodes with additional environment variables, and their files in `data`.
+    pub(super) fn start(
+        root: &Path,
+        data: &Path,
+        count: usize,
+        variables: &[(&str, &str)],
+    ) -> Result<Self, String> {
+        std::fs::create_dir_all(data).map_err(|error| error.to_string())?;
+        let start = |host: usize| {
+            let mut command = Node::command(root, host, 5000, &data.join(host.to_string()));
+            let log = File::create(data.join(format!("{host}.log"))).map_err(|error| error.to_string())?;
+            command.envs(variables.iter().copied()).stderr(log);
+            Node::answering(command, host, 5000)
+        };
+        Ok(Self { nodes: (0..count).map(start).collect::<Result<_, _>>()?, data: data.to_owned() })
+    }
+
+    /// Stops the nodes and removes their files. If there are `failures`, it prints them and keeps the logs beside `scratch`.
+    pub(super) fn finish(self, failures: &[String], scratch: &Path) -> Result<(), String> {
+        let Self { nodes, data } = self;
+        let (count, first_pid) = (nodes.len(), nodes.first().map_or(0, |node| node.0.id()));
+        drop(nodes);
+        if !failures.is_empty() {
+            let kept = scratch.with_extension(format!("failed-{first_pid}"));
+            eprintln!("{}\nthe logs of the nodes are in {}", failures.join("\n"), kept.display());
+            std::fs::create_dir_all(&kept).map_err(|error| error.to_string())?;
+            for log in (0..count).map(|host| format!("{host}.log")) {
+                std::fs::copy(data.join(&log), kept.join(&log)).map_err(|error| error.to_string())?;
+            }
+        }
+        std::fs::remove_dir_all(&data).map_err(|error| error.to_string())
     }
 }

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::client::Client;
 use super::faults::Fault;
-use super::hosts::{GOODPUT, Hosts, Node};
+use super::hosts::{Fleet, GOODPUT, Hosts};
 use super::seed::{digest_of, random_file};
 use super::table::{Row, Rule, Table};
 use super::{OCI_MANIFEST, Plan, driver, measure, servers};
@@ -305,16 +305,8 @@ impl Rollout {
         image: &Image,
         fault: Option<(Fault, Duration)>,
     ) -> Result<Self, String> {
-        let data = plan.scratch.join("rollout");
-        std::fs::create_dir_all(&data).map_err(|error| error.to_string())?;
-        let log = |host: usize| data.join(format!("{host}.log"));
-        let start = |host: usize| {
-            let mut command = Node::command(root, host, 5000, &data.join(host.to_string()));
-            let log = File::create(log(host)).map_err(|error| error.to_string())?;
-            command.stderr(log);
-            Node::answering(command, host, 5000)
-        };
-        let nodes = (0..hosts.count()).map(start).collect::<Result<Vec<_>, _>>()?;
+        let fleet = Fleet::start(root, &plan.scratch.join("rollout"), hosts.count(), &[])?;
+        let nodes = &fleet.nodes;
         let cpu = || nodes.iter().map(|node| measure::cpu_seconds(node.0.id())).sum::<Result<f64, _>>();
         std::thread::sleep(SETTLE);
         let sent_before = Hosts::traffic(0)?.1;
@@ -342,19 +334,8 @@ impl Rollout {
         let cpu_seconds = cpu_after? - cpu_before;
         let standstill = pulls.iter().flatten().copied().max().unwrap_or_default();
         let sent_bytes = Hosts::traffic(0)?.1 - sent_before;
-        let first_pid = nodes[0].0.id();
-        drop(nodes);
         let failures: Vec<String> = pulls.into_iter().filter_map(Result::err).collect();
-        if !failures.is_empty() {
-            let kept = plan.scratch.with_extension(format!("failed-{first_pid}"));
-            eprintln!("{}\nthe logs of the nodes are in {}", failures.join("\n"), kept.display());
-            std::fs::create_dir_all(&kept).map_err(|error| error.to_string())?;
-            for host in 0..hosts.count() {
-                std::fs::copy(log(host), kept.join(format!("{host}.log")))
-                    .map_err(|error| error.to_string())?;
-            }
-        }
-        std::fs::remove_dir_all(&data).map_err(|error| error.to_string())?;
+        fleet.finish(&failures, &plan.scratch)?;
         Ok(Self { seconds, cpu_seconds, sent_bytes, standstill, failed: failures.len() })
     }
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-use super::hosts::{GOODPUT, Hosts, Node};
+use super::hosts::{Fleet, GOODPUT, Hosts, Node};
 use super::seed::{digest_of, random_file};
 use super::swarm::{pull_at_once, push_to_host};
 use super::table::{Row, Rule, Table};
@@ -21,10 +21,10 @@ const NAMES: &str = "pieces: layer to hosts, BitTorrent";
 const PIECES: f64 = 128.0;
 
 /// Hosts that want the layer, and the rate of their links in Mbit/s.
-type Fleet = (usize, u32);
+type Network = (usize, u32);
 
-/// Sizes of the layer in MiB, each with its fleets.
-const LAYERS: [(u64, &[Fleet]); 2] = [(64, &[(8, 100), (16, 50), (32, 25)]), (256, &[(32, 25)])];
+/// Sizes of the layer in MiB, each with its networks.
+const LAYERS: [(u64, &[Network]); 2] = [(64, &[(8, 100), (16, 50), (32, 25)]), (256, &[(32, 25)])];
 
 /// Hosts and MiB. With more, a registry without an exchange would take many minutes.
 const PLAIN_MAX: (usize, u64) = (8, 64);
@@ -73,14 +73,14 @@ fn rows_of(
     root: &Path,
     plan: &Plan,
     table: &mut Table,
-    (mib, fleets): (u64, &[Fleet]),
+    (mib, networks): (u64, &[Network]),
 ) -> Result<(), String> {
     let folder = plan.scratch.join("pieces");
     std::fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
     let file = folder.join("layer");
     random_file(&file, mib << 20)?;
     let digest = digest_of(&file)?;
-    for &(pullers, mbit) in fleets {
+    for &(pullers, mbit) in networks {
         let name = format!("pieces: {mib} MiB layer to {pullers} hosts at {mbit} Mbit/s");
         let slowest = format!("{name}, the slowest");
         let mut time = Row::new(&slowest, "x least time", Some(("<= 1.3 x", Rule::Most(1.3))));
@@ -92,13 +92,14 @@ fn rows_of(
         for round in 0..plan.rounds {
             let _hosts = Hosts::make(pullers + 1, mbit)?;
             let data = folder.join(format!("{pullers}-{round}"));
+            std::fs::create_dir_all(&data).map_err(|error| error.to_string())?;
             let mut measure = |name, run: &mut dyn FnMut() -> Result<f64, String>| -> Result<(), String> {
                 let before = Hosts::traffic(0)?.1;
                 time.add(name, run()? / least);
                 copies.add(name, (Hosts::traffic(0)?.1 - before) / bytes);
                 Ok(())
             };
-            measure("dockless", &mut || ours(root, &data, pullers, (&file, &digest)))?;
+            measure("dockless", &mut || ours(root, plan, &data, pullers, (&file, &digest)))?;
             measure("libtorrent", &mut || bittorrent(&data, pullers, &file))?;
             if pullers <= PLAIN_MAX.0 && mib <= PLAIN_MAX.1 {
                 measure("docker-registry 2.8", &mut || plain(root, &data, pullers, (&file, &digest)))?;
@@ -112,13 +113,14 @@ fn rows_of(
 }
 
 /// A node on each host; clients pull from their own.
-fn ours(root: &Path, data: &Path, pullers: usize, layer: (&Path, &str)) -> Result<f64, String> {
-    let nodes = (0..=pullers).map(|host| Node::start(root, host, 5000, &data.join(host.to_string())));
-    let _nodes = nodes.collect::<Result<Vec<_>, _>>()?;
+fn ours(root: &Path, plan: &Plan, data: &Path, pullers: usize, layer: (&Path, &str)) -> Result<f64, String> {
+    let fleet = Fleet::start(root, &data.join("nodes"), pullers + 1, &[("DOCKLESS_SWARM_COPIES", "1")])?;
     push_to_host(root, layer)?;
     // They get to know each other.
     std::thread::sleep(Duration::from_secs(5));
-    pull_at_once(pullers, "http://127.0.0.1:5000", layer.1)
+    let seconds = pull_at_once(pullers, "http://127.0.0.1:5000", layer.1);
+    fleet.finish(seconds.as_ref().err().cloned().as_slice(), &plan.scratch)?;
+    seconds.map_err(|_| format!("a pull of {pullers} at once failed"))
 }
 
 /// All clients pull from the first host.

@@ -90,9 +90,9 @@ fn manifest(file: &Path, digest: &str) -> Result<String, String> {
 /// All clients share the cores, so it is made with `openssl`: `sha256sum` needs about four times as long.
 fn pull_words(base: &str, digest: &str) -> String {
     format!(
-        "set -e; curl -ksfo /dev/null -H 'accept: {OCI_MANIFEST}' {base}/v2/bench/app/manifests/v1; \
-         test \"$(curl -ksfm {PULL_SECONDS_MAX} {base}/v2/bench/app/blobs/{digest} | openssl dgst -sha256 -r | cut -c1-64)\" = {}",
-        digest.trim_start_matches("sha256:")
+        "set -e; curl -ksSfo /dev/null -H 'accept: {OCI_MANIFEST}' {base}/v2/bench/app/manifests/v1; \
+         got=$(curl -ksSfm {PULL_SECONDS_MAX} {base}/v2/bench/app/blobs/{digest} | openssl dgst -sha256 -r | cut -c1-64); \
+         test sha256:$got = {digest} || {{ echo \"the received bytes have the digest $got\" >&2; exit 1; }}"
     )
 }
 
@@ -226,17 +226,20 @@ pub(super) fn push_to_host(root: &Path, (file, digest): (&Path, &str)) -> Result
     driver::run(Hosts::within(0, "sh").args(["-c", &put]))
 }
 
-/// All hosts but the first pull the image from the registry at `base`; returns the seconds until the last byte of the
-/// slowest.
+/// All hosts but the first pull the image from the registry at `base`. Returns the seconds until the last byte of the
+/// slowest, or the error of each client that failed.
 pub(super) fn pull_at_once(pullers: usize, base: &str, digest: &str) -> Result<f64, String> {
     let begun = Instant::now();
-    let pull = |host| Hosts::within(host, "sh").args(["-c", &pull_words(base, digest)]).spawn();
+    let pull = |host| {
+        Hosts::within(host, "sh").args(["-c", &pull_words(base, digest)]).stderr(Stdio::piped()).spawn()
+    };
     let pulls: Result<Vec<Child>, _> = (1..=pullers).map(pull).collect();
-    for mut pull in pulls.map_err(|error| error.to_string())? {
-        let status = pull.wait().map_err(|error| error.to_string())?;
-        if !status.success() {
-            return Err(format!("a pull of {pullers} at once: {status}"));
+    let mut failures = Vec::new();
+    for (host, pull) in (1..).zip(pulls.map_err(|error| error.to_string())?) {
+        let output = pull.wait_with_output().map_err(|error| error.to_string())?;
+        if !output.status.success() {
+            failures.push(format!("host {host}: {}", String::from_utf8_lossy(&output.stderr).trim()));
         }
     }
-    Ok(begun.elapsed().as_secs_f64())
+    if failures.is_empty() { Ok(begun.elapsed().as_secs_f64()) } else { Err(failures.join("\n")) }
 }
