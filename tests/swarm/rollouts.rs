@@ -1,10 +1,15 @@
 //! Images of many layers that several members pull.
 
+use std::sync::atomic::AtomicBool;
+
 use dockless_testkit::process::old_binary;
 
 use super::*;
 
 const ONE_COPY: [(&str, &str); 1] = [("DOCKLESS_SWARM_COPIES", "1")];
+
+/// What a node logs when it leaves an exchange because no pieces come.
+const STALLED: &str = "the piece exchange stalled";
 
 /// The short id, as in the labels of metrics.
 fn label(member: &Member) -> String {
@@ -78,6 +83,42 @@ async fn a_layer_whose_pieces_do_not_come_is_sent_whole_while_others_refuse() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_waits_for_its_turn_as_long_as_it_shares_the_holder_with_another() {
+    let [puller, other] = swarm_of(249, &ONE_COPY).await;
+    let layer = dockless_testkit::Content::random(9, 5 << 20);
+    let (bytes, digest) = (layer.bytes.clone(), layer.digest.clone());
+    let is_idle = Arc::new(AtomicBool::new(false));
+    let sends = is_idle.clone();
+    let answers = move |method: &str, path: &str| {
+        let has_it = path.contains(digest.as_str()) && (method == "HEAD" || sends.load(Ordering::Relaxed));
+        Some(if has_it { Reply::of(bytes.clone()) } else { Reply::missing() })
+    };
+    // To its neighbours, it looks like a holder whose link is full with pieces for others.
+    let pieces = (Pieces::Withheld, layer.bytes.len() as u64, Arc::default());
+    let holder = MaliciousMember::run((249, puller.port), [203; 32], Arc::new(answers), Some(pieces)).await;
+    puller.knows(2).await;
+    other.knows(2).await;
+    let downloads = || {
+        let asked = holder.asked.lock().unwrap();
+        asked.iter().filter(|line| line.starts_with("GET /peer/v1/blobs/")).count()
+    };
+    let waiting = async {
+        // A member may try a download before it has met the other one.
+        RealClock::new().sleep(Duration::from_secs(6)).await;
+        let before = downloads();
+        RealClock::new().sleep(Duration::from_secs(10)).await;
+        assert_eq!(downloads(), before, "{}", puller.process.stderr());
+        other.process.signal(Signal::KILL);
+        is_idle.store(true, Ordering::Relaxed);
+    };
+    let (path, clients) = (format!("/v2/app/blobs/{}", layer.digest), [puller.client(), other.client()]);
+    let killed = clients[1].get(&path).try_send();
+    let (answer, _, ()) = futures_util::future::join3(clients[0].get(&path).send(), killed, waiting).await;
+    assert!(answer.status == 200 && answer.body == layer.bytes, "{}", puller.process.stderr());
+    assert!(downloads() > 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn layers_stay_in_the_exchange_while_they_wait_for_a_slow_link() {
     let source = member(188, None, &[("DOCKLESS_SWARM_UPLOAD_LIMIT", "1MiB"), ONE_COPY[0]], &[]);
     let puller = member(188, Some(source.port), &ONE_COPY, &[]);
@@ -91,7 +132,7 @@ async fn layers_stay_in_the_exchange_while_they_wait_for_a_slow_link() {
     let answers = join_all(paths.iter().map(|path| client.get(path).send())).await;
     let log = puller.process.stderr();
     assert!(answers.iter().zip(&image.layers).all(|(answer, layer)| answer.body == layer.bytes), "{log}");
-    assert!(!log.contains("sends the rest"), "{log}");
+    assert!(!log.contains(STALLED), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

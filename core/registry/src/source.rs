@@ -129,6 +129,12 @@ pub trait ArrivingFile: Send + Sync {
         0
     }
 
+    /// The names of the senders that also supply other nodes with the blob. They are not tried against the file: a trial
+    /// would win by taking bandwidth from those nodes, which would then do the same.
+    fn shared_senders(&self) -> Vec<Arc<str>> {
+        Vec::new()
+    }
+
     /// A faster sender takes over, so the file will not become complete.
     fn overtaken(&self) {}
 

@@ -170,8 +170,21 @@ impl<P: Copy + Ord> Exchange<P> {
     /// Whether a neighbour has a piece that this node lacks.
     #[must_use]
     pub fn is_offered(&self) -> bool {
-        let mut lacking = (0..self.have.length()).filter(|piece| !self.have.contains(*piece));
-        lacking.any(|piece| self.neighbours.values().any(|neighbour| neighbour.holds(piece)))
+        self.offering().next().is_some()
+    }
+
+    /// The neighbours that have pieces which this node lacks, if it shares them with other receivers. A download from one
+    /// of them beside the exchange would only take bandwidth from those.
+    #[must_use]
+    pub fn shared_senders(&self) -> Vec<P> {
+        let is_shared = self.neighbours.values().any(|other| !other.status.lacks.is_empty());
+        if is_shared { self.offering().collect() } else { Vec::new() }
+    }
+
+    fn offering(&self) -> impl Iterator<Item = P> {
+        let lacking = || (0..self.have.length()).filter(|piece| !self.have.contains(*piece));
+        let offering = self.neighbours.iter().filter(move |(_, one)| lacking().any(|piece| one.holds(piece)));
+        offering.map(|(node, _)| *node)
     }
 
     /// The status of this node, which some neighbours must learn: see [`Exchange::due`].

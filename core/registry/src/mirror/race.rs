@@ -347,7 +347,10 @@ impl Trials {
         match &mut round.step {
             Step::Next => match round.candidates.pop_front() {
                 Some(source) => {
-                    round.step = Step::Asking(source, ask(failover, source, offset, round.tried.clone()))
+                    let file = self.file.as_ref().and_then(Weak::upgrade);
+                    let mut excluded = file.map_or_else(Vec::new, |file| file.shared_senders());
+                    excluded.extend_from_slice(&round.tried);
+                    round.step = Step::Asking(source, ask(failover, source, offset, excluded));
                 }
                 None => {
                     let outcome = round.best.map_or(Outcome::Void, Outcome::Lost);

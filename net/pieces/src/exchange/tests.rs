@@ -47,6 +47,22 @@ fn the_pieces_of_a_source_do_not_count_as_progress() {
 }
 
 #[test]
+fn senders_are_shared_while_another_neighbour_lacks_pieces() {
+    let mut exchange = Exchange::new(PieceSet::empty(8), 1);
+    let all: Vec<usize> = (0..8).collect();
+    exchange.on_status('s', status(&[], 0, 0));
+    assert_eq!(exchange.shared_senders(), []);
+    exchange.on_status('a', status(&all, 0, 0));
+    assert_eq!(exchange.shared_senders(), ['s']);
+    exchange.on_status('a', status(&all[1..], 0, 1));
+    assert_eq!(exchange.shared_senders(), ['a', 's']);
+    exchange.arrived(0);
+    assert_eq!(exchange.shared_senders(), ['s']);
+    exchange.on_status('a', status(&[], 0, 0));
+    assert_eq!(exchange.shared_senders(), []);
+}
+
+#[test]
 fn every_piece_is_sent_once_before_any_is_repeated() {
     let mut exchange = Exchange::new(PieceSet::full(8), 1);
     let all: Vec<usize> = (0..8).collect();

@@ -19,7 +19,7 @@ use super::Pieces;
 use super::file::PieceFile;
 use super::shared::SharedBlob;
 use crate::compat::pieces::WITHOUT_LINK_BYTES_MIN;
-use crate::peers::SILENT_AFTER;
+use crate::peers::{SILENT_AFTER, label};
 
 /// The number of members to connect to. More would not make an exchange faster.
 const NEIGHBOURS: usize = 16;
@@ -234,6 +234,14 @@ impl PieceDownload {
             && suppliers.iter().all(|node| peers.silence(node) >= SILENT_AFTER)
     }
 
+    /// Whether a member that still answers has missing pieces, and other receivers to serve. On a slow link, its turn for
+    /// this node can take longer than [`PROGRESS_WITHIN`] without any sign of progress.
+    fn has_busy_sender(&self) -> bool {
+        let (peers, senders) = (&self.pieces.peers, self.blob.review(|exchange| exchange.shared_senders()));
+        senders.iter().for_each(|node| peers.probe(node));
+        senders.iter().any(|node| peers.silence(node) < SILENT_AFTER)
+    }
+
     /// Whether the holder refuses to exchange a small blob. Others may have pieces, but it arrives before they could say so.
     fn needs_http(&self) -> bool {
         self.is_refused.load(Ordering::Relaxed) && self.blob.size < WITHOUT_LINK_BYTES_MIN
@@ -264,6 +272,7 @@ impl PieceDownload {
             let others_arrive = of_others() != others_before;
             if others_arrive && self.blob.is_offered()
                 || self.blob.pieces_of_receivers() > of_receivers_before
+                || self.has_busy_sender()
             {
                 busy_at = waited;
             }
@@ -307,6 +316,11 @@ impl ArrivingFile for PieceDownload {
         self.blob.review(|exchange| {
             exchange.received_by_neighbours(piece_bytes(self.blob.size).min(self.blob.size))
         })
+    }
+
+    fn shared_senders(&self) -> Vec<Arc<str>> {
+        let senders = self.blob.review(|exchange| exchange.shared_senders());
+        senders.iter().map(|node| label(&self.pieces.peers.member(node)).into()).collect()
     }
 
     fn overtaken(&self) {
