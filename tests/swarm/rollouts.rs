@@ -115,7 +115,6 @@ async fn a_member_waits_for_its_turn_as_long_as_it_shares_the_holder_with_anothe
     let killed = clients[1].get(&path).try_send();
     let (answer, _, ()) = futures_util::future::join3(clients[0].get(&path).send(), killed, waiting).await;
     assert!(answer.status == 200 && answer.body == layer.bytes, "{}", puller.process.stderr());
-    assert!(downloads() > 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

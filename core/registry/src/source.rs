@@ -129,8 +129,8 @@ pub trait ArrivingFile: Send + Sync {
         0
     }
 
-    /// The names of the senders that also supply other nodes with the blob. They are not tried against the file: a trial
-    /// would win by taking bandwidth from those nodes, which would then do the same.
+    /// The names of the senders that also supply other nodes with the blob. A slow download does not switch to them:
+    /// it would take bandwidth from those nodes, which would then switch too.
     fn shared_senders(&self) -> Vec<Arc<str>> {
         Vec::new()
     }

@@ -173,8 +173,8 @@ impl<P: Copy + Ord> Exchange<P> {
         self.offering().next().is_some()
     }
 
-    /// The neighbours that have pieces which this node lacks, if it shares them with other receivers. A download from one
-    /// of them beside the exchange would only take bandwidth from those.
+    /// The neighbours that have pieces which this node lacks. Empty if this node is the only receiver, because a direct
+    /// download from them then slows down no other node.
     #[must_use]
     pub fn shared_senders(&self) -> Vec<P> {
         let is_shared = self.neighbours.values().any(|other| !other.status.lacks.is_empty());

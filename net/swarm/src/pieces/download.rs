@@ -234,8 +234,8 @@ impl PieceDownload {
             && suppliers.iter().all(|node| peers.silence(node) >= SILENT_AFTER)
     }
 
-    /// Whether a member that still answers has missing pieces, and other receivers to serve. On a slow link, its turn for
-    /// this node can take longer than [`PROGRESS_WITHIN`] without any sign of progress.
+    /// Whether a responsive member has pieces that this node lacks, while other receivers wait too. On a slow link, it
+    /// may serve those for longer than [`PROGRESS_WITHIN`].
     fn has_busy_sender(&self) -> bool {
         let (peers, senders) = (&self.pieces.peers, self.blob.review(|exchange| exchange.shared_senders()));
         senders.iter().for_each(|node| peers.probe(node));
