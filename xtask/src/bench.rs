@@ -1,7 +1,7 @@
 //! `cargo xtask bench`: this registry and the peers it finds, interleaved on loopback in one run.
 //!
-//! Every row is measured as often as there are group, rounds, server after server, and the median is reported: a shared machine drifts, a ratio within one
-//! run does not. Server CPU comes from the kernel's own account of the process.
+//! Every row is measured in several rounds, server after server, and the median is reported: a shared machine drifts, a
+//! ratio within one run does not. Server CPU comes from the kernel's own account of the process.
 
 mod chart;
 mod client;

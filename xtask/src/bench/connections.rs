@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::holders::{self, Holder, Node};
 use super::table::{Row, Rule, Table};
-use super::{Plan, driver, measure};
+use super::{Measure, Plan, driver, measure};
 
 /// Idle connections of one node: it stops accepting at 95 % of the file limit, 19,000 here, and the probes need some.
 const IDLE: u64 = 18_900;
@@ -29,21 +29,15 @@ const QUIET: Duration = Duration::from_secs(10);
 
 /// Idle and slow clients of one node, many nodes, pulls among them.
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
-    let wanted = |words: &str| words.contains(&plan.only);
-    if wanted("connections idle") {
-        idle(root, plan, table)?;
-    }
-    if wanted("connections idle after a request") {
-        kept(root, plan, table)?;
-    }
-    if wanted("connections slow") {
-        slow(root, plan, table)?;
-    }
-    if wanted("connections over six nodes") {
-        six_nodes(root, plan, table)?;
-    }
-    if wanted("connections pulls") {
-        pulls(root, plan, table)?;
+    let parts: [(&str, Measure); 5] = [
+        ("connections idle", idle),
+        ("connections idle after a request", kept),
+        ("connections slow", slow),
+        ("connections over six nodes", six_nodes),
+        ("connections pulls", pulls),
+    ];
+    for (_, measure) in parts.into_iter().filter(|(words, _)| words.contains(&plan.only)) {
+        (0..plan.rounds).try_for_each(|_| measure(root, plan, table))?;
     }
     Ok(())
 }
@@ -144,7 +138,7 @@ fn quiet_cpu(nodes: &[Node]) -> Result<f64, String> {
     Ok((used()? - before) / QUIET.as_secs_f64())
 }
 
-/// Pulls from one node, by turns with nobody else there and among idle and stalled connections up to its limit.
+/// Pulls from one node, first with nobody else there and then among idle and stalled connections up to its limit.
 fn pulls(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
     let mut node = Node::start(root, &plan.scratch.join("held-pulls"))?;
     let path = holders::large_blob(root, plan, &mut node)?;
@@ -158,17 +152,14 @@ fn pulls(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
         Row::new(&format!("{name}, CPU"), "server CPU s/GiB", None),
         Row::new(&format!("{name}, GET /v2/ p99 meanwhile"), "ms", None),
     ];
-    let mut fewest = u64::MAX;
-    for _ in 0..plan.rounds {
-        node.settle(|held| held == 0)?;
-        add(&mut rows, "dockless alone", pull(root, plan, &node)?);
-        let kinds = [words(&node, "idle", IDLE - STALLED, ""), words(&node, "slow", STALLED, &path)];
-        let holders = Holder::start_all(root, &kinds)?;
-        fewest = fewest.min(node.settle(|held| held >= IDLE)?);
-        add(&mut rows, "dockless", pull(root, plan, &node)?);
-        drop(holders);
-    }
-    table.push(Row::of(&format!("{name}, held"), "connections", at_least(IDLE), fewest as f64));
+    node.settle(|held| held == 0)?;
+    add(&mut rows, "dockless alone", pull(root, plan, &node)?);
+    let kinds = [words(&node, "idle", IDLE - STALLED, ""), words(&node, "slow", STALLED, &path)];
+    let holders = Holder::start_all(root, &kinds)?;
+    let held = node.settle(|held| held >= IDLE)?;
+    add(&mut rows, "dockless", pull(root, plan, &node)?);
+    drop(holders);
+    table.push(Row::of(&format!("{name}, held"), "connections", at_least(IDLE), held as f64));
     rows.into_iter().for_each(|row| table.push(row));
     Ok(())
 }
@@ -198,7 +189,6 @@ fn pull(root: &Path, plan: &Plan, node: &Node) -> Result<[f64; 4], String> {
     ])
 }
 
-/// Opens what `words` say against one node and writes how many it holds.
 /// The worst p99 of `GET /v2/`, in ms, of probes to all nodes at once.
 fn probe(root: &Path, nodes: &[&Node]) -> Result<f64, String> {
     let words = |node: &&Node| split(&format!("probe to={} seconds={PROBE_SECONDS}", node.address()));

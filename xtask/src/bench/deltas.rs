@@ -111,8 +111,8 @@ fn release_rows(root: &Path, plan: &Plan, table: &mut Table, name: &str, work: &
     let mut slow = Row::new(&format!("{name}, pull at {SLOW_MBIT} Mbit/s"), "s", quarter);
     let no_slower = Some(("<= 1.05 x plain pull", Rule::MostTimes(1.05, PLAIN)));
     let mut fast = Row::new(&format!("{name}, pull at {FAST_MBIT} Mbit/s"), "s", no_slower);
-    bytes.add("zstd --patch-from", 100.0 * patch.bytes as f64 / new.bytes as f64);
     for _ in 0..plan.rounds {
+        bytes.add("zstd --patch-from", 100.0 * patch.bytes as f64 / new.bytes as f64);
         for (column, has_old) in [("dockless", true), (PLAIN, false)] {
             let pulled = pull(root, work, SLOW_MBIT, [&old, &new], has_old)?;
             bytes.add(column, 100.0 * pulled.received_bytes / new.bytes as f64);
@@ -131,14 +131,16 @@ fn huge_rows(root: &Path, plan: &Plan, table: &mut Table, folder: &Path) -> Resu
     let swap = format!("{{ tail -c {0}M old; head -c {0}M old; }} >new", mib / 2);
     driver::run(Command::new("sh").args(["-c", &swap]).current_dir(folder))?;
     let (old, new) = (Layer::of(folder.join("old"))?, Layer::of(folder.join("new"))?);
-    let pulled = pull(root, folder, HUGE_MBIT, [&old, &new], true)?;
     let name = format!("deltas: {mib} MiB layer whose halves are swapped");
-    for (node, memory) in ["sender", "receiver"].into_iter().zip(pulled.memory_mib) {
-        let bar = Some(("<= 256 MiB".to_owned(), Rule::Most(256.0)));
-        table.push(Row::of(&format!("{name}, most memory of the {node}"), "MiB", bar, memory));
+    for _ in 0..plan.rounds {
+        let pulled = pull(root, folder, HUGE_MBIT, [&old, &new], true)?;
+        for (node, memory) in ["sender", "receiver"].into_iter().zip(pulled.memory_mib) {
+            let bar = Some(("<= 256 MiB".to_owned(), Rule::Most(256.0)));
+            table.push(Row::of(&format!("{name}, most memory of the {node}"), "MiB", bar, memory));
+        }
+        let percent = 100.0 * pulled.received_bytes / new.bytes as f64;
+        table.push(Row::of(&format!("{name}, bytes at {HUGE_MBIT} Mbit/s"), "% of the layer", None, percent));
     }
-    let percent = 100.0 * pulled.received_bytes / new.bytes as f64;
-    table.push(Row::of(&format!("{name}, bytes at {HUGE_MBIT} Mbit/s"), "% of the layer", None, percent));
     Ok(())
 }
 

@@ -26,8 +26,11 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Starts a node on `data`.
+    /// Starts an empty node on `data`, in place of that of an earlier round.
     pub(crate) fn start(root: &Path, data: &Path) -> Result<Self, String> {
+        if data.exists() {
+            std::fs::remove_dir_all(data).map_err(|error| error.to_string())?;
+        }
         let mut node = Self { server: servers::dockless(root, data)?, sockets_at_rest: 0, kib_at_rest: 0.0 };
         node.begin()?;
         Ok(node)

@@ -34,8 +34,10 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
     large(root, plan, &all, table)?;
     small(root, plan, &all, table)?;
     manifests(root, plan, &all, table)?;
-    deletes(root, plan, &all[0], table)?;
     drop(all);
+    for round in 0..plan.rounds {
+        deletes(root, plan, &servers::dockless(root, &scratch.join(format!("deletes{round}")))?, table)?;
+    }
     image(root, plan, &scratch, table)
 }
 

@@ -1,6 +1,7 @@
 //! Rows of large registries: the work that grows with the images, at a million of them and at a tenth of that.
 
 use std::path::Path;
+use std::process::Command;
 use std::time::Instant;
 
 use serde_json::Value;
@@ -33,18 +34,30 @@ struct Cost {
     megabytes: f64,
 }
 
-/// One round only, because filling the registry takes minutes.
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
     if !NAMES.contains(&plan.only) {
         return Ok(());
     }
-    let mut sizes = Vec::new();
-    for (column, repositories) in SIZES {
-        let folder = plan.scratch.join(format!("scale-{repositories}"));
-        std::fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
-        sizes.push((column, measure_steps(root, &folder, repositories)?));
-        std::fs::remove_dir_all(&folder).map_err(|error| error.to_string())?;
+    // Filling a registry takes minutes, so each round works on a copy.
+    let filled = |repositories| plan.scratch.join(format!("scale-{repositories}"));
+    for (_, repositories) in SIZES {
+        fill(root, &filled(repositories), repositories)?;
     }
+    let folder = plan.scratch.join("scale");
+    for _ in 0..plan.rounds {
+        let mut sizes = Vec::new();
+        for (column, repositories) in SIZES {
+            driver::run(Command::new("cp").arg("-a").arg(filled(repositories)).arg(&folder))?;
+            driver::run(Command::new("sync").arg("-f").arg(&folder))?;
+            sizes.push((column, measure_steps(root, &folder, repositories)?));
+            std::fs::remove_dir_all(&folder).map_err(|error| error.to_string())?;
+        }
+        push_round(&sizes, table);
+    }
+    Ok(())
+}
+
+fn push_round(sizes: &[(&'static str, [Cost; 6])], table: &mut Table) {
     for (number, step) in STEPS.into_iter().enumerate() {
         let name = |figure: &str| format!("scale: {step}, 1,000,000 images, {figure}");
         let cpu_bar = ("<= 12 x 100,000 images", Rule::MostTimes(12.0, TENTH));
@@ -52,7 +65,7 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
         let mut time = Row::new(&name("time"), "s", None);
         let mut cpu = Row::new(&name("CPU"), "CPU s", Some(cpu_bar));
         let mut memory = Row::new(&name("memory"), "MB resident", Some(memory_bar));
-        for (column, costs) in &sizes {
+        for (column, costs) in sizes {
             time.add(column, costs[number].seconds);
             cpu.add(column, costs[number].cpu_seconds);
             memory.add(column, costs[number].megabytes);
@@ -63,10 +76,10 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
             table.push(memory);
         }
     }
-    Ok(())
 }
 
-fn measure_steps(root: &Path, folder: &Path, repositories: u64) -> Result<[Cost; 6], String> {
+fn fill(root: &Path, folder: &Path, repositories: u64) -> Result<(), String> {
+    std::fs::create_dir_all(folder).map_err(|error| error.to_string())?;
     let node = start(root, folder, "first")?;
     for number in 0..repositories {
         let words = [
@@ -79,8 +92,10 @@ fn measure_steps(root: &Path, folder: &Path, repositories: u64) -> Result<[Cost;
         ];
         driver::load(root, &words)?;
     }
-    let (_, stop) = cost(&[], || command(root, &node, &["stop"]))?;
-    drop(node);
+    command(root, &node, &["stop"]).map(drop)
+}
+
+fn measure_steps(root: &Path, folder: &Path, repositories: u64) -> Result<[Cost; 6], String> {
     let (node, started) = cost(&[], || start(root, folder, "first"))?;
     let copy = folder.join("backup").display().to_string();
     let (_, backup) = cost(&[&node], || command(root, &node, &["backup", &copy]))?;
@@ -91,6 +106,9 @@ fn measure_steps(root: &Path, folder: &Path, repositories: u64) -> Result<[Cost;
     if tags < repositories * (IMAGES - KEPT) / 2 || manifests != tags {
         return Err(format!("retention removed {tags} tags, and the collection {manifests} manifests"));
     }
+    let (_, stop) = cost(&[], || command(root, &node, &["stop"]))?;
+    drop(node);
+    let node = start(root, folder, "first")?;
     let created = command(root, &node, &["cluster", "create"])?;
     let (token, second) =
         (created.split_whitespace().last().unwrap_or_default(), start(root, folder, "second")?);

@@ -21,7 +21,7 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
     if !"start idle size".contains(&plan.only) {
         return Ok(());
     }
-    size(root, table)?;
+    (0..plan.rounds).try_for_each(|_| size(root, table))?;
     idle(root, plan, table)?;
     first_answer(root, plan, table)?;
     after_a_kill(root, plan, table)

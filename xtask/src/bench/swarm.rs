@@ -45,13 +45,12 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
     random_file(&file, LAYER_MIB << 20)?;
     let digest = digest_of(&file)?;
     one_pair(root, plan, &folder, (&file, &digest), table)?;
-    idle(root, &folder, table)
+    (0..plan.rounds).try_for_each(|round| idle(root, &folder.join(format!("idle{round}")), table))
 }
 
 /// What a node costs that does nothing but know others.
-fn idle(root: &Path, folder: &Path, table: &mut Table) -> Result<(), String> {
+fn idle(root: &Path, data: &Path, table: &mut Table) -> Result<(), String> {
     let _hosts = Hosts::make(2, LINK_MBIT)?;
-    let data = folder.join("idle");
     let watched = Node::start(root, 0, 5000, &data.join("0"))?;
     // All others share the second host, each with ports of its own.
     let ports = (0..IDLE_WITH).map(|other| 5000 + 2 * other);
@@ -66,9 +65,10 @@ fn idle(root: &Path, folder: &Path, table: &mut Table) -> Result<(), String> {
     let seconds = WATCHED.as_secs_f64();
     let bytes = (traffic()? - bytes) / seconds;
     let cpu = (measure::cpu_seconds(pid)? - cpu) / seconds * 100.0;
-    let memory = measure::status_number(pid, "VmRSS")? / 1024.0;
+    let megabytes = |field| measure::status_number(pid, field).map(|kib| kib * 1024.0 / 1e6);
     for (what, unit, figure) in [
-        ("memory", "MB resident", memory),
+        ("memory", "MB resident", megabytes("VmRSS")?),
+        ("memory without the pages of the binary", "MB resident", megabytes("RssAnon")?),
         ("traffic both ways", "bytes/s", bytes),
         ("CPU", "% of a core", cpu),
     ] {

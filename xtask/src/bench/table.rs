@@ -125,10 +125,15 @@ impl Table {
         }
     }
 
-    /// Keeps the row and shows it at once, since a run takes minutes.
+    /// Keeps the row and shows it at once, since a run takes minutes. A row with a known name is a further round.
     pub(crate) fn push(&mut self, row: Row) {
         println!("{}", line(&row));
-        self.rows.push(row);
+        let Some(known) = self.rows.iter_mut().find(|known| known.name == row.name) else {
+            return self.rows.push(row);
+        };
+        for (server, figures) in row.figures {
+            known.figures.entry(server).or_default().extend(figures);
+        }
     }
 }
 
@@ -173,6 +178,17 @@ mod tests {
         assert_eq!(row.met(), Some(false));
         row.add("nginx", 2.5);
         assert_eq!(row.met(), Some(true));
+    }
+
+    #[test]
+    fn rows_of_one_name_are_its_rounds() {
+        let mut table = Table { about: BTreeMap::new(), rows: Vec::new() };
+        for (name, figure) in [("first", 9.0), ("second", 5.0), ("first", 1.0), ("first", 2.0)] {
+            table.push(Row::of(name, "MB", Some(("<= 2".to_owned(), Rule::Most(2.0))), figure));
+        }
+        let rows = table.into_group("group").rows;
+        let rows: Vec<_> = rows.iter().map(|row| (row.figures["dockless"].as_slice(), row.met)).collect();
+        assert_eq!(rows, [(&[9.0, 1.0, 2.0][..], Some(true)), (&[5.0], Some(false))]);
     }
 
     #[test]

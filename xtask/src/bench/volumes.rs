@@ -101,15 +101,24 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
         return Ok(());
     }
     let folder = plan.scratch.join("volumes");
-    std::fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
+    for _ in 0..plan.rounds {
+        std::fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
+        round(root, plan, &folder, table)?;
+        std::fs::remove_dir_all(&folder).map_err(|error| error.to_string())?;
+    }
+    Ok(())
+}
+
+/// Each round has new nodes, because their most memory counts from the start.
+fn round(root: &Path, plan: &Plan, folder: &Path, table: &mut Table) -> Result<(), String> {
     let places = [
-        Place::plain(root, &folder)?,
+        Place::plain(root, folder)?,
         Place::volume(root, "dockless", vec![servers::dockless(root, &folder.join("alone"))?])?,
         Place::volume(root, THREE, cluster::three(root, &folder.join("nodes"))?)?,
     ];
     sync_rows(plan, &places, table)?;
     scattered_row(&places, table)?;
-    file_rows(plan, &places, table)?;
+    file_rows(&places, table)?;
     database_row(plan, &places, table)?;
     let mut row =
         Row::new("volumes: most memory of the holder", "MiB", Some(("<= 128 MiB", Rule::Most(128.0))));
@@ -128,7 +137,7 @@ fn sync_rows(plan: &Plan, places: &[Place<'_>], table: &mut Table) -> Result<(),
             "--name=syncs --rw=randwrite --bs=4k --size=16m --overwrite=1 --fdatasync=1 --numjobs={jobs} --time_based --runtime={}",
             plan.seconds
         );
-        for place in places.iter().cycle().take(plan.rounds * places.len()) {
+        for place in places {
             row.add(place.name, place.fio(&options)?);
         }
         table.push(row);
@@ -151,20 +160,18 @@ fn scattered_row(places: &[Place<'_>], table: &mut Table) -> Result<(), String> 
     Ok(())
 }
 
-fn file_rows(plan: &Plan, places: &[Place<'_>], table: &mut Table) -> Result<(), String> {
+fn file_rows(places: &[Place<'_>], table: &mut Table) -> Result<(), String> {
     let bar = Some(("<= 1.5 x plain loop device", Rule::MostTimes(1.5, PLAIN)));
     let mut small = Row::new("volumes: /usr/include copied and synced", "s", bar);
     let mut large = Row::new("volumes: 256 MiB written and synced", "s", bar);
-    for round in 0..plan.rounds {
-        for place in places {
-            let began = Instant::now();
-            let script = format!("cp -r /usr/include include{round}; sync -f .");
-            driver::run(Command::new("sh").args(["-ec", &script]).current_dir(&place.directory))?;
-            small.add(place.name, began.elapsed().as_secs_f64());
-            let began = Instant::now();
-            place.fio(&format!("--name=large{round} --size=256m --rw=write --bs=1m --end_fsync=1"))?;
-            large.add(place.name, began.elapsed().as_secs_f64());
-        }
+    for place in places {
+        let began = Instant::now();
+        let script = "cp -r /usr/include include; sync -f .";
+        driver::run(Command::new("sh").args(["-ec", script]).current_dir(&place.directory))?;
+        small.add(place.name, began.elapsed().as_secs_f64());
+        let began = Instant::now();
+        place.fio("--name=large --size=256m --rw=write --bs=1m --end_fsync=1")?;
+        large.add(place.name, began.elapsed().as_secs_f64());
     }
     table.push(small);
     table.push(large);
@@ -178,10 +185,8 @@ fn database_row(plan: &Plan, places: &[Place<'_>], table: &mut Table) -> Result<
         places.iter().map(|place| Postgres::fill(&place.directory)).collect::<Result<Vec<_>, _>>()?;
     // The compaction of the new tables would use the same cores and disk.
     places[1..].iter().try_for_each(|place| place.written().map(drop))?;
-    for _ in 0..plan.rounds {
-        for (place, database) in places.iter().zip(&databases) {
-            row.add(place.name, database.transactions_per_second(5 * plan.seconds)?);
-        }
+    for (place, database) in places.iter().zip(&databases) {
+        row.add(place.name, database.transactions_per_second(5 * plan.seconds)?);
     }
     table.push(row);
     Ok(())
