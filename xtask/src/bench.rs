@@ -45,7 +45,7 @@ use table::Table;
 type Measure = fn(&Path, &Plan, &mut Table) -> Result<(), String>;
 
 /// The groups of rows. Their titles are also the headings of `docs/benchmarks/methods.md`.
-const GROUPS: [(&str, Measure); 20] = [
+const GROUPS: [(&str, Measure); 21] = [
     ("Pulls", rows::request_rows),
     ("Pushes", rows::push_rows),
     ("Container engines", engines::rows),
@@ -59,6 +59,7 @@ const GROUPS: [(&str, Measure); 20] = [
     ("One image for many hosts", images::rows),
     ("Mirror", mirror::rows),
     ("Deltas", deltas::rows),
+    ("Deltas of a huge layer", deltas::huge_rows),
     ("Lazy start", lazy::rows),
     ("From a push to running containers", containers::rows),
     ("Copy", copy::rows),

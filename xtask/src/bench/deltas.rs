@@ -93,7 +93,7 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
         driver::run(Command::new("bash").args(["-c", &script]).current_dir(&work))?;
         release_rows(root, plan, table, name, &work)?;
     }
-    huge_rows(root, plan, table, &folder)
+    Ok(())
 }
 
 fn release_rows(root: &Path, plan: &Plan, table: &mut Table, name: &str, work: &Path) -> Result<(), String> {
@@ -111,8 +111,8 @@ fn release_rows(root: &Path, plan: &Plan, table: &mut Table, name: &str, work: &
     let mut slow = Row::new(&format!("{name}, pull at {SLOW_MBIT} Mbit/s"), "s", quarter);
     let no_slower = Some(("<= 1.05 x plain pull", Rule::MostTimes(1.05, PLAIN)));
     let mut fast = Row::new(&format!("{name}, pull at {FAST_MBIT} Mbit/s"), "s", no_slower);
+    bytes.add("zstd --patch-from", 100.0 * patch.bytes as f64 / new.bytes as f64);
     for _ in 0..plan.rounds {
-        bytes.add("zstd --patch-from", 100.0 * patch.bytes as f64 / new.bytes as f64);
         for (column, has_old) in [("dockless", true), (PLAIN, false)] {
             let pulled = pull(root, work, SLOW_MBIT, [&old, &new], has_old)?;
             bytes.add(column, 100.0 * pulled.received_bytes / new.bytes as f64);
@@ -125,13 +125,16 @@ fn release_rows(root: &Path, plan: &Plan, table: &mut Table, name: &str, work: &
 }
 
 /// A layer of random bytes whose two halves change places.
-fn huge_rows(root: &Path, plan: &Plan, table: &mut Table, folder: &Path) -> Result<(), String> {
-    let mib = 4 * plan.large_mib;
+pub(crate) fn huge_rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
+    let (mib, folder) = (4 * plan.large_mib, &plan.scratch);
+    let name = format!("deltas: {mib} MiB layer whose halves are swapped");
+    if !name.contains(&plan.only) {
+        return Ok(());
+    }
     random_file(&folder.join("old"), mib << 20)?;
     let swap = format!("{{ tail -c {0}M old; head -c {0}M old; }} >new", mib / 2);
     driver::run(Command::new("sh").args(["-c", &swap]).current_dir(folder))?;
     let (old, new) = (Layer::of(folder.join("old"))?, Layer::of(folder.join("new"))?);
-    let name = format!("deltas: {mib} MiB layer whose halves are swapped");
     for _ in 0..plan.rounds {
         let pulled = pull(root, folder, HUGE_MBIT, [&old, &new], true)?;
         for (node, memory) in ["sender", "receiver"].into_iter().zip(pulled.memory_mib) {
