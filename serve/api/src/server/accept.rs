@@ -1,12 +1,14 @@
 //! The accept loop of one listener.
 
+use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use dockless_common::connection::Peer;
 use dockless_runtime::Shutdown;
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::http::{ListenerPolicy, Server, Socket};
@@ -39,14 +41,10 @@ pub(super) async fn run(
         });
     };
     loop {
-        let next = async {
-            let permit = permit(&server, &listener, &permits).await?;
-            Some((permit, accept(&mut listener.socket).await))
-        };
         let (permit, accepted) = tokio::select! {
             biased;
             () = shutdown.requested() => break,
-            next = next => match next {
+            next = admit(&server, &mut listener, &permits) => match next {
                 Some(next) => next,
                 None => return,
             },
@@ -74,6 +72,27 @@ pub(super) async fn run(
     }
 }
 
+/// Waits for a connection and its permit. `None` only after shutdown.
+async fn admit(
+    server: &Server,
+    listener: &mut BoundListener,
+    permits: &Arc<Semaphore>,
+) -> Option<(OwnedSemaphorePermit, io::Result<(Socket, Peer)>)> {
+    loop {
+        // The listeners share the permits, so one that has no client returns its permit until it is woken.
+        let mut permit = Some(permit(server, listener, permits).await?);
+        let attempt = poll_fn(|context| match permit.take() {
+            Some(permit) => {
+                poll_accept(&mut listener.socket, context).map(|accepted| Some((permit, accepted)))
+            }
+            None => Poll::Ready(None),
+        });
+        if let Some(admitted) = attempt.await {
+            return Some(admitted);
+        }
+    }
+}
+
 /// Waits for a connection permit. `None` only after shutdown.
 async fn permit(
     server: &Server,
@@ -88,22 +107,22 @@ async fn permit(
     permits.clone().acquire_owned().await.ok()
 }
 
-async fn accept(socket: &mut ListenerSocket) -> io::Result<(Socket, Peer)> {
+fn poll_accept(socket: &mut ListenerSocket, context: &mut Context<'_>) -> Poll<io::Result<(Socket, Peer)>> {
     match socket {
-        ListenerSocket::Tcp(listener) => {
-            let (stream, address): (TcpStream, _) = listener.accept().await?;
+        ListenerSocket::Tcp(listener) => listener.poll_accept(context).map_ok(|(stream, address)| {
             // Responses are written whole, so waiting to fill a packet would only add delay.
             let _ = stream.set_nodelay(true);
-            Ok((Socket::Tcp(stream), Peer::Tcp(address)))
-        }
+            (Socket::Tcp(stream), Peer::Tcp(address))
+        }),
         ListenerSocket::Unix(listener) => {
-            let (stream, _): (UnixStream, _) = listener.accept().await?;
-            Ok((Socket::Unix(stream), Peer::Unix))
+            listener.poll_accept(context).map_ok(|(stream, _)| (Socket::Unix(stream), Peer::Unix))
         }
-        ListenerSocket::Members(streams) => match streams.recv().await {
-            Some(MemberStream { peer, stream }) => Ok((Socket::Member(stream), peer)),
-            // The node left the swarm: no more connections will come.
-            None => std::future::pending().await,
+        ListenerSocket::Members(streams) => match streams.poll_recv(context) {
+            Poll::Ready(Some(MemberStream { peer, stream })) => {
+                Poll::Ready(Ok((Socket::Member(stream), peer)))
+            }
+            // After the node has left the swarm, no more connections come.
+            Poll::Ready(None) | Poll::Pending => Poll::Pending,
         },
     }
 }

@@ -148,6 +148,10 @@ impl Server {
             connection.objects.clone_from(&policy.objects);
             return Box::pin(self.http(stream, activity, connection, !may_be_http2(first))).await;
         }
+        Box::pin(self.tls(stream, peer, policy)).await
+    }
+
+    async fn tls(&self, stream: TcpStream, peer: Peer, policy: &ListenerPolicy) -> io::Result<()> {
         let Some(tls) = self.handler.tls.as_ref().filter(|_| policy.tls) else {
             return self.refuse_tls(stream).await;
         };

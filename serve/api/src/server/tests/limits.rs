@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use dockless_runtime::timeout;
-use tokio::net::TcpStream;
+use dockless_common::connection::Peer;
+use dockless_runtime::{shutdown, timeout};
+use tokio::net::{TcpListener, TcpStream};
 
 use super::fixture::{Client, RunningServer};
 use super::held::simulated;
-use crate::Settings;
+use crate::server::http::{ListenerPolicy, Server, Socket};
+use crate::{BoundListener, ListenerSocket, Settings, serve};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_may_be_pipelined() {
@@ -104,4 +106,44 @@ async fn at_the_connection_limit_the_next_one_waits() {
     assert_eq!(server.handler.metrics.accepted.get(), 2);
     held.pop();
     assert!(third.answer().await.0.starts_with("HTTP/1.1 200"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn listeners_without_clients_leave_the_limit_to_the_others() {
+    let server = RunningServer::plain(Settings { connections_max: Some(1), ..Settings::default() }).await;
+    let (mut listeners, mut addresses) = (Vec::new(), Vec::new());
+    for _ in 0..3 {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        addresses.push(listener.local_addr().unwrap());
+        let socket = ListenerSocket::Tcp(listener);
+        listeners.push(BoundListener { socket, plain: true, tls: false, admin: false, objects: None });
+    }
+    let (_stop, stopping) = shutdown();
+    let serving = serve(server.handler.clone(), listeners, stopping);
+    server.handler.runtime.spawn("serve", async move {
+        serving.await;
+    });
+    // The two clients compete for the only permit.
+    for pair in [[2, 1], [0, 2], [1, 1]] {
+        let mut clients = Vec::new();
+        for listener in pair {
+            let mut client = Client(TcpStream::connect(addresses[listener]).await.unwrap());
+            client.send("GET /v2/ HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await;
+            clients.push(async move { client.rest().await });
+        }
+        let answers = futures_util::future::join_all(clients);
+        let answers =
+            timeout(&*server.handler.runtime.clock, Duration::from_secs(60), answers).await.unwrap();
+        assert!(answers.iter().all(|answer| answer.starts_with("HTTP/1.1 200")), "{answers:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_connection_reserves_no_room_for_a_tls_handshake() {
+    let running = RunningServer::plain(Settings::default()).await;
+    let server = Server::new(running.handler.clone(), shutdown().1, shutdown().1);
+    let policy = ListenerPolicy { plain: true, tls: true, admin: false, objects: None };
+    let socket = Socket::Tcp(running.connect().await.0);
+    let bytes = size_of_val(&server.connection(socket, Peer::Unix, &policy));
+    assert!(bytes <= 2048, "{bytes}");
 }
