@@ -140,12 +140,23 @@ mod tests {
     }
 
     #[test]
-    fn the_readme_quotes_medians_of_three_rounds() {
+    fn every_recorded_row_has_three_rounds() {
+        let results = Results::read(&crate::root().join("docs/benchmarks").join(RESULTS)).unwrap();
+        let titles: Vec<_> = results.groups.iter().map(|group| group.title.as_str()).collect();
+        assert_eq!(titles, crate::bench::titles());
+        let rows = results.groups.iter().flat_map(|group| &group.rows);
+        // The count of failed pulls is a sum.
+        for row in rows.filter(|row| !row.name.ends_with("in all rounds")) {
+            assert!(row.figures["dockless"].len() >= 3, "{}", row.name);
+        }
+    }
+
+    #[test]
+    fn the_readme_quotes_recorded_medians() {
         let results = Results::read(&crate::root().join("docs/benchmarks").join(RESULTS)).unwrap();
         let mut medians = Vec::new();
         for row in results.groups.iter().flat_map(|group| &group.rows) {
-            let repeated = row.figures.iter().filter(|(_, rounds)| rounds.len() >= 3);
-            medians.extend(repeated.map(|(server, _)| format!("{} ", cell(row, server))));
+            medians.extend(row.figures.keys().map(|server| format!("{} ", cell(row, server))));
         }
         let readme = std::fs::read_to_string(crate::root().join("README.md")).unwrap();
         let section = readme.split("\n## ").find(|section| section.starts_with("Figures")).unwrap();
