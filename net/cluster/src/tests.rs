@@ -4,12 +4,13 @@ mod membership;
 mod simulation;
 mod volumes;
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_meta::conformance::sample;
 use dockless_meta::{Command, Ledger, LedgerError};
+use dockless_runtime::simulation::free_port;
 use dockless_runtime::{Runtime, timeout};
 use tempfile::TempDir;
 
@@ -40,9 +41,7 @@ async fn open(directory: &TempDir, address: SocketAddr) -> Arc<Cluster> {
 impl Node {
     async fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let address = free.local_addr().unwrap();
-        drop(free);
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
         let cluster = open(&directory, address).await;
         Self { directory, address, cluster }
     }

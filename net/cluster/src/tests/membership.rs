@@ -1,5 +1,7 @@
 //! Joins, removals, rotations and releases, at the points that a test of whole processes cannot reach.
 
+use std::net::TcpListener;
+
 use bytes::Bytes;
 use dockless_transport::Secret;
 use openraft::EntryPayload;
