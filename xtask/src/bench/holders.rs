@@ -26,7 +26,7 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Starts an empty node on `data`, in place of that of an earlier round.
+    /// Starts an empty node on `data`. Removes what an earlier round has left there.
     pub(crate) fn start(root: &Path, data: &Path) -> Result<Self, String> {
         if data.exists() {
             std::fs::remove_dir_all(data).map_err(|error| error.to_string())?;

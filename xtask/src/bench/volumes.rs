@@ -109,7 +109,7 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
     Ok(())
 }
 
-/// Each round has new nodes, because their most memory counts from the start.
+/// Each round has new nodes, because the peak memory of a process counts from its start.
 fn round(root: &Path, plan: &Plan, folder: &Path, table: &mut Table) -> Result<(), String> {
     let places = [
         Place::plain(root, folder)?,
