@@ -35,8 +35,6 @@ pub(crate) fn check_macos(root: &Path) -> Result<(), String> {
         .variable("ZIG", zig)
         .variable(&format!("CC_{name}"), root.join("xtask/zig-cc.sh"))
         .variable(&format!("AR_{name}"), "ar")
-        // This source of entropy needs a header that only the SDK has.
-        .variable(&format!("AWS_LC_SYS_NO_JITTER_ENTROPY_{name}"), "1")
         .run()
 }
 

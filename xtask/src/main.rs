@@ -9,31 +9,39 @@
 mod architecture;
 mod bench;
 mod binary;
-mod ci;
+mod build;
 mod cross;
 mod image;
 mod package;
 mod pages;
+mod phases;
 mod program;
 mod test;
 mod tidy;
 mod verify;
+mod workspace;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 const USAGE: &str = "usage: cargo xtask <command>
 
-  verify            reads only: format, tidy, licences and bans, clippy, docs, generated pages, tests
-  verify --quick    the same without the tests
-  verify --clients  the same with the tests and the real clients
-  ci                `verify --clients` without rustdoc, and with clippy as the compiler: the fastest for a fresh clone
+  verify            reads only: format, tidy, licences and bans, clippy, generated pages, tests
+  verify --changed[=COMMIT]
+                    the same for the crates that the changes since COMMIT, or since the upstream branch, can affect
+  verify --quick    without the tests
+  verify --clients  with the real clients; `ci` is another name for it
   fix               writes: clippy's fixes, format, generated pages
   tidy              layers, owners, names and documents, in a second
-  test              the quick tier: every test that needs no root, the real binary's included
-  test --clients    these, then every real client; needs root, installs Debian packages and builds Go tools by name
+  test [CRATE] [FILTER]...
+                    the quick tier: every test that needs no root. CRATE is a folder, such as swarm, or tests for
+                    the tests of the real binary; a FILTER is a part of the names of tests
+  test --clients [tests] [FILTER]...
+                    with every real client; needs root, installs Debian packages and builds Go tools by name
   test --long [AREA [TEST]...]
-                    faults: many seeds and kills, large swarms, upgrades; discovery: lookups among many nodes;
+                    faults: many seeds and kills, large swarms; discovery: lookups among many nodes;
+                    upgrades [COMMIT]...: rolling upgrades under load, from b0a1575a, 19208d8d or c11e55f;
+                    docs: rustdoc finds no broken link;
                     volumes: databases on volumes under faults; needs root;
                     clients: real clients with large images and repositories; needs root;
                     kubernetes: the Helm chart on a real Kubernetes; needs root;
@@ -41,7 +49,9 @@ const USAGE: &str = "usage: cargo xtask <command>
                     platforms: `cross`, then the arm64 binary under qemu
   cross [arm64|macos]  builds for arm64 and checks for macOS, with the oldest Rust that is supported; needs micromamba
   bench [KEY=VALUE]...  this registry against its peers, interleaved; writes docs/benchmarks/; most of an hour with rounds=1;
-                    needs root. group=TITLE,… rounds=3 seconds=2 large_mib=1024 mbit=50 hosts=16 build=yes only=WORD output=DIR
+                    needs root. group=TITLE,… rounds=3 seconds=2 large_mib=1024 mbit=50 hosts=16 build=yes output=DIR
+                    only=TEXT measures the rows with this text in their names
+                    profile=tune builds incrementally and with symbols, for a profiler
   image             the node as one container image for amd64 and arm64, target/image/dockless.tar, for docker load,
                     podman load and skopeo, and its static binaries beside it; no engine is needed to make them. --json
   package           the node as Debian packages with its service, manual and completions, target/package/
@@ -56,17 +66,12 @@ fn main() -> ExitCode {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let root = root();
     let outcome = match words.as_slice() {
-        ["verify"] => verify::checks(&root).and_then(|()| test::quick(&root)),
-        ["verify", "--quick"] => verify::checks(&root),
-        ["verify", "--clients"] => {
-            test::with_clients(&root, &[], || verify::checks(&root).and_then(|()| test::binary(&root)))
-        }
-        ["ci"] => ci::run(&root),
+        ["verify", rest @ ..] => verify::run(&root, rest),
+        ["ci"] => verify::run(&root, &["--clients"]),
         ["fix"] => verify::fix(&root),
         ["tidy"] => tidy::run(&root),
-        ["test"] => test::quick(&root),
-        ["test", "--clients" | "--clients=all"] => test::with_clients(&root, &[], || test::build(&root)),
         ["test", "--long", rest @ ..] => test::long::run(&root, rest),
+        ["test", rest @ ..] => test::run(&root, rest),
         ["cross", rest @ ..] => cross::run(&root, rest),
         ["bench", rest @ ..] => bench::run(&root, rest),
         ["image", rest @ ..] => test::target(&root).and_then(|target| image::run(&root, &target, rest)),

@@ -20,11 +20,10 @@ pub(crate) fn check(root: &Path, binary: &Path) -> Result<(), String> {
 }
 
 /// Writes all pages.
-pub(crate) fn write(root: &Path) -> Result<(), String> {
-    let binary = crate::test::build(root)?;
+pub(crate) fn write(root: &Path, binary: &Path) -> Result<(), String> {
     for page in PAGES {
         let path = path(page);
-        fs::write(root.join(&path), print(&binary, page)?).map_err(|error| format!("{path}: {error}"))?;
+        fs::write(root.join(&path), print(binary, page)?).map_err(|error| format!("{path}: {error}"))?;
     }
     Ok(())
 }

@@ -5,10 +5,6 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// Defaults for every build of xtask. Incremental compilation and debug information slow down a full build, and its
-/// tests are rarely debugged. A variable that is already set keeps its value.
-const BUILD_DEFAULTS: [(&str, &str); 2] = [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG", "false")];
-
 /// A program to run, and how to install it.
 pub(crate) struct Program {
     command: Command,
@@ -33,9 +29,6 @@ impl Program {
             inherited.filter(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_"))
         {
             program.command.env_remove(name);
-        }
-        for (name, value) in BUILD_DEFAULTS {
-            program = program.default_variable(name, value);
         }
         program.within(root)
     }

@@ -5,6 +5,7 @@ pub(crate) mod long;
 pub(crate) mod node_packages;
 pub(crate) mod packages;
 mod panics;
+mod releases;
 mod runner;
 mod summary;
 mod tools;
@@ -12,42 +13,66 @@ mod trixie;
 
 use std::path::{Path, PathBuf};
 
-use crate::program::Program;
-use runner::{Runner, Suite};
+use crate::build::{self, Warnings};
+use crate::phases::Phases;
+use crate::workspace::{PRODUCT_TESTS, Selection, Workspace};
+pub(crate) use runner::Runner;
 
-/// The quick tier: every test that needs neither root nor other software.
-pub(crate) fn quick(root: &Path) -> Result<(), String> {
-    let mut runner = Runner::new(root, &build(root)?)?;
-    runner.run(Suite::Workspace, &[])?;
-    runner.finish()
-}
-
-/// The quick tier and the real clients, which are installed while `build` makes the binary. cargo gets `variables`.
-pub(crate) fn with_clients(
-    root: &Path,
-    variables: &[(&'static str, &str)],
-    build: impl FnOnce() -> Result<PathBuf, String>,
-) -> Result<(), String> {
-    let binary = while_installing_clients(root, build)?;
-    let mut runner = Runner::new(root, &binary)?;
-    for (name, value) in variables {
-        runner.set(name, value);
+/// `cargo xtask test [--clients] [CRATE] [FILTER]...`.
+pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
+    let (with_clients, words) = match words {
+        ["--clients" | "--clients=all", rest @ ..] => (true, rest),
+        _ => (false, words),
+    };
+    if let Some(flag) = words.iter().find(|word| word.starts_with('-')) {
+        return Err(format!("unexpected {flag}: write test [--clients] [CRATE] [FILTER]..., or test --long"));
     }
-    runner.run(Suite::Workspace, &[])?;
-    runner.run(Suite::Clients, &[])?;
+    let (workspace, phases) = (Workspace::read(root)?, Phases::begin());
+    let (selection, filter) = match words.first().and_then(|word| workspace.find(word)) {
+        Some(package) => (Selection(vec![package]), &words[1..]),
+        None => (workspace.all(), words),
+    };
+    if selection.tests().is_empty() {
+        return Err(format!(
+            "{} has no tests of its own: `cargo xtask test tests` runs those of the product",
+            words[0]
+        ));
+    }
+    if with_clients && !selection.has(PRODUCT_TESTS) {
+        return Err(format!(
+            "the client tests are in the crate `tests`: write test --clients tests {}",
+            words[0]
+        ));
+    }
+    let build = || {
+        if selection.has(PRODUCT_TESTS) {
+            let programs: &[&str] = if with_clients { &["it", "clients"] } else { &["it"] };
+            phases.run("build the product", || build::product(root, programs, Warnings::Allow))?;
+        }
+        phases.run("build the unit tests", || build::tests(root, &selection))
+    };
+    if with_clients { while_installing_clients(root, &phases, build) } else { build() }?;
+    let mut runner = Runner::new(root, &workspace);
+    phases.run("tests", || runner.run_selection(&selection, with_clients, filter))?;
+    phases.print();
     runner.finish()
 }
 
-fn while_installing_clients<T>(root: &Path, work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+/// Installs the real clients beside `work`.
+pub(crate) fn while_installing_clients<T>(
+    root: &Path,
+    phases: &Phases,
+    work: impl FnOnce() -> Result<T, String>,
+) -> Result<T, String> {
     packages::require_root()?;
     let target = target(root)?;
     std::thread::scope(|scope| {
         let installation = scope.spawn(|| {
-            packages::install()?;
-            tools::build(root, &target)?;
-            conda::install_clients(&target.join("tools"))?;
-            node_packages::install(root, &target)?;
-            trixie::make(&target.join("tools"))
+            phases.run("install clients: Debian", packages::install)?;
+            phases.run("install clients: Go and Python", || tools::build(root, &target))?;
+            phases.run("install clients: conda", || conda::install_clients(&target.join("tools")))?;
+            phases.run("install clients: npm", || node_packages::install(root, &target))?;
+            phases.run("install clients: Debian 13", || trixie::make(&target.join("tools")))
         });
         let done = work()?;
         installation.join().map_err(|_| "the installation of the clients panicked")??;
@@ -57,24 +82,5 @@ fn while_installing_clients<T>(root: &Path, work: impl FnOnce() -> Result<T, Str
 
 /// The directory that cargo builds into, whatever the environment says.
 pub(crate) fn target(root: &Path) -> Result<PathBuf, String> {
-    let text = Program::cargo(root)
-        .arguments(["metadata", "--no-deps", "--format-version=1", "--locked"])
-        .output()?;
-    let metadata: serde_json::Value =
-        serde_json::from_str(&text).map_err(|error| format!("cargo metadata: {error}"))?;
-    let target = metadata["target_directory"].as_str().ok_or("cargo metadata names no target directory")?;
-    Ok(PathBuf::from(target))
-}
-
-/// Builds the binary. Selecting a test gives it the features of the tests, so that no crate is compiled again for them.
-pub(crate) fn build(root: &Path) -> Result<PathBuf, String> {
-    Program::cargo(root)
-        .arguments(["build", "--locked", "--workspace", "--bin=dockless", "--test=it"])
-        .run()?;
-    binary(root)
-}
-
-/// The path of the binary that the tests run.
-pub(crate) fn binary(root: &Path) -> Result<PathBuf, String> {
-    Ok(target(root)?.join("debug").join("dockless"))
+    Ok(Workspace::read(root)?.target_directory)
 }

@@ -4,6 +4,7 @@ mod binaries;
 mod crates;
 mod declared;
 mod documents;
+mod features;
 mod finding;
 mod harnesses;
 mod layers;
@@ -35,6 +36,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
     let (crates, mut findings) = crates::read(tree);
     findings.extend(binaries::check(tree));
     findings.extend(harnesses::check(tree));
+    findings.extend(features::check(tree, &crates));
     findings.extend(layers::check(&crates));
     findings.extend(owners::check_dependencies(&crates));
     findings.extend(documents::check(tree, &crates));
@@ -47,6 +49,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
         findings.extend(words::check(&source));
     }
     findings.sort();
+    findings.dedup();
     findings
 }
 

@@ -1,16 +1,23 @@
 //! `cargo xtask verify`: all checks for a change. Never writes files; `cargo xtask fix` does.
 
+mod changes;
+mod features;
+
 use std::path::Path;
 
+use crate::build::{self, Warnings};
+use crate::phases::Phases;
 use crate::program::Program;
-use crate::{pages, test, tidy};
+use crate::test::{self, Runner};
+use crate::workspace::{PRODUCT_TESTS, Selection, Workspace};
+use crate::{pages, tidy};
 
 /// The arguments for `cargo deny`. [`advisories`] runs the check that needs the network.
 const DENY: [&str; 6] = ["deny", "--workspace", "check", "bans", "licenses", "sources"];
 /// The supported version of `cargo-deny`.
 const DENY_SOURCE: &str = "cargo install --locked cargo-deny@0.20.2";
 /// The arguments for `cargo test` that select the test of `cargo deny`.
-pub(crate) const DENY_TEST: [&str; 5] = ["--locked", "--quiet", "--", "--ignored", "deny"];
+const DENY_TEST: [&str; 5] = ["--locked", "--quiet", "--", "--ignored", "deny"];
 
 /// The arguments for clippy. The client tests are disabled by default, so `--all-targets` leaves them out.
 const CLIPPY: [&[&str]; 2] = [
@@ -18,26 +25,79 @@ const CLIPPY: [&[&str]; 2] = [
     &["clippy", "--workspace", "--locked", "--test=clients"],
 ];
 
-/// Runs all checks but the tests, the fastest first.
-pub(crate) fn checks(root: &Path) -> Result<(), String> {
-    sources(root)?;
-    cargo(root, &["test", "--package", "xtask"]).arguments(DENY_TEST).run()?;
-    for words in CLIPPY {
-        cargo(root, words).arguments(["--", "-D", "warnings"]).run()?;
+/// `cargo xtask verify [--changed[=COMMIT]] [--quick | --clients]`.
+pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
+    let (workspace, phases) = (Workspace::read(root)?, Phases::begin());
+    let (mut selection, mut runs_tests, mut with_clients) = (workspace.all(), true, false);
+    for word in words {
+        match word.split_once('=').map_or((*word, None), |(flag, value)| (flag, Some(value))) {
+            ("--changed", since) => {
+                selection = changes::affected(root, &workspace, &changes::changed_files(root, since)?)?;
+                let names: Vec<_> = selection.0.iter().map(|package| package.name.as_str()).collect();
+                println!(
+                    "affected: {}",
+                    if names.is_empty() { "no crate".to_owned() } else { names.join(" ") }
+                );
+            }
+            ("--quick", None) if !with_clients => runs_tests = false,
+            ("--clients", None) if runs_tests => with_clients = true,
+            _ => {
+                return Err(format!(
+                    "unexpected {word}: verify takes --changed[=COMMIT], and --quick or --clients"
+                ));
+            }
+        }
     }
-    cargo(root, &["doc", "--workspace", "--no-deps", "--locked"])
-        .variable("RUSTDOCFLAGS", "-D warnings")
-        .run()?;
-    pages::check(root, &test::build(root)?)?;
-    println!("verify: the checks passed");
-    Ok(())
+    if with_clients && !selection.has(PRODUCT_TESTS) {
+        // They follow the guides, and use the files of `deploy/`.
+        selection.0.extend(workspace.find(PRODUCT_TESTS));
+    }
+    let check = || checks(root, &workspace, &selection, &phases);
+    let checked = if with_clients { test::while_installing_clients(root, &phases, check) } else { check() };
+    if checked.is_err() || !runs_tests || selection.tests().is_empty() {
+        phases.print();
+        return checked.map(|()| println!("verify: the checks passed, and no tests ran"));
+    }
+    let mut runner = Runner::new(root, &workspace);
+    phases.run("tests", || runner.run_selection(&selection, with_clients, &[]))?;
+    phases.print();
+    runner.finish()
 }
 
-/// Runs the checks that compile nothing.
-pub(crate) fn sources(root: &Path) -> Result<(), String> {
-    cargo(root, &["fmt", "--all", "--check"]).run()?;
-    tidy::run(root)?;
-    deny(root)
+/// Runs all checks but the tests, the fastest first.
+fn checks(
+    root: &Path,
+    workspace: &Workspace,
+    selection: &Selection<'_>,
+    phases: &Phases,
+) -> Result<(), String> {
+    phases.run("format, rules and licences", || {
+        cargo(root, &["fmt", "--all", "--check"]).run()?;
+        tidy::run(root)?;
+        features::check(root)?;
+        deny(root)
+    })?;
+    // Without it, `.cargo/compile` falls back to rustc.
+    if !Program::new("clippy-driver", "clippy").arguments(["--version"]).succeeds() {
+        return Err("clippy is not installed: rustup component add clippy, then cargo clean".to_owned());
+    }
+    if selection.has(PRODUCT_TESTS) {
+        phases
+            .run("build and lint the product", || build::product(root, &["it", "clients"], Warnings::Deny))?;
+    } else {
+        phases.run("build and lint the binary", || build::product(root, &[], Warnings::Deny))?;
+    }
+    phases.run("generated pages", || pages::check(root, &workspace.binary()))?;
+    phases.run("build and lint the unit tests", || build::tests_and_examples(root, selection))?;
+    if selection.has("xtask") {
+        phases.run("test of the bans", || {
+            cargo(root, &["test", "--example=xtask"])
+                .arguments(selection.packages())
+                .arguments(DENY_TEST)
+                .run()
+        })?;
+    }
+    Ok(())
 }
 
 /// Formats the code, applies clippy's fixes, and generates the pages.
@@ -46,7 +106,8 @@ pub(crate) fn fix(root: &Path) -> Result<(), String> {
         cargo(root, words).arguments(["--fix", "--allow-dirty", "--allow-staged"]).run()?;
     }
     cargo(root, &["fmt", "--all"]).run()?;
-    pages::write(root)
+    build::product(root, &[], Warnings::Allow)?;
+    pages::write(root, &Workspace::read(root)?.binary())
 }
 
 fn deny(root: &Path) -> Result<(), String> {
@@ -74,4 +135,4 @@ fn cargo(root: &Path, arguments: &[&str]) -> Program {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

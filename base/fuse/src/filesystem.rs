@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::{BufMut as _, Bytes};
-use dockless_runtime::Clock;
+use dockless_runtime::{Clock, async_trait};
 use rustix::io::Errno;
 
 use crate::protocol::Request;
@@ -44,6 +43,9 @@ pub struct Options {
     /// Whether reads and writes bypass the page cache.
     pub direct_io: bool,
 }
+
+/// The name and the value of an extended attribute.
+pub type ExtendedAttribute = (Vec<u8>, Vec<u8>);
 
 /// A file system without open files: each request names an inode, so another process can answer the next one.
 ///
@@ -88,7 +90,7 @@ pub trait Filesystem: Send + Sync {
     }
 
     /// The names and values of all extended attributes.
-    async fn extended_attributes(&self, _inode: u64) -> Result<Vec<(Vec<u8>, Vec<u8>)>, Errno> {
+    async fn extended_attributes(&self, _inode: u64) -> Result<Vec<ExtendedAttribute>, Errno> {
         Ok(Vec::new())
     }
 

@@ -21,7 +21,9 @@ mod protocol;
 
 pub use connection::Connection;
 pub use daemon::{Daemon, Held};
-pub use filesystem::{Attributes, DirectoryEntries, Filesystem, Options, ROOT_INODE, Unavailable};
+pub use filesystem::{
+    Attributes, DirectoryEntries, ExtendedAttribute, Filesystem, Options, ROOT_INODE, Unavailable,
+};
 pub use holder::{hold, hold_permanently};
 #[cfg(not(target_os = "linux"))]
 pub use other_systems::{Channel, Listener, detach, mount, unmount};

@@ -248,7 +248,7 @@ fn put_attributes(reply: &mut Vec<u8>, file: &Attributes) {
 
 #[cfg(test)]
 mod tests {
-    use async_trait::async_trait;
+    use dockless_runtime::async_trait;
     use futures_util::FutureExt as _;
     use proptest::prelude::*;
 

@@ -3,9 +3,8 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
-use dockless_runtime::Runtime;
+use dockless_runtime::{Runtime, async_trait};
 use futures_util::stream;
 use http::{HeaderValue, Request, Response, header};
 use hyper::body::Incoming;

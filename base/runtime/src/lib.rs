@@ -1,13 +1,14 @@
 //! Access to time, randomness, tasks, disks, shutdown and metrics.
 //!
 //! All other crates use the machine through the four traits in [`Runtime`]. The real implementations are next to the
-//! traits. With the feature `simulation` there is a deterministic implementation of each. Both must pass the same
+//! traits. The module `simulation` has a deterministic implementation of each, for tests. Both must pass the same
 //! conformance suites.
 
+#[cfg(test)]
+mod async_trait_tests;
 mod backoff;
 pub mod budget;
 pub mod clock;
-#[cfg(any(test, feature = "simulation"))]
 pub mod conformance;
 pub mod disk;
 pub mod entropy;
@@ -16,7 +17,6 @@ mod lru;
 pub mod metric;
 pub mod runtime;
 pub mod shutdown;
-#[cfg(any(test, feature = "simulation"))]
 pub mod simulation;
 mod single_flight;
 pub mod size;
@@ -27,6 +27,7 @@ pub use backoff::Backoff;
 pub use budget::{Allocation, CacheEntry, DiskBudget, Evictable, Priority};
 pub use clock::{Clock, Elapsed, timeout};
 pub use disk::{Disk, DiskEntry, DiskFile, OpenMode, Stat};
+pub use dockless_async_trait::async_trait;
 pub use entropy::Entropy;
 pub use futures_util::future::BoxFuture;
 pub use job::{Job, JobProgress, RunningJobs};

@@ -301,7 +301,7 @@ impl Access {
         let Some(guard) = self.guard() else { return Ok(Caller::anonymous()) };
         match credentials {
             Credentials::None => Ok(guard.nobody(&*guard.accounts.current().await)),
-            Credentials::Basic { user, password } => Box::pin(guard.login(&user, &password, address)).await,
+            Credentials::Basic { user, password } => guard.login(&user, &password, address).await,
             // From another member of the cluster, while accounts are switched on one member after the other.
             Credentials::Bearer(token) if token == OPEN_TOKEN => {
                 Ok(guard.nobody(&*guard.accounts.current().await))

@@ -21,8 +21,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock, PoisonError, RwLock};
 
 use dockless_oci::RepositoryName;
-use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
+use dockless_runtime::{BoxFuture, Runtime};
 
 use crate::caller::Caller;
 use crate::namespace::RuleKind;
@@ -248,61 +248,71 @@ impl Accounts {
     }
 
     /// Adds a user. Without a password, the user can log in only at an OpenID provider or LDAP directory.
-    pub async fn add_user(
-        &self,
-        caller: &Caller,
-        name: &str,
-        password: Option<&str>,
+    pub fn add_user<'a>(
+        &'a self,
+        caller: &'a Caller,
+        name: &'a str,
+        password: Option<&'a str>,
         administrator: bool,
-    ) -> Result<()> {
-        require_administrator(caller)?;
-        require_lasting(caller, name)?;
-        name::check_user(name, &self.rules.load().settings.upstreams)?;
-        let password = match password {
-            Some(password) => Some(self.hash(password).await?),
-            None => None,
-        };
-        let user = User { password, administrator, created_ms: self.now_ms(), ..User::default() };
-        self.update(|directory| {
-            check_free(directory, name)?;
-            Ok((vec![(format!("{USER}{name}"), Some(encode(&user)))], ()))
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            require_administrator(caller)?;
+            require_lasting(caller, name)?;
+            name::check_user(name, &self.rules.load().settings.upstreams)?;
+            let password = match password {
+                Some(password) => Some(self.hash(password).await?),
+                None => None,
+            };
+            let user = User { password, administrator, created_ms: self.now_ms(), ..User::default() };
+            self.update(|directory| {
+                check_free(directory, name)?;
+                Ok((vec![(format!("{USER}{name}"), Some(encode(&user)))], ()))
+            })
+            .await
         })
-        .await
     }
 
     /// Removes a user with all tokens and memberships. The repositories stay.
-    pub async fn remove_user(&self, caller: &Caller, name: &str) -> Result<()> {
-        require_administrator(caller)?;
-        self.check_not_in_file(name, "could still log in: disable the user, or remove that line first")
-            .await?;
-        self.update(|directory| {
-            known_user(directory, name)?;
-            let mut rows = vec![(format!("{USER}{name}"), None)];
-            rows.extend(delete_tokens(directory, |token| token.owner == name));
-            for (key, organisation) in &directory.organisations {
-                let mut changed = organisation.clone();
-                changed.members.remove(name);
-                remove_from_teams(&mut changed, name);
-                if changed != *organisation {
-                    rows.push((format!("{ORGANISATION}{key}"), Some(encode(changed))));
+    pub fn remove_user<'a>(&'a self, caller: &'a Caller, name: &'a str) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            require_administrator(caller)?;
+            self.check_not_in_file(name, "could still log in: disable the user, or remove that line first")
+                .await?;
+            self.update(|directory| {
+                known_user(directory, name)?;
+                let mut rows = vec![(format!("{USER}{name}"), None)];
+                rows.extend(delete_tokens(directory, |token| token.owner == name));
+                for (key, organisation) in &directory.organisations {
+                    let mut changed = organisation.clone();
+                    changed.members.remove(name);
+                    remove_from_teams(&mut changed, name);
+                    if changed != *organisation {
+                        rows.push((format!("{ORGANISATION}{key}"), Some(encode(changed))));
+                    }
                 }
-            }
-            Ok((rows, ()))
+                Ok((rows, ()))
+            })
+            .await
         })
-        .await
     }
 
     /// Changes a password: one's own, or as an administrator that of another user. All sessions end.
-    pub async fn set_password(&self, caller: &Caller, name: &str, password: &str) -> Result<()> {
-        if !caller.is_administrator() && (caller.user() != Some(name) || caller.is_limited()) {
-            return Err(AccountError::Denied(
-                "only an administrator may change the password of another user".into(),
-            ));
-        }
-        require_lasting(caller, name)?;
-        self.check_not_in_file(name, "the password there would stay valid: change it there").await?;
-        let password = Some(self.hash(password).await?);
-        self.update(|directory| {
+    pub fn set_password<'a>(
+        &'a self,
+        caller: &'a Caller,
+        name: &'a str,
+        password: &'a str,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            if !caller.is_administrator() && (caller.user() != Some(name) || caller.is_limited()) {
+                return Err(AccountError::Denied(
+                    "only an administrator may change the password of another user".into(),
+                ));
+            }
+            require_lasting(caller, name)?;
+            self.check_not_in_file(name, "the password there would stay valid: change it there").await?;
+            let password = Some(self.hash(password).await?);
+            self.update(|directory| {
             let user = known_user(directory, name)?;
             if user.ldap_subject().is_some() {
                 return Err(AccountError::Invalid(format!(
@@ -314,21 +324,36 @@ impl Accounts {
             Ok((vec![(format!("{USER}{name}"), Some(encode(user)))], ()))
         })
         .await
+        })
     }
 
     /// Makes a user an administrator, or takes that away.
-    pub async fn set_administrator(&self, caller: &Caller, name: &str, administrator: bool) -> Result<()> {
-        require_administrator(caller)?;
-        if administrator {
-            require_lasting(caller, name)?;
-        }
-        self.change_user(name, |user| user.administrator = administrator).await
+    pub fn set_administrator<'a>(
+        &'a self,
+        caller: &'a Caller,
+        name: &'a str,
+        administrator: bool,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            require_administrator(caller)?;
+            if administrator {
+                require_lasting(caller, name)?;
+            }
+            self.change_user(name, |user| user.administrator = administrator).await
+        })
     }
 
     /// Keeps a user out, or lets the user in again.
-    pub async fn set_disabled(&self, caller: &Caller, name: &str, disabled: bool) -> Result<()> {
-        require_administrator(caller)?;
-        self.change_user(name, |user| user.disabled = disabled).await
+    pub fn set_disabled<'a>(
+        &'a self,
+        caller: &'a Caller,
+        name: &'a str,
+        disabled: bool,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            require_administrator(caller)?;
+            self.change_user(name, |user| user.disabled = disabled).await
+        })
     }
 
     /// Refuses a change that would revoke nothing, because the user logs in by the password file.
@@ -364,110 +389,124 @@ impl Accounts {
     }
 
     /// Adds an organisation with its first owner.
-    pub async fn add_organisation(&self, caller: &Caller, name: &str, owner: Option<&str>) -> Result<()> {
-        require_administrator(caller)?;
-        name::check(name)?;
-        let created_ms = self.now_ms();
-        self.update(|directory| {
-            check_free(directory, name)?;
-            let members = owner.map(|owner| (owner.to_owned(), Role::Owner)).into_iter().collect();
-            let organisation = Organisation { created_ms, members, ..Organisation::default() };
-            Ok((vec![(format!("{ORGANISATION}{name}"), Some(encode(organisation)))], ()))
+    pub fn add_organisation<'a>(
+        &'a self,
+        caller: &'a Caller,
+        name: &'a str,
+        owner: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            require_administrator(caller)?;
+            name::check(name)?;
+            let created_ms = self.now_ms();
+            self.update(|directory| {
+                check_free(directory, name)?;
+                let members = owner.map(|owner| (owner.to_owned(), Role::Owner)).into_iter().collect();
+                let organisation = Organisation { created_ms, members, ..Organisation::default() };
+                Ok((vec![(format!("{ORGANISATION}{name}"), Some(encode(organisation)))], ()))
+            })
+            .await
         })
-        .await
     }
 
     /// Removes an organisation with its teams and robots. The repositories stay.
-    pub async fn remove_organisation(&self, caller: &Caller, name: &str) -> Result<()> {
-        require_administrator(caller)?;
-        self.update(|directory| {
-            if !directory.organisations.contains_key(name) {
-                return Err(unknown_organisation(name));
-            }
-            let mut rows = vec![(format!("{ORGANISATION}{name}"), None)];
-            rows.extend(delete_tokens(directory, |token| token.owner == name));
-            // Whoever gets the name later must not inherit the robots of others.
-            for (id, token) in &directory.tokens {
-                let key = format!("{TOKEN}{id}");
-                if reached_by(&token.record).any(|other| other == name) && rows.iter().all(|row| row.0 != key)
-                {
-                    let mut record = token.record.clone();
-                    record.grants.retain(|grant| namespace_of(grant.repositories.as_str()) != name);
-                    rows.push((key, Some(encode(record))));
+    pub fn remove_organisation<'a>(&'a self, caller: &'a Caller, name: &'a str) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            require_administrator(caller)?;
+            self.update(|directory| {
+                if !directory.organisations.contains_key(name) {
+                    return Err(unknown_organisation(name));
                 }
-            }
-            Ok((rows, ()))
+                let mut rows = vec![(format!("{ORGANISATION}{name}"), None)];
+                rows.extend(delete_tokens(directory, |token| token.owner == name));
+                // Whoever gets the name later must not inherit the robots of others.
+                for (id, token) in &directory.tokens {
+                    let key = format!("{TOKEN}{id}");
+                    if reached_by(&token.record).any(|other| other == name)
+                        && rows.iter().all(|row| row.0 != key)
+                    {
+                        let mut record = token.record.clone();
+                        record.grants.retain(|grant| namespace_of(grant.repositories.as_str()) != name);
+                        rows.push((key, Some(encode(record))));
+                    }
+                }
+                Ok((rows, ()))
+            })
+            .await
         })
-        .await
     }
 
     /// Adds a member, changes the role, or removes the member (`None`), also from all teams.
-    pub async fn set_member(
-        &self,
-        caller: &Caller,
-        organisation: &str,
-        member: &str,
+    pub fn set_member<'a>(
+        &'a self,
+        caller: &'a Caller,
+        organisation: &'a str,
+        member: &'a str,
         role: Option<Role>,
-    ) -> Result<()> {
-        if member.is_empty() || member.len() > crate::htpasswd::USER_BYTES_MAX {
-            return Err(AccountError::Invalid("a member needs the name of a user".into()));
-        }
-        self.change_organisation(caller, organisation, |organisation| {
-            match role {
-                Some(role) => drop(organisation.members.insert(member.to_owned(), role)),
-                None => {
-                    let removed = organisation.members.remove(member);
-                    removed.ok_or_else(|| AccountError::Unknown(format!("{member} is not a member")))?;
-                    remove_from_teams(organisation, member);
-                }
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            if member.is_empty() || member.len() > crate::htpasswd::USER_BYTES_MAX {
+                return Err(AccountError::Invalid("a member needs the name of a user".into()));
             }
-            Ok(())
+            self.change_organisation(caller, organisation, |organisation| {
+                match role {
+                    Some(role) => drop(organisation.members.insert(member.to_owned(), role)),
+                    None => {
+                        let removed = organisation.members.remove(member);
+                        removed.ok_or_else(|| AccountError::Unknown(format!("{member} is not a member")))?;
+                        remove_from_teams(organisation, member);
+                    }
+                }
+                Ok(())
+            })
+            .await
         })
-        .await
     }
 
     /// Adds or replaces a team with the groups of the identity provider that are in it, or removes it (`None`).
-    pub async fn set_team(
-        &self,
-        caller: &Caller,
-        organisation: &str,
-        name: &str,
+    pub fn set_team<'a>(
+        &'a self,
+        caller: &'a Caller,
+        organisation: &'a str,
+        name: &'a str,
         team: Option<(Team, BTreeSet<String>)>,
-    ) -> Result<()> {
-        name::check(name)?;
-        if let Some((team, groups)) = &team {
-            check_within(organisation, &team.grants)?;
-            let fits = |group: &String| (1..=GROUP_BYTES_MAX).contains(&group.len());
-            if groups.len() > TEAM_GROUPS_MAX || !groups.iter().all(fits) {
-                return Err(AccountError::Invalid(format!(
-                    "a team has at most {TEAM_GROUPS_MAX} groups, with names of 1 to {GROUP_BYTES_MAX} bytes"
-                )));
-            }
-        }
-        self.change_organisation(caller, organisation, |organisation| {
-            organisation.groups.remove(name);
-            match &team {
-                Some((team, groups)) => {
-                    if !groups.is_empty() {
-                        organisation.groups.insert(name.to_owned(), groups.clone());
-                    }
-                    let stranger =
-                        team.members.iter().find(|member| !organisation.members.contains_key(*member));
-                    if let Some(member) = stranger {
-                        let why =
-                            format!("{member} is not a member of the organisation: add the member first");
-                        return Err(AccountError::Invalid(why));
-                    }
-                    organisation.teams.insert(name.to_owned(), team.clone());
-                }
-                None => {
-                    let removed = organisation.teams.remove(name);
-                    removed.ok_or_else(|| AccountError::Unknown(format!("there is no team {name}")))?;
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            name::check(name)?;
+            if let Some((team, groups)) = &team {
+                check_within(organisation, &team.grants)?;
+                let fits = |group: &String| (1..=GROUP_BYTES_MAX).contains(&group.len());
+                if groups.len() > TEAM_GROUPS_MAX || !groups.iter().all(fits) {
+                    return Err(AccountError::Invalid(format!(
+                        "a team has at most {TEAM_GROUPS_MAX} groups, with names of 1 to {GROUP_BYTES_MAX} bytes"
+                    )));
                 }
             }
-            Ok(())
+            self.change_organisation(caller, organisation, |organisation| {
+                organisation.groups.remove(name);
+                match &team {
+                    Some((team, groups)) => {
+                        if !groups.is_empty() {
+                            organisation.groups.insert(name.to_owned(), groups.clone());
+                        }
+                        let stranger =
+                            team.members.iter().find(|member| !organisation.members.contains_key(*member));
+                        if let Some(member) = stranger {
+                            let why =
+                                format!("{member} is not a member of the organisation: add the member first");
+                            return Err(AccountError::Invalid(why));
+                        }
+                        organisation.teams.insert(name.to_owned(), team.clone());
+                    }
+                    None => {
+                        let removed = organisation.teams.remove(name);
+                        removed.ok_or_else(|| AccountError::Unknown(format!("there is no team {name}")))?;
+                    }
+                }
+                Ok(())
+            })
+            .await
         })
-        .await
     }
 
     async fn change_organisation(
@@ -496,46 +535,51 @@ impl Accounts {
     }
 
     /// Makes a token. One that is made with another token ends with it.
-    pub async fn add_token(&self, caller: &Caller, request: &TokenRequest) -> Result<NewToken> {
-        let TokenRequest { owner, name, robot, grants, expires_ms, workload, key } = request;
-        if workload.is_some() && key.is_some() {
-            return Err(AccountError::Invalid("a token has either a key or an issuer".into()));
-        }
-        if let Some(workload) = workload {
-            if !robot {
-                return Err(AccountError::Invalid(
-                    "only a robot can log in with the token of an issuer".into(),
-                ));
+    pub fn add_token<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: &'a TokenRequest,
+    ) -> BoxFuture<'a, Result<NewToken>> {
+        Box::pin(async move {
+            let TokenRequest { owner, name, robot, grants, expires_ms, workload, key } = request;
+            if workload.is_some() && key.is_some() {
+                return Err(AccountError::Invalid("a token has either a key or an issuer".into()));
             }
-            workload.check(&self.rules.load().issuer_names())?;
-        }
-        if *robot {
-            name::check(name)?;
-            if grants.is_empty() {
-                return Err(AccountError::Invalid(
-                    "say what the robot may do: it has no other permissions".into(),
-                ));
+            if let Some(workload) = workload {
+                if !robot {
+                    return Err(AccountError::Invalid(
+                        "only a robot can log in with the token of an issuer".into(),
+                    ));
+                }
+                workload.check(&self.rules.load().issuer_names())?;
             }
-        } else if name.trim().is_empty()
-            || name.chars().count() > name::CHARS_MAX
-            || name.chars().any(char::is_control)
-        {
-            return Err(AccountError::Invalid("give the token a short name that identifies it".into()));
-        }
-        let created_ms = self.now_ms();
-        if expires_ms.is_some_and(|end| end <= created_ms) {
-            return Err(AccountError::Invalid("the expiry of the token is in the past".into()));
-        }
-        let parent = caller.login_token().map(str::to_owned);
-        let expires_ms = expires_ms.iter().copied().chain(caller.login_expires_ms()).min();
-        let entropy = &*self.runtime.entropy;
-        let id = hex_id(entropy, secret::ID_BYTES);
-        let (secret, hash) = secret::create(entropy, &id);
-        let hash = key.as_ref().map_or(hash, PublicKey::stored);
-        let secret = if workload.is_some() || key.is_some() { String::new() } else { secret };
-        let is_stored = !secret.is_empty() && self.stores_signing_secrets.load(Ordering::Relaxed);
-        let signing_secret = is_stored.then(|| hex_id(entropy, SIGNING_SECRET_BYTES));
-        self.update(|directory| {
+            if *robot {
+                name::check(name)?;
+                if grants.is_empty() {
+                    return Err(AccountError::Invalid(
+                        "say what the robot may do: it has no other permissions".into(),
+                    ));
+                }
+            } else if name.trim().is_empty()
+                || name.chars().count() > name::CHARS_MAX
+                || name.chars().any(char::is_control)
+            {
+                return Err(AccountError::Invalid("give the token a short name that identifies it".into()));
+            }
+            let created_ms = self.now_ms();
+            if expires_ms.is_some_and(|end| end <= created_ms) {
+                return Err(AccountError::Invalid("the expiry of the token is in the past".into()));
+            }
+            let parent = caller.login_token().map(str::to_owned);
+            let expires_ms = expires_ms.iter().copied().chain(caller.login_expires_ms()).min();
+            let entropy = &*self.runtime.entropy;
+            let id = hex_id(entropy, secret::ID_BYTES);
+            let (secret, hash) = secret::create(entropy, &id);
+            let hash = key.as_ref().map_or(hash, PublicKey::stored);
+            let secret = if workload.is_some() || key.is_some() { String::new() } else { secret };
+            let is_stored = !secret.is_empty() && self.stores_signing_secrets.load(Ordering::Relaxed);
+            let signing_secret = is_stored.then(|| hex_id(entropy, SIGNING_SECRET_BYTES));
+            self.update(|directory| {
             require_owner(directory, caller, owner)?;
             if parent.as_ref().is_some_and(|parent| directory.lineage(parent).count() >= LINEAGE_MAX) {
                 let why = format!("the chain of tokens created with other tokens is limited to {LINEAGE_MAX}: log in with a password, or use the console");
@@ -580,17 +624,20 @@ impl Accounts {
             Ok((vec![(format!("{TOKEN}{id}"), Some(encode(token)))], made))
         })
         .await
+        })
     }
 
     /// Deletes a token and those that were made with it, and returns it. Whoever uses them is kept out at once.
-    pub async fn remove_token(&self, caller: &Caller, id: &str) -> Result<Token> {
-        self.update(|directory| {
-            let token = directory.tokens.get(id);
-            let token = token.filter(|token| may_revoke(directory, caller, &token.record));
-            let token = token.ok_or_else(|| AccountError::Unknown(format!("you have no token {id}")))?;
-            Ok((delete_tokens(directory, |other| *other == token.record), token.record.clone()))
+    pub fn remove_token<'a>(&'a self, caller: &'a Caller, id: &'a str) -> BoxFuture<'a, Result<Token>> {
+        Box::pin(async move {
+            self.update(|directory| {
+                let token = directory.tokens.get(id);
+                let token = token.filter(|token| may_revoke(directory, caller, &token.record));
+                let token = token.ok_or_else(|| AccountError::Unknown(format!("you have no token {id}")))?;
+                Ok((delete_tokens(directory, |other| *other == token.record), token.record.clone()))
+            })
+            .await
         })
-        .await
     }
 
     /// The patterns of public repositories that the caller may change.
@@ -602,30 +649,38 @@ impl Accounts {
     }
 
     /// Lets everybody list and pull the repositories that match a pattern, or no longer.
-    pub async fn set_public(&self, caller: &Caller, pattern: &Pattern, public: bool) -> Result<()> {
-        let text = pattern.as_str();
-        self.update(|directory| {
-            require_owner(directory, caller, namespace_of(text))?;
-            let key = format!("{PUBLIC}{text}");
-            if !public && !directory.rows.rows.contains_key(&key) {
-                let why = match directory
-                    .public
-                    .patterns()
-                    .iter()
-                    .find(|one| one.applies_to(text, RuleKind::PublicAccess))
-                {
-                    Some(wider) => format!("{text} is public by the pattern {wider}: make that private"),
-                    None => format!("{text} is not public"),
-                };
-                return Err(AccountError::Unknown(why));
-            }
-            if public && text.contains('*') && directory.public.patterns().len() >= PUBLIC_PATTERNS_MAX {
-                let why = format!("there are {PUBLIC_PATTERNS_MAX} public patterns already: combine some");
-                return Err(AccountError::Invalid(why));
-            }
-            Ok((vec![(key, public.then(|| encode(record::Public {})))], ()))
+    pub fn set_public<'a>(
+        &'a self,
+        caller: &'a Caller,
+        pattern: &'a Pattern,
+        public: bool,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let text = pattern.as_str();
+            self.update(|directory| {
+                require_owner(directory, caller, namespace_of(text))?;
+                let key = format!("{PUBLIC}{text}");
+                if !public && !directory.rows.rows.contains_key(&key) {
+                    let why = match directory
+                        .public
+                        .patterns()
+                        .iter()
+                        .find(|one| one.applies_to(text, RuleKind::PublicAccess))
+                    {
+                        Some(wider) => format!("{text} is public by the pattern {wider}: make that private"),
+                        None => format!("{text} is not public"),
+                    };
+                    return Err(AccountError::Unknown(why));
+                }
+                if public && text.contains('*') && directory.public.patterns().len() >= PUBLIC_PATTERNS_MAX {
+                    let why =
+                        format!("there are {PUBLIC_PATTERNS_MAX} public patterns already: combine some");
+                    return Err(AccountError::Invalid(why));
+                }
+                Ok((vec![(key, public.then(|| encode(record::Public {})))], ()))
+            })
+            .await
         })
-        .await
     }
 
     /// Whether everybody may pull a repository by an entry that makes it public.

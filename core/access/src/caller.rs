@@ -126,14 +126,12 @@ impl Caller {
     }
 
     /// A user with these rules, without a password file.
-    #[cfg(any(test, feature = "testing"))]
     pub fn with_rules(user: Option<&str>, rules: Vec<super::Rule>) -> Self {
         Self::new(user.map(Into::into), Arc::new(Policy::new(rules).expect("valid rules")))
     }
 
     /// A user who may do everything, with a token for pushing to one repository. Times are milliseconds since
     /// 1970.
-    #[cfg(any(test, feature = "testing"))]
     pub fn with_push_token(
         user: &str,
         repository: &str,

@@ -4,9 +4,9 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::metric::{Counter, Family};
+use dockless_runtime::{BoxFuture, Runtime};
 
 use super::accounts::{Accounts, Directory, Namespaces, ReadToken, User};
 use super::caller::{AccountRights, Caller, LoginToken, TokenGrant};
@@ -49,22 +49,24 @@ impl Guard {
         }
     }
 
-    pub(super) async fn login(
-        &self,
-        user: &str,
-        password: &str,
+    pub(super) fn login<'a>(
+        &'a self,
+        user: &'a str,
+        password: &'a str,
         address: Option<IpAddr>,
-    ) -> Result<Caller, Refusal> {
-        let answer = self.try_login(user, password, address).await;
-        let result = match answer {
-            Ok(_) => "accepted",
-            Err(Refusal::TooMany | Refusal::Unavailable(_)) => "postponed",
-            Err(Refusal::Invalid | Refusal::Expired | Refusal::Workload(_) | Refusal::Account(_)) => {
-                "refused"
-            }
-        };
-        self.counted.get_or_create(&[("result", result)]).inc();
-        answer
+    ) -> BoxFuture<'a, Result<Caller, Refusal>> {
+        Box::pin(async move {
+            let answer = self.try_login(user, password, address).await;
+            let result = match answer {
+                Ok(_) => "accepted",
+                Err(Refusal::TooMany | Refusal::Unavailable(_)) => "postponed",
+                Err(Refusal::Invalid | Refusal::Expired | Refusal::Workload(_) | Refusal::Account(_)) => {
+                    "refused"
+                }
+            };
+            self.counted.get_or_create(&[("result", result)]).inc();
+            answer
+        })
     }
 
     async fn try_login(
@@ -93,7 +95,7 @@ impl Guard {
         });
         let ldap = self.rules.load().ldap.clone();
         if let Some(ldap) = ldap.filter(|_| !has_own_password) {
-            let answer = Box::pin(self.login_by_ldap(&ldap, user, password)).await;
+            let answer = self.login_by_ldap(&ldap, user, password).await;
             match answer {
                 Ok(_) => attempt.succeed(),
                 Err(Refusal::Unavailable(_)) => attempt.cancel(),
@@ -153,7 +155,7 @@ impl Guard {
         let to_confirm = if is_of_file { Vec::new() } else { directory.ldap_users_behind(user, via) };
         if !to_confirm.is_empty() {
             for name in to_confirm {
-                Box::pin(self.confirm(name)).await?;
+                self.confirm(name).await?;
             }
             directory = self.accounts.current().await;
         }

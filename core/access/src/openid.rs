@@ -13,7 +13,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use async_trait::async_trait;
+use dockless_runtime::async_trait;
 
 use crate::accounts::Identity;
 pub use error::ProviderError;

@@ -1,7 +1,7 @@
 //! Writes the files under `fixtures/` and `corpus/` that later releases must read.
 //!
 //! Run it once, when a format gets a new version, into a new folder; never over files that were released:
-//! `cargo run -p dockless-meta --features conformance --example fixtures -- core/meta/fixtures/v2 core/meta/corpus`.
+//! `cargo run -p dockless-meta --example fixtures -- core/meta/fixtures/v2 core/meta/corpus`.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -4,7 +4,7 @@ pub mod local;
 pub mod memory;
 pub mod replica;
 
-use async_trait::async_trait;
+use dockless_runtime::async_trait;
 use tokio::sync::watch;
 
 use crate::command::Command;

@@ -9,7 +9,6 @@ mod answer;
 pub mod apply;
 mod change;
 pub mod command;
-#[cfg(any(test, feature = "conformance"))]
 pub mod conformance;
 mod cursor;
 mod error;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use dockless_access::{AccountStore, RowChange, RowError, Rows};
 use dockless_meta::command::{Command, Rejection};
 use dockless_meta::{AccountChange, HISTORY_ROWS, Ledger, WebhookCursor};
+use dockless_runtime::async_trait;
 
 /// Rows read at once.
 const ROWS_AT_ONCE: usize = 200;

@@ -190,7 +190,7 @@ impl Registry {
     }
 }
 
-#[async_trait::async_trait]
+#[dockless_runtime::async_trait]
 impl Namespaces for Registry {
     /// The node's own repositories count, those of engines and members, and mirrored ones.
     async fn has_repositories(&self, name: &str) -> Option<bool> {

@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_meta::command::TagCondition;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
+use dockless_runtime::async_trait;
 
 use crate::content::Manifest;
 use crate::deltas::{DeltaAnswer, DeltaRequest};

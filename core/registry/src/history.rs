@@ -5,9 +5,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_runtime::{BoxFuture, timeout};
+use dockless_runtime::{BoxFuture, async_trait, timeout};
 use futures_util::stream::{self, StreamExt as _};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

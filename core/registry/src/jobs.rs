@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
-use async_trait::async_trait;
 use dockless_oci::{Digest, RepositoryName};
+use dockless_runtime::async_trait;
 use serde_json::Value;
 
 /// The jobs that a member can do, by name, each with the details of its entries in the member's settings.

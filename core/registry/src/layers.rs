@@ -7,9 +7,8 @@ mod soci;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use dockless_oci::{Descriptor, Digest, RepositoryName, media_type};
-use dockless_runtime::BoxFuture;
+use dockless_runtime::{BoxFuture, async_trait};
 pub(crate) use dockless_spans::{IndexSettings, Layers, PartRequest};
 use dockless_spans::{IsReferenced, LayerPart, PartCheck, ReceivedPart, Repository, SpanError};
 use dockless_store::Blob;

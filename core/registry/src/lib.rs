@@ -14,7 +14,6 @@ mod backup;
 mod cache;
 mod catalog;
 mod changes;
-#[cfg(any(test, feature = "conformance"))]
 pub mod conformance;
 mod content;
 mod decryption;

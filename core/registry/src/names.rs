@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_meta::{LedgerError, NodeId};
 use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_runtime::async_trait;
 
 use crate::error::Error;
 use crate::list_check::ListOf;

@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_meta::{Usage, View};
 use dockless_oci::RepositoryName;
+use dockless_runtime::async_trait;
 use dockless_runtime::metric::collector::Collector;
 use dockless_runtime::metric::encoding::{DescriptorEncoder, EncodeMetric as _};
 use dockless_runtime::metric::{Family, Gauge};

@@ -6,10 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
-use dockless_runtime::{Priority, Runtime};
+use dockless_runtime::{Priority, Runtime, async_trait};
 use dockless_store::{Blob, BlobRead, VerifiedFile};
 use futures_util::stream::BoxStream;
 

@@ -3,9 +3,8 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
-use async_trait::async_trait;
 use dockless_oci::RepositoryName;
-use dockless_runtime::DiskFile;
+use dockless_runtime::{DiskFile, async_trait};
 
 use crate::error::Error;
 use crate::registry::Registry;

@@ -3,11 +3,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_index::Layout;
 use dockless_oci::Digest;
-use dockless_runtime::timeout;
+use dockless_runtime::{async_trait, timeout};
 use dockless_store::{Blob, BlobRead, StoreError};
 
 use crate::layer::Layer;

@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::{Descriptor, Digest, RepositoryName};
-use dockless_runtime::BoxFuture;
+use dockless_runtime::{BoxFuture, async_trait};
 use dockless_store::Blob;
 use dockless_trust::encryption::LayerKey;
 

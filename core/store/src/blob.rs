@@ -6,8 +6,8 @@ use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use dockless_runtime::async_trait;
 
 use crate::error::StoreError;
 

@@ -4,10 +4,9 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::digest::Digest;
-use dockless_runtime::Stat;
+use dockless_runtime::{Stat, async_trait};
 
 use crate::blob::{Blob, BlobRead};
 use crate::chain::ChainList;

@@ -38,12 +38,11 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use dockless_meta::{Ledger, LedgerError};
 use dockless_oci::digest::{Algorithm, Digest};
-use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
+use dockless_runtime::{BoxFuture, Runtime, async_trait};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::path::Path;
 use object_store::signer::{Method, Signer};
@@ -144,32 +143,34 @@ impl BucketStore {
     /// # Errors
     /// [`StoreError::Io`]: the settings are invalid, the bucket cannot be used, it is the one of `disk`, or another node
     /// owns the prefix.
-    pub async fn open(
+    pub fn open<'a>(
         runtime: Runtime,
         disk: Arc<dyn BlobStore>,
-        settings: &BucketSettings,
-        node: &str,
-    ) -> Result<Arc<Self>, StoreError> {
-        let connector = Connector::new(settings)?;
-        let (probe, bucket) = (connector.connect(RETRIED_AT_START)?, connector.connect(RETRIED_MAX)?);
-        let owner = Some(Owner::new(&runtime, node, settings.leaving));
-        let store = Self::new(runtime, disk, bucket.clone(), &settings.prefix, settings.leaving, owner);
-        let inside = &store.inside;
-        let prepared = async {
-            // What readers of an earlier run held.
-            let left: Vec<_> = probe.list(Some(&inside.deleted())).try_collect().await.map_err(failed)?;
-            inside.claim().await?;
-            for object in left {
-                inside.remove(&object.location).await?;
-            }
-            if !settings.leaving {
-                inside.try_out().await?;
-            }
-            inside.check_owner().await
-        };
-        prepared.await.map_err(|error| settings.explain(error))?;
-        inside.redirect_if(settings.redirects, bucket).await?;
-        Ok(Arc::new(Self { connector: Some(connector), ..store }))
+        settings: &'a BucketSettings,
+        node: &'a str,
+    ) -> BoxFuture<'a, Result<Arc<Self>, StoreError>> {
+        Box::pin(async move {
+            let connector = Connector::new(settings)?;
+            let (probe, bucket) = (connector.connect(RETRIED_AT_START)?, connector.connect(RETRIED_MAX)?);
+            let owner = Some(Owner::new(&runtime, node, settings.leaving));
+            let store = Self::new(runtime, disk, bucket.clone(), &settings.prefix, settings.leaving, owner);
+            let inside = &store.inside;
+            let prepared = async {
+                // What readers of an earlier run held.
+                let left: Vec<_> = probe.list(Some(&inside.deleted())).try_collect().await.map_err(failed)?;
+                inside.claim().await?;
+                for object in left {
+                    inside.remove(&object.location).await?;
+                }
+                if !settings.leaving {
+                    inside.try_out().await?;
+                }
+                inside.check_owner().await
+            };
+            prepared.await.map_err(|error| settings.explain(error))?;
+            inside.redirect_if(settings.redirects, bucket).await?;
+            Ok(Arc::new(Self { connector: Some(connector), ..store }))
+        })
     }
 
     /// As [`BucketStore::open`], for the prefix of `settings` as one that all nodes with the same `ledger` use together.
@@ -177,31 +178,33 @@ impl BucketStore {
     /// # Errors
     /// [`StoreError::Io`]: the settings are invalid, or the bucket cannot be used. If the prefix belongs to another
     /// registry, the store only reads.
-    pub async fn open_shared(
+    pub fn open_shared<'a>(
         runtime: Runtime,
         disk: Arc<dyn BlobStore>,
-        settings: &BucketSettings,
-        node: &str,
+        settings: &'a BucketSettings,
+        node: &'a str,
         ledger: Arc<dyn Ledger>,
-    ) -> Result<Arc<Self>, StoreError> {
-        let connector = Connector::new(settings)?;
-        let (probe, bucket) = (connector.connect(RETRIED_AT_START)?, connector.connect(RETRIED_MAX)?);
-        let store = Self::new(runtime, disk, bucket.clone(), &settings.prefix, settings.leaving, None);
-        let shared = Shared::new(store.inside.clone(), ledger, node);
-        let prepared = async {
-            probe.list(Some(&store.inside.deleted())).try_next().await.map_err(failed)?;
-            if !settings.leaving {
-                store.inside.try_out().await?;
-            }
-            match shared.start(settings.leaving).await {
-                // The node must start, to make room. It keeps the id that it has.
-                Err(StoreError::DiskFull) => Ok(()),
-                started => started,
-            }
-        };
-        prepared.await.map_err(|error| settings.explain(error))?;
-        store.inside.redirect_if(settings.redirects, bucket).await?;
-        Ok(Arc::new(Self { connector: Some(connector), shared: Some(shared), ..store }))
+    ) -> BoxFuture<'a, Result<Arc<Self>, StoreError>> {
+        Box::pin(async move {
+            let connector = Connector::new(settings)?;
+            let (probe, bucket) = (connector.connect(RETRIED_AT_START)?, connector.connect(RETRIED_MAX)?);
+            let store = Self::new(runtime, disk, bucket.clone(), &settings.prefix, settings.leaving, None);
+            let shared = Shared::new(store.inside.clone(), ledger, node);
+            let prepared = async {
+                probe.list(Some(&store.inside.deleted())).try_next().await.map_err(failed)?;
+                if !settings.leaving {
+                    store.inside.try_out().await?;
+                }
+                match shared.start(settings.leaving).await {
+                    // The node must start, to make room. It keeps the id that it has.
+                    Err(StoreError::DiskFull) => Ok(()),
+                    started => started,
+                }
+            };
+            prepared.await.map_err(|error| settings.explain(error))?;
+            store.inside.redirect_if(settings.redirects, bucket).await?;
+            Ok(Arc::new(Self { connector: Some(connector), shared: Some(shared), ..store }))
+        })
     }
 
     /// Whether `node` has blobs below the prefix of `settings`.
@@ -230,22 +233,26 @@ impl BucketStore {
     ///
     /// # Errors
     /// [`StoreError::Io`].
-    pub async fn sweep(&self, grace: Duration) -> Result<u64, StoreError> {
-        match &self.shared {
-            Some(shared) if !self.leaving => shared.sweep_if_due(grace).await,
-            _ => Ok(0),
-        }
+    pub fn sweep(&self, grace: Duration) -> BoxFuture<'_, Result<u64, StoreError>> {
+        Box::pin(async move {
+            match &self.shared {
+                Some(shared) if !self.leaving => shared.sweep_if_due(grace).await,
+                _ => Ok(0),
+            }
+        })
     }
 
     /// Passes a shared prefix on from a single node to the cluster that it has created. Otherwise asks only the ledger.
     ///
     /// # Errors
     /// [`StoreError::Io`].
-    pub async fn follow_membership(&self) -> Result<(), StoreError> {
-        match &self.shared {
-            Some(shared) if !self.leaving => shared.follow_membership().await,
-            _ => Ok(()),
-        }
+    pub fn follow_membership(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move {
+            match &self.shared {
+                Some(shared) if !self.leaving => shared.follow_membership().await,
+                _ => Ok(()),
+            }
+        })
     }
 
     /// Replaces the key for Amazon S3 or Azure.

@@ -18,11 +18,10 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::digest::Digest;
-use dockless_runtime::Runtime;
 use dockless_runtime::disk::{OpenMode, read_exact_at};
+use dockless_runtime::{Runtime, async_trait};
 
 pub use self::layout::{blob_path, incoming_path, quarantine_path};
 pub use self::uploads::reader::UploadReader;

@@ -1,14 +1,13 @@
 //! Storage of blobs: uploads that are hashed while they are written, and reads that are verified.
 //!
 //! [`BlobStore`] is the interface; [`MemoryStore`] and [`FilesystemStore`] implement it, and both pass the tests in the
-//! module `conformance` (a feature of the same name). [`DataDirectory`] prevents that another process, or a release
+//! module `conformance`. [`DataDirectory`] prevents that another process, or a release
 //! that does not know the format, uses the directory of a node.
 
 mod blob;
 mod blob_store;
 mod bucket;
 mod chain;
-#[cfg(any(test, feature = "conformance"))]
 pub mod conformance;
 mod data_directory;
 mod error;

@@ -7,10 +7,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use dockless_oci::digest::{Algorithm, Digest};
-use dockless_runtime::Runtime;
+use dockless_runtime::{Runtime, async_trait};
 
 use crate::blob::{Blob, READ_BYTES_MAX};
 use crate::blob_store::{BlobStore, VerifiedFile};

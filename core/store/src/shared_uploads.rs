@@ -12,11 +12,10 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use dockless_oci::Digest;
 use dockless_runtime::clock::Elapsed;
-use dockless_runtime::{Clock, timeout};
+use dockless_runtime::{Clock, async_trait, timeout};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 pub use self::holder::serve;

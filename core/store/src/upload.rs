@@ -3,12 +3,11 @@
 use std::fmt;
 use std::str::FromStr;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::digest::Algorithm;
 use dockless_oci::name::RepositoryName;
-use dockless_runtime::Entropy;
 use dockless_runtime::entropy::hex_id;
+use dockless_runtime::{Entropy, async_trait};
 
 use crate::error::StoreError;
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::Tag;
+use dockless_runtime::async_trait;
 
 use crate::error::Error;
 use crate::name::VolumeName;

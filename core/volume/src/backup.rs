@@ -7,13 +7,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_registry::{FrozenVolumes, VolumeSize, VolumeStorage};
 use dockless_runtime::disk::{
     create_dir_durable, link_file, remove_durable, remove_tree, write_file_durable,
 };
 use dockless_runtime::entropy::hex_id;
-use dockless_runtime::{Disk, DiskFile, Runtime};
+use dockless_runtime::{Disk, DiskFile, Runtime, async_trait};
 
 use crate::catalog::{Catalog, Entry};
 use crate::chunk::{ChunkId, Root};

@@ -7,10 +7,9 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_runtime::disk::create_dir_durable;
-use dockless_runtime::{Allocation, Priority, timeout};
+use dockless_runtime::{Allocation, Priority, async_trait, timeout};
 use tokio::sync::watch;
 
 use self::space::LogSpace;

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::Tag;
 use dockless_registry::InternalRegistry;
 use dockless_runtime::entropy::hex_id;
-use dockless_runtime::{Runtime, timeout};
+use dockless_runtime::{Runtime, async_trait, timeout};
 use tokio::sync::OwnedMutexGuard;
 
 use crate::api::{CALL_BYTES_MAX, Device, HolderService, Volumes};

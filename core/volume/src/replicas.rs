@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use dockless_runtime::async_trait;
 use dockless_runtime::disk::remove_durable;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 

@@ -10,8 +10,8 @@ use dockless_meta::{Ledger as _, LedgerError, LocalLedger, OpenError, Replica, V
 use dockless_registry::InternalRegistry;
 use dockless_rest::guests::KnownMember;
 use dockless_rest::nodes::{ClusterMember, ClusterStatus};
-use dockless_runtime::Runtime;
 use dockless_runtime::disk::remove_tree;
+use dockless_runtime::{BoxFuture, Runtime};
 use dockless_store::BlobStore;
 use dockless_transport::{GuestStream, SECRET_BYTES, Secret, SecureChannel, StartError};
 use dockless_volume::Engine;
@@ -192,50 +192,52 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ClusterError`]. It is no error if no other node answers.
-    pub async fn open(
+    pub fn open(
         runtime: Runtime,
         settings: Settings,
         ledger_directory: PathBuf,
         tables: dockless_meta::Settings,
         directory: PathBuf,
-    ) -> Result<Arc<Self>, ClusterError> {
-        let cluster = Arc::new(Self {
-            runtime: runtime.clone(),
-            policy: RwLock::new(settings.policy.clone()),
-            settings,
-            tables,
-            ledger_directory,
-            directory,
-            ledger: OnceLock::new(),
-            content: Arc::default(),
-            volumes: OnceLock::new(),
-            member: RwLock::default(),
-            on_login_key: Arc::default(),
-            guests: Arc::default(),
-            changing: tokio::sync::Mutex::default(),
-        });
-        let (within, place) = (runtime.clone(), cluster.directory.clone());
-        let identity = move || Identity::read(&within, &place);
-        let ledger =
-            match runtime.blocking("read the cluster", identity).await.map_err(io::Error::other)?? {
-                None => NodeLedger::alone(runtime.clone(), cluster.open_alone().await?),
-                Some(identity) => {
-                    NodeLedger::in_cluster(runtime.clone(), RaftLedger(cluster.resume(&identity).await?))
-                }
-            };
-        let _ = cluster.ledger.set(ledger);
-        if let Some(member) = cluster.member() {
-            if cluster.may_go_alone(&member) {
-                cluster.go_on_alone().await?;
-            } else if let Some(token) = &cluster.settings.token
+    ) -> BoxFuture<'static, Result<Arc<Self>, ClusterError>> {
+        Box::pin(async move {
+            let cluster = Arc::new(Self {
+                runtime: runtime.clone(),
+                policy: RwLock::new(settings.policy.clone()),
+                settings,
+                tables,
+                ledger_directory,
+                directory,
+                ledger: OnceLock::new(),
+                content: Arc::default(),
+                volumes: OnceLock::new(),
+                member: RwLock::default(),
+                on_login_key: Arc::default(),
+                guests: Arc::default(),
+                changing: tokio::sync::Mutex::default(),
+            });
+            let (within, place) = (runtime.clone(), cluster.directory.clone());
+            let identity = move || Identity::read(&within, &place);
+            let ledger =
+                match runtime.blocking("read the cluster", identity).await.map_err(io::Error::other)?? {
+                    None => NodeLedger::alone(runtime.clone(), cluster.open_alone().await?),
+                    Some(identity) => {
+                        NodeLedger::in_cluster(runtime.clone(), RaftLedger(cluster.resume(&identity).await?))
+                    }
+                };
+            let _ = cluster.ledger.set(ledger);
+            if let Some(member) = cluster.member() {
+                if cluster.may_go_alone(&member) {
+                    cluster.go_on_alone().await?;
+                } else if let Some(token) = &cluster.settings.token
                 && !member.keyring.accepts(&token.secret)
                 // Otherwise the difference is reported as a problem.
                 && cluster.adopt_secret(&member, token).await.is_ok()
-            {
-                member.catch_up().await;
+                {
+                    member.catch_up().await;
+                }
             }
-        }
-        Ok(cluster)
+            Ok(cluster)
+        })
     }
 
     /// Starts a member from its files.
@@ -279,15 +281,17 @@ impl Cluster {
     ///
     /// # Errors
     /// If their files cannot be used.
-    pub async fn attach_volumes(&self, engine: Arc<Engine>) -> Result<(), ClusterError> {
-        let _alone = self.changing.lock().await;
-        // A second call has no effect.
-        let engine = self.volumes.get_or_init(|| engine).clone();
-        match self.member() {
-            Some(member) => Ok(member.attach_volumes(engine).await?),
-            // It may have been removed since the volumes were opened.
-            None => Ok(engine.leave().await.map_err(io::Error::other)?),
-        }
+    pub fn attach_volumes(&self, engine: Arc<Engine>) -> BoxFuture<'_, Result<(), ClusterError>> {
+        Box::pin(async move {
+            let _alone = self.changing.lock().await;
+            // A second call has no effect.
+            let engine = self.volumes.get_or_init(|| engine).clone();
+            match self.member() {
+                Some(member) => Ok(member.attach_volumes(engine).await?),
+                // It may have been removed since the volumes were opened.
+                None => Ok(engine.leave().await.map_err(io::Error::other)?),
+            }
+        })
     }
 
     /// Passes the volumes on to a member that has just started.
@@ -343,10 +347,12 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ClusterError`]; the node then goes on alone.
-    pub async fn create(self: &Arc<Self>) -> Result<Token, ClusterError> {
-        let mut secret = [0; SECRET_BYTES];
-        self.runtime.entropy.fill(&mut secret);
-        self.begin(Secret(secret)).await
+    pub fn create(self: &Arc<Self>) -> BoxFuture<'_, Result<Token, ClusterError>> {
+        Box::pin(async move {
+            let mut secret = [0; SECRET_BYTES];
+            self.runtime.entropy.fill(&mut secret);
+            self.begin(Secret(secret)).await
+        })
     }
 
     /// As [`Cluster::create`], with a secret that other nodes know already.
@@ -365,63 +371,70 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ClusterError`]; the node then goes on alone, except after [`ClusterError::Waiting`].
-    pub async fn join(self: &Arc<Self>, token: Token) -> Result<(), ClusterError> {
-        let _alone = self.changing.lock().await;
-        if let Some(member) = self.member() {
-            if let Some(exclusion) = member.exclusion() {
-                return Err(ClusterError::Refused(exclusion.into()));
+    pub fn join(self: &Arc<Self>, token: Token) -> BoxFuture<'_, Result<(), ClusterError>> {
+        Box::pin(async move {
+            let _alone = self.changing.lock().await;
+            if let Some(member) = self.member() {
+                if let Some(exclusion) = member.exclusion() {
+                    return Err(ClusterError::Refused(exclusion.into()));
+                }
+                if !member.keyring.accepts(&token.secret) {
+                    self.adopt_secret(&member, &token).await?;
+                }
+                *member.seeds.lock().unwrap_or_else(PoisonError::into_inner) = token.addresses;
+                member.catch_up().await;
+                return Ok(());
             }
-            if !member.keyring.accepts(&token.secret) {
-                self.adopt_secret(&member, &token).await?;
+            if self.has_volumes() {
+                return Err(ClusterError::HasVolumes);
             }
-            *member.seeds.lock().unwrap_or_else(PoisonError::into_inner) = token.addresses;
-            member.catch_up().await;
-            return Ok(());
-        }
-        if self.has_volumes() {
-            return Err(ClusterError::HasVolumes);
-        }
-        let identity = Identity::new(&self.runtime, token);
-        self.reach(&identity).await?;
-        if let Some(engine) = self.volumes.get() {
-            engine.renew_identity().await.map_err(io::Error::other)?;
-        }
-        self.enter(&identity, Begin::Joiner).await?;
-        let member = self.member().ok_or(ClusterError::Alone)?;
-        if !member.wait_until(JOINED_WITHIN, || has_joined(&member)).await {
-            return Err(ClusterError::Waiting("it takes longer than 50 seconds".to_owned()));
-        }
-        member.survey().await;
-        Ok(())
+            let identity = Identity::new(&self.runtime, token);
+            self.reach(&identity).await?;
+            if let Some(engine) = self.volumes.get() {
+                engine.renew_identity().await.map_err(io::Error::other)?;
+            }
+            self.enter(&identity, Begin::Joiner).await?;
+            let member = self.member().ok_or(ClusterError::Alone)?;
+            if !member.wait_until(JOINED_WITHIN, || has_joined(&member)).await {
+                return Err(ClusterError::Waiting("it takes longer than 50 seconds".to_owned()));
+            }
+            member.survey().await;
+            Ok(())
+        })
     }
 
     /// Joins as [`Cluster::join`] does, and waits for as long as the state of a large cluster keeps arriving.
     ///
     /// # Errors
     /// As [`Cluster::join`].
-    pub async fn join_with_state(self: &Arc<Self>, token: Token) -> Result<(), ClusterError> {
-        match self.join(token).await {
-            Err(ClusterError::Waiting(_)) => {}
-            joined => return joined,
-        }
-        let (member, clock) = (self.member().ok_or(ClusterError::Alone)?, &self.runtime.clock);
-        let (mut advanced, mut applied) = (clock.monotonic().saturating_sub(JOINED_WITHIN), 0);
-        while !member.wait_until(ASK_EVERY, || has_joined(&member)).await {
-            let jobs = self.runtime.jobs.list();
-            let is_arriving =
-                jobs.iter().any(|job| job.name == Replica::INSTALL_JOB && job.idle < JOINED_WITHIN);
-            let has_applied = std::mem::replace(&mut applied, member.applied()) < applied;
-            if is_arriving || has_applied && member.check().is_err() {
-                advanced = clock.monotonic();
+    pub fn join_with_state(self: &Arc<Self>, token: Token) -> BoxFuture<'_, Result<(), ClusterError>> {
+        Box::pin(async move {
+            match self.join(token).await {
+                Err(ClusterError::Waiting(_)) => {}
+                joined => return joined,
             }
-            let awaits_state = applied == 0 && member.has_heard_leader();
-            let patience = if awaits_state { STATE_WRITTEN_WITHIN } else { JOINED_WITHIN };
-            if clock.monotonic() >= advanced + patience || member.stopping.is_requested() {
-                return Err(ClusterError::Waiting(format!("no progress for {} seconds", patience.as_secs())));
+            let (member, clock) = (self.member().ok_or(ClusterError::Alone)?, &self.runtime.clock);
+            let (mut advanced, mut applied) = (clock.monotonic().saturating_sub(JOINED_WITHIN), 0);
+            while !member.wait_until(ASK_EVERY, || has_joined(&member)).await {
+                let jobs = self.runtime.jobs.list();
+                let is_arriving =
+                    jobs.iter().any(|job| job.name == Replica::INSTALL_JOB && job.idle < JOINED_WITHIN);
+                let has_applied = std::mem::replace(&mut applied, member.applied()) < applied;
+                if is_arriving || has_applied && member.check().is_err() {
+                    advanced = clock.monotonic();
+                }
+                let awaits_state = applied == 0 && member.has_heard_leader();
+                let patience = if awaits_state { STATE_WRITTEN_WITHIN } else { JOINED_WITHIN };
+                if clock.monotonic() >= advanced + patience || member.stopping.is_requested() {
+                    return Err(ClusterError::Waiting(format!(
+                        "no progress for {} seconds",
+                        patience.as_secs()
+                    )));
+                }
             }
-        }
-        member.survey().await;
-        Ok(())
+            member.survey().await;
+            Ok(())
+        })
     }
 
     /// Removes a node, by its name or the beginning of its id. It keeps its images, and goes on alone unless its
@@ -429,32 +442,38 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ClusterError`].
-    pub async fn remove(self: &Arc<Self>, node: &str, force: bool) -> Result<(), ClusterError> {
-        let member = self.member().ok_or(ClusterError::Alone)?;
-        let nodes = member.members().nodes;
-        let is_named = |(id, known): &(&u64, &Node)| {
-            known.name == node || id.to_string().starts_with(node) && node.len() >= 4
-        };
-        let named: Vec<u64> = nodes.iter().filter(is_named).map(|(id, _)| *id).collect();
-        let [id] = named[..] else { return Err(ClusterError::NoSuchNode(node.to_owned())) };
-        let is_removed = || match id == member.id {
-            true => member.exclusion() == Some(Exclusion::Removed),
-            false => !member.has_member(id),
-        };
-        let leader = member.leader();
-        let mut answer = member.remove(id, force).await;
-        // A leader that is removed hands over first, and may stop before it has answered.
-        if answer.is_err()
-            && (member.leader() != leader || leader.is_none_or(|leader| leader.node_id == id))
-            && !member.wait_until(ANSWER_MAX, is_removed).await
-        {
-            answer = member.remove(id, force).await;
-        }
-        if !is_removed() {
-            answer.map_err(ClusterError::NotRemoved)?;
-            member.wait_until(REMOVAL_SEEN_WITHIN, is_removed).await;
-        }
-        self.go_on_alone().await
+    pub fn remove<'a>(
+        self: &'a Arc<Self>,
+        node: &'a str,
+        force: bool,
+    ) -> BoxFuture<'a, Result<(), ClusterError>> {
+        Box::pin(async move {
+            let member = self.member().ok_or(ClusterError::Alone)?;
+            let nodes = member.members().nodes;
+            let is_named = |(id, known): &(&u64, &Node)| {
+                known.name == node || id.to_string().starts_with(node) && node.len() >= 4
+            };
+            let named: Vec<u64> = nodes.iter().filter(is_named).map(|(id, _)| *id).collect();
+            let [id] = named[..] else { return Err(ClusterError::NoSuchNode(node.to_owned())) };
+            let is_removed = || match id == member.id {
+                true => member.exclusion() == Some(Exclusion::Removed),
+                false => !member.has_member(id),
+            };
+            let leader = member.leader();
+            let mut answer = member.remove(id, force).await;
+            // A leader that is removed hands over first, and may stop before it has answered.
+            if answer.is_err()
+                && (member.leader() != leader || leader.is_none_or(|leader| leader.node_id == id))
+                && !member.wait_until(ANSWER_MAX, is_removed).await
+            {
+                answer = member.remove(id, force).await;
+            }
+            if !is_removed() {
+                answer.map_err(ClusterError::NotRemoved)?;
+                member.wait_until(REMOVAL_SEEN_WITHIN, is_removed).await;
+            }
+            self.go_on_alone().await
+        })
     }
 
     /// Whether the cluster has committed the removal of this node, and its configuration lets it be a registry of its own.
@@ -496,18 +515,20 @@ impl Cluster {
     ///
     /// # Errors
     /// As [`Cluster::join`].
-    pub async fn join_once_reachable(self: &Arc<Self>, token: Token) -> Result<(), ClusterError> {
-        let until = self.runtime.clock.monotonic() + REACHABLE_WITHIN;
-        loop {
-            match self.join(token.clone()).await {
-                Err(ClusterError::Unreachable(_) | ClusterError::Refused(_))
-                    if self.runtime.clock.monotonic() < until => {}
-                // It goes on trying.
-                Err(ClusterError::Waiting(_)) => return Ok(()),
-                joined => return joined,
+    pub fn join_once_reachable(self: &Arc<Self>, token: Token) -> BoxFuture<'_, Result<(), ClusterError>> {
+        Box::pin(async move {
+            let until = self.runtime.clock.monotonic() + REACHABLE_WITHIN;
+            loop {
+                match self.join(token.clone()).await {
+                    Err(ClusterError::Unreachable(_) | ClusterError::Refused(_))
+                        if self.runtime.clock.monotonic() < until => {}
+                    // It goes on trying.
+                    Err(ClusterError::Waiting(_)) => return Ok(()),
+                    joined => return joined,
+                }
+                self.runtime.clock.sleep(ASK_EVERY).await;
             }
-            self.runtime.clock.sleep(ASK_EVERY).await;
-        }
+        })
     }
 
     /// Connections under an identity that is not that of a running member.
@@ -681,41 +702,44 @@ impl Cluster {
     }
 
     /// How the cluster is. Asks all nodes.
-    pub async fn status(&self) -> ClusterStatus {
-        let Some(member) = self.member() else { return ClusterStatus::default() };
-        let problems = member.problems();
-        if member.exclusion() == Some(Exclusion::Removed) {
-            return ClusterStatus { problems, ..ClusterStatus::default() };
-        }
-        let (members, applied) = (member.members(), member.applied());
-        let leader = member.leader().map(|leader| leader.node_id);
-        let of_volumes = member.volumes.applied();
-        let running = member.look_at_all(&members).await;
-        let describe = |(id, node): (&u64, &Node)| {
-            let seen = running.get(id);
-            let role = match members.is_voter(*id) {
-                false => "joining",
-                true if leader == Some(*id) && seen.is_some() => "leader",
-                true => "follower",
-            };
-            ClusterMember {
-                id: id.to_string(),
-                name: node.name.clone(),
-                own: *id == member.id,
-                connected: seen.is_some(),
-                role: role.to_owned(),
-                applied: seen.map(|seen| seen.applied),
-                // A node cannot count the blobs of entries that it lacks.
-                missing_blobs: seen.map(|seen| {
-                    seen.missing.max(u64::from(seen.applied < applied || seen.volumes_applied < of_volumes))
-                }),
-                following: Some(seen.is_some_and(|seen| seen.writable)),
-                release: seen.and_then(|seen| Some(seen.announcement.as_ref()?.profile.release.clone())),
-                addresses: node.addresses.clone(),
+    pub fn status(&self) -> BoxFuture<'_, ClusterStatus> {
+        Box::pin(async move {
+            let Some(member) = self.member() else { return ClusterStatus::default() };
+            let problems = member.problems();
+            if member.exclusion() == Some(Exclusion::Removed) {
+                return ClusterStatus { problems, ..ClusterStatus::default() };
             }
-        };
-        let members = members.nodes.iter().map(describe).collect();
-        ClusterStatus { joined: true, writable: member.check().is_ok(), members, problems }
+            let (members, applied) = (member.members(), member.applied());
+            let leader = member.leader().map(|leader| leader.node_id);
+            let of_volumes = member.volumes.applied();
+            let running = member.look_at_all(&members).await;
+            let describe = |(id, node): (&u64, &Node)| {
+                let seen = running.get(id);
+                let role = match members.is_voter(*id) {
+                    false => "joining",
+                    true if leader == Some(*id) && seen.is_some() => "leader",
+                    true => "follower",
+                };
+                ClusterMember {
+                    id: id.to_string(),
+                    name: node.name.clone(),
+                    own: *id == member.id,
+                    connected: seen.is_some(),
+                    role: role.to_owned(),
+                    applied: seen.map(|seen| seen.applied),
+                    // A node cannot count the blobs of entries that it lacks.
+                    missing_blobs: seen.map(|seen| {
+                        seen.missing
+                            .max(u64::from(seen.applied < applied || seen.volumes_applied < of_volumes))
+                    }),
+                    following: Some(seen.is_some_and(|seen| seen.writable)),
+                    release: seen.and_then(|seen| Some(seen.announcement.as_ref()?.profile.release.clone())),
+                    addresses: node.addresses.clone(),
+                }
+            };
+            let members = members.nodes.iter().map(describe).collect();
+            ClusterStatus { joined: true, writable: member.check().is_ok(), members, problems }
+        })
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_meta::{Ledger as _, NodeId};
-use dockless_runtime::{Clock, timeout};
+use dockless_runtime::{BoxFuture, Clock, timeout};
 use dockless_transport::SecureChannel;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
@@ -61,40 +61,43 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ClusterError`].
-    pub async fn found(self: &Arc<Self>, token: Token) -> Result<(), ClusterError> {
-        let identity = Identity::new(&self.runtime, token.clone());
-        let channel = SecureChannel::new(&identity.token.secret, &identity.key(), PROTOCOL)?;
-        let own_key = identity.key().id();
-        let clock = self.runtime.clock.clone();
-        let mut say_at = clock.monotonic() + SAY_EVERY;
-        while !self.is_joined() {
-            let asked = self.while_greeting(&channel, self.ask_founders(&channel, own_key, &token)).await?;
-            match asked {
-                Ok(Step::Begin) => return self.begin(token.secret).await.map(drop),
-                Ok(Step::Join(member)) => {
-                    let addresses = vec![token.addresses[member].clone()];
-                    match self.join(Token { secret: token.secret.clone(), addresses }).await {
-                        // It goes on trying.
-                        Err(ClusterError::Waiting(_)) => return Ok(()),
-                        Err(why @ (ClusterError::Unreachable(_) | ClusterError::Refused(_))) => {
-                            tracing::info!(%why, "the cluster has not admitted this node yet; retrying");
-                            clock.sleep(ASK_EVERY).await;
+    pub fn found(self: &Arc<Self>, token: Token) -> BoxFuture<'_, Result<(), ClusterError>> {
+        Box::pin(async move {
+            let identity = Identity::new(&self.runtime, token.clone());
+            let channel = SecureChannel::new(&identity.token.secret, &identity.key(), PROTOCOL)?;
+            let own_key = identity.key().id();
+            let clock = self.runtime.clock.clone();
+            let mut say_at = clock.monotonic() + SAY_EVERY;
+            while !self.is_joined() {
+                let asked =
+                    self.while_greeting(&channel, self.ask_founders(&channel, own_key, &token)).await?;
+                match asked {
+                    Ok(Step::Begin) => return self.begin(token.secret).await.map(drop),
+                    Ok(Step::Join(member)) => {
+                        let addresses = vec![token.addresses[member].clone()];
+                        match self.join(Token { secret: token.secret.clone(), addresses }).await {
+                            // It goes on trying.
+                            Err(ClusterError::Waiting(_)) => return Ok(()),
+                            Err(why @ (ClusterError::Unreachable(_) | ClusterError::Refused(_))) => {
+                                tracing::info!(%why, "the cluster has not admitted this node yet; retrying");
+                                clock.sleep(ASK_EVERY).await;
+                            }
+                            joined => return joined,
                         }
-                        joined => return joined,
                     }
-                }
-                Ok(Step::Conflict) => return Err(ClusterError::SeveralWithImages),
-                Ok(Step::Stranger) => return Err(ClusterError::NoFounder),
-                Ok(Step::Wait) => {}
-                Err(missing) => {
-                    if clock.monotonic() > say_at {
-                        say_at = clock.monotonic() + SAY_EVERY;
-                        tracing::info!(?missing, "waiting for the other founders of the cluster");
+                    Ok(Step::Conflict) => return Err(ClusterError::SeveralWithImages),
+                    Ok(Step::Stranger) => return Err(ClusterError::NoFounder),
+                    Ok(Step::Wait) => {}
+                    Err(missing) => {
+                        if clock.monotonic() > say_at {
+                            say_at = clock.monotonic() + SAY_EVERY;
+                            tracing::info!(?missing, "waiting for the other founders of the cluster");
+                        }
                     }
                 }
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Does `work` while this node, which is no member yet, answers on the cluster's port.

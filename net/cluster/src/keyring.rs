@@ -4,8 +4,7 @@ use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use async_trait::async_trait;
-use dockless_runtime::Runtime;
+use dockless_runtime::{Runtime, async_trait};
 use dockless_transport::{Accepted, GuestStream, PeerStream, Secret, SecureChannel};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, mpsc, watch};

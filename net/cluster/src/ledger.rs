@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_meta::record::{self, check_limits};
 use dockless_meta::{Applied, Command, Event, Ledger, LedgerError, View};
-use dockless_runtime::timeout;
+use dockless_runtime::{async_trait, timeout};
 use futures_util::FutureExt as _;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::watch;

@@ -2,9 +2,8 @@
 
 use std::sync::{Arc, PoisonError, RwLock};
 
-use async_trait::async_trait;
 use dockless_meta::{Applied, Command, Event, Ledger, LedgerError, LocalLedger, View};
-use dockless_runtime::Runtime;
+use dockless_runtime::{Runtime, async_trait};
 use tokio::sync::{RwLockWriteGuard, watch};
 
 use crate::ledger::RaftLedger;

@@ -5,9 +5,8 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
-use dockless_runtime::{Runtime, timeout};
+use dockless_runtime::{Runtime, async_trait, timeout};
 use dockless_transport::{PeerStream, SecureChannel};
 use futures_util::FutureExt as _;
 use futures_util::future::select_ok;

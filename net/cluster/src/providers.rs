@@ -2,6 +2,7 @@
 
 use dockless_oci::Digest;
 use dockless_rest::nodes::Provider;
+use dockless_runtime::BoxFuture;
 use futures_util::future::join_all;
 
 use crate::cluster::{Cluster, ClusterError};
@@ -17,23 +18,25 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ClusterError::Alone`], or the ledger cannot be read.
-    pub async fn providers(&self, digest: &Digest) -> Result<Vec<Provider>, ClusterError> {
-        let member = self.member().ok_or(ClusterError::Alone)?;
-        let holders = member.replica.view().manifest_holders(digest, 1)?;
-        let nodes = member.members().nodes;
-        let asking = nodes.iter().map(async |(id, node)| {
-            // All nodes have the same manifests.
-            let has_it = match holders.is_empty() {
-                false => member.look_at(node).await.is_some(),
-                true => member.has_blob(node, digest).await,
-            };
-            has_it.then(|| Provider::Node {
-                id: id.to_string(),
-                name: node.name.clone(),
-                own: *id == member.id,
-            })
-        });
-        Ok(join_all(asking).await.into_iter().flatten().collect())
+    pub fn providers<'a>(&'a self, digest: &'a Digest) -> BoxFuture<'a, Result<Vec<Provider>, ClusterError>> {
+        Box::pin(async move {
+            let member = self.member().ok_or(ClusterError::Alone)?;
+            let holders = member.replica.view().manifest_holders(digest, 1)?;
+            let nodes = member.members().nodes;
+            let asking = nodes.iter().map(async |(id, node)| {
+                // All nodes have the same manifests.
+                let has_it = match holders.is_empty() {
+                    false => member.look_at(node).await.is_some(),
+                    true => member.has_blob(node, digest).await,
+                };
+                has_it.then(|| Provider::Node {
+                    id: id.to_string(),
+                    name: node.name.clone(),
+                    own: *id == member.id,
+                })
+            });
+            Ok(join_all(asking).await.into_iter().flatten().collect())
+        })
     }
 }
 

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dockless_meta::LedgerError;
+use dockless_runtime::BoxFuture;
 use tokio::sync::oneshot;
 
 use crate::cluster::{Cluster, ClusterError};
@@ -21,12 +22,15 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ClusterError::NotRecovered`] if the cluster has a quorum or a better survivor; nothing was changed then.
-    pub async fn recover(self: &Arc<Self>) -> Result<(), ClusterError> {
-        // In a task of its own: a caller that disconnects must not leave the raft stopped.
-        let (cluster, (done, result)) = (self.clone(), oneshot::channel());
-        self.runtime
-            .spawn("cluster recovery", async move { drop(done.send(cluster.become_only_member().await)) });
-        result.await.map_err(|_| LedgerError::Stopped)?
+    pub fn recover(self: &Arc<Self>) -> BoxFuture<'_, Result<(), ClusterError>> {
+        Box::pin(async move {
+            // In a task of its own: a caller that disconnects must not leave the raft stopped.
+            let (cluster, (done, result)) = (self.clone(), oneshot::channel());
+            self.runtime.spawn("cluster recovery", async move {
+                drop(done.send(cluster.become_only_member().await))
+            });
+            result.await.map_err(|_| LedgerError::Stopped)?
+        })
     }
 
     async fn become_only_member(self: &Arc<Self>) -> Result<(), ClusterError> {

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use dockless_runtime::BoxFuture;
 use dockless_transport::{SECRET_BYTES, Secret};
 
 use crate::Token;
@@ -22,12 +23,14 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ClusterError::Alone`], [`ClusterError::NotRotated`].
-    pub async fn rotate(&self) -> Result<Token, ClusterError> {
-        let member = self.member().ok_or(ClusterError::Alone)?;
-        let mut secret = [0; SECRET_BYTES];
-        self.runtime.entropy.fill(&mut secret);
-        member.rotate(Phase::Coordinate, Secret(secret)).await.map_err(ClusterError::NotRotated)?;
-        self.token()
+    pub fn rotate(&self) -> BoxFuture<'_, Result<Token, ClusterError>> {
+        Box::pin(async move {
+            let member = self.member().ok_or(ClusterError::Alone)?;
+            let mut secret = [0; SECRET_BYTES];
+            self.runtime.entropy.fill(&mut secret);
+            member.rotate(Phase::Coordinate, Secret(secret)).await.map_err(ClusterError::NotRotated)?;
+            self.token()
+        })
     }
 
     /// Lets a member that has missed a rotation take the secret of `token`. A known member must be following the cluster

@@ -6,14 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
     BlobSender, Manifest, PartRequest, Principal, RequestContext, Source, SourceBlob, SourceError,
     SourceKind, SourceStatus, SourceTraits, StreamedBlob,
 };
-use dockless_runtime::timeout;
+use dockless_runtime::{async_trait, timeout};
 use dockless_transport::PeerStream;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, FuturesUnordered};

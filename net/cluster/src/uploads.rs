@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use dockless_runtime::async_trait;
 use dockless_store::shared_uploads::{
     self, ANSWER_MAX, Connection, HeldUpload, UploadHolder, UploadPeers, UploadRequest,
 };

@@ -3,11 +3,11 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_meta::{Command, Ledger as _};
 use dockless_oci::RepositoryName;
 use dockless_registry::InternalRegistry;
 use dockless_registry::gc::uses::{UsePeers, Uses, UsesUnavailable};
+use dockless_runtime::async_trait;
 use futures_util::future::try_join_all;
 
 use crate::cluster::Cluster;

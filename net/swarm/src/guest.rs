@@ -9,11 +9,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_rest::guests::{GuestStatus, KnownGuest};
-use dockless_runtime::{Clock, Lru};
+use dockless_runtime::{Clock, Lru, async_trait};
 use dockless_transport::{Member, NodeKey, Permit};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;

@@ -4,11 +4,10 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
 use dockless_registry::jobs::{JobError, JobPeers, JobRequest, Offers, Rank, Topology, Worker, Workers};
-use dockless_runtime::timeout;
+use dockless_runtime::{async_trait, timeout};
 use dockless_transport::Member;
 use futures_util::StreamExt as _;
 use http::StatusCode;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::{Error, Principal, RequestContext};
+use dockless_runtime::BoxFuture;
 use dockless_transport::Member;
 use http::{Method, StatusCode};
 
@@ -17,53 +18,56 @@ use crate::wire::{FetchRequest, Names, PAGE_MAX};
 
 impl Swarm {
     /// Handles a request of another member.
-    pub async fn answer(self: &Arc<Self>, node: &NodeId, request: Request) -> Response {
-        if let Some(response) = self.answer_guest(node, &request).await {
-            return response;
-        }
-        if request.path == "rotate" && request.method == Method::POST {
-            let Ok(rotation) = serde_json::from_slice(&request.body) else { return Response::unknown() };
-            let swarm = self.clone();
-            self.runtime.spawn("new secret of the swarm", async move {
+    pub fn answer<'a>(self: &'a Arc<Self>, node: &'a NodeId, request: Request) -> BoxFuture<'a, Response> {
+        Box::pin(async move {
+            if let Some(response) = self.answer_guest(node, &request).await {
+                return response;
+            }
+            if request.path == "rotate" && request.method == Method::POST {
+                let Ok(rotation) = serde_json::from_slice(&request.body) else { return Response::unknown() };
+                let swarm = self.clone();
+                self.runtime.spawn("new secret of the swarm", async move {
                 swarm.runtime.clock.sleep(ROTATION_DELAY).await;
                 if let Err(error) = swarm.follow(rotation).await {
                     tracing::warn!(%error, "switching to the new secret of the swarm failed; check `dockless swarm status`, and join with the current token");
                 }
             });
-            return Response::json(&true);
-        }
-        let Some(running) = self.running() else {
-            return Response::refusal(StatusCode::SERVICE_UNAVAILABLE, "this node is in no swarm now");
-        };
-        running.peers.statuses.note_heard(node);
-        running.peers.heard(node);
-        running.peers.discovery.touch(node);
-        if let Some(path) = request.path.strip_prefix("accounts/").filter(|_| request.method == Method::POST)
-        {
-            drop(running);
-            return Box::pin(self.answer_accounts(node, path, &request)).await;
-        }
-        if request.path == "upload" && request.method == Method::GET {
-            return self.uploads.on_status_request(&running.peers, node, &request).await;
-        }
-        let mut member = running.peers.discovery.member(node);
-        // Without its description, private content would look absent to a member that has just connected.
-        if running.peers.sharing.has_accounts()
-            && matches!(request.path.as_str(), "changes" | "deletions" | "links" | "replicas" | "summary")
-            && member.as_ref().is_none_or(|member| member.protocol == 0)
-        {
-            member = running.peers.discovery.reach(node).await;
-            if member.is_none() {
-                return Response::refusal(
-                    StatusCode::SERVICE_UNAVAILABLE,
-                    "this node does not know the member yet",
-                );
+                return Response::json(&true);
             }
-        }
-        let answered = running.answer(member.as_ref(), node, &request).await;
-        answered.unwrap_or_else(|error| match error {
-            Error::Unavailable(message) => Response::refusal(StatusCode::SERVICE_UNAVAILABLE, &message),
-            _ => Response::unknown(),
+            let Some(running) = self.running() else {
+                return Response::refusal(StatusCode::SERVICE_UNAVAILABLE, "this node is in no swarm now");
+            };
+            running.peers.statuses.note_heard(node);
+            running.peers.heard(node);
+            running.peers.discovery.touch(node);
+            if let Some(path) =
+                request.path.strip_prefix("accounts/").filter(|_| request.method == Method::POST)
+            {
+                drop(running);
+                return Box::pin(self.answer_accounts(node, path, &request)).await;
+            }
+            if request.path == "upload" && request.method == Method::GET {
+                return self.uploads.on_status_request(&running.peers, node, &request).await;
+            }
+            let mut member = running.peers.discovery.member(node);
+            // Without its description, private content would look absent to a member that has just connected.
+            if running.peers.sharing.has_accounts()
+                && matches!(request.path.as_str(), "changes" | "deletions" | "links" | "replicas" | "summary")
+                && member.as_ref().is_none_or(|member| member.protocol == 0)
+            {
+                member = running.peers.discovery.reach(node).await;
+                if member.is_none() {
+                    return Response::refusal(
+                        StatusCode::SERVICE_UNAVAILABLE,
+                        "this node does not know the member yet",
+                    );
+                }
+            }
+            let answered = running.answer(member.as_ref(), node, &request).await;
+            answered.unwrap_or_else(|error| match error {
+                Error::Unavailable(message) => Response::refusal(StatusCode::SERVICE_UNAVAILABLE, &message),
+                _ => Response::unknown(),
+            })
         })
     }
 

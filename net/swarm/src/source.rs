@@ -4,13 +4,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
     BlobSender, BlobStream, DeltaAnswer, DeltaRequest, Manifest, Page, PartRequest, Principal,
     RequestContext, Source, SourceBlob, SourceError, SourceKind, SourceStatus, SourceTraits,
 };
+use dockless_runtime::async_trait;
 
 use crate::peers::LISTED_MAX;
 use crate::swarm::{Running, Swarm};

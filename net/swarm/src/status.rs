@@ -7,6 +7,7 @@ use dockless_rest::nodes::{
     Providers, ReplicaCount, Resolve, Rotate, SwarmMember, SwarmMembers, SwarmRepositories, SwarmStatus,
     Transfers,
 };
+use dockless_runtime::BoxFuture;
 use dockless_transport::{Member, PROTOCOL};
 use http::{Method, StatusCode};
 
@@ -25,34 +26,36 @@ const CONFLICTS_MAX: usize = 100;
 
 impl Swarm {
     /// Handles a request of the owner of this node.
-    pub async fn administer(&self, request: Request) -> Response {
-        if let Err(error) = check_body(&request.path, &request.body) {
-            return Response::refusal(StatusCode::BAD_REQUEST, &format!("invalid request body: {error}"));
-        }
-        // A node reconnects when its logins or its secret change.
-        let (clock, until) = (&self.runtime.clock, self.runtime.clock.monotonic() + RECONNECTED_WITHIN);
-        while self.is_reconnecting() && self.running().is_none() && clock.monotonic() < until {
-            clock.sleep(RECONNECTED_WITHIN / 500).await;
-        }
-        match Box::pin(self.try_administer(&request)).await {
-            Ok(Some(response)) => response,
-            Ok(None) => Response::refusal(StatusCode::NOT_FOUND, "no such endpoint"),
-            Err(error) => {
-                let status = match &error {
-                    SwarmError::Token(_)
-                    | SwarmError::NoSuchMember(_)
-                    | SwarmError::Ambiguous(_)
-                    | SwarmError::Merge(MergeError::NoConflict(_)) => StatusCode::BAD_REQUEST,
-                    SwarmError::Joined
-                    | SwarmError::Connected(_)
-                    | SwarmError::Alone
-                    | SwarmError::Merge(_)
-                    | SwarmError::NotHandedOver(_) => StatusCode::CONFLICT,
-                    _ => StatusCode::INTERNAL_SERVER_ERROR,
-                };
-                Response::refusal(status, &error.to_string())
+    pub fn administer(&self, request: Request) -> BoxFuture<'_, Response> {
+        Box::pin(async move {
+            if let Err(error) = check_body(&request.path, &request.body) {
+                return Response::refusal(StatusCode::BAD_REQUEST, &format!("invalid request body: {error}"));
             }
-        }
+            // A node reconnects when its logins or its secret change.
+            let (clock, until) = (&self.runtime.clock, self.runtime.clock.monotonic() + RECONNECTED_WITHIN);
+            while self.is_reconnecting() && self.running().is_none() && clock.monotonic() < until {
+                clock.sleep(RECONNECTED_WITHIN / 500).await;
+            }
+            match Box::pin(self.try_administer(&request)).await {
+                Ok(Some(response)) => response,
+                Ok(None) => Response::refusal(StatusCode::NOT_FOUND, "no such endpoint"),
+                Err(error) => {
+                    let status = match &error {
+                        SwarmError::Token(_)
+                        | SwarmError::NoSuchMember(_)
+                        | SwarmError::Ambiguous(_)
+                        | SwarmError::Merge(MergeError::NoConflict(_)) => StatusCode::BAD_REQUEST,
+                        SwarmError::Joined
+                        | SwarmError::Connected(_)
+                        | SwarmError::Alone
+                        | SwarmError::Merge(_)
+                        | SwarmError::NotHandedOver(_) => StatusCode::CONFLICT,
+                        _ => StatusCode::INTERNAL_SERVER_ERROR,
+                    };
+                    Response::refusal(status, &error.to_string())
+                }
+            }
+        })
     }
 
     async fn try_administer(&self, request: &Request) -> Result<Option<Response>, SwarmError> {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use dockless_meta::{LedgerError, Member as Identity, NodeId};
 use dockless_registry::{Access, InternalRegistry, Source, TagGuard};
 use dockless_runtime::metric::Counter;
-use dockless_runtime::{Backoff, MetricRegistry, Runtime, ShutdownTrigger, shutdown, timeout};
+use dockless_runtime::{Backoff, BoxFuture, MetricRegistry, Runtime, ShutdownTrigger, shutdown, timeout};
 use dockless_transport::{
     Discovery, IncomingStream, LookupCounters, Member, SECRET_BYTES, Secret, StartError, position_of_node,
 };
@@ -258,45 +258,55 @@ impl Swarm {
     ///
     /// # Errors
     /// [`SwarmError`]. It is not an error if no other member answers.
-    pub async fn start(self: &Arc<Self>, token: Option<Token>) -> Result<(), SwarmError> {
-        // Other guests have no say in the secret or key of a guest.
-        if let (Some(_), Some(token)) = (self.guest.get(), &token) {
-            return self.run(token.clone(), Entry::Joiner).await;
-        }
-        self.runtime.spawn("new secret of the swarm", self.clone().look_for_successor());
-        self.runtime.spawn("heartbeats", self.clone().send_heartbeats());
-        self.start_accounts();
-        let _changing = self.changing.lock().await;
-        let token = match token {
-            // The configuration may still have a secret that was replaced since.
-            Some(token) if self.state.is_replaced(&token).await? => {
-                let current = self.state.token().await?;
-                if current.is_none() {
-                    tracing::warn!("the configured swarm token was replaced, so this node joins no swarm");
-                }
-                current
+    pub fn start(self: &Arc<Self>, token: Option<Token>) -> BoxFuture<'_, Result<(), SwarmError>> {
+        Box::pin(async move {
+            // Other guests have no say in the secret or key of a guest.
+            if let (Some(_), Some(token)) = (self.guest.get(), &token) {
+                return self.run(token.clone(), Entry::Joiner).await;
             }
-            Some(token) => {
-                if self.state.token().await.ok().flatten().is_some_and(|stored| stored.secret != token.secret)
-                {
-                    self.state.expire_former().await?;
+            self.runtime.spawn("new secret of the swarm", self.clone().look_for_successor());
+            self.runtime.spawn("heartbeats", self.clone().send_heartbeats());
+            self.start_accounts();
+            let _changing = self.changing.lock().await;
+            let token = match token {
+                // The configuration may still have a secret that was replaced since.
+                Some(token) if self.state.is_replaced(&token).await? => {
+                    let current = self.state.token().await?;
+                    if current.is_none() {
+                        tracing::warn!(
+                            "the configured swarm token was replaced, so this node joins no swarm"
+                        );
+                    }
+                    current
                 }
-                Some(token)
+                Some(token) => {
+                    if self
+                        .state
+                        .token()
+                        .await
+                        .ok()
+                        .flatten()
+                        .is_some_and(|stored| stored.secret != token.secret)
+                    {
+                        self.state.expire_former().await?;
+                    }
+                    Some(token)
+                }
+                None => self.state.token().await?,
+            };
+            let Some(token) = token else { return Ok(()) };
+            self.run(token.clone(), Entry::Joiner).await?;
+            // Started alone, without the configured token, this node would accept logins that the swarm has revoked.
+            let is_stored =
+                self.state.token().await.ok().flatten().is_some_and(|stored| stored.secret == token.secret);
+            if self.shares_accounts()
+                && !is_stored
+                && let Err(error) = self.state.keep_token(&token).await
+            {
+                tracing::warn!(%error, "storing the token of the swarm failed; keep it in the configuration");
             }
-            None => self.state.token().await?,
-        };
-        let Some(token) = token else { return Ok(()) };
-        self.run(token.clone(), Entry::Joiner).await?;
-        // Started alone, without the configured token, this node would accept logins that the swarm has revoked.
-        let is_stored =
-            self.state.token().await.ok().flatten().is_some_and(|stored| stored.secret == token.secret);
-        if self.shares_accounts()
-            && !is_stored
-            && let Err(error) = self.state.keep_token(&token).await
-        {
-            tracing::warn!(%error, "storing the token of the swarm failed; keep it in the configuration");
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Creates a new swarm with this node as its first member, and returns the token for others.

@@ -4,11 +4,10 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use async_trait::async_trait;
 use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
 use dockless_overlay::ASKED_MAX;
-use dockless_runtime::{Lru, timeout};
+use dockless_runtime::{Lru, async_trait, timeout};
 use dockless_store::shared_uploads::{
     self, ANSWER_MAX, Connection, HeldUpload, UploadHolder, UploadPeers, UploadRequest,
 };

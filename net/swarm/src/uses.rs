@@ -3,12 +3,11 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
 use dockless_registry::Error;
 use dockless_registry::gc::uses::{UsePeers, Uses, UsesUnavailable};
-use dockless_runtime::{Lru, timeout};
+use dockless_runtime::{Lru, async_trait, timeout};
 use dockless_transport::Member;
 use futures_util::future::join_all;
 use http::Method;

@@ -6,6 +6,7 @@ use dockless_common::error::ApiError;
 use dockless_oci::{ErrorCode, RepositoryName, Tag};
 use dockless_registry::{Error, PastChange};
 use dockless_rest::activity::{Change, ChangeAction, Changes, History};
+use dockless_runtime::BoxFuture;
 use http::Response;
 
 use super::{json, page};
@@ -19,12 +20,18 @@ pub(super) async fn changes(call: &Call<'_>) -> Result<Response<ResponseBody>, A
 }
 
 /// The images that a tag has named. The caller may pull from the repository.
-pub async fn history(call: &Call<'_>, repository: &RepositoryName, tag: &Tag) -> Result<History, ApiError> {
-    let images = call.registry.tag_history(repository, tag).await?;
-    if images.is_empty() {
-        return Err(Error::ManifestUnknown.into());
-    }
-    Ok(History { repository: repository.clone(), tag: tag.clone(), images })
+pub fn history<'a>(
+    call: &'a Call<'_>,
+    repository: &'a RepositoryName,
+    tag: &'a Tag,
+) -> BoxFuture<'a, Result<History, ApiError>> {
+    Box::pin(async move {
+        let images = call.registry.tag_history(repository, tag).await?;
+        if images.is_empty() {
+            return Err(Error::ManifestUnknown.into());
+        }
+        Ok(History { repository: repository.clone(), tag: tag.clone(), images })
+    })
 }
 
 /// Parses the `next` of the previous page.

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
+use dockless_runtime::BoxFuture;
 use dockless_runtime::entropy::hex_id;
 use dockless_volumes::{CreateRequest, Error, Status, User, VolumeName, VolumeService, parse_size};
 use http::{Method, Response};
@@ -82,44 +83,50 @@ struct VolumeRow {
 }
 
 /// Answers a request for `/volume` followed by `path`. `root` is the directory for mount points.
-pub async fn answer(
-    node: &Node<'_>,
-    call: &mut Call<'_>,
-    root: &Path,
-    path: &str,
-) -> Result<Response<ResponseBody>, ApiError> {
-    call.require_state()?;
-    let (service, parts) = (service(node)?, Vec::from_iter(path.split('/').filter(|part| !part.is_empty())));
-    let done = |()| Answer::Done {};
-    let answer = match (call.method, &parts[..]) {
-        (&Method::PUT, []) => {
-            let name = VolumeName::parse(&hex_id(&*call.runtime.entropy, 8)).map_err(refusal)?;
-            let request = request(read(call).await?).map_err(refusal)?;
-            service.create(&name, request).await.map(|_| Answer::Created { id: name })
-        }
-        (&Method::GET, []) => list(service, call).await,
-        (&Method::GET, [id]) => find(service, id).await.map(|found| Answer::One(described(&found))),
-        (&Method::POST, ["apply"]) => apply_any(service, root, read(call).await?).await,
-        (&Method::POST, ["gc"] | [_, "gc"]) => service.forget_unmounted().await.map(done),
-        (&Method::POST, [id]) => update(service, id, read(call).await?).await.map(done),
-        (&Method::POST, [id, "apply"]) => {
-            let (found, arguments) =
-                (find(service, id).await.map_err(refusal)?, read::<Arguments>(call).await?);
-            apply(service, &found, root, arguments.path.as_deref()).await
-        }
-        (&Method::POST, [id, "free"]) => {
-            let (found, arguments) =
-                (find(service, id).await.map_err(refusal)?, read::<Arguments>(call).await?);
-            service.unmount(&found.volume.name, arguments.path.as_deref(), arguments.force).await.map(done)
-        }
-        (&Method::DELETE, [id]) => {
-            let (found, arguments) =
-                (find(service, id).await.map_err(refusal)?, read::<Arguments>(call).await?);
-            service.remove(&found.volume.name, arguments.force).await.map(done)
-        }
-        _ => return Err(ApiError::no_such_endpoint()),
-    };
-    json(&answer.map_err(refusal)?)
+pub fn answer<'a>(
+    node: &'a Node<'_>,
+    call: &'a mut Call<'_>,
+    root: &'a Path,
+    path: &'a str,
+) -> BoxFuture<'a, Result<Response<ResponseBody>, ApiError>> {
+    Box::pin(async move {
+        call.require_state()?;
+        let (service, parts) =
+            (service(node)?, Vec::from_iter(path.split('/').filter(|part| !part.is_empty())));
+        let done = |()| Answer::Done {};
+        let answer = match (call.method, &parts[..]) {
+            (&Method::PUT, []) => {
+                let name = VolumeName::parse(&hex_id(&*call.runtime.entropy, 8)).map_err(refusal)?;
+                let request = request(read(call).await?).map_err(refusal)?;
+                service.create(&name, request).await.map(|_| Answer::Created { id: name })
+            }
+            (&Method::GET, []) => list(service, call).await,
+            (&Method::GET, [id]) => find(service, id).await.map(|found| Answer::One(described(&found))),
+            (&Method::POST, ["apply"]) => apply_any(service, root, read(call).await?).await,
+            (&Method::POST, ["gc"] | [_, "gc"]) => service.forget_unmounted().await.map(done),
+            (&Method::POST, [id]) => update(service, id, read(call).await?).await.map(done),
+            (&Method::POST, [id, "apply"]) => {
+                let (found, arguments) =
+                    (find(service, id).await.map_err(refusal)?, read::<Arguments>(call).await?);
+                apply(service, &found, root, arguments.path.as_deref()).await
+            }
+            (&Method::POST, [id, "free"]) => {
+                let (found, arguments) =
+                    (find(service, id).await.map_err(refusal)?, read::<Arguments>(call).await?);
+                service
+                    .unmount(&found.volume.name, arguments.path.as_deref(), arguments.force)
+                    .await
+                    .map(done)
+            }
+            (&Method::DELETE, [id]) => {
+                let (found, arguments) =
+                    (find(service, id).await.map_err(refusal)?, read::<Arguments>(call).await?);
+                service.remove(&found.volume.name, arguments.force).await.map(done)
+            }
+            _ => return Err(ApiError::no_such_endpoint()),
+        };
+        json(&answer.map_err(refusal)?)
+    })
 }
 
 fn request(Description { host, device, capability }: Description) -> Result<CreateRequest, Error> {

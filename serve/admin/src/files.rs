@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_common::body::response::{BlobPart, ResponseBody};
 use dockless_common::call::Call;
@@ -12,6 +11,7 @@ use dockless_oci::{ErrorCode, Reference, RepositoryName};
 use dockless_registry::index::{Content, Inode, InodeId, Tree};
 use dockless_registry::{Blob, BlobRead, IfUnindexed, ImageRecord, LazyImage, StoreError};
 use dockless_rest::images::{FileList, FileRow};
+use dockless_runtime::{BoxFuture, async_trait};
 use http::{HeaderValue, Response, StatusCode, header};
 
 /// The file that the parameter `path` names.
@@ -24,32 +24,34 @@ pub struct Found {
 }
 
 /// Finds a file for a caller who may pull from the repository. The trust policy applies.
-pub async fn find(
-    call: &Call<'_>,
-    repository: &RepositoryName,
-    reference: &Reference,
-) -> Result<Found, ApiError> {
-    let (registry, context) = (call.registry, call.context(repository));
-    if let Some(encrypted) = registry.encrypted_repository(repository) {
-        call.require_plain_text(&encrypted)?;
-    }
-    let record = call.gate().resolve_image(&context, reference, call.query.get("architecture")).await?;
-    if record.is_encrypted() {
-        call.require_plain_text(&record.repository)?;
-    }
-    let image = call.gate().open_image(&context, &record, IfUnindexed::Download).await?;
-    let (tree, path) = (image.cached_tree().await?, call.query.get("path").unwrap_or_default());
-    let path: String =
-        path.split('/').filter(|name| !matches!(*name, "" | ".")).flat_map(|name| ["/", name]).collect();
-    let missing = || {
-        ApiError::new(
-            StatusCode::NOT_FOUND,
-            ErrorCode::BlobUnknown,
-            format!("the image has no file {path:.300?}"),
-        )
-    };
-    let id = tree.find(path.as_bytes(), true).ok_or_else(missing)?;
-    Ok(Found { record, image, tree, id, path })
+pub fn find<'a>(
+    call: &'a Call<'_>,
+    repository: &'a RepositoryName,
+    reference: &'a Reference,
+) -> BoxFuture<'a, Result<Found, ApiError>> {
+    Box::pin(async move {
+        let (registry, context) = (call.registry, call.context(repository));
+        if let Some(encrypted) = registry.encrypted_repository(repository) {
+            call.require_plain_text(&encrypted)?;
+        }
+        let record = call.gate().resolve_image(&context, reference, call.query.get("architecture")).await?;
+        if record.is_encrypted() {
+            call.require_plain_text(&record.repository)?;
+        }
+        let image = call.gate().open_image(&context, &record, IfUnindexed::Download).await?;
+        let (tree, path) = (image.cached_tree().await?, call.query.get("path").unwrap_or_default());
+        let path: String =
+            path.split('/').filter(|name| !matches!(*name, "" | ".")).flat_map(|name| ["/", name]).collect();
+        let missing = || {
+            ApiError::new(
+                StatusCode::NOT_FOUND,
+                ErrorCode::BlobUnknown,
+                format!("the image has no file {path:.300?}"),
+            )
+        };
+        let id = tree.find(path.as_bytes(), true).ok_or_else(missing)?;
+        Ok(Found { record, image, tree, id, path })
+    })
 }
 
 impl Found {
@@ -127,9 +129,11 @@ impl Found {
     }
 
     /// The first bytes of a regular file.
-    pub async fn start(&self, bytes_max: u64) -> Result<Bytes, ApiError> {
-        let (layer, offset, size) = self.extent()?;
-        Ok(self.image.read(layer, offset..offset + size.min(bytes_max), false).await?)
+    pub fn start(&self, bytes_max: u64) -> BoxFuture<'_, Result<Bytes, ApiError>> {
+        Box::pin(async move {
+            let (layer, offset, size) = self.extent()?;
+            Ok(self.image.read(layer, offset..offset + size.min(bytes_max), false).await?)
+        })
     }
 
     /// A regular file as a download, which no browser shows as a page of this site.

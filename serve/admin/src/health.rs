@@ -9,7 +9,7 @@ use dockless_common::telemetry::private_labels;
 use dockless_registry::access::{Access, Caller};
 use dockless_registry::{Reason, Registry};
 use dockless_rest::node::{Health, Problem, Readiness};
-use dockless_runtime::{MetricRegistry, Runtime};
+use dockless_runtime::{BoxFuture, MetricRegistry, Runtime};
 use dockless_tls::Certificates;
 use http::{HeaderValue, Response, StatusCode, header};
 use serde::Serialize;
@@ -33,40 +33,44 @@ pub fn healthz(registry: &Registry) -> Response<ResponseBody> {
 }
 
 /// Why the node is not ready for requests; empty if it is.
-pub async fn reasons(
-    registry: &Registry,
-    runtime: &Runtime,
+pub fn reasons<'a>(
+    registry: &'a Registry,
+    runtime: &'a Runtime,
     draining: bool,
-) -> Result<Vec<Reason>, ApiError> {
-    let asked = registry.clone();
-    // Checks the disk, which may hang.
-    let reasons = runtime.blocking("readiness", move || asked.readiness()).await;
-    let mut reasons = reasons.map_err(|lost| ApiError::internal(&lost.to_string()))?;
-    if draining && reasons.iter().all(|reason| reason.code != STOPPING) {
-        reasons.push(Reason { code: STOPPING, message: "the node is stopping".to_owned() });
-    }
-    Ok(reasons)
+) -> BoxFuture<'a, Result<Vec<Reason>, ApiError>> {
+    Box::pin(async move {
+        let asked = registry.clone();
+        // Checks the disk, which may hang.
+        let reasons = runtime.blocking("readiness", move || asked.readiness()).await;
+        let mut reasons = reasons.map_err(|lost| ApiError::internal(&lost.to_string()))?;
+        if draining && reasons.iter().all(|reason| reason.code != STOPPING) {
+            reasons.push(Reason { code: STOPPING, message: "the node is stopping".to_owned() });
+        }
+        Ok(reasons)
+    })
 }
 
 /// `GET /readyz`: `503` with reasons if the node is not ready for requests. `for_pulls` ignores what only prevents
 /// changes, such as a cluster without a quorum.
-pub async fn readyz(
-    registry: &Registry,
-    runtime: &Runtime,
+pub fn readyz<'a>(
+    registry: &'a Registry,
+    runtime: &'a Runtime,
     draining: bool,
     for_pulls: bool,
     problems: Vec<Problem>,
-) -> Result<Response<ResponseBody>, ApiError> {
-    let mut reasons = reasons(registry, runtime, draining).await?;
-    if for_pulls && registry.serves_pulls() {
-        reasons.retain(|reason| reason.code == STOPPING);
-    }
-    let ready = reasons.is_empty();
-    let reasons = reasons.into_iter().map(|reason| Problem::new(reason.code, reason.message)).collect();
-    let warnings = warnings(registry, problems).await;
-    let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    let body = Readiness { ready, reasons, warnings };
-    Ok(probe(status, &body))
+) -> BoxFuture<'a, Result<Response<ResponseBody>, ApiError>> {
+    Box::pin(async move {
+        let mut reasons = reasons(registry, runtime, draining).await?;
+        if for_pulls && registry.serves_pulls() {
+            reasons.retain(|reason| reason.code == STOPPING);
+        }
+        let ready = reasons.is_empty();
+        let reasons = reasons.into_iter().map(|reason| Problem::new(reason.code, reason.message)).collect();
+        let warnings = warnings(registry, problems).await;
+        let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        let body = Readiness { ready, reasons, warnings };
+        Ok(probe(status, &body))
+    })
 }
 
 /// Problems with the password file and the certificates.
@@ -77,19 +81,21 @@ pub fn problems(access: &Access, tls: Option<&Certificates>) -> Vec<Problem> {
 }
 
 /// Problems that the operator should fix although the node is ready: `problems`, and failing sources.
-pub async fn warnings(registry: &Registry, problems: Vec<Problem>) -> Vec<Problem> {
-    let sources = registry.sources_within(SOURCES_MAX).await;
-    let failing = sources.into_iter().filter_map(|source| {
-        let (problem, label) = (source.status.problem?, source.traits.label);
-        // Most problems name the source already.
-        let name = label.rsplit(' ').next().unwrap_or_default();
-        let named = if problem.contains(name) { problem } else { format!("{label}: {problem}") };
-        Some(Problem::new("source", named))
-    });
-    let retention = registry.retention_problem().map(|problem| Problem::new("retention", problem));
-    let volumes = registry.volumes().into_iter().flat_map(|volumes| volumes.problems());
-    let volumes = volumes.map(|problem| Problem::new("volumes", problem));
-    problems.into_iter().chain(retention).chain(volumes).chain(failing).collect()
+pub fn warnings(registry: &Registry, problems: Vec<Problem>) -> BoxFuture<'_, Vec<Problem>> {
+    Box::pin(async move {
+        let sources = registry.sources_within(SOURCES_MAX).await;
+        let failing = sources.into_iter().filter_map(|source| {
+            let (problem, label) = (source.status.problem?, source.traits.label);
+            // Most problems name the source already.
+            let name = label.rsplit(' ').next().unwrap_or_default();
+            let named = if problem.contains(name) { problem } else { format!("{label}: {problem}") };
+            Some(Problem::new("source", named))
+        });
+        let retention = registry.retention_problem().map(|problem| Problem::new("retention", problem));
+        let volumes = registry.volumes().into_iter().flat_map(|volumes| volumes.problems());
+        let volumes = volumes.map(|problem| Problem::new("volumes", problem));
+        problems.into_iter().chain(retention).chain(volumes).chain(failing).collect()
+    })
 }
 
 /// `GET /metrics`

@@ -11,6 +11,7 @@ use dockless_oci::{Descriptor, Digest, Index, Reference, RepositoryName};
 use dockless_registry::scans::ImageScans;
 use dockless_registry::{Caller, Error, Manifest, Registry, RequestContext};
 use dockless_rest::images::{About, Details, ReferenceRow, ReferrerRow};
+use dockless_runtime::BoxFuture;
 use serde_json::Value;
 
 use crate::about::about;
@@ -31,48 +32,50 @@ struct Shown {
 }
 
 /// `GET repositories/<name>/inspect/<reference>`
-pub async fn details(
-    call: &Call<'_>,
-    repository: &RepositoryName,
-    reference: &Reference,
-) -> Result<Details, ApiError> {
-    let context = call.context(repository);
-    let (gate, shown) = (call.gate().for_report(), read(call, &context, reference).await?);
-    let view = call.registry.snapshot()?;
-    let tags = view.tags_of(repository, &shown.digest, ROWS_MAX).map_err(Error::from)?;
-    let referrers = view.referrers(repository, &shown.digest, None, ROWS_MAX).map_err(Error::from)?;
-    let platforms = platforms(&shown.bytes);
-    let rows = shown.facts.references.iter().take(ROWS_MAX);
-    let references = rows.map(|fact| reference_row(&view, repository, fact, &platforms));
-    let references = references.collect::<Result<Vec<_>, _>>()?;
-    let image_size = image_size(&view, repository, &shown.digest)?;
-    // Open views keep disk space from being used again, and a configuration may come from afar.
-    drop(view);
-    let image = image::configuration(gate, &context, &shown.bytes).await;
-    let trust = call.registry.trust_report(&context, &shown.digest).await?;
-    let manifest: Value = serde_json::from_slice(&shown.bytes).unwrap_or_default();
-    let own = call.registry.image_scans(repository, &shown.digest).unwrap_or_default();
-    Ok(Details {
-        about: Box::pin(about(gate, &context, &manifest, image.as_ref(), &references)).await,
-        scans: Box::pin(call.registry.current_scan_summary(&context, &shown.digest)).await?,
-        pulls: call.registry.pull_count(repository, Some(&shown.digest)),
-        audience: call.access.audience(&call.caller, repository).await,
-        repository: repository.clone(),
-        digest: shown.digest,
-        source: shown.source,
-        media_type: shown.media_type,
-        artifact_type: shown.facts.artifact_type,
-        size: shown.bytes.len(),
-        image_size,
-        subject: shown.facts.subject,
-        tags,
-        references,
-        references_total: shown.facts.references.len(),
-        referrers: referrers.into_iter().map(|referrer| referrer_row(referrer, &own)).collect(),
-        trust,
-        image,
-        annotations: manifest.get("annotations").cloned().unwrap_or(Value::Null),
-        manifest,
+pub fn details<'a>(
+    call: &'a Call<'_>,
+    repository: &'a RepositoryName,
+    reference: &'a Reference,
+) -> BoxFuture<'a, Result<Details, ApiError>> {
+    Box::pin(async move {
+        let context = call.context(repository);
+        let (gate, shown) = (call.gate().for_report(), read(call, &context, reference).await?);
+        let view = call.registry.snapshot()?;
+        let tags = view.tags_of(repository, &shown.digest, ROWS_MAX).map_err(Error::from)?;
+        let referrers = view.referrers(repository, &shown.digest, None, ROWS_MAX).map_err(Error::from)?;
+        let platforms = platforms(&shown.bytes);
+        let rows = shown.facts.references.iter().take(ROWS_MAX);
+        let references = rows.map(|fact| reference_row(&view, repository, fact, &platforms));
+        let references = references.collect::<Result<Vec<_>, _>>()?;
+        let image_size = image_size(&view, repository, &shown.digest)?;
+        // Open views keep disk space from being used again, and a configuration may come from afar.
+        drop(view);
+        let image = image::configuration(gate, &context, &shown.bytes).await;
+        let trust = call.registry.trust_report(&context, &shown.digest).await?;
+        let manifest: Value = serde_json::from_slice(&shown.bytes).unwrap_or_default();
+        let own = call.registry.image_scans(repository, &shown.digest).unwrap_or_default();
+        Ok(Details {
+            about: Box::pin(about(gate, &context, &manifest, image.as_ref(), &references)).await,
+            scans: Box::pin(call.registry.current_scan_summary(&context, &shown.digest)).await?,
+            pulls: call.registry.pull_count(repository, Some(&shown.digest)),
+            audience: call.access.audience(&call.caller, repository).await,
+            repository: repository.clone(),
+            digest: shown.digest,
+            source: shown.source,
+            media_type: shown.media_type,
+            artifact_type: shown.facts.artifact_type,
+            size: shown.bytes.len(),
+            image_size,
+            subject: shown.facts.subject,
+            tags,
+            references,
+            references_total: shown.facts.references.len(),
+            referrers: referrers.into_iter().map(|referrer| referrer_row(referrer, &own)).collect(),
+            trust,
+            image,
+            annotations: manifest.get("annotations").cloned().unwrap_or(Value::Null),
+            manifest,
+        })
     })
 }
 
@@ -85,32 +88,36 @@ pub struct Summary {
 }
 
 /// Describes a manifest for a list; `None` if neither the registry nor its sources have it.
-pub async fn summary(
-    registry: &Registry,
-    caller: &Caller,
-    context: &RequestContext,
-    digest: &Digest,
-) -> Result<Option<Summary>, ApiError> {
-    let gate = registry.gate(caller).for_report();
-    let manifest = match gate.look_up(context, &Reference::Digest(digest.clone())).await {
-        Err(Error::ManifestUnknown) => return Ok(None),
-        found => found?.0,
-    };
-    let references = {
-        let (view, platforms) = (registry.snapshot()?, platforms(&manifest.bytes));
-        let facts = view.facts(&context.repository, digest).map_err(Error::from)?.unwrap_or_default();
-        let entries =
-            facts.references.iter().filter(|fact| fact.kind == ReferenceKind::Manifest).take(ROWS_MAX);
-        entries
-            .map(|fact| reference_row(&view, &context.repository, fact, &platforms))
-            .collect::<Result<Vec<_>, _>>()?
-    };
-    let image = image::configuration(gate, context, &manifest.bytes).await;
-    let parsed: Value = serde_json::from_slice(&manifest.bytes).unwrap_or_default();
-    let about = Box::pin(about(gate, context, &parsed, image.as_ref(), &references)).await;
-    let platforms =
-        references.into_iter().filter_map(|row| row.platform).chain(image.and_then(|image| image.platform));
-    Ok(Some(Summary { about, platforms: platforms.collect() }))
+pub fn summary<'a>(
+    registry: &'a Registry,
+    caller: &'a Caller,
+    context: &'a RequestContext,
+    digest: &'a Digest,
+) -> BoxFuture<'a, Result<Option<Summary>, ApiError>> {
+    Box::pin(async move {
+        let gate = registry.gate(caller).for_report();
+        let manifest = match gate.look_up(context, &Reference::Digest(digest.clone())).await {
+            Err(Error::ManifestUnknown) => return Ok(None),
+            found => found?.0,
+        };
+        let references = {
+            let (view, platforms) = (registry.snapshot()?, platforms(&manifest.bytes));
+            let facts = view.facts(&context.repository, digest).map_err(Error::from)?.unwrap_or_default();
+            let entries =
+                facts.references.iter().filter(|fact| fact.kind == ReferenceKind::Manifest).take(ROWS_MAX);
+            entries
+                .map(|fact| reference_row(&view, &context.repository, fact, &platforms))
+                .collect::<Result<Vec<_>, _>>()?
+        };
+        let image = image::configuration(gate, context, &manifest.bytes).await;
+        let parsed: Value = serde_json::from_slice(&manifest.bytes).unwrap_or_default();
+        let about = Box::pin(about(gate, context, &parsed, image.as_ref(), &references)).await;
+        let platforms = references
+            .into_iter()
+            .filter_map(|row| row.platform)
+            .chain(image.and_then(|image| image.platform));
+        Ok(Some(Summary { about, platforms: platforms.collect() }))
+    })
 }
 
 /// Reads a manifest from the node or from a source.

@@ -39,7 +39,7 @@ use dockless_common::swarm::{Group, SwarmParts};
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName, Tag};
 use dockless_registry::Registry;
 use dockless_registry::access::Access;
-use dockless_runtime::Runtime;
+use dockless_runtime::{BoxFuture, Runtime};
 use dockless_tls::Certificates;
 use dockless_volumes::{VolumeName, VolumeService};
 use http::{Method, Response, StatusCode, header};
@@ -74,7 +74,7 @@ pub struct NodeFacts {
 /// An agent, which has no users: the registry behind it decides about logins.
 pub trait AgentState: Send + Sync {
     /// Whether that registry asks clients to log in; also if it does not answer.
-    fn needs_login(&self) -> dockless_runtime::BoxFuture<'_, bool>;
+    fn needs_login(&self) -> BoxFuture<'_, bool>;
 }
 
 /// What the admin API reports on.
@@ -162,96 +162,102 @@ pub fn endpoint(path: &str, method: &Method) -> Result<Place, ApiError> {
 }
 
 /// Answers a request of a caller with the permission for it ([`authorize`]).
-pub async fn answer(
-    node: &Node<'_>,
-    call: &mut Call<'_>,
+pub fn answer<'a>(
+    node: &'a Node<'_>,
+    call: &'a mut Call<'_>,
     place: Place,
-) -> Result<Response<ResponseBody>, ApiError> {
-    let (registry, method) = (node.registry, call.method);
-    let reading = *method == Method::GET || *method == Method::HEAD;
-    match (place, method) {
-        (Place::Repositories, &Method::DELETE) => gc::remove_repository(registry, &call.query).await,
-        (Place::Repositories, _) if reading => repositories::list(call).await,
-        (Place::Tags(repository), _) if reading => Box::pin(repositories::tags(call, &repository)).await,
-        (Place::Tags(repository), &Method::POST) => repositories::set_tag(call, &repository).await,
-        (Place::Tags(_), _) => Err(ApiError::wrong_method("GET, HEAD, POST")),
-        (Place::Inspect(repository, reference), _) if reading => {
-            json(&Box::pin(inspect::details(call, &repository, &reference)).await?)
+) -> BoxFuture<'a, Result<Response<ResponseBody>, ApiError>> {
+    Box::pin(async move {
+        let (registry, method) = (node.registry, call.method);
+        let reading = *method == Method::GET || *method == Method::HEAD;
+        match (place, method) {
+            (Place::Repositories, &Method::DELETE) => gc::remove_repository(registry, &call.query).await,
+            (Place::Repositories, _) if reading => repositories::list(call).await,
+            (Place::Tags(repository), _) if reading => Box::pin(repositories::tags(call, &repository)).await,
+            (Place::Tags(repository), &Method::POST) => repositories::set_tag(call, &repository).await,
+            (Place::Tags(_), _) => Err(ApiError::wrong_method("GET, HEAD, POST")),
+            (Place::Inspect(repository, reference), _) if reading => {
+                json(&Box::pin(inspect::details(call, &repository, &reference)).await?)
+            }
+            (Place::Files(repository, reference), _) if reading => {
+                let ((n, after), is_recursive) =
+                    (page(&call.query)?, call.query.get("recursive") == Some("true"));
+                json(&Box::pin(files::find(call, &repository, &reference)).await?.list(
+                    is_recursive,
+                    n,
+                    after,
+                )?)
+            }
+            (Place::Content(repository, reference), _) if reading => {
+                Box::pin(files::find(call, &repository, &reference)).await?.download(call)
+            }
+            (Place::Scans(repository, reference), _) if reading => {
+                json(&Box::pin(scans::scans(call, &repository, &reference, page(&call.query)?.0)).await?)
+            }
+            (Place::Scans(repository, reference), &Method::POST) => {
+                json(&Box::pin(scans::request(call, &repository, &reference)).await?)
+            }
+            (Place::Scans(..), _) => Err(ApiError::wrong_method("GET, HEAD, POST")),
+            (Place::History(repository, tag), _) if reading => {
+                json(&changes::history(call, &repository, &tag).await?)
+            }
+            (Place::Overview, _) if reading => {
+                let name = repository(call.query.get("repository").unwrap_or_default())?;
+                json(&Box::pin(overview::overview(call, &name)).await?)
+            }
+            (Place::Item(repository, item), &Method::DELETE) => {
+                repositories::remove(call, &repository, item).await
+            }
+            (Place::Item(repository, Item::Blob(digest)), &Method::POST) => {
+                repositories::take_over(registry, &repository, &digest).await
+            }
+            (Place::Item(..), _) => Err(ApiError::wrong_method("DELETE")),
+            (Place::Digest(digest), _) if reading => json(&digest::details(node, &digest).await?),
+            (Place::Usage, _) if reading => repositories::usage(registry, &call.query),
+            (Place::Status, _) if reading => status::status(node).await,
+            (Place::Settings, _) if reading => json(&settings::show(node, call).await?),
+            (Place::Settings, &Method::POST) => settings::post(node, call).await,
+            (Place::Settings, _) => Err(ApiError::wrong_method("GET, HEAD, POST")),
+            (Place::Replication, &Method::POST) => settings::run_rule(node, call).await,
+            (Place::Replication, _) => Err(ApiError::wrong_method("POST")),
+            (Place::Trust, _) if reading => status::trust(node.tls),
+            (Place::Engines, _) if reading => sources::engines(registry).await,
+            (Place::Prefetch(step), &Method::POST) => prefetch::answer(registry, step, call.body).await,
+            (Place::Prefetch(_), _) => Err(ApiError::wrong_method("POST")),
+            (Place::Pulls, _) if reading => pulls::pulls(node, &call.query).await,
+            (Place::Changes, _) if reading => changes::changes(call).await,
+            (Place::Plan, _) if reading => gc::plan(registry, &call.query).await,
+            (Place::Prune, &Method::POST) => gc::prune(call).await,
+            (Place::Prune, _) => Err(ApiError::wrong_method("POST")),
+            (Place::Disk, _) if reading => gc::disk(registry).await,
+            (Place::Jobs, _) if reading => json(&jobs::list(node.runtime)),
+            (Place::Gc, _) if reading => gc::outlook(registry).await,
+            (Place::Gc, &Method::POST) => gc::collect(registry, call.body).await,
+            (Place::Backup, &Method::POST) => status::backup(node).await,
+            (Place::Settle, &Method::POST) => gc::settle(registry, call.body).await,
+            (Place::Backup | Place::Settle, _) => Err(ApiError::wrong_method("POST")),
+            (Place::Gc, _) => Err(ApiError::wrong_method("GET, HEAD, POST")),
+            (Place::Nodes(group, path), _) => {
+                nodes::administer(node.swarm, group, method, &path, &call.query, call.body).await
+            }
+            (Place::Accounts(place), _) if node.facts.is_agent && place != AccountPlace::Own => {
+                let message = match node.facts.is_guest {
+                    true => {
+                        "this node is a guest, and the members have the accounts: run that on a member, or name one with `--host`"
+                    }
+                    false => {
+                        "this node is an agent, and its cluster has the accounts: run that on a server, or name one with `--host`"
+                    }
+                };
+                Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::Unsupported, message))
+            }
+            (Place::Accounts(place), _) => accounts::answer(call, place).await,
+            (Place::Volumes, _) if reading => json(&volumes::list(node, call).await?),
+            (Place::Volume(name, part), _) => volumes::answer(node, call, &name, part).await,
+            (Place::Description, _) if reading => json(&openapi::document(&node.facts.version)),
+            _ => Err(ApiError::wrong_method("GET, HEAD")),
         }
-        (Place::Files(repository, reference), _) if reading => {
-            let ((n, after), is_recursive) =
-                (page(&call.query)?, call.query.get("recursive") == Some("true"));
-            json(&Box::pin(files::find(call, &repository, &reference)).await?.list(is_recursive, n, after)?)
-        }
-        (Place::Content(repository, reference), _) if reading => {
-            Box::pin(files::find(call, &repository, &reference)).await?.download(call)
-        }
-        (Place::Scans(repository, reference), _) if reading => {
-            json(&Box::pin(scans::scans(call, &repository, &reference, page(&call.query)?.0)).await?)
-        }
-        (Place::Scans(repository, reference), &Method::POST) => {
-            json(&Box::pin(scans::request(call, &repository, &reference)).await?)
-        }
-        (Place::Scans(..), _) => Err(ApiError::wrong_method("GET, HEAD, POST")),
-        (Place::History(repository, tag), _) if reading => {
-            json(&changes::history(call, &repository, &tag).await?)
-        }
-        (Place::Overview, _) if reading => {
-            let name = repository(call.query.get("repository").unwrap_or_default())?;
-            json(&Box::pin(overview::overview(call, &name)).await?)
-        }
-        (Place::Item(repository, item), &Method::DELETE) => {
-            repositories::remove(call, &repository, item).await
-        }
-        (Place::Item(repository, Item::Blob(digest)), &Method::POST) => {
-            repositories::take_over(registry, &repository, &digest).await
-        }
-        (Place::Item(..), _) => Err(ApiError::wrong_method("DELETE")),
-        (Place::Digest(digest), _) if reading => json(&digest::details(node, &digest).await?),
-        (Place::Usage, _) if reading => repositories::usage(registry, &call.query),
-        (Place::Status, _) if reading => status::status(node).await,
-        (Place::Settings, _) if reading => json(&settings::show(node, call).await?),
-        (Place::Settings, &Method::POST) => settings::post(node, call).await,
-        (Place::Settings, _) => Err(ApiError::wrong_method("GET, HEAD, POST")),
-        (Place::Replication, &Method::POST) => settings::run_rule(node, call).await,
-        (Place::Replication, _) => Err(ApiError::wrong_method("POST")),
-        (Place::Trust, _) if reading => status::trust(node.tls),
-        (Place::Engines, _) if reading => sources::engines(registry).await,
-        (Place::Prefetch(step), &Method::POST) => prefetch::answer(registry, step, call.body).await,
-        (Place::Prefetch(_), _) => Err(ApiError::wrong_method("POST")),
-        (Place::Pulls, _) if reading => pulls::pulls(node, &call.query).await,
-        (Place::Changes, _) if reading => changes::changes(call).await,
-        (Place::Plan, _) if reading => gc::plan(registry, &call.query).await,
-        (Place::Prune, &Method::POST) => gc::prune(call).await,
-        (Place::Prune, _) => Err(ApiError::wrong_method("POST")),
-        (Place::Disk, _) if reading => gc::disk(registry).await,
-        (Place::Jobs, _) if reading => json(&jobs::list(node.runtime)),
-        (Place::Gc, _) if reading => gc::outlook(registry).await,
-        (Place::Gc, &Method::POST) => gc::collect(registry, call.body).await,
-        (Place::Backup, &Method::POST) => status::backup(node).await,
-        (Place::Settle, &Method::POST) => gc::settle(registry, call.body).await,
-        (Place::Backup | Place::Settle, _) => Err(ApiError::wrong_method("POST")),
-        (Place::Gc, _) => Err(ApiError::wrong_method("GET, HEAD, POST")),
-        (Place::Nodes(group, path), _) => {
-            nodes::administer(node.swarm, group, method, &path, &call.query, call.body).await
-        }
-        (Place::Accounts(place), _) if node.facts.is_agent && place != AccountPlace::Own => {
-            let message = match node.facts.is_guest {
-                true => {
-                    "this node is a guest, and the members have the accounts: run that on a member, or name one with `--host`"
-                }
-                false => {
-                    "this node is an agent, and its cluster has the accounts: run that on a server, or name one with `--host`"
-                }
-            };
-            Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::Unsupported, message))
-        }
-        (Place::Accounts(place), _) => accounts::answer(call, place).await,
-        (Place::Volumes, _) if reading => json(&volumes::list(node, call).await?),
-        (Place::Volume(name, part), _) => volumes::answer(node, call, &name, part).await,
-        (Place::Description, _) if reading => json(&openapi::document(&node.facts.version)),
-        _ => Err(ApiError::wrong_method("GET, HEAD")),
-    }
+    })
 }
 
 /// Parses any text as a path, for fuzzing.

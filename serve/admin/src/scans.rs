@@ -7,41 +7,45 @@ use dockless_registry::access::Action;
 use dockless_registry::scans::{ScanResult, ScanRow, ScanState, Severity};
 use dockless_registry::{Error, RequestContext};
 use dockless_rest::scans::{Report, RequestedScans, Scans, VulnerabilityRow};
+use dockless_runtime::BoxFuture;
 
 /// How much of an output is returned. The blob has all of it.
 const TEXT_BYTES_MAX: usize = 1 << 20;
 
 /// `GET repositories/<name>/scans/<reference>?scan=&image=&severity=&q=&after=`, with pages of `n`.
-pub async fn scans(
-    call: &Call<'_>,
-    repository: &RepositoryName,
-    reference: &Reference,
+pub fn scans<'a>(
+    call: &'a Call<'_>,
+    repository: &'a RepositoryName,
+    reference: &'a Reference,
     n: usize,
-) -> Result<Scans, ApiError> {
-    let context = call.context(repository);
-    let digest = call.gate().for_report().look_up(&context, reference).await?.0.digest;
-    let summary = call.registry.current_scan_summary(&context, &digest).await?;
-    let given = |name: &str| call.query.get(name).map(str::trim).filter(|value| !value.is_empty());
-    let (name, image) = (given("scan"), given("image"));
-    let is_chosen = |row: &&ScanRow| {
-        name.is_none_or(|name| name == row.name)
-            && image
-                .is_none_or(|image| image == row.digest.as_str() || Some(image) == row.platform.as_deref())
-    };
-    let badness = |row: &&ScanRow| {
-        let counts = row.result.as_ref().and_then(|result| result.vulnerabilities.as_ref());
-        let worst = counts.map(|counts| counts.last_key_value().map(|(level, count)| (*level, *count)));
-        (row.result.is_some() || row.error.is_some(), row.state, worst)
-    };
-    let report = match summary.scans.iter().rev().filter(is_chosen).max_by_key(badness).cloned() {
-        Some(row) => Some(report(call, &context, row, n).await?),
-        None if name.or(image).is_none() => None,
-        None => {
-            let message = format!("{repository}@{digest} has no such scan or platform");
-            return Err(ApiError::bad(ErrorCode::Unsupported, message));
-        }
-    };
-    Ok(Scans { repository: repository.clone(), digest, summary, report })
+) -> BoxFuture<'a, Result<Scans, ApiError>> {
+    Box::pin(async move {
+        let context = call.context(repository);
+        let digest = call.gate().for_report().look_up(&context, reference).await?.0.digest;
+        let summary = call.registry.current_scan_summary(&context, &digest).await?;
+        let given = |name: &str| call.query.get(name).map(str::trim).filter(|value| !value.is_empty());
+        let (name, image) = (given("scan"), given("image"));
+        let is_chosen = |row: &&ScanRow| {
+            name.is_none_or(|name| name == row.name)
+                && image.is_none_or(|image| {
+                    image == row.digest.as_str() || Some(image) == row.platform.as_deref()
+                })
+        };
+        let badness = |row: &&ScanRow| {
+            let counts = row.result.as_ref().and_then(|result| result.vulnerabilities.as_ref());
+            let worst = counts.map(|counts| counts.last_key_value().map(|(level, count)| (*level, *count)));
+            (row.result.is_some() || row.error.is_some(), row.state, worst)
+        };
+        let report = match summary.scans.iter().rev().filter(is_chosen).max_by_key(badness).cloned() {
+            Some(row) => Some(report(call, &context, row, n).await?),
+            None if name.or(image).is_none() => None,
+            None => {
+                let message = format!("{repository}@{digest} has no such scan or platform");
+                return Err(ApiError::bad(ErrorCode::Unsupported, message));
+            }
+        };
+        Ok(Scans { repository: repository.clone(), digest, summary, report })
+    })
 }
 
 async fn report(
@@ -101,20 +105,28 @@ async fn text(
 }
 
 /// `POST repositories/<name>/scans/<reference>`
-pub async fn request(
-    call: &Call<'_>,
-    repository: &RepositoryName,
-    reference: &Reference,
-) -> Result<RequestedScans, ApiError> {
-    let refused = |message: String| Err(ApiError::bad(ErrorCode::Unsupported, message));
-    if !call.registry.has_scans(repository) {
-        return refused(format!("no `scan` in the configuration of this node covers {repository}"));
-    }
-    let context = call.context(repository);
-    let digest =
-        call.gate().with_permission(Action::Push).for_report().look_up(&context, reference).await?.0.digest;
-    match Box::pin(call.registry.rescan(&context, &digest)).await? {
-        0 => refused(format!("only images are scanned, and {repository}@{digest} is not an image")),
-        images => Ok(RequestedScans { repository: repository.clone(), digest, images }),
-    }
+pub fn request<'a>(
+    call: &'a Call<'_>,
+    repository: &'a RepositoryName,
+    reference: &'a Reference,
+) -> BoxFuture<'a, Result<RequestedScans, ApiError>> {
+    Box::pin(async move {
+        let refused = |message: String| Err(ApiError::bad(ErrorCode::Unsupported, message));
+        if !call.registry.has_scans(repository) {
+            return refused(format!("no `scan` in the configuration of this node covers {repository}"));
+        }
+        let context = call.context(repository);
+        let digest = call
+            .gate()
+            .with_permission(Action::Push)
+            .for_report()
+            .look_up(&context, reference)
+            .await?
+            .0
+            .digest;
+        match Box::pin(call.registry.rescan(&context, &digest)).await? {
+            0 => refused(format!("only images are scanned, and {repository}@{digest} is not an image")),
+            images => Ok(RequestedScans { repository: repository.clone(), digest, images }),
+        }
+    })
 }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
@@ -11,6 +10,7 @@ use dockless_oci::ErrorCode;
 use dockless_registry::Principal;
 use dockless_rest::replication::{RequestedRun, RuleStatus, RunRule};
 use dockless_rest::settings::{AppliedSettings, NewSettings, StoredSettings};
+use dockless_runtime::{BoxFuture, async_trait};
 use http::{Response, StatusCode};
 
 use super::{Node, json, parse_body};
@@ -73,16 +73,24 @@ pub trait SettingsApi: Send + Sync {
 }
 
 /// The settings in the ledger, for administrators.
-pub async fn show(node: &Node<'_>, call: &Call<'_>) -> Result<StoredSettings, ApiError> {
-    call.require_administrator()?;
-    Ok(node.settings.ok_or_else(ApiError::no_such_endpoint)?.show().await?)
+pub fn show<'a>(node: &'a Node<'_>, call: &'a Call<'_>) -> BoxFuture<'a, Result<StoredSettings, ApiError>> {
+    Box::pin(async move {
+        call.require_administrator()?;
+        Ok(node.settings.ok_or_else(ApiError::no_such_endpoint)?.show().await?)
+    })
 }
 
 /// Applies new settings, for administrators.
-pub async fn apply(node: &Node<'_>, call: &Call<'_>, new: NewSettings) -> Result<AppliedSettings, ApiError> {
-    call.require_administrator()?;
-    let settings = node.settings.ok_or_else(ApiError::no_such_endpoint)?.clone();
-    Ok(settings.apply(new, call.caller.principal() == Principal::Owner).await?)
+pub fn apply<'a>(
+    node: &'a Node<'_>,
+    call: &'a Call<'_>,
+    new: NewSettings,
+) -> BoxFuture<'a, Result<AppliedSettings, ApiError>> {
+    Box::pin(async move {
+        call.require_administrator()?;
+        let settings = node.settings.ok_or_else(ApiError::no_such_endpoint)?.clone();
+        Ok(settings.apply(new, call.caller.principal() == Principal::Owner).await?)
+    })
 }
 
 /// Adds the changes to the entry of a response in the audit log.

@@ -10,6 +10,7 @@ use dockless_registry::access::Action;
 use dockless_rest::volumes::{
     NewSize, NewSnapshot, NewVolume, RemovedVolume, Restore, SnapshotRow, Snapshots, Unmount, VolumeList,
 };
+use dockless_runtime::BoxFuture;
 use dockless_volumes::{
     CreateRequest, Error, Snapshot, Source, Status, User, VolumeName, VolumeService, parse_image,
     parse_snapshot,
@@ -62,16 +63,18 @@ impl VolumePart {
 }
 
 /// `GET volumes?n=&after=`
-pub async fn list(node: &Node<'_>, call: &Call<'_>) -> Result<VolumeList, ApiError> {
-    let (n, after) = page(&call.query)?;
-    let all = service(node)?.list().await.map_err(refusal)?.into_iter();
-    let mut rest = all.filter(|one| {
-        after.is_none_or(|after| one.volume.name.as_str() > after)
-            && call.caller.sees(&one.volume.name.repository())
-    });
-    let volumes: Vec<_> = rest.by_ref().take(n).map(|one| visible(call, one)).collect();
-    let next = rest.next().and(volumes.last()).map(|last| last.volume.name.to_string());
-    Ok(VolumeList { volumes, next })
+pub fn list<'a>(node: &'a Node<'_>, call: &'a Call<'_>) -> BoxFuture<'a, Result<VolumeList, ApiError>> {
+    Box::pin(async move {
+        let (n, after) = page(&call.query)?;
+        let all = service(node)?.list().await.map_err(refusal)?.into_iter();
+        let mut rest = all.filter(|one| {
+            after.is_none_or(|after| one.volume.name.as_str() > after)
+                && call.caller.sees(&one.volume.name.repository())
+        });
+        let volumes: Vec<_> = rest.by_ref().take(n).map(|one| visible(call, one)).collect();
+        let next = rest.next().and(volumes.last()).map(|last| last.volume.name.to_string());
+        Ok(VolumeList { volumes, next })
+    })
 }
 
 pub(super) async fn answer(

@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_common::auth::challenge::TOKEN_PATH;
 use dockless_common::body::BoxError;
@@ -28,7 +27,7 @@ use dockless_oci::endpoint::Endpoint;
 use dockless_oci::{Digest, ErrorCode, RepositoryName};
 use dockless_registry::{Error, RequestContext, SourceError};
 use dockless_runtime::entropy::hex_id;
-use dockless_runtime::{Lru, Runtime};
+use dockless_runtime::{BoxFuture, Lru, Runtime, async_trait};
 use futures_util::future::Either;
 use futures_util::stream::BoxStream;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
@@ -151,32 +150,42 @@ pub struct Agent {
 
 impl Agent {
     /// `file` keeps what the agent must know after a restart while its registries are down.
-    pub async fn open(runtime: Runtime, registries: Arc<dyn Registries>, file: PathBuf) -> Arc<Self> {
-        Arc::new(Self {
-            memory: Memory::open(runtime.clone(), file).await,
-            logins: registries.is_guest().then(Logins::new),
-            consents: Lru::new(CONSENTS_MAX),
-            salt: hex_id(&*runtime.entropy, 16),
-            cluster_failed_ms: AtomicU64::new(0),
-            runtime,
-            registries,
+    pub fn open(
+        runtime: Runtime,
+        registries: Arc<dyn Registries>,
+        file: PathBuf,
+    ) -> BoxFuture<'static, Arc<Self>> {
+        Box::pin(async move {
+            Arc::new(Self {
+                memory: Memory::open(runtime.clone(), file).await,
+                logins: registries.is_guest().then(Logins::new),
+                consents: Lru::new(CONSENTS_MAX),
+                salt: hex_id(&*runtime.entropy, 16),
+                cluster_failed_ms: AtomicU64::new(0),
+                runtime,
+                registries,
+            })
         })
     }
 
     /// Writes the file now.
-    pub async fn save(&self) {
-        self.memory.save().await;
+    pub fn save(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.memory.save().await;
+        })
     }
 
     /// Whether the cluster asks clients to log in; also if it does not answer.
-    pub async fn needs_login(&self) -> bool {
-        if !self.registries.has_cluster() {
-            return false;
-        }
-        let mut request = Request::new(Either::Left(Bytes::new()));
-        *request.uri_mut() = Uri::from_static("/v2/");
-        request.headers_mut().insert(reply::AGENT, HeaderValue::from_static("1"));
-        !self.send(request, true).await.is_ok_and(|answer| answer.status().is_success())
+    pub fn needs_login(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            if !self.registries.has_cluster() {
+                return false;
+            }
+            let mut request = Request::new(Either::Left(Bytes::new()));
+            *request.uri_mut() = Uri::from_static("/v2/");
+            request.headers_mut().insert(reply::AGENT, HeaderValue::from_static("1"));
+            !self.send(request, true).await.is_ok_and(|answer| answer.status().is_success())
+        })
     }
 
     /// Answers a request. `path` is the decoded path of `uri`. The caller in `call` may pull everything, and is used
@@ -184,66 +193,74 @@ impl Agent {
     ///
     /// # Errors
     /// The response for a request that is refused or fails.
-    pub async fn answer(&self, call: &mut Call<'_>, uri: &Uri, path: &str) -> Answer {
-        let (has_cluster, is_guest) = (self.registries.has_cluster(), self.logins.is_some());
-        if is_guest && (path == TOKEN_PATH || path == "/token") {
-            return self.log_in(call, uri).await;
-        }
-        if has_cluster && (path == TOKEN_PATH || path == "/token" || path.starts_with("/extensions/v2/")) {
-            return self.forward(call, uri).await;
-        }
-        if path != "/v2" && !path.starts_with("/v2/") {
-            let message = match is_guest {
-                true => "this is a guest, which answers only /v2: ask a member",
-                false => "this is an agent, which answers only /v2: ask a server of its cluster",
+    pub fn answer<'a>(
+        &'a self,
+        call: &'a mut Call<'_>,
+        uri: &'a Uri,
+        path: &'a str,
+    ) -> BoxFuture<'a, Answer> {
+        Box::pin(async move {
+            let (has_cluster, is_guest) = (self.registries.has_cluster(), self.logins.is_some());
+            if is_guest && (path == TOKEN_PATH || path == "/token") {
+                return self.log_in(call, uri).await;
+            }
+            if has_cluster && (path == TOKEN_PATH || path == "/token" || path.starts_with("/extensions/v2/"))
+            {
+                return self.forward(call, uri).await;
+            }
+            if path != "/v2" && !path.starts_with("/v2/") {
+                let message = match is_guest {
+                    true => "this is a guest, which answers only /v2: ask a member",
+                    false => "this is an agent, which answers only /v2: ask a server of its cluster",
+                };
+                return Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::Unsupported, message));
+            }
+            if path == PROBE {
+                return Err(ApiError::bad(ErrorCode::Unsupported, "this probe has reached an agent"));
+            }
+            let endpoint = dockless_v2::endpoint(path)?;
+            let is_read = *call.method == Method::GET || *call.method == Method::HEAD;
+            if is_guest && is_read && endpoint == Endpoint::Base {
+                return self.ping(call, uri).await;
+            }
+            let Some(repository) = endpoint.repository() else {
+                let answer = if has_cluster { self.forward(call, uri).await } else { Err(no_cluster()) };
+                // Without this answer, docker and podman would not ask for the images that need no cluster.
+                return match answer {
+                    Err(_) if is_read && endpoint == Endpoint::Base => {
+                        Ok(reply::json(StatusCode::OK, b"{}".to_vec()))
+                    }
+                    answer => answer,
+                };
             };
-            return Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::Unsupported, message));
-        }
-        if path == PROBE {
-            return Err(ApiError::bad(ErrorCode::Unsupported, "this probe has reached an agent"));
-        }
-        let endpoint = dockless_v2::endpoint(path)?;
-        let is_read = *call.method == Method::GET || *call.method == Method::HEAD;
-        if is_guest && is_read && endpoint == Endpoint::Base {
-            return self.ping(call, uri).await;
-        }
-        let Some(repository) = endpoint.repository() else {
-            let answer = if has_cluster { self.forward(call, uri).await } else { Err(no_cluster()) };
-            // Without this answer, docker and podman would not ask for the images that need no cluster.
-            return match answer {
-                Err(_) if is_read && endpoint == Endpoint::Base => {
-                    Ok(reply::json(StatusCode::OK, b"{}".to_vec()))
+            let is_get = *call.method == Method::GET;
+            match (self.registries.locate(&call.context(repository)), &endpoint) {
+                (Some(Location::Cluster { copy: Some(copy) }), Endpoint::Manifest { .. }) if is_read => {
+                    self.read_cluster(call, uri, &endpoint, &copy).await
                 }
-                answer => answer,
-            };
-        };
-        let is_get = *call.method == Method::GET;
-        match (self.registries.locate(&call.context(repository)), &endpoint) {
-            (Some(Location::Cluster { copy: Some(copy) }), Endpoint::Manifest { .. }) if is_read => {
-                self.read_cluster(call, uri, &endpoint, &copy).await
+                // A push skips a blob after a HEAD, so only the cluster may answer that.
+                (Some(Location::Cluster { copy: Some(copy) }), Endpoint::Blob { .. }) if is_get => {
+                    self.read_cluster(call, uri, &endpoint, &copy).await
+                }
+                (Some(Location::Cluster { .. }), _) => self.forward(call, uri).await,
+                (Some(Location::Upstream { copy, is_open: true }), _) if is_read => {
+                    copies::serve(call, &endpoint, &copy).await
+                }
+                (Some(Location::Upstream { copy, .. }), _) if is_read => {
+                    self.read_upstream(call, &endpoint, &copy).await
+                }
+                (Some(Location::Upstream { copy, .. }), _) => {
+                    Err(Error::Denied(format!("{copy} is mirrored from another registry: push to that one"))
+                        .into())
+                }
+                (None, _) if is_read || has_cluster => {
+                    let message =
+                        "this agent does not mirror that registry: add it to `upstream`, or to `agent.names`";
+                    Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::NameUnknown, message))
+                }
+                (None, _) => Err(no_cluster()),
             }
-            // A push skips a blob after a HEAD, so only the cluster may answer that.
-            (Some(Location::Cluster { copy: Some(copy) }), Endpoint::Blob { .. }) if is_get => {
-                self.read_cluster(call, uri, &endpoint, &copy).await
-            }
-            (Some(Location::Cluster { .. }), _) => self.forward(call, uri).await,
-            (Some(Location::Upstream { copy, is_open: true }), _) if is_read => {
-                copies::serve(call, &endpoint, &copy).await
-            }
-            (Some(Location::Upstream { copy, .. }), _) if is_read => {
-                self.read_upstream(call, &endpoint, &copy).await
-            }
-            (Some(Location::Upstream { copy, .. }), _) => {
-                Err(Error::Denied(format!("{copy} is mirrored from another registry: push to that one"))
-                    .into())
-            }
-            (None, _) if is_read || has_cluster => {
-                let message =
-                    "this agent does not mirror that registry: add it to `upstream`, or to `agent.names`";
-                Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::NameUnknown, message))
-            }
-            (None, _) => Err(no_cluster()),
-        }
+        })
     }
 
     fn consent_key(&self, copy: &RepositoryName, login: Option<(&str, &str)>) -> Digest {

@@ -1,8 +1,8 @@
 //! The interface to object storage, whose protocol is implemented elsewhere.
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_registry::access::Caller;
+use dockless_runtime::async_trait;
 use dockless_store::Blob;
 use futures_util::stream::BoxStream;
 use http::{Request, Response};

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, ErrorCode, RepositoryName};
 use dockless_registry::MemberRegistry;
+use dockless_runtime::async_trait;
 use http::{Method, StatusCode};
 
 use crate::body::request::{RequestBody, RequestBodyError};

@@ -44,6 +44,7 @@ use dockless_common::query::Query;
 use dockless_common::reply;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::access::{Access, Accounts};
+use dockless_runtime::BoxFuture;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use maud::Markup;
@@ -233,19 +234,26 @@ pub fn address(public_url: Option<&str>, origin: &RequestOrigin) -> (Scheme, Str
 
 /// Answers a request for a page. Errors become pages as well.
 /// `unchecked` says why the browser's session cannot be checked now; it can still log out, or in as somebody else.
-pub async fn answer(mut visit: Visit<'_>, page: Page, unchecked: Option<ApiError>) -> Response<ResponseBody> {
-    visit.path = visit.prefix.strip(visit.path).unwrap_or(visit.path);
-    // Image names have no room for the path of the public URL.
-    visit.host.truncate(visit.host.find('/').unwrap_or(visit.host.len()));
-    let is_for_login = matches!(page, Page::Login | Page::Logout | Page::BeginOpenId | Page::FinishOpenId);
-    let is_asset = matches!(page, Page::Style | Page::Icon | Page::Script);
-    let answer = match unchecked.filter(|_| !is_for_login && !is_asset) {
-        Some(error) => Err(error),
-        None => try_answer(&mut visit, page).await,
-    };
-    let mut response = answer.unwrap_or_else(|error| frame::error(&visit, error));
-    visit.prefix.add_to_headers(response.headers_mut());
-    response
+pub fn answer(
+    mut visit: Visit<'_>,
+    page: Page,
+    unchecked: Option<ApiError>,
+) -> BoxFuture<'_, Response<ResponseBody>> {
+    Box::pin(async move {
+        visit.path = visit.prefix.strip(visit.path).unwrap_or(visit.path);
+        // Image names have no room for the path of the public URL.
+        visit.host.truncate(visit.host.find('/').unwrap_or(visit.host.len()));
+        let is_for_login =
+            matches!(page, Page::Login | Page::Logout | Page::BeginOpenId | Page::FinishOpenId);
+        let is_asset = matches!(page, Page::Style | Page::Icon | Page::Script);
+        let answer = match unchecked.filter(|_| !is_for_login && !is_asset) {
+            Some(error) => Err(error),
+            None => try_answer(&mut visit, page).await,
+        };
+        let mut response = answer.unwrap_or_else(|error| frame::error(&visit, error));
+        visit.prefix.add_to_headers(response.headers_mut());
+        response
+    })
 }
 
 async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<ResponseBody>, ApiError> {

@@ -3,6 +3,7 @@
 use dockless_common::connection::Scheme;
 use dockless_common::connection::proxy::RequestOrigin;
 use dockless_registry::access::{Access, Caller, Credentials, Refusal, SESSION_LIFETIME};
+use dockless_runtime::BoxFuture;
 use http::{HeaderMap, header};
 
 /// The name of the cookie. Browsers share cookies between the ports of a host, where other nodes may be.
@@ -13,15 +14,21 @@ fn name(host: &str) -> String {
 
 /// The caller of a page. A password in the `Authorization` header does not count: browsers repeat it by themselves, also
 /// for links of other sites.
-pub async fn caller(access: &Access, headers: &HeaderMap, origin: &RequestOrigin) -> Result<Caller, Refusal> {
-    if let Some(session) = read(headers, origin.host.as_deref().unwrap_or_default()) {
-        match access.session(session).await {
-            // One that has ended, or that another node at this address made.
-            Err(Refusal::Invalid | Refusal::Expired | Refusal::Account(_)) => {}
-            known => return known,
+pub fn caller<'a>(
+    access: &'a Access,
+    headers: &'a HeaderMap,
+    origin: &'a RequestOrigin,
+) -> BoxFuture<'a, Result<Caller, Refusal>> {
+    Box::pin(async move {
+        if let Some(session) = read(headers, origin.host.as_deref().unwrap_or_default()) {
+            match access.session(session).await {
+                // One that has ended, or that another node at this address made.
+                Err(Refusal::Invalid | Refusal::Expired | Refusal::Account(_)) => {}
+                known => return known,
+            }
         }
-    }
-    access.authenticate(Credentials::None).await
+        access.authenticate(Credentials::None).await
+    })
 }
 
 /// The session in the cookies of a request.

@@ -11,10 +11,9 @@ mod registration;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_grpc::{Service, Status, decode};
-use dockless_runtime::Runtime;
+use dockless_runtime::{BoxFuture, Runtime, async_trait};
 use dockless_volumes::{AccessClass, Error, Scope, VolumeName, VolumeService};
 use prost::Message;
 use tokio::net::UnixListener;
@@ -46,10 +45,18 @@ struct Driver {
 }
 
 /// Answers the kubelet and the controllers that connect to `listener`. Never returns.
-pub async fn serve_csi(runtime: Runtime, listener: UnixListener, volumes: Arc<VolumeService>) {
-    let driver = Arc::new(Driver { runtime: runtime.clone(), volumes, pending: Mutex::default() });
-    crate::accept(&runtime, listener, |stream| dockless_grpc::serve(runtime.clone(), stream, driver.clone()))
+pub fn serve_csi(
+    runtime: Runtime,
+    listener: UnixListener,
+    volumes: Arc<VolumeService>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let driver = Arc::new(Driver { runtime: runtime.clone(), volumes, pending: Mutex::default() });
+        crate::accept(&runtime, listener, |stream| {
+            dockless_grpc::serve(runtime.clone(), stream, driver.clone())
+        })
         .await;
+    })
 }
 
 #[async_trait]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_runtime::{Runtime, timeout};
+use dockless_runtime::{BoxFuture, Runtime, timeout};
 use dockless_volumes::{CreateRequest, Error, Status, User, VolumeName, VolumeService};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
@@ -45,18 +45,25 @@ struct Plugin {
 }
 
 /// Answers the engines that connect to `listener`. Never returns.
-pub async fn serve_plugin(runtime: Runtime, listener: UnixListener, volumes: Arc<VolumeService>) {
-    let plugin = Plugin { runtime: runtime.clone(), volumes };
-    let serve = |stream| {
-        let plugin = plugin.clone();
-        async move {
-            let respond = service_fn(|request| async { Ok::<_, Infallible>(plugin.respond(request).await) });
-            // The engine reports a broken connection.
-            let _: hyper::Result<()> =
-                http1::Builder::new().serve_connection(TokioIo::new(stream), respond).await;
-        }
-    };
-    crate::accept(&runtime, listener, serve).await;
+pub fn serve_plugin(
+    runtime: Runtime,
+    listener: UnixListener,
+    volumes: Arc<VolumeService>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let plugin = Plugin { runtime: runtime.clone(), volumes };
+        let serve = |stream| {
+            let plugin = plugin.clone();
+            async move {
+                let respond =
+                    service_fn(|request| async { Ok::<_, Infallible>(plugin.respond(request).await) });
+                // The engine reports a broken connection.
+                let _: hyper::Result<()> =
+                    http1::Builder::new().serve_connection(TokioIo::new(stream), respond).await;
+            }
+        };
+        crate::accept(&runtime, listener, serve).await;
+    })
 }
 
 /// Reads the body of a request. The error is a status and a reason.

@@ -11,6 +11,7 @@ use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_oci::RepositoryName;
+use dockless_runtime::BoxFuture;
 use http::{Method, Response};
 
 use super::{Address, Legacy};
@@ -77,33 +78,40 @@ pub fn resource(path: &str, query: &dockless_common::query::Query) -> Option<Res
 }
 
 /// Answers a request for a resource of AppC.
-pub async fn answer(legacy: &Legacy, call: &mut Call<'_>, address: &Address, resource: Resource) -> Answer {
-    let reading = *call.method == Method::GET || *call.method == Method::HEAD;
-    let is = |method: Method| *call.method == method;
-    match resource {
-        Resource::Discovery(name) if reading => Ok(discovery::page(address, &name)),
-        Resource::PublicKey if reading => keys::public(legacy, call).await,
-        Resource::Keyring(namespace) if reading => keys::show(call, namespace.as_ref()).await,
-        Resource::Keyring(namespace) if is(Method::PUT) => keys::replace(call, namespace.as_ref()).await,
-        Resource::Fetch(repository, file) if reading => {
-            let own_name = repository.as_str().rsplit('/').next().unwrap_or_default();
-            let file = FileName::of(&file, own_name).ok_or_else(|| fetch::no_such_name(own_name))?;
-            fetch::answer(legacy, call, address, &repository, &file).await
+pub fn answer<'a>(
+    legacy: &'a Legacy,
+    call: &'a mut Call<'_>,
+    address: &'a Address,
+    resource: Resource,
+) -> BoxFuture<'a, Answer> {
+    Box::pin(async move {
+        let reading = *call.method == Method::GET || *call.method == Method::HEAD;
+        let is = |method: Method| *call.method == method;
+        match resource {
+            Resource::Discovery(name) if reading => Ok(discovery::page(address, &name)),
+            Resource::PublicKey if reading => keys::public(legacy, call).await,
+            Resource::Keyring(namespace) if reading => keys::show(call, namespace.as_ref()).await,
+            Resource::Keyring(namespace) if is(Method::PUT) => keys::replace(call, namespace.as_ref()).await,
+            Resource::Fetch(repository, file) if reading => {
+                let own_name = repository.as_str().rsplit('/').next().unwrap_or_default();
+                let file = FileName::of(&file, own_name).ok_or_else(|| fetch::no_such_name(own_name))?;
+                fetch::answer(legacy, call, address, &repository, &file).await
+            }
+            Resource::Simple(path) if reading => fetch::by_name(legacy, call, address, &path).await,
+            Resource::Begin(repository, file) if is(Method::POST) => {
+                push::begin(call, address, &repository, &file).await
+            }
+            Resource::Part(repository, part, file) if is(part.method()) => {
+                push::receive(call, address, &repository, &file, part).await
+            }
+            Resource::Keyring(_) => Err(ApiError::wrong_method("GET, HEAD, PUT")),
+            Resource::Begin(..) | Resource::Part(_, push::Part::Complete, _) => {
+                Err(ApiError::wrong_method("POST"))
+            }
+            Resource::Part(..) => Err(ApiError::wrong_method("PUT")),
+            _ => Err(ApiError::wrong_method("GET, HEAD")),
         }
-        Resource::Simple(path) if reading => fetch::by_name(legacy, call, address, &path).await,
-        Resource::Begin(repository, file) if is(Method::POST) => {
-            push::begin(call, address, &repository, &file).await
-        }
-        Resource::Part(repository, part, file) if is(part.method()) => {
-            push::receive(call, address, &repository, &file, part).await
-        }
-        Resource::Keyring(_) => Err(ApiError::wrong_method("GET, HEAD, PUT")),
-        Resource::Begin(..) | Resource::Part(_, push::Part::Complete, _) => {
-            Err(ApiError::wrong_method("POST"))
-        }
-        Resource::Part(..) => Err(ApiError::wrong_method("PUT")),
-        _ => Err(ApiError::wrong_method("GET, HEAD")),
-    }
+    })
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::reply;
 use dockless_oci::{ErrorCode, RepositoryName};
+use dockless_runtime::BoxFuture;
 use http::{Method, Response, StatusCode};
 use serde_json::json;
 
@@ -101,17 +102,19 @@ fn name(parts: &[&str], tag: Option<&str>) -> Option<String> {
 }
 
 /// Answers a request.
-pub async fn answer(
-    legacy: &Legacy,
-    call: &mut Call<'_>,
+pub fn answer<'a>(
+    legacy: &'a Legacy,
+    call: &'a mut Call<'_>,
     kind: Kind,
     resource: Option<Resource>,
-) -> Response<ResponseBody> {
-    let answered = match resource {
-        Some(resource) => try_answer(legacy, call, kind, resource).await,
-        None => Err(ApiError::no_such_endpoint()),
-    };
-    answered.unwrap_or_else(error)
+) -> BoxFuture<'a, Response<ResponseBody>> {
+    Box::pin(async move {
+        let answered = match resource {
+            Some(resource) => try_answer(legacy, call, kind, resource).await,
+            None => Err(ApiError::no_such_endpoint()),
+        };
+        answered.unwrap_or_else(error)
+    })
 }
 
 async fn try_answer(legacy: &Legacy, call: &mut Call<'_>, kind: Kind, resource: Resource) -> Answer {

@@ -11,7 +11,7 @@ use dockless_common::call::Call;
 use dockless_oci::RepositoryName;
 use dockless_registry::{Error, Registry, SharedKeys};
 use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
-use dockless_runtime::{Disk, Runtime};
+use dockless_runtime::{BoxFuture, Disk, Runtime};
 use dockless_trust::openpgp::SigningKey;
 use tokio::sync::Mutex;
 
@@ -137,21 +137,23 @@ impl KeyFiles {
     }
 
     /// Gives the keys in files to the other members, and again whenever the node joins others. Never ends.
-    pub async fn keep_shared(self, registry: Registry, runtime: Runtime) {
-        let mut shared_in = None;
-        loop {
-            let workers = registry.jobs().workers();
-            let now = Some((workers.topology, workers.own.shares_state));
-            if shared_in != now && workers.is_settled {
-                match self.share(&registry, &runtime).await {
-                    Ok(()) | Err(Error::ReadOnly) => shared_in = now,
-                    Err(error) => {
-                        tracing::debug!(%error, "cannot share the keys of the older protocols; retrying")
+    pub fn keep_shared(self, registry: Registry, runtime: Runtime) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut shared_in = None;
+            loop {
+                let workers = registry.jobs().workers();
+                let now = Some((workers.topology, workers.own.shares_state));
+                if shared_in != now && workers.is_settled {
+                    match self.share(&registry, &runtime).await {
+                        Ok(()) | Err(Error::ReadOnly) => shared_in = now,
+                        Err(error) => {
+                            tracing::debug!(%error, "cannot share the keys of the older protocols; retrying")
+                        }
                     }
                 }
+                runtime.clock.sleep(CHECK_EVERY).await;
             }
-            runtime.clock.sleep(CHECK_EVERY).await;
-        }
+        })
     }
 
     async fn share(&self, registry: &Registry, runtime: &Runtime) -> Result<(), Error> {

@@ -19,6 +19,7 @@ use dockless_common::call::Call;
 use dockless_common::connection::Scheme;
 use dockless_common::error::ApiError;
 use dockless_registry::Error;
+use dockless_runtime::BoxFuture;
 use http::{Response, header};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -88,8 +89,12 @@ impl Address {
 }
 
 /// Answers a request of Docker Registry V1 below `/v1/`. Errors have its form, too.
-pub async fn answer_v1(legacy: &Legacy, call: &mut Call<'_>, path: &str) -> Response<ResponseBody> {
-    v1::answer(legacy, call, path).await.unwrap_or_else(v1::error)
+pub fn answer_v1<'a>(
+    legacy: &'a Legacy,
+    call: &'a mut Call<'_>,
+    path: &'a str,
+) -> BoxFuture<'a, Response<ResponseBody>> {
+    Box::pin(async move { v1::answer(legacy, call, path).await.unwrap_or_else(v1::error) })
 }
 
 /// The value of a cookie.

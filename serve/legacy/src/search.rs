@@ -6,6 +6,7 @@ use dockless_common::error::ApiError;
 use dockless_common::lists::warn_if_partial;
 use dockless_common::reply;
 use dockless_registry::SearchTerms;
+use dockless_runtime::BoxFuture;
 use http::{Method, Response, StatusCode, header};
 use serde::Serialize;
 
@@ -37,24 +38,27 @@ pub fn is_better_below_v2(call: &Call<'_>) -> bool {
 }
 
 /// The repositories that the caller may see and whose names match.
-pub async fn answer(call: &Call<'_>) -> Result<Response<ResponseBody>, ApiError> {
-    if *call.method != Method::GET && *call.method != Method::HEAD {
-        return Err(ApiError::wrong_method("GET, HEAD"));
-    }
-    let query = call.query.get("q").unwrap_or_default();
-    let n = call.query.page_size()?.map_or(RESULTS_MAX, |n| n.min(RESULTS_MAX));
-    let check = call.registry.check_catalog(&call.caller);
-    let found = if call.caller.may_list() {
-        call.registry.search(&call.caller, &SearchTerms::new(query), Some(n), None).await?.items
-    } else {
-        Vec::new()
-    };
-    let row = |name| Found { name, description: "", star_count: 0, is_official: false, is_automated: false };
-    let results: Vec<_> = found.iter().map(|name| row(name.as_str())).collect();
-    let answer = Answer { num_results: results.len(), query, results };
-    let body = serde_json::to_vec(&answer).map_err(|error| ApiError::internal(&error.to_string()))?;
-    let mut response = reply::json(StatusCode::OK, body);
-    reply::set(response.headers_mut(), header::CACHE_CONTROL, "no-store");
-    warn_if_partial(response.headers_mut(), &check.finish());
-    Ok(response)
+pub fn answer<'a>(call: &'a Call<'_>) -> BoxFuture<'a, Result<Response<ResponseBody>, ApiError>> {
+    Box::pin(async move {
+        if *call.method != Method::GET && *call.method != Method::HEAD {
+            return Err(ApiError::wrong_method("GET, HEAD"));
+        }
+        let query = call.query.get("q").unwrap_or_default();
+        let n = call.query.page_size()?.map_or(RESULTS_MAX, |n| n.min(RESULTS_MAX));
+        let check = call.registry.check_catalog(&call.caller);
+        let found = if call.caller.may_list() {
+            call.registry.search(&call.caller, &SearchTerms::new(query), Some(n), None).await?.items
+        } else {
+            Vec::new()
+        };
+        let row =
+            |name| Found { name, description: "", star_count: 0, is_official: false, is_automated: false };
+        let results: Vec<_> = found.iter().map(|name| row(name.as_str())).collect();
+        let answer = Answer { num_results: results.len(), query, results };
+        let body = serde_json::to_vec(&answer).map_err(|error| ApiError::internal(&error.to_string()))?;
+        let mut response = reply::json(StatusCode::OK, body);
+        reply::set(response.headers_mut(), header::CACHE_CONTROL, "no-store");
+        warn_if_partial(response.headers_mut(), &check.finish());
+        Ok(response)
+    })
 }

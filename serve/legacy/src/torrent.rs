@@ -15,6 +15,7 @@ use dockless_common::error::ApiError;
 use dockless_common::reply;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::access::{Access, Action, Caller, Credentials};
+use dockless_runtime::BoxFuture;
 use http::{Method, Response, StatusCode, header};
 
 use super::{Legacy, malformed};
@@ -89,65 +90,74 @@ fn digest_of(hex: &str) -> Option<Digest> {
 }
 
 /// The caller of a request, by the link in its address.
-pub async fn caller(access: &Access, request: &Request) -> Result<Caller, ApiError> {
-    let caller = match &request.link {
-        Some((link, _)) => access.follow_link(link).await,
-        None => access.authenticate(Credentials::None).await,
-    };
-    caller.map_err(|refusal| {
-        if let Some(error) = dockless_common::auth::token::postponed(&refusal) {
-            return error;
-        }
-        let message = "the link in this address is no longer valid: download the torrent file again";
-        ApiError::new(StatusCode::FORBIDDEN, dockless_oci::ErrorCode::Denied, message)
+pub fn caller<'a>(access: &'a Access, request: &'a Request) -> BoxFuture<'a, Result<Caller, ApiError>> {
+    Box::pin(async move {
+        let caller = match &request.link {
+            Some((link, _)) => access.follow_link(link).await,
+            None => access.authenticate(Credentials::None).await,
+        };
+        caller.map_err(|refusal| {
+            if let Some(error) = dockless_common::auth::token::postponed(&refusal) {
+                return error;
+            }
+            let message = "the link in this address is no longer valid: download the torrent file again";
+            ApiError::new(StatusCode::FORBIDDEN, dockless_oci::ErrorCode::Denied, message)
+        })
     })
 }
 
 /// Answers a client. `query` is not decoded, as it has binary values.
-pub async fn answer(legacy: &Legacy, call: &mut Call<'_>, request: Request, query: &str) -> Answer {
-    if *call.method != Method::GET && *call.method != Method::HEAD {
-        return Err(ApiError::wrong_method("GET, HEAD"));
-    }
-    let private = match &request.link {
-        Some((_, repository)) => {
-            if !call.caller.may(repository, Action::Pull) {
-                return refused(&request.action, "the link in this address does not allow this");
+pub fn answer<'a>(
+    legacy: &'a Legacy,
+    call: &'a mut Call<'_>,
+    request: Request,
+    query: &'a str,
+) -> BoxFuture<'a, Answer> {
+    Box::pin(async move {
+        if *call.method != Method::GET && *call.method != Method::HEAD {
+            return Err(ApiError::wrong_method("GET, HEAD"));
+        }
+        let private = match &request.link {
+            Some((_, repository)) => {
+                if !call.caller.may(repository, Action::Pull) {
+                    return refused(&request.action, "the link in this address does not allow this");
+                }
+                is_private(call.access, repository).await.then(|| repository.to_string())
             }
-            is_private(call.access, repository).await.then(|| repository.to_string())
+            None if call.access.required() => {
+                return refused(&request.action, "use the address in the torrent file");
+            }
+            None => None,
+        };
+        let now = call.runtime.clock.monotonic();
+        match (request.action, request.link) {
+            (Wanted::Announce, _) => {
+                let announce = match Announce::read(query) {
+                    Ok(announce) => announce,
+                    Err(error) => return Ok(told(failure(&error.to_string()))),
+                };
+                let group = Group { info_hash: announce.info_hash, private };
+                let address = call.address.unwrap_or(IpAddr::from([127, 0, 0, 1]));
+                Ok(told(legacy.tracker().announce(&group, address, &announce, now)))
+            }
+            (Wanted::Scrape, _) => {
+                let hashes = match info_hashes(query) {
+                    Ok(hashes) => hashes,
+                    Err(error) => return Ok(told(failure(&error.to_string()))),
+                };
+                let group = |info_hash| Group { info_hash, private: private.clone() };
+                let groups: Vec<Group> = hashes.into_iter().map(group).collect();
+                Ok(told(legacy.tracker().scrape(&groups, now)))
+            }
+            (Wanted::Blob(digest), Some((_, repository))) => {
+                dockless_v2::blob(call, &repository, digest.as_str()).await
+            }
+            (Wanted::File(digest, path), Some((_, repository))) => {
+                layout::file(call, &repository, &digest, &path).await
+            }
+            (_, None) => Err(malformed("the address names no repository")),
         }
-        None if call.access.required() => {
-            return refused(&request.action, "use the address in the torrent file");
-        }
-        None => None,
-    };
-    let now = call.runtime.clock.monotonic();
-    match (request.action, request.link) {
-        (Wanted::Announce, _) => {
-            let announce = match Announce::read(query) {
-                Ok(announce) => announce,
-                Err(error) => return Ok(told(failure(&error.to_string()))),
-            };
-            let group = Group { info_hash: announce.info_hash, private };
-            let address = call.address.unwrap_or(IpAddr::from([127, 0, 0, 1]));
-            Ok(told(legacy.tracker().announce(&group, address, &announce, now)))
-        }
-        (Wanted::Scrape, _) => {
-            let hashes = match info_hashes(query) {
-                Ok(hashes) => hashes,
-                Err(error) => return Ok(told(failure(&error.to_string()))),
-            };
-            let group = |info_hash| Group { info_hash, private: private.clone() };
-            let groups: Vec<Group> = hashes.into_iter().map(group).collect();
-            Ok(told(legacy.tracker().scrape(&groups, now)))
-        }
-        (Wanted::Blob(digest), Some((_, repository))) => {
-            dockless_v2::blob(call, &repository, digest.as_str()).await
-        }
-        (Wanted::File(digest, path), Some((_, repository))) => {
-            layout::file(call, &repository, &digest, &path).await
-        }
-        (_, None) => Err(malformed("the address names no repository")),
-    }
+    })
 }
 
 /// Whether anonymous callers may not pull.

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use dockless_fuse::{MountOptions, detach};
-use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
+use dockless_runtime::{BoxFuture, Runtime};
 
 use crate::client::Client;
 use crate::system::{self, mount_table};
@@ -35,37 +35,43 @@ pub struct Options {
 ///
 /// # Errors
 /// Nothing stays mounted then.
-pub async fn mount_image(
-    runtime: &Runtime,
-    node: &Client,
-    name: &str,
-    target: &Path,
+pub fn mount_image<'a>(
+    runtime: &'a Runtime,
+    node: &'a Client,
+    name: &'a str,
+    target: &'a Path,
     options: Options,
-) -> Result<Form, Error> {
-    let source = format!("{SOURCE_PREFIX}{name}");
-    if !rustix::process::geteuid().is_root() {
-        mount_fuse(node, Form::Fuse, target, target, &source).await?;
-        return Ok(Form::Fuse);
-    }
-    let staging = Staging::new(runtime)?;
-    let [lower, upper, work] = ["lower", "upper", "work"].map(|name| staging.0.join(name));
-    [&lower, &upper, &work].into_iter().try_for_each(fs::create_dir)?;
-    let device = (!options.plain_fuse).then(|| staging.0.join("device"));
-    let form = mount_read_only(runtime, node, &lower, target, device.as_deref()).await?;
-    let target = target.to_owned();
-    let overlay = move || {
-        copy_metadata(&lower, &upper)?;
-        let data =
-            format!("lowerdir={},upperdir={},workdir={}", lower.display(), upper.display(), work.display());
-        system::mount_overlay(&source, &target, &data, options.read_only).map_err(|error| {
-            io::Error::other(format!(
-                "cannot mount an overlay on `{}`: {error}; run `modprobe overlay`",
-                target.display()
-            ))
-        })
-    };
-    runtime.blocking("mount an overlay", overlay).await??;
-    Ok(form)
+) -> BoxFuture<'a, Result<Form, Error>> {
+    Box::pin(async move {
+        let source = format!("{SOURCE_PREFIX}{name}");
+        if !rustix::process::geteuid().is_root() {
+            mount_fuse(node, Form::Fuse, target, target, &source).await?;
+            return Ok(Form::Fuse);
+        }
+        let staging = Staging::new(runtime)?;
+        let [lower, upper, work] = ["lower", "upper", "work"].map(|name| staging.0.join(name));
+        [&lower, &upper, &work].into_iter().try_for_each(fs::create_dir)?;
+        let device = (!options.plain_fuse).then(|| staging.0.join("device"));
+        let form = mount_read_only(runtime, node, &lower, target, device.as_deref()).await?;
+        let target = target.to_owned();
+        let overlay = move || {
+            copy_metadata(&lower, &upper)?;
+            let data = format!(
+                "lowerdir={},upperdir={},workdir={}",
+                lower.display(),
+                upper.display(),
+                work.display()
+            );
+            system::mount_overlay(&source, &target, &data, options.read_only).map_err(|error| {
+                io::Error::other(format!(
+                    "cannot mount an overlay on `{}`: {error}; run `modprobe overlay`",
+                    target.display()
+                ))
+            })
+        };
+        runtime.blocking("mount an overlay", overlay).await??;
+        Ok(form)
+    })
 }
 
 /// Mounts what `node` has opened on `target`, as EROFS if the kernel can and there is a path for its `device`. Lists of

@@ -19,7 +19,7 @@ use dockless_oci::{Reference, Tag};
 use dockless_registry::index::Tree;
 use dockless_registry::{Access, IfUnindexed, ImageRecord, LazyImage, Registry, RequestContext};
 use dockless_runtime::entropy::hex_id;
-use dockless_runtime::{Runtime, timeout};
+use dockless_runtime::{BoxFuture, Runtime, timeout};
 use serde_json::{Value, json};
 
 use self::device::Device;
@@ -62,47 +62,49 @@ impl Service {
     ///
     /// # Errors
     /// The records of mounts cannot be read.
-    pub async fn start(
-        runtime: &Runtime,
-        registry: &Registry,
+    pub fn start<'a>(
+        runtime: &'a Runtime,
+        registry: &'a Registry,
         access: Arc<Access>,
         daemon: Arc<Daemon>,
-        data: &Path,
-    ) -> Result<(), Error> {
-        let pins = Pins::load(runtime, registry, access, data).await?;
-        let (runtime, registry) = (runtime.clone(), registry.clone());
-        let service = Arc::new(Self {
-            runtime,
-            registry,
-            daemon,
-            data: data.to_owned(),
-            pins,
-            mounted: Mutex::default(),
-        });
-        let resumed = service.daemon.resumed(NAME_PREFIX).await;
-        let (disk, path) = (service.runtime.disk.clone(), service.data.clone());
-        let names: Vec<_> = resumed.iter().map(|held| held.name().to_owned()).collect();
-        let records = service
-            .runtime
-            .blocking("read mounts", move || record::load_only(&*disk, &path, &names))
-            .await??;
-        for (held, record) in resumed.into_iter().zip(records) {
-            let pieces = record.as_ref().map(|record| &record.pieces[..]).unwrap_or_default();
-            let kept = service.registry.keep_span_directories(&needed_directories(pieces));
-            let service = service.clone();
-            service.runtime.clone().spawn("mounted image", async move {
-                service.resume(held, record).await;
-                drop(kept);
+        data: &'a Path,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let pins = Pins::load(runtime, registry, access, data).await?;
+            let (runtime, registry) = (runtime.clone(), registry.clone());
+            let service = Arc::new(Self {
+                runtime,
+                registry,
+                daemon,
+                data: data.to_owned(),
+                pins,
+                mounted: Mutex::default(),
             });
-        }
-        match Listener::bind(&socket(data)) {
-            Ok(listener) => service.runtime.clone().spawn("mount service", service.accept(listener)),
-            Err(_) if !cfg!(target_os = "linux") => {}
-            Err(error) => {
-                tracing::warn!(%error, "images cannot be mounted: no socket can be created in the data directory")
+            let resumed = service.daemon.resumed(NAME_PREFIX).await;
+            let (disk, path) = (service.runtime.disk.clone(), service.data.clone());
+            let names: Vec<_> = resumed.iter().map(|held| held.name().to_owned()).collect();
+            let records = service
+                .runtime
+                .blocking("read mounts", move || record::load_only(&*disk, &path, &names))
+                .await??;
+            for (held, record) in resumed.into_iter().zip(records) {
+                let pieces = record.as_ref().map(|record| &record.pieces[..]).unwrap_or_default();
+                let kept = service.registry.keep_span_directories(&needed_directories(pieces));
+                let service = service.clone();
+                service.runtime.clone().spawn("mounted image", async move {
+                    service.resume(held, record).await;
+                    drop(kept);
+                });
             }
-        }
-        Ok(())
+            match Listener::bind(&socket(data)) {
+                Ok(listener) => service.runtime.clone().spawn("mount service", service.accept(listener)),
+                Err(_) if !cfg!(target_os = "linux") => {}
+                Err(error) => {
+                    tracing::warn!(%error, "images cannot be mounted: no socket can be created in the data directory")
+                }
+            }
+            Ok(())
+        })
     }
 
     async fn accept(self: Arc<Self>, listener: Listener) {

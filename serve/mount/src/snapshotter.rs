@@ -13,11 +13,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_grpc::{Service, Status, decode};
 use dockless_oci::Digest;
-use dockless_runtime::Runtime;
+use dockless_runtime::{BoxFuture, Runtime, async_trait};
 use prost::Message as _;
 use tokio::net::UnixListener;
 use tokio::sync::RwLock;
@@ -80,15 +79,17 @@ impl Snapshotter {
     ///
     /// # Errors
     /// The socket fails.
-    pub async fn serve(&self, listener: UnixListener) -> Result<(), Error> {
-        loop {
-            let (connection, _) = listener.accept().await?;
-            let runtime = &self.0.runtime;
-            runtime.spawn(
-                "containerd",
-                dockless_grpc::serve(runtime.clone(), connection, Arc::new(self.clone())),
-            );
-        }
+    pub fn serve(&self, listener: UnixListener) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            loop {
+                let (connection, _) = listener.accept().await?;
+                let runtime = &self.0.runtime;
+                runtime.spawn(
+                    "containerd",
+                    dockless_grpc::serve(runtime.clone(), connection, Arc::new(self.clone())),
+                );
+            }
+        })
     }
 }
 

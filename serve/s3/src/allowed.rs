@@ -3,7 +3,6 @@
 //! The protocol grows by adding parameters and headers to `PUT` and `DELETE`. A server that ignores them takes an append
 //! or a rename for a plain write and destroys the object.
 
-use async_trait::async_trait;
 use dockless_registry::Caller;
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::{S3Result, s3_error};
@@ -121,7 +120,7 @@ fn values(header: &str) -> Option<Names> {
 /// Applies the allow-list once `s3s` has found the operation.
 pub(crate) struct AllowList;
 
-#[async_trait]
+#[async_trait::async_trait]
 impl S3Access for AllowList {
     async fn check(&self, context: &mut S3AccessContext<'_>) -> S3Result<()> {
         let owner = context.extensions_mut().get::<Caller>().map(|caller| caller.subject().to_owned());

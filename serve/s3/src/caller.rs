@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use dockless_registry::access::SecretSource;
 use dockless_registry::{Access, Caller, Credentials, Refusal};
 use s3s::auth::{S3Auth, SecretKey};
@@ -59,7 +58,7 @@ impl Keys {
     }
 }
 
-#[async_trait]
+#[async_trait::async_trait]
 impl S3Auth for Keys {
     async fn get_secret_key(&self, id: &str) -> S3Result<SecretKey> {
         if let Some(key) = self.configured(id) {

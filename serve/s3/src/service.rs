@@ -1,8 +1,8 @@
 //! The service: which operations of the protocol exist.
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_registry::Caller;
+use dockless_runtime::BoxFuture;
 use dockless_store::Blob;
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
@@ -67,21 +67,21 @@ impl S3Service {
     }
 
     /// Answers a call of the older object service; `path` is what follows `/oss/`. The caller was authenticated before.
-    pub async fn answer_older(
-        &self,
-        caller: &Caller,
-        path: &str,
+    pub fn answer_older<'a>(
+        &'a self,
+        caller: &'a Caller,
+        path: &'a str,
         request: Request<RequestBody>,
-    ) -> Response<Data> {
-        self.store.older(caller, path, request).await
+    ) -> BoxFuture<'a, Response<Data>> {
+        Box::pin(async move { self.store.older(caller, path, request).await })
     }
 
     /// Removes what is due by the lifecycle rules of the buckets.
     ///
     /// # Errors
     /// The ledger cannot be read, in the words of the protocol.
-    pub async fn expire(&self) -> S3Result<Expired> {
-        self.store.expire().await
+    pub fn expire(&self) -> BoxFuture<'_, S3Result<Expired>> {
+        Box::pin(async move { self.store.expire().await })
     }
 
     /// Answers one request.
@@ -108,7 +108,7 @@ fn with_data(response: Response<Body>) -> Response<Data> {
     Response::from_parts(parts, data)
 }
 
-#[async_trait]
+#[async_trait::async_trait]
 impl S3 for ObjectStore {
     async fn create_bucket(
         &self,

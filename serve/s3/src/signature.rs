@@ -1,7 +1,6 @@
 //! Signatures. `s3s` verifies those of requests; this module adds what it leaves out: unsigned headers, the age of a
 //! signature of version 2, and chunks and forms that are verified while they stream.
 
-use async_trait::async_trait;
 use aws_lc_rs::hmac;
 use base64::Engine as _;
 use dockless_oci::{Digest, hex};
@@ -96,7 +95,7 @@ struct ReturnCredentials;
 
 impl S3 for ReturnCredentials {}
 
-#[async_trait]
+#[async_trait::async_trait]
 impl S3Route for ReturnCredentials {
     fn is_match(&self, _: &Method, _: &Uri, _: &HeaderMap, _: &mut Extensions) -> bool {
         true

@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_fuse::{Attributes, Errno, Filesystem, Options, Request, operation as op};
-use dockless_runtime::{Clock, Lru, timeout};
+use dockless_runtime::{Clock, Lru, async_trait, timeout};
 use tokio::sync::{Semaphore, watch};
 
 use crate::message::{ClientId, Message, Reply};

@@ -21,7 +21,7 @@ use base64::engine::general_purpose::STANDARD;
 use dockless_runtime::metric::Gauge;
 use dockless_runtime::metric::collector::Collector;
 use dockless_runtime::metric::encoding::{DescriptorEncoder, EncodeMetric as _};
-use dockless_runtime::{Lru, MetricRegistry, Runtime, Shutdown};
+use dockless_runtime::{BoxFuture, Lru, MetricRegistry, Runtime, Shutdown};
 use futures_util::future::join_all;
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs;
@@ -268,13 +268,15 @@ impl Certificates {
     }
 
     /// Refreshes and renews the certificates until shutdown.
-    pub async fn keep_fresh(&self, shutdown: Shutdown) {
-        let renewals = join_all(self.served.domains().iter().map(Domain::keep_renewed));
-        tokio::select! {
-            biased;
-            () = shutdown.requested() => {}
-            _ = futures_util::future::join(self.refresh_regularly(), renewals) => {}
-        }
+    pub fn keep_fresh(&self, shutdown: Shutdown) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let renewals = join_all(self.served.domains().iter().map(Domain::keep_renewed));
+            tokio::select! {
+                biased;
+                () = shutdown.requested() => {}
+                _ = futures_util::future::join(self.refresh_regularly(), renewals) => {}
+            }
+        })
     }
 
     async fn refresh_regularly(&self) {

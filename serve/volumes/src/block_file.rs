@@ -3,10 +3,9 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_fuse::{Attributes, Errno, Filesystem, Options, ROOT_INODE, Request, operation};
-use dockless_runtime::Clock;
+use dockless_runtime::{Clock, async_trait};
 use dockless_volume::{Device, Error, VolumeName};
 
 use crate::lock;

@@ -6,14 +6,13 @@ use std::process::Command;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_fuse::Daemon;
 use dockless_oci::{Reference, Tag};
 use dockless_registry::{Caller, Registry, RequestContext};
 use dockless_rest::volumes::{Status, User};
 use dockless_runtime::entropy::hex_id;
-use dockless_runtime::{MetricRegistry, Runtime, timeout};
+use dockless_runtime::{BoxFuture, MetricRegistry, Runtime, async_trait, timeout};
 use dockless_sharing::TICK;
 use dockless_volume::{
     Error, HolderService, NewVolume, Scope, Snapshot, SnapshotName, Volume, VolumeName, Volumes,
@@ -78,27 +77,30 @@ impl VolumeService {
     ///
     /// # Errors
     /// The directory cannot be read.
-    pub async fn start(parts: Parts<'_>) -> Result<Arc<Self>, Error> {
-        let Parts { runtime, volumes, registry, daemon, directory, default_size, own_command, metrics } =
-            parts;
-        let directory = canonical(&runtime, &directory).await?;
-        let programs = Programs { runtime: runtime.clone(), own_command };
-        let host = Arc::new(Host { runtime, volumes, daemon, programs, metrics: Metrics::register(metrics) });
-        let service = Arc::new(Self {
-            choosing: tokio::sync::Mutex::default(),
-            host,
-            registry,
-            directory,
-            default_size,
-            locals: Mutex::default(),
-        });
-        service.host.volumes.serve_calls(Arc::new(Calls(Arc::downgrade(&service))));
-        service.resume().await?;
-        service
-            .host
-            .runtime
-            .spawn("check mounted volumes", check(Arc::downgrade(&service), service.host.runtime.clone()));
-        Ok(service)
+    pub fn start(parts: Parts<'_>) -> BoxFuture<'_, Result<Arc<Self>, Error>> {
+        Box::pin(async move {
+            let Parts { runtime, volumes, registry, daemon, directory, default_size, own_command, metrics } =
+                parts;
+            let directory = canonical(&runtime, &directory).await?;
+            let programs = Programs { runtime: runtime.clone(), own_command };
+            let host =
+                Arc::new(Host { runtime, volumes, daemon, programs, metrics: Metrics::register(metrics) });
+            let service = Arc::new(Self {
+                choosing: tokio::sync::Mutex::default(),
+                host,
+                registry,
+                directory,
+                default_size,
+                locals: Mutex::default(),
+            });
+            service.host.volumes.serve_calls(Arc::new(Calls(Arc::downgrade(&service))));
+            service.resume().await?;
+            service.host.runtime.spawn(
+                "check mounted volumes",
+                check(Arc::downgrade(&service), service.host.runtime.clone()),
+            );
+            Ok(service)
+        })
     }
 
     async fn resume(&self) -> Result<(), Error> {
@@ -125,13 +127,15 @@ impl VolumeService {
     }
 
     /// Makes what was written so far durable. The mounts stay, and wait for the next node.
-    pub async fn stop(&self) {
-        let sync = async {
-            for local in self.all_locals().into_iter().filter(|local| local.is_attached()) {
-                local.report(local.sync().await);
-            }
-        };
-        let _: Result<(), _> = timeout(&*self.host.runtime.clock, STOP_PATIENCE, sync).await;
+    pub fn stop(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let sync = async {
+                for local in self.all_locals().into_iter().filter(|local| local.is_attached()) {
+                    local.report(local.sync().await);
+                }
+            };
+            let _: Result<(), _> = timeout(&*self.host.runtime.clock, STOP_PATIENCE, sync).await;
+        })
     }
 
     /// Whether the members of a cluster know the volumes.
@@ -158,17 +162,18 @@ impl VolumeService {
 
     /// Creates a volume. One that starts from an image gets its files with [`VolumeService::fill`], or else when it is
     /// first mounted.
-    pub async fn create(
-        self: &Arc<Self>,
-        name: &VolumeName,
+    pub fn create<'a>(
+        self: &'a Arc<Self>,
+        name: &'a VolumeName,
         request: CreateRequest,
-    ) -> Result<Status, Error> {
-        let CreateRequest { size, access, source, labels } = request;
-        let (service, options) = (self.clone(), BTreeMap::new());
-        let is_copy = matches!(source, Source::Snapshot(_) | Source::Volume(_));
-        let size = size.unwrap_or(if is_copy { 0 } else { self.default_size });
-        let mut new = NewVolume { name: name.clone(), size, access, options, labels, from: None };
-        self.to_the_end(async move {
+    ) -> BoxFuture<'a, Result<Status, Error>> {
+        Box::pin(async move {
+            let CreateRequest { size, access, source, labels } = request;
+            let (service, options) = (self.clone(), BTreeMap::new());
+            let is_copy = matches!(source, Source::Snapshot(_) | Source::Volume(_));
+            let size = size.unwrap_or(if is_copy { 0 } else { self.default_size });
+            let mut new = NewVolume { name: name.clone(), size, access, options, labels, from: None };
+            self.to_the_end(async move {
             let mut temporary = None;
             match source {
                 Source::Empty => {}
@@ -192,6 +197,7 @@ impl VolumeService {
             Ok(service.status(created?))
         })
         .await
+        })
     }
 
     /// The name of an image with its digest.
@@ -216,45 +222,57 @@ impl VolumeService {
     }
 
     /// Copies the files of its image into a volume that was just created. Does nothing for other volumes.
-    pub async fn fill(&self, volume: &Volume) -> Result<(), Error> {
-        if !volume.options.contains_key(IMAGE_OPTION) {
-            return Ok(());
-        }
-        let (local, volume) = (self.local(&volume.name), volume.clone());
-        self.to_the_end(async move { local.fill(&volume).await }).await
+    pub fn fill<'a>(&'a self, volume: &'a Volume) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            if !volume.options.contains_key(IMAGE_OPTION) {
+                return Ok(());
+            }
+            let (local, volume) = (self.local(&volume.name), volume.clone());
+            self.to_the_end(async move { local.fill(&volume).await }).await
+        })
     }
 
     /// Mounts a volume for a user, and returns where it finds the files. May be repeated.
-    pub async fn mount(&self, name: &VolumeName, user: User) -> Result<PathBuf, Error> {
-        may_mount()?;
-        let local = self.local(name);
-        self.to_the_end(async move { local.mount(user).await }).await
+    pub fn mount<'a>(&'a self, name: &'a VolumeName, user: User) -> BoxFuture<'a, Result<PathBuf, Error>> {
+        Box::pin(async move {
+            may_mount()?;
+            let local = self.local(name);
+            self.to_the_end(async move { local.mount(user).await }).await
+        })
     }
 
     /// Ends the use by a container. May be repeated.
-    pub async fn unmount_container(&self, name: &VolumeName, id: String) -> Result<(), Error> {
-        let (local, container) = (self.local(name), User::Container { container: id });
-        self.to_the_end(async move { local.unmount(|user| *user == container, false).await }).await
+    pub fn unmount_container<'a>(
+        &'a self,
+        name: &'a VolumeName,
+        id: String,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let (local, container) = (self.local(name), User::Container { container: id });
+            self.to_the_end(async move { local.unmount(|user| *user == container, false).await }).await
+        })
     }
 
     /// Unmounts a volume from one directory, or from all. With `force`, a directory in use is unmounted too, and without
     /// a directory the containers are forgotten. May be repeated.
-    pub async fn unmount(
-        &self,
-        name: &VolumeName,
-        directory: Option<&Path>,
+    pub fn unmount<'a>(
+        &'a self,
+        name: &'a VolumeName,
+        directory: Option<&'a Path>,
         force: bool,
-    ) -> Result<(), Error> {
-        let directory = match directory {
-            Some(directory) => Some(canonical(&self.host.runtime, directory).await?),
-            None => None,
-        };
-        let matches = move |user: &User| match &directory {
-            Some(directory) => user.directory() == Some(directory),
-            None => force || user.directory().is_some(),
-        };
-        let local = self.local(name);
-        self.to_the_end(async move { local.unmount(matches, force).await }).await
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let directory = match directory {
+                Some(directory) => Some(canonical(&self.host.runtime, directory).await?),
+                None => None,
+            };
+            let matches = move |user: &User| match &directory {
+                Some(directory) => user.directory() == Some(directory),
+                None => force || user.directory().is_some(),
+            };
+            let local = self.local(name);
+            self.to_the_end(async move { local.unmount(matches, force).await }).await
+        })
     }
 
     /// The user that has the volume mounted at this directory.
@@ -287,39 +305,49 @@ impl VolumeService {
     }
 
     /// Grows a volume. The host that has it mounted grows the file system, or else the next mount does.
-    pub async fn resize(&self, name: &VolumeName, size: u64) -> Result<Status, Error> {
-        let (volume, local) = (self.host.volumes.resize(name, size).await?, self.local(name));
-        self.to_the_end(async move { local.grow().await }).await?;
-        Ok(self.status(volume))
+    pub fn resize<'a>(&'a self, name: &'a VolumeName, size: u64) -> BoxFuture<'a, Result<Status, Error>> {
+        Box::pin(async move {
+            let (volume, local) = (self.host.volumes.resize(name, size).await?, self.local(name));
+            self.to_the_end(async move { local.grow().await }).await?;
+            Ok(self.status(volume))
+        })
     }
 
     /// Removes a volume that is not in use; with `force`, any volume. Its snapshots stay.
-    pub async fn remove(&self, name: &VolumeName, force: bool) -> Result<(), Error> {
-        if force {
-            self.unmount(name, None, true).await?;
-        }
-        let local = self.local(name);
-        let _change = local.begin_change().await?;
-        refuse_if_used(&local)?;
-        self.host.volumes.remove(name, force).await
+    pub fn remove<'a>(&'a self, name: &'a VolumeName, force: bool) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            if force {
+                self.unmount(name, None, true).await?;
+            }
+            let local = self.local(name);
+            let _change = local.begin_change().await?;
+            refuse_if_used(&local)?;
+            self.host.volumes.remove(name, force).await
+        })
     }
 
     /// Stores a volume as it is now, with what the kernel of its holder has in its cache.
-    pub async fn snapshot(&self, name: &VolumeName, tag: &Tag) -> Result<Snapshot, Error> {
-        let volumes = &self.host.volumes;
-        if let Some(holder) = volumes.inspect(name).await?.holder {
-            match volumes.call_holder(name, holder.token, Bytes::new()).await {
-                Ok(error) if !error.is_empty() => {
-                    return Err(Error::Failed(String::from_utf8_lossy(&error).into_owned()));
-                }
-                // The cache of a holder that is gone is lost anyway.
-                Ok(_) | Err(Error::LeaseLost(_)) => {}
-                Err(error) => {
-                    tracing::warn!(volume = %name, %error, "cannot sync a volume before its snapshot, which may lack the latest writes")
+    pub fn snapshot<'a>(
+        &'a self,
+        name: &'a VolumeName,
+        tag: &'a Tag,
+    ) -> BoxFuture<'a, Result<Snapshot, Error>> {
+        Box::pin(async move {
+            let volumes = &self.host.volumes;
+            if let Some(holder) = volumes.inspect(name).await?.holder {
+                match volumes.call_holder(name, holder.token, Bytes::new()).await {
+                    Ok(error) if !error.is_empty() => {
+                        return Err(Error::Failed(String::from_utf8_lossy(&error).into_owned()));
+                    }
+                    // The cache of a holder that is gone is lost anyway.
+                    Ok(_) | Err(Error::LeaseLost(_)) => {}
+                    Err(error) => {
+                        tracing::warn!(volume = %name, %error, "cannot sync a volume before its snapshot, which may lack the latest writes")
+                    }
                 }
             }
-        }
-        volumes.snapshot(name, tag).await
+            volumes.snapshot(name, tag).await
+        })
     }
 
     /// The snapshots of a volume, oldest first. The volume need not exist.
@@ -341,11 +369,17 @@ impl VolumeService {
     }
 
     /// Replaces the content of a volume that is not in use.
-    pub async fn restore(&self, name: &VolumeName, snapshot: &SnapshotName) -> Result<Status, Error> {
-        let local = self.local(name);
-        let _change = local.begin_change().await?;
-        refuse_if_used(&local)?;
-        Ok(self.status(self.host.volumes.restore(name, snapshot).await?))
+    pub fn restore<'a>(
+        &'a self,
+        name: &'a VolumeName,
+        snapshot: &'a SnapshotName,
+    ) -> BoxFuture<'a, Result<Status, Error>> {
+        Box::pin(async move {
+            let local = self.local(name);
+            let _change = local.begin_change().await?;
+            refuse_if_used(&local)?;
+            Ok(self.status(self.host.volumes.restore(name, snapshot).await?))
+        })
     }
 
     fn status(&self, volume: Volume) -> Status {

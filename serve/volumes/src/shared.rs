@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_fuse::{Errno, Held, MountOptions};
-use dockless_runtime::timeout;
+use dockless_runtime::{async_trait, timeout};
 use dockless_sharing::{Client, Link};
 use dockless_volume::Error;
 

@@ -1,10 +1,10 @@
 //! [`EngineBlobs`]: access to an engine's blobs by digest.
 
-use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use dockless_oci::Digest;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_registry::{Blob, SourceError, StoreError};
+use dockless_runtime::async_trait;
 
 /// The blobs of an engine, whether on disk or behind its API. Each call checks the current state, may be cancelled, and
 /// has a time limit.

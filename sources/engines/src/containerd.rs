@@ -20,10 +20,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_oci::Digest;
 use dockless_registry::{Blob, Manifest, SourceError};
-use dockless_runtime::timeout;
+use dockless_runtime::{async_trait, timeout};
 
 use super::blobs::EngineBlobs;
 use super::driver::{Driver, EngineTraits, Image};

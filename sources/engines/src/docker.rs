@@ -16,13 +16,13 @@ pub(crate) mod version;
 use std::path::Path;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_layers::LayerError;
 use dockless_layers::storage::StorageError;
 use dockless_oci::Digest;
 use dockless_oci::generated::Part;
 use dockless_registry::{Blob, Manifest, SourceError};
+use dockless_runtime::async_trait;
 
 use self::api::{DockerInfo, Version};
 use self::export::{Exporter, Parts};

@@ -1,8 +1,8 @@
 //! [`Driver`]: what each kind of container engine implements for [`Engine`](super::Engine).
 
-use async_trait::async_trait;
 use dockless_oci::Digest;
 use dockless_registry::{Blob, Manifest, SourceError};
+use dockless_runtime::async_trait;
 
 use super::load::{Load, LoadError};
 

@@ -4,14 +4,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::access::Access;
 use dockless_registry::{
     Manifest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind, SourceStatus,
     SourceTraits,
 };
-use dockless_runtime::{BoxFuture, Lru, Runtime};
+use dockless_runtime::{BoxFuture, Lru, Runtime, async_trait};
 
 use crate::allowed::Tagged;
 use crate::current::Current;

@@ -12,13 +12,12 @@ use std::future::Future;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::Digest;
 use dockless_registry::SourceError;
 use dockless_runtime::disk::remove_tree;
 use dockless_runtime::metric::Gauge;
-use dockless_runtime::{BoxFuture, CacheEntry, Evictable, Runtime, TaskLost};
+use dockless_runtime::{BoxFuture, CacheEntry, Evictable, Runtime, TaskLost, async_trait};
 use dockless_store::{Blob, BlobRead, BlobStore as _, FilesystemStore, Settings, StoreError};
 use tokio::sync::{OnceCell, oneshot};
 

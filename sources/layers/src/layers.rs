@@ -149,7 +149,6 @@ impl Layers {
     }
 
     /// Marks a layer as having an unreadable file. Tests that run as root cannot create one.
-    #[cfg(any(test, feature = "testing"))]
     pub async fn forbid(&self, place: &LayerLocation) {
         let identity = self.shared.identity(place).await.expect("a readable layer");
         let fault = Fault::Forbidden { file: "f".into(), why: "f: permission denied".into() };

@@ -9,9 +9,8 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
-use dockless_runtime::Lru;
+use dockless_runtime::{Lru, async_trait};
 use dockless_store::{BlobRead, StoreError};
 use tokio::sync::OnceCell;
 

@@ -12,9 +12,8 @@ use crate::protocol::blob::{self, BlobName, SEGMENT_BYTES_DEFAULT};
 use crate::protocol::interest::INTEREST;
 use crate::protocol::link::NackReason;
 use crate::protocol::{Interest, LpPacket, Name, Signer};
-use async_trait::async_trait;
 use bytes::Bytes;
-use dockless_runtime::Runtime;
+use dockless_runtime::{Runtime, async_trait};
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::face::{Batch, Face, FaceSender};

@@ -6,7 +6,6 @@ use std::time::Duration;
 use crate::protocol::Name;
 use crate::protocol::blob::BlobName;
 use crate::protocol::fetch::{FetchError, FetchLimits};
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::digest::Algorithm;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
@@ -14,7 +13,7 @@ use dockless_registry::{
     Manifest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind, SourceStatus,
     SourceTraits,
 };
-use dockless_runtime::{Runtime, timeout};
+use dockless_runtime::{Runtime, async_trait, timeout};
 use futures_util::{StreamExt as _, stream};
 
 use crate::consumer::{ObjectReader, ReadError};

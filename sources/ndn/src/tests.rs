@@ -10,11 +10,10 @@ use crate::protocol::blob::BlobName;
 use crate::protocol::fetch::{FetchError, FetchLimits};
 use crate::protocol::signature::SigningKey;
 use crate::protocol::{LpPacket, Name, Signer, Verifier};
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::Digest;
 use dockless_runtime::simulation::free_port;
-use dockless_runtime::{Runtime, ShutdownTrigger, shutdown};
+use dockless_runtime::{Runtime, ShutdownTrigger, async_trait, shutdown};
 
 use crate::consumer::ReadError;
 use crate::{

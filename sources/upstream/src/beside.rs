@@ -9,13 +9,12 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
     Manifest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind, SourceStatus,
     SourceTraits,
 };
-use dockless_runtime::Runtime;
+use dockless_runtime::{Runtime, async_trait};
 use http::{HeaderMap, Method};
 use serde::Deserialize;
 

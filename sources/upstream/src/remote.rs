@@ -8,7 +8,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag, media_type};
@@ -17,7 +16,7 @@ use dockless_registry::{
     TagCondition, WITH_EARLIER,
 };
 use dockless_runtime::entropy::hex_id;
-use dockless_runtime::{Lru, Runtime};
+use dockless_runtime::{Lru, Runtime, async_trait};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use reqwest::{Response, Url};
 use serde::Deserialize;

@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag, media_type};
@@ -13,8 +12,8 @@ use dockless_registry::{
     BlobSender, BlobStream, DeltaAnswer, DeltaRequest, Manifest, PartRequest, Principal, RequestContext,
     Source, SourceBlob, SourceError, SourceKind, SourceStatus, SourceTraits, StreamedBlob, UpstreamName,
 };
-use dockless_runtime::Runtime;
 use dockless_runtime::metric::Family;
+use dockless_runtime::{Runtime, async_trait};
 use futures_util::StreamExt as _;
 use futures_util::stream;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};

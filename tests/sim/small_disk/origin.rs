@@ -6,14 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
     BlobStream, LayerPart, Manifest, PartRequest, Principal, ReplicaHolders, RequestContext, Source,
     SourceBlob, SourceError, SourceKind, SourceStatus, SourceTraits, StreamedBlob, Upstream, UpstreamName,
 };
-use dockless_runtime::{BoxFuture, Runtime};
+use dockless_runtime::{BoxFuture, Runtime, async_trait};
 use dockless_testkit::{Content, Image};
 use futures_util::{StreamExt as _, stream};
 

@@ -23,7 +23,7 @@ use dockless_registry::scans::{
     ImageScans, NewResult, OfferedScan, REQUEST_TYPE, RESULT_TYPE, ScanState, replacement_key_id,
 };
 use dockless_registry::{Error, InternalRegistry, Manifest, RequestContext};
-use dockless_runtime::{Lru, Runtime};
+use dockless_runtime::{BoxFuture, Lru, Runtime};
 
 use crate::plan::{Duty, Plan};
 use crate::queue::{Asked, Queue};
@@ -119,52 +119,55 @@ impl Scanner {
     }
 
     /// Runs the scans that fall to this node, and asks other members for the rest. Ends with the registry.
-    pub async fn run(self) {
-        let clock = &self.runtime.clock;
-        let (mut seen, mut sweep, mut sweep_at) = (None, Sweep::default(), Duration::ZERO);
-        let (mut scanners, mut has_shared_key, mut key_id) = (Vec::new(), false, None);
-        loop {
-            let plan = self.plan();
-            has_shared_key = has_shared_key || self.registry.share_scan_key().await.is_ok();
-            if !plan.is_active() {
-                // The first sweep finds what happened meanwhile.
-                seen = None;
-                clock.sleep(LOOK_EVERY).await;
-                continue;
-            }
-            let pause =
-                plan.shortest_interval().map_or(SWEEP_EVERY_MAX, |every| (every / 10).min(SWEEP_EVERY_MAX));
-            let round = async {
-                let is_complete = self.follow(&plan, &mut seen).await?;
-                // The work of a lost member is found by a sweep.
-                let before = std::mem::replace(&mut scanners, plan.scanners());
-                let current = replacement_key_id(&self.registry.snapshot()?)?;
-                let key_id_before = std::mem::replace(&mut key_id, current);
-                if !is_complete || before != scanners || key_id_before != key_id {
-                    (sweep, sweep_at) = (Sweep::default(), Duration::ZERO);
+    pub fn run(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let clock = &self.runtime.clock;
+            let (mut seen, mut sweep, mut sweep_at) = (None, Sweep::default(), Duration::ZERO);
+            let (mut scanners, mut has_shared_key, mut key_id) = (Vec::new(), false, None);
+            loop {
+                let plan = self.plan();
+                has_shared_key = has_shared_key || self.registry.share_scan_key().await.is_ok();
+                if !plan.is_active() {
+                    // The first sweep finds what happened meanwhile.
+                    seen = None;
+                    clock.sleep(LOOK_EVERY).await;
+                    continue;
                 }
-                let mut is_busy = self.work_off_queue().await;
-                if sweep_at <= clock.monotonic() && self.queue.has_room() {
-                    if self.sweep(&plan, &mut sweep).await? {
-                        is_busy = true;
-                    } else {
-                        (sweep, sweep_at) = (Sweep::default(), clock.monotonic() + pause);
+                let pause = plan
+                    .shortest_interval()
+                    .map_or(SWEEP_EVERY_MAX, |every| (every / 10).min(SWEEP_EVERY_MAX));
+                let round = async {
+                    let is_complete = self.follow(&plan, &mut seen).await?;
+                    // The work of a lost member is found by a sweep.
+                    let before = std::mem::replace(&mut scanners, plan.scanners());
+                    let current = replacement_key_id(&self.registry.snapshot()?)?;
+                    let key_id_before = std::mem::replace(&mut key_id, current);
+                    if !is_complete || before != scanners || key_id_before != key_id {
+                        (sweep, sweep_at) = (Sweep::default(), Duration::ZERO);
+                    }
+                    let mut is_busy = self.work_off_queue().await;
+                    if sweep_at <= clock.monotonic() && self.queue.has_room() {
+                        if self.sweep(&plan, &mut sweep).await? {
+                            is_busy = true;
+                        } else {
+                            (sweep, sweep_at) = (Sweep::default(), clock.monotonic() + pause);
+                        }
+                    }
+                    Ok(is_busy)
+                };
+                let result: Result<bool, Error> = Box::pin(round).await;
+                match result {
+                    Ok(true) => clock.sleep(Duration::from_millis(1)).await,
+                    Ok(false) => clock.sleep(LOOK_EVERY).await,
+                    // A cluster may find a majority again.
+                    Err(Error::Unavailable(_)) if self.plan().topology() != Topology::Cluster => return,
+                    Err(error) => {
+                        tracing::warn!(%error, "images cannot be scanned");
+                        clock.sleep(LOOK_EVERY).await;
                     }
                 }
-                Ok(is_busy)
-            };
-            let result: Result<bool, Error> = Box::pin(round).await;
-            match result {
-                Ok(true) => clock.sleep(Duration::from_millis(1)).await,
-                Ok(false) => clock.sleep(LOOK_EVERY).await,
-                // A cluster may find a majority again.
-                Err(Error::Unavailable(_)) if self.plan().topology() != Topology::Cluster => return,
-                Err(error) => {
-                    tracing::warn!(%error, "images cannot be scanned");
-                    clock.sleep(LOOK_EVERY).await;
-                }
             }
-        }
+        })
     }
 
     /// Looks again at the images that wait for another member, and at one that a member asked for; returns whether

@@ -4,9 +4,9 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::jobs::{JobError, JobHandler, JobRequest};
+use dockless_runtime::async_trait;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use dockless_oci::{Digest, Reference};
 use dockless_registry::jobs::{Rank, Worker, Workers};
 use dockless_registry::{Error, ImagePattern, Matches, Registry, Selection};
-use dockless_runtime::Runtime;
+use dockless_runtime::{BoxFuture, Runtime};
 
 pub use self::copy::{
     Copied, Copier, Holders, IMAGES_AT_ONCE, ImageSet, Listed, Listing, Options, Progress, Route,
@@ -24,26 +24,28 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 const ANNOUNCED_WITHIN: Duration = Duration::from_secs(3);
 
 /// Fetches the images now, and again after each `pause`, unless another member with the same rule does. Never ends.
-pub async fn run(
+pub fn run(
     registry: Registry,
     runtime: Runtime,
     images: Vec<ImagePattern>,
     selection: Selection,
     pause: Duration,
-) {
-    let job = job_name(&images, &selection, pause);
-    let _offer = registry.jobs().offer(job.clone(), ().into());
-    if registry.jobs().workers().own.shares_state {
-        runtime.clock.sleep(ANNOUNCED_WITHIN).await;
-    }
-    loop {
-        if is_chosen(&registry.jobs().workers(), &job) {
-            fetch(&registry, &images, &selection).await;
-            runtime.clock.sleep(pause).await;
-        } else {
-            runtime.clock.sleep(CHECK_EVERY).await;
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let job = job_name(&images, &selection, pause);
+        let _offer = registry.jobs().offer(job.clone(), ().into());
+        if registry.jobs().workers().own.shares_state {
+            runtime.clock.sleep(ANNOUNCED_WITHIN).await;
         }
-    }
+        loop {
+            if is_chosen(&registry.jobs().workers(), &job) {
+                fetch(&registry, &images, &selection).await;
+                runtime.clock.sleep(pause).await;
+            } else {
+                runtime.clock.sleep(CHECK_EVERY).await;
+            }
+        }
+    })
 }
 
 /// The same on all members that have this rule.

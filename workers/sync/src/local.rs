@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
@@ -11,6 +10,7 @@ use dockless_registry::{
     InternalRegistry, ListOf, Manifest, PAGE_ITEMS_MAX, PutRequest, RequestContext, SourceError,
     TagCondition, UploadId, signature_subject,
 };
+use dockless_runtime::async_trait;
 use futures_util::stream::{self, StreamExt as _};
 
 pub(crate) struct LocalRegistry {

@@ -355,7 +355,7 @@ mod tests {
     /// A ledger whose first view fails, as while its node joins a cluster.
     struct Joining(Arc<MemoryLedger>, AtomicBool);
 
-    #[async_trait::async_trait]
+    #[dockless_runtime::async_trait]
     impl Ledger for Joining {
         async fn submit_at(&self, command: Command, time_ms: Option<u64>) -> Result<Applied, LedgerError> {
             self.0.submit_at(command, time_ms).await

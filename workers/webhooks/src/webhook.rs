@@ -7,7 +7,7 @@ use dockless_access::{Pattern, SecretSource};
 use dockless_http::ClientOptions;
 use dockless_oci::Digest;
 use dockless_registry::jobs::Offer;
-use dockless_runtime::Runtime;
+use dockless_runtime::{BoxFuture, Runtime};
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use reqwest::{Client, StatusCode, Url};
 use serde::{Deserialize, Serialize};
@@ -154,10 +154,13 @@ impl Webhook {
     }
 
     /// Delivers changes until the future is dropped.
-    pub async fn run(self) {
-        let _offer: Offer = self.webhooks.jobs.offer(self.receiver.job.clone(), json!(self.receiver.filter));
-        self.webhooks.add(&self.receiver);
-        std::future::pending().await
+    pub fn run(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let _offer: Offer =
+                self.webhooks.jobs.offer(self.receiver.job.clone(), json!(self.receiver.filter));
+            self.webhooks.add(&self.receiver);
+            std::future::pending().await
+        })
     }
 }
 

@@ -5,12 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_meta::event::EVENTS_PAGE_MAX;
 use dockless_meta::{Ledger, LedgerError, Origin};
 use dockless_oci::RepositoryName;
 use dockless_registry::jobs::{JobError, JobHandler, JobRequest, Jobs, Topology};
-use dockless_runtime::{Lru, Runtime};
+use dockless_runtime::{Lru, Runtime, async_trait};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

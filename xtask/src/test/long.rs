@@ -1,17 +1,26 @@
 //! `cargo xtask test --long`: tests that take too long for every change.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use super::runner::{Runner, Suite};
-use super::{build, packages, target, tools, while_installing_clients};
+use super::releases::{self, OLDEST, RELEASES};
+use super::runner::{self, Runner};
+use super::{packages, target, tools, while_installing_clients};
 use crate::architecture::Architecture;
 use crate::binary::SHIPPING_PROFILE;
+use crate::build::{self, Warnings};
+use crate::phases::Phases;
 use crate::program::Program;
+use crate::workspace::Workspace;
 use crate::{cross, image, package};
 
-/// The oldest commit whose nodes work in one swarm or cluster with today's.
-const OLDEST_PEER: &str = "c11e55f";
+/// The arguments of cargo that select the tests of the whole product.
+const PRODUCT_TESTS: [&str; 2] = ["--package=dockless-tests", "--test=it"];
+
+/// The rolling upgrades that work from every earlier release.
+const UPGRADES: &str = "upgraded_under_load";
+
+/// Only the latest of the earlier releases passes the upgrades with this in their names.
+const SHARED_ACCOUNTS: &str = "with_shared_accounts";
 
 /// The tests that need an optimised build.
 const LOOKUPS: &str = "simulation::lookups_succeed_";
@@ -34,8 +43,10 @@ const ARM64: &str = "arm64::";
 
 type Area = fn(&Path, &mut Runner<'_>, &[&str]) -> Result<(), String>;
 
-const AREAS: [(&str, Area); 7] = [
+const AREAS: [(&str, Area); 9] = [
     ("faults", faults),
+    ("upgrades", upgrades),
+    ("docs", docs),
     ("discovery", discovery),
     ("volumes", volumes),
     ("clients", clients),
@@ -52,27 +63,59 @@ pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
         let known = AREAS.map(|(name, _)| name).join(", ");
         return Err(format!("unknown area {:?}; there are {known}", words[0]));
     }
-    let mut runner = Runner::new(root, &build(root)?)?;
+    build::product(root, &[], Warnings::Allow)?;
+    let mut runner = Runner::new(root, &Workspace::read(root)?);
     runner.set("DOCKLESS_LONG", "1");
     for (_, area) in chosen {
         area(root, &mut runner, words.get(1..).unwrap_or_default())?;
     }
-    runner.finish()
+    // rustdoc has no tests to count.
+    if words.first() == Some(&"docs") { Ok(()) } else { runner.finish() }
 }
 
-/// High counts of seeds and kills, large swarms of processes, and upgrades from [`OLDEST_PEER`].
+/// High counts of seeds and kills, and large swarms of processes.
 fn faults(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), String> {
-    if std::env::var_os("DOCKLESS_OLD_BIN").is_none() {
-        runner.set("DOCKLESS_OLD_BIN", build_oldest_peer(root)?);
+    let skipped = [LOOKUPS, DENY, ARM64, UPGRADES, OLDEST].map(|name| ["--skip", name]).concat();
+    let filter = [&["--include-ignored"], &skipped[..], tests].concat();
+    runner.run_selection(&Workspace::read(root)?.all(), false, &filter)
+}
+
+/// Mixes today's nodes with those of earlier releases. `DOCKLESS_OLD_BIN` may name the binary of a single one.
+fn upgrades(root: &Path, runner: &mut Runner<'_>, commits: &[&str]) -> Result<(), String> {
+    let commits = if commits.is_empty() { &RELEASES[..1] } else { commits };
+    if let Some(unknown) = commits.iter().find(|commit| !RELEASES.contains(commit)) {
+        return Err(format!("{unknown} is no earlier release; there are {}", RELEASES.join(", ")));
     }
-    runner.run(
-        Suite::Workspace,
-        &[&["--include-ignored", "--skip", LOOKUPS, "--skip", DENY, "--skip", ARM64], tests].concat(),
-    )
+    let is_given = std::env::var_os("DOCKLESS_OLD_BIN").is_some();
+    if is_given && commits.len() > 1 {
+        return Err("DOCKLESS_OLD_BIN is the binary of one release: name only that, or unset it".to_owned());
+    }
+    for commit in commits {
+        if !is_given {
+            runner.set("DOCKLESS_OLD_BIN", releases::binary(root, &target(root)?, commit)?);
+        }
+        let mut filter = vec!["--ignored", UPGRADES];
+        if *commit != RELEASES[0] {
+            filter.extend(["--skip", SHARED_ACCOUNTS]);
+        }
+        if *commit == OLDEST {
+            filter.push(OLDEST);
+        }
+        runner.run(&PRODUCT_TESTS, &filter)?;
+    }
+    Ok(())
+}
+
+/// rustdoc analyses every crate and dependency again, so `verify` leaves it out.
+fn docs(root: &Path, _: &mut Runner<'_>, _: &[&str]) -> Result<(), String> {
+    Program::cargo(root)
+        .arguments(["doc", "--workspace", "--no-deps", "--locked"])
+        .variable("RUSTDOCFLAGS", "-D warnings")
+        .run()
 }
 
 fn discovery(_: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), String> {
-    runner.run(Suite::Discovery, &[&["--ignored"], tests].concat())
+    runner.run(&["--package=dockless-transport", "--lib", "--release"], &[&["--ignored"], tests].concat())
 }
 
 /// Volumes with the real kernel, under databases and faults.
@@ -81,14 +124,14 @@ fn volumes(_: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), Stri
     packages::install()?;
     packages::install_databases()?;
     let tests = if tests.is_empty() { &[VOLUMES][..] } else { tests };
-    runner.run(Suite::Clients, &[&["--ignored"], tests].concat())
+    runner.run(&runner::CLIENTS, &[&["--ignored"], tests].concat())
 }
 
 /// Real clients with large images and repositories, and distribution 3.
 fn clients(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), String> {
-    while_installing_clients(root, || tools::build_distribution(root, &target(root)?))?;
+    while_installing_clients(root, &Phases::begin(), || tools::build_distribution(root, &target(root)?))?;
     let tests = if tests.is_empty() { &CLIENTS[..] } else { tests };
-    runner.run(Suite::Clients, &[&["--ignored"], tests].concat())
+    runner.run(&runner::CLIENTS, &[&["--ignored"], tests].concat())
 }
 
 /// The container image and the Debian package as they ship, and `cargo install`.
@@ -98,7 +141,7 @@ fn installs(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), 
         image::path(&target, SHIPPING_PROFILE),
         package::path(&target, SHIPPING_PROFILE, Architecture::own()?)?,
     );
-    while_installing_clients(root, || {
+    while_installing_clients(root, &Phases::begin(), || {
         image::run(root, &target, &[])?;
         package::run(root, &target, &[])
     })?;
@@ -106,7 +149,7 @@ fn installs(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), 
     runner.set("DOCKLESS_PACKAGE", package);
     let others = [VOLUMES, KUBERNETES].into_iter().chain(CLIENTS);
     let skipped: Vec<_> = others.flat_map(|name| ["--skip", name]).collect();
-    runner.run(Suite::Clients, &[&["--ignored"], &skipped[..], tests].concat())
+    runner.run(&runner::CLIENTS, &[&["--ignored"], &skipped[..], tests].concat())
 }
 
 /// The Helm chart on a real Kubernetes, with the image as it ships unless `DOCKLESS_IMAGE` names one.
@@ -120,7 +163,7 @@ fn kubernetes(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<()
         runner.set("DOCKLESS_IMAGE", image::path(&target, SHIPPING_PROFILE));
     }
     let tests = if tests.is_empty() { &[KUBERNETES][..] } else { tests };
-    runner.run(Suite::Clients, &[&["--ignored"], tests].concat())
+    runner.run(&runner::CLIENTS, &[&["--ignored"], tests].concat())
 }
 
 /// The check for macOS, and the arm64 binary under qemu. `DOCKLESS_ARM64_BIN` may name a static one.
@@ -131,16 +174,5 @@ fn platforms(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(),
         runner.set("DOCKLESS_ARM64_BIN", cross::build_arm64(root)?);
     }
     let tests = if tests.is_empty() { &[ARM64][..] } else { tests };
-    runner.run(Suite::Workspace, &[&["--ignored"], tests].concat())
-}
-
-/// Builds [`OLDEST_PEER`] from the history of this repository.
-fn build_oldest_peer(root: &Path) -> Result<PathBuf, String> {
-    let folder = target(root)?.join(OLDEST_PEER);
-    fs::create_dir_all(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
-    let git = Program::new("git", "the Debian package git").within(root);
-    git.arguments(["archive", OLDEST_PEER, "--output"]).arguments([folder.join("sources.tar")]).run()?;
-    Program::new("tar", "the Debian package tar").within(&folder).arguments(["-xf", "sources.tar"]).run()?;
-    Program::cargo(&folder).arguments(["build", "--locked", "--target-dir=target"]).run()?;
-    Ok(folder.join("target/debug/dockless"))
+    runner.run(&PRODUCT_TESTS, &[&["--ignored"], tests].concat())
 }

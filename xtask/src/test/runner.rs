@@ -5,23 +5,16 @@ use std::path::Path;
 
 use super::summary::Summary;
 use crate::program::Program;
+use crate::workspace::{Selection, Workspace};
 
 /// Tests at a time for each core. Many tests wait for other processes or for timers.
 const TESTS_PER_CORE: usize = 2;
 
-/// A set of test binaries.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Suite {
-    /// Unit and integration tests.
-    Workspace,
-    /// Tests with real clients.
-    Clients,
-    /// The tests of discovery, optimised.
-    Discovery,
-}
+/// The arguments of cargo that select the tests with real clients.
+pub(super) const CLIENTS: [&str; 2] = ["--package=dockless-tests", "--test=clients"];
 
-/// Runs suites and counts their results.
-pub(super) struct Runner<'a> {
+/// Runs tests and counts their results.
+pub(crate) struct Runner<'a> {
     root: &'a Path,
     has_nextest: bool,
     variables: Vec<(&'static str, OsString)>,
@@ -29,31 +22,41 @@ pub(super) struct Runner<'a> {
 }
 
 impl<'a> Runner<'a> {
-    pub(super) fn new(root: &'a Path, binary: &Path) -> Result<Self, String> {
-        let tools = super::target(root)?.join("tools");
-        Ok(Self {
+    pub(crate) fn new(root: &'a Path, workspace: &Workspace) -> Self {
+        let (binary, tools) = (workspace.binary(), workspace.target_directory.join("tools"));
+        Self {
             root,
             has_nextest: Program::cargo(root).arguments(["nextest", "--version"]).succeeds(),
             variables: vec![("DOCKLESS_BIN", binary.into()), ("DOCKLESS_TOOLS", tools.into())],
             summary: Summary::default(),
-        })
+        }
     }
 
-    /// Sets an environment variable for all later suites.
+    /// Sets an environment variable for all later tests.
     pub(super) fn set(&mut self, name: &'static str, value: impl AsRef<OsStr>) {
         self.variables.push((name, value.as_ref().to_owned()));
     }
 
-    /// Runs a suite. `filter` has arguments of libtest, which nextest understands too.
-    pub(super) fn run(&mut self, suite: Suite, filter: &[&str]) -> Result<(), String> {
-        // `--package` would select other features, and compile dependencies again.
-        let selection: &[&str] = match suite {
-            Suite::Workspace => &["--workspace", "--tests"],
-            Suite::Clients => &["--workspace", "--test=clients"],
-            Suite::Discovery => &["--package=dockless-transport", "--lib", "--release"],
-        };
+    /// Runs the tests of some packages. In one call of nextest, client tests that must take turns run beside others.
+    pub(crate) fn run_selection(
+        &mut self,
+        selection: &Selection<'_>,
+        with_clients: bool,
+        filter: &[&str],
+    ) -> Result<(), String> {
+        let tests = selection.tests();
+        let tests: Vec<_> = tests.iter().map(String::as_str).collect();
+        match (with_clients, self.has_nextest) {
+            (false, _) => self.run(&tests, filter),
+            (true, true) => self.run(&[&tests[..], &CLIENTS].concat(), filter),
+            (true, false) => self.run(&tests, filter).and_then(|()| self.run(&CLIENTS, filter)),
+        }
+    }
+
+    /// Runs the targets that `selection` names for cargo. `filter` has arguments of libtest, which nextest understands.
+    pub(super) fn run(&mut self, selection: &[&str], filter: &[&str]) -> Result<(), String> {
         // Some client tests share files of the machine. Only nextest can keep just those apart.
-        let threads = if suite == Suite::Clients && !self.has_nextest {
+        let threads = if selection == CLIENTS && !self.has_nextest {
             1
         } else {
             std::thread::available_parallelism().map_or(1, usize::from) * TESTS_PER_CORE
@@ -75,8 +78,8 @@ impl<'a> Runner<'a> {
         Ok(())
     }
 
-    /// Prints the sum of all suites; `Err` if a test failed.
-    pub(super) fn finish(self) -> Result<(), String> {
+    /// Prints the sum of all runs; `Err` if a test failed.
+    pub(crate) fn finish(self) -> Result<(), String> {
         self.summary.print()
     }
 }

@@ -75,6 +75,12 @@ impl Summary {
         for (name, duration) in self.slowest() {
             println!("{:8.1} s  {name}", duration.as_secs_f64());
         }
+        if !self.durations.is_empty() {
+            println!("\nslowest groups of tests:");
+        }
+        for (name, duration) in self.slowest_groups() {
+            println!("{:8.1} s  {name}", duration.as_secs_f64());
+        }
         self.panics.messages().for_each(|message| println!("\n{message}"));
         println!("\nsummary of the runners:");
         self.lines.iter().for_each(|line| println!("{line}"));
@@ -91,17 +97,30 @@ impl Summary {
 
     /// The slowest tests, beginning with the slowest.
     fn slowest(&self) -> Vec<(&str, Duration)> {
-        let mut tests: Vec<_> =
-            self.durations.iter().map(|(name, duration)| (name.as_str(), *duration)).collect();
-        tests.sort_by_key(|(_, duration)| Reverse(*duration));
-        tests.truncate(SLOWEST_SHOWN);
-        tests
+        slowest(self.durations.iter().map(|(name, duration)| (name.as_str(), *duration)).collect())
+    }
+
+    /// The same for the sums of each program's top modules.
+    fn slowest_groups(&self) -> Vec<(&str, Duration)> {
+        let mut groups = BTreeMap::<&str, Duration>::new();
+        for (name, duration) in &self.durations {
+            let test = name.find(' ').unwrap_or_default();
+            let end = name[test..].find("::").map_or(name.len(), |end| test + end);
+            *groups.entry(&name[..end]).or_default() += *duration;
+        }
+        slowest(groups.into_iter().collect())
     }
 
     /// Whether tests ran, and none failed.
     fn is_good(&self) -> bool {
         self.failed == 0 && !self.broken && self.passed > 0
     }
+}
+
+fn slowest(mut durations: Vec<(&str, Duration)>) -> Vec<(&str, Duration)> {
+    durations.sort_by_key(|(_, duration)| Reverse(*duration));
+    durations.truncate(SLOWEST_SHOWN);
+    durations
 }
 
 /// The test and its duration in a status line of nextest: `PASS [   1.250s] (3/9) BINARY NAME`.
@@ -178,6 +197,7 @@ mod tests {
         assert_eq!(slowest[0], ("a::it push::slow", Duration::from_millis(130_500)));
         assert_eq!(slowest[1], ("a::it push::t30", Duration::from_secs(30)));
         assert_eq!(slowest[19], ("a::it push::t12", Duration::from_secs(12)));
+        assert_eq!(summary.slowest_groups(), [("a::it push", Duration::from_millis(595_500))]);
     }
 
     #[test]

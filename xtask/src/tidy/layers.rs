@@ -1,6 +1,7 @@
 //! Layers: which crate may depend on which, derived from their folders.
 
 use super::crates::Crate;
+use super::features;
 use super::finding::Finding;
 
 /// The load generator: a separate program, so that its cost is not measured as the server's.
@@ -15,6 +16,7 @@ const WITHIN_LAYER: &[(&str, &str)] = &[
     ("base/grpc", "base/runtime"),
     ("base/http", "base/runtime"),
     ("base/oci", "base/sha256"),
+    ("base/runtime", "base/async-trait"),
     ("base/telemetry", "base/http"),
     ("base/telemetry", "base/runtime"),
     ("core/registry", "*"),
@@ -39,6 +41,8 @@ const WITHIN_LAYER: &[(&str, &str)] = &[
     ("serve/volumes", "serve/sharing"),
     ("*", "serve/volumes"),
     ("serve/api", "*"),
+    ("app/cli", "*"),
+    ("app/node", "app/config"),
 ];
 
 /// Crates with the same allowed dependencies, from bottom to top.
@@ -48,9 +52,11 @@ enum Layer {
     Core,
     /// `sources`, `net`, `serve` and `workers` stand side by side on `core`, and do not depend on each other.
     Feature(&'static str),
+    /// Configuration, wiring and commands.
+    App,
     /// The binary, `testkit` and `tests`: may use everything.
     Product,
-    /// `testkit/corpus`: depends on nothing, and only tests use it.
+    /// `testkit/corpus` and `testkit/features`: they depend on no crate of the project, and only tests use them.
     TestTool,
     /// `xtask`: depends on no other crate of the project.
     DevTool,
@@ -60,10 +66,11 @@ fn layer(folder: &str) -> Option<Layer> {
     Some(match folder.split_once('/') {
         None if matches!(folder, "" | "testkit" | "tests") => Layer::Product,
         None if folder == "xtask" => Layer::DevTool,
-        _ if folder == CORPUS => Layer::TestTool,
+        _ if folder == CORPUS || folder == features::FOLDER => Layer::TestTool,
         _ if folder == LOAD => Layer::Product,
         Some((_, name)) if name.contains('/') => return None,
         Some(("base", _)) => Layer::Base,
+        Some(("app", _)) => Layer::App,
         Some(("core", _)) => Layer::Core,
         Some((top, _)) => {
             Layer::Feature(["sources", "net", "serve", "workers"].into_iter().find(|name| *name == top)?)
@@ -80,6 +87,7 @@ fn allowed(from: (Layer, &str), to: (Layer, &str), dev: bool) -> bool {
         (_, Layer::TestTool) => dev,
         (Layer::DevTool, _) | (_, Layer::DevTool) => false,
         (Layer::Product, Layer::Product) => to.1 == "testkit" && (dev || from.1 == "tests"),
+        (Layer::App, Layer::Base | Layer::Core | Layer::Feature(_)) => true,
         (Layer::Product, _) | (Layer::Core, Layer::Base) | (Layer::Feature(_), Layer::Base | Layer::Core) => {
             true
         }
@@ -94,7 +102,7 @@ pub(crate) fn check(crates: &[Crate]) -> Vec<Finding> {
         let Some(from_layer) = layer(&from.folder) else {
             findings.push(Finding::refuse(
                 from.manifest(),
-                "unknown layer: put the crate into base, core, sources, net, serve or workers",
+                "unknown layer: put the crate into base, core, sources, net, serve, workers or app",
             ));
             continue;
         };

@@ -4,9 +4,10 @@ use super::crates::Crate;
 use super::finding::Finding;
 use super::source::{RustFile, words};
 
-/// Packages that only these folders may depend on; the empty folder is the binary. `deny.toml` checks the same for
+/// Packages that only these folders may depend on. `deny.toml` checks the same for
 /// dependencies of third-party crates.
 const PACKAGES: &[(&[&str], &[&str])] = &[
+    (&["async-trait"], &["serve/s3", "core/store"]),
     (&["redb"], &["core/meta"]),
     (&["aws-lc-sys"], &["base/sha256"]),
     (&["libz-rs-sys"], &["base/inflate"]),
@@ -25,7 +26,7 @@ const PACKAGES: &[(&[&str], &[&str])] = &[
     (&["tokio-tungstenite"], &["sources/ndn"]),
     (&["instant-acme"], &["serve/tls"]),
     (&["rcgen"], &["serve/tls", "net/transport"]),
-    (&["x509-parser"], &["serve/tls", "net/transport", "core/trust", ""]),
+    (&["x509-parser"], &["serve/tls", "net/transport", "core/trust", "app/config", "app/cli"]),
     (
         &["hyper", "hyper-util"],
         &[
@@ -36,14 +37,17 @@ const PACKAGES: &[(&[&str], &[&str])] = &[
             "serve/proxy",
             "sources/engines",
             "net/swarm",
-            "",
+            "app/cli",
             "testkit",
             "testkit/load",
         ],
     ),
-    (&["rustls", "tokio-rustls"], &["serve/api", "serve/tls", "net/transport", "base/http", ""]),
-    (&["clap", "clap_complete", "clap_mangen"], &[""]),
-    (&["tracing-subscriber"], &["", "base/telemetry"]),
+    (
+        &["rustls", "tokio-rustls"],
+        &["serve/api", "serve/tls", "net/transport", "base/http", "app/config", "app/node", "app/cli"],
+    ),
+    (&["clap", "clap_complete", "clap_mangen"], &["app/cli", "app/config"]),
+    (&["tracing-subscriber"], &["app/node", "app/cli", "base/telemetry"]),
     (
         &[
             "opentelemetry",
@@ -56,7 +60,7 @@ const PACKAGES: &[(&[&str], &[&str])] = &[
     ),
     (&["opentelemetry-proto"], &["tests"]),
     (&["tonic"], &["base/grpc"]),
-    (&["toml"], &["", "xtask"]),
+    (&["toml"], &["app/config", "app/node", "app/cli", "xtask"]),
     (&["prometheus-client", "getrandom"], &["base/runtime"]),
     (&["bcrypt", "hmac", "ldap3"], &["core/access"]),
     (&["object_store"], &["core/store"]),
@@ -65,6 +69,8 @@ const PACKAGES: &[(&[&str], &[&str])] = &[
     (&["s3s"], &["serve/s3"]),
     (&["pgp"], &["core/trust"]),
 ];
+
+const ONLY_TESTS: &str = "this exists only for tests";
 
 /// Paths in code that only files with these prefixes may use. Tests may use all.
 const USES: &[(&str, &[&str], &str)] = &[
@@ -75,20 +81,23 @@ const USES: &[(&str, &[&str], &str)] = &[
     ),
     ("reqwest::Client::builder", &["base/http/"], "use dockless_http::client"),
     ("reqwest::Client::new", &[], "use dockless_http::client"),
+    ("dockless_runtime::simulation", &["testkit/", "core/meta/examples/"], ONLY_TESTS),
+    ("Caller::with_rules", &[], ONLY_TESTS),
+    ("Caller::with_push_token", &[], ONLY_TESTS),
     ("tokio::fs", &[], "use Disk of dockless_runtime"),
     ("hyper::server", &["base/grpc/", "serve/", "testkit/"], "only the servers in serve/ accept connections"),
     ("hyper_util::server", &["serve/", "testkit/"], "only the servers in serve/ accept connections"),
     (
         "hyper::client",
-        &["base/grpc/", "base/http/", "sources/", "net/", "src/", "testkit/"],
+        &["base/grpc/", "base/http/", "sources/", "net/", "app/", "testkit/"],
         "only the crates in sources/ and net/ and the command line connect to others",
     ),
     (
         "InternalRegistry",
-        &["core/", "net/", "workers/", "src/node"],
+        &["core/", "net/", "workers/", "app/node/"],
         "code that serves clients reads through a Gate",
     ),
-    ("manifest_record", &["core/", "net/", "src/node"], "code that serves clients reads through a Gate"),
+    ("manifest_record", &["core/", "net/", "app/node/"], "code that serves clients reads through a Gate"),
     (
         "for_read_back",
         &["core/registry/", "serve/common/src/call.rs"],
@@ -101,27 +110,26 @@ const USES: &[(&str, &[&str], &str)] = &[
             "serve/legacy/src/appc/keys.rs",
             "serve/mount/",
             "serve/s3/src/store.rs",
-            "src/node",
+            "app/node/",
         ],
         "use the gate of the request's caller",
     ),
     (
         "std::env::var",
-        &["src/config/", "base/http/src/proxy", "xtask/", "testkit/"],
-        "only src/config reads the environment",
+        &["app/config/", "base/http/src/proxy", "xtask/", "testkit/"],
+        "only app/config reads the environment",
     ),
 ];
 
 /// Finds dependencies that belong to other crates.
 pub(crate) fn check_dependencies(crates: &[Crate]) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for one in crates {
+    for one in crates.iter().filter(|one| one.folder != super::features::FOLDER) {
         for dependency in &one.dependencies {
             let owners = PACKAGES.iter().find(|(names, _)| names.contains(&dependency.name.as_str()));
             let Some((_, owners)) = owners else { continue };
             if !owners.contains(&one.folder.as_str()) {
-                let owner = if owners[0].is_empty() { "the binary" } else { owners[0] };
-                let rule = format!("{} may only be used by {owner}", dependency.name);
+                let rule = format!("{} may only be used by {}", dependency.name, owners[0]);
                 findings.push(Finding::refuse(one.manifest(), rule));
             }
         }

@@ -20,7 +20,7 @@ fn project() -> Vec<(String, String)> {
     ];
     let mut files = vec![
         ("ARCHITECTURE.md".to_owned(), MAP.to_owned()),
-        ("Cargo.toml".to_owned(), manifest("dockless", &["dockless-api", "dockless-meta", "clap"])),
+        ("Cargo.toml".to_owned(), manifest("dockless", &["dockless-api", "dockless-meta"])),
         ("src/main.rs".to_owned(), "//! The binary.\nfn main() {}\n".to_owned()),
     ];
     for (folder, package, dependencies) in crates {
@@ -178,7 +178,7 @@ fn only_the_owner_of_a_dependency_may_use_it() {
         ("core/registry", "dockless-registry", "hyper", "serve/api"),
         ("core/meta", "dockless-meta", "bcrypt", "core/access"),
         ("core/meta", "dockless-meta", "prometheus-client", "base/runtime"),
-        ("base/oci", "dockless-oci", "clap", "the binary"),
+        ("base/oci", "dockless-oci", "clap", "app/cli"),
         ("base/runtime", "dockless-runtime", "rcgen", "serve/tls"),
         ("serve/api", "dockless-api", "hmac", "core/access"),
     ];
@@ -315,4 +315,23 @@ fn the_architecture_page_describes_each_crate_once() {
 fn an_invalid_manifest_is_reported() {
     let findings = with(&[("core/meta/Cargo.toml", "[package\n")]);
     assert!(findings.iter().any(|finding| finding.rule.contains("not TOML")), "{findings:#?}");
+}
+
+#[test]
+fn every_crate_with_tests_selects_all_features() {
+    let (map, features) = (format!("{MAP}| **testkit/features** | is\n"), "testkit/features/Cargo.toml");
+    let complete = manifest("dockless-features", &["hyper", "prometheus-client", "redb"]);
+    let project = [
+        ("ARCHITECTURE.md", &*map),
+        ("testkit/features/src/lib.rs", "//! A crate.\n"),
+        (features, &complete),
+    ];
+    assert_eq!(with(&project), []);
+    let and = |change| [&project[..], &[change]].concat();
+    let lacking = manifest("dockless-features", &["hyper", "prometheus-client"]);
+    refused(&and((features, &lacking)), features, "add redb");
+    let tested = ("base/oci/src/lib.rs", "//! A crate.\n#[cfg(test)]\nmod tests {}\n");
+    refused(&and(tested), "base/oci/Cargo.toml", "add dockless-features");
+    let own = format!("{}[features]\nx = []\n", manifest("dockless-oci", &[]));
+    refused(&and(("base/oci/Cargo.toml", &own)), "base/oci/Cargo.toml", "only in the root manifest");
 }

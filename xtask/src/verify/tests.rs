@@ -9,15 +9,16 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// A crate in its own temporary directory.
-struct ExampleCrate(PathBuf);
+pub(crate) struct ExampleCrate(PathBuf);
 
 impl ExampleCrate {
     /// Creates a crate that satisfies all rules except for `source`.
-    fn new(name: &str, source: &str) -> Self {
+    pub(crate) fn new(name: &str, source: &str) -> Self {
         let folder = std::env::temp_dir().join(format!("dockless-example-{}-{name}", std::process::id()));
         fs::create_dir_all(folder.join("src")).unwrap();
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-        for rules in ["clippy.toml", "deny.toml", "rustfmt.toml"] {
+        fs::create_dir_all(folder.join(".cargo")).unwrap();
+        for rules in ["clippy.toml", "deny.toml", "rustfmt.toml", ".cargo/config.toml", ".cargo/compile"] {
             fs::copy(root.join(rules), folder.join(rules)).unwrap();
         }
         let workspace: toml::Table = fs::read_to_string(root.join("Cargo.toml")).unwrap().parse().unwrap();
@@ -30,6 +31,12 @@ impl ExampleCrate {
         fs::write(folder.join("Cargo.toml"), manifest).unwrap();
         fs::write(folder.join("src/lib.rs"), format!("//! An example crate.\n\n{source}")).unwrap();
         Self(folder)
+    }
+
+    /// Its folder, with a lock file.
+    pub(crate) fn folder(&self) -> &Path {
+        assert!(self.cargo(&["generate-lockfile", "--offline"]).0);
+        &self.0
     }
 
     fn depends_on(self, line: &str) -> Self {
@@ -56,14 +63,6 @@ impl ExampleCrate {
         let mut command = Command::new("cargo");
         command.current_dir(&self.0).args(arguments).env("RUSTDOCFLAGS", "-D warnings");
         command.env("CARGO_TARGET_DIR", self.0.join("target"));
-        for (name, value) in crate::ci::VARIABLES {
-            // Only CI lints while it builds.
-            if arguments == BUILD {
-                command.env(name, value)
-            } else {
-                command.env_remove(name)
-            };
-        }
         let output = command.output().unwrap();
         let printed = [output.stdout, output.stderr].concat();
         (output.status.success(), String::from_utf8_lossy(&printed).into_owned())
@@ -73,6 +72,14 @@ impl ExampleCrate {
     fn is_rejected(&self, arguments: &[&str], because: &str) {
         let (passed, output) = self.cargo(arguments);
         assert!(!passed && output.contains(because), "{arguments:?} should fail with {because:?}:\n{output}");
+    }
+
+    /// The debug build gives the warning on which `verify` fails.
+    #[track_caller]
+    fn build_warns(&self, because: &str) {
+        let (_, output) = self.cargo(&BUILD);
+        let has_warned = output.lines().any(|line| crate::build::warned_crate(line).is_some());
+        assert!(has_warned && output.contains(because), "the build should warn of {because:?}:\n{output}");
     }
 
     #[track_caller]
@@ -123,7 +130,7 @@ fn clippy_rejects_banned_functions_and_constructs() {
         (
             "environment",
             "pub fn f() -> bool { std::env::var(\"X\").is_ok() }",
-            "only src/config reads the environment",
+            "only app/config reads the environment",
         ),
         ("unwrap", "pub fn f(x: Option<u8>) -> u8 { x.unwrap() }", "unwrap"),
         ("print", "pub fn f() { println!(\"x\"); }", "println"),
@@ -131,7 +138,7 @@ fn clippy_rejects_banned_functions_and_constructs() {
     ] {
         let crate_ = ExampleCrate::new(name, &format!("/// Breaks a rule.\n{body}\n"));
         crate_.is_rejected(&CLIPPY, because);
-        crate_.is_rejected(&BUILD, because);
+        crate_.build_warns(because);
     }
     ExampleCrate::new("undocumented", "pub fn f() {}\n").is_rejected(&CLIPPY, "missing documentation");
 }

@@ -6,10 +6,9 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_oci::Digest;
 use dockless_runtime::entropy::hex_id;
-use dockless_runtime::{Entropy, Lru};
+use dockless_runtime::{BoxFuture, Entropy, Lru, async_trait};
 use tokio::sync::Mutex;
 
 use super::directory::{Directory, USER};
@@ -157,39 +156,43 @@ pub(super) async fn identity_by_name(ldap: &Ldap, name: &str) -> Result<Identity
 
 impl Guard {
     /// Logs in with a password of the directory. The first login creates the account.
-    pub(crate) async fn login_by_ldap(
-        &self,
-        ldap: &Ldap,
-        user: &str,
-        password: &str,
-    ) -> Result<Caller, Refusal> {
-        let (cache, now) = (&ldap.cache, self.runtime.clock.monotonic());
-        let key = Digest::sha256(format!("{} {user:?} {password:?}", cache.salt).as_bytes());
-        let remembered =
-            cache.passwords.get(&key).filter(|(_, at)| now < at.saturating_add(ldap.settings.check_every));
-        if let Some((account, _)) = remembered {
-            let (name, before) = account.as_deref().ok_or(Refusal::Invalid)?;
-            let is_same =
-                |account: &User| account.identity == before.identity && account.link_id == before.link_id;
-            if self.accounts.current().await.user(name).is_some_and(is_same) {
-                return self.known_by_ldap(name).await;
+    pub(crate) fn login_by_ldap<'a>(
+        &'a self,
+        ldap: &'a Ldap,
+        user: &'a str,
+        password: &'a str,
+    ) -> BoxFuture<'a, Result<Caller, Refusal>> {
+        Box::pin(async move {
+            let (cache, now) = (&ldap.cache, self.runtime.clock.monotonic());
+            let key = Digest::sha256(format!("{} {user:?} {password:?}", cache.salt).as_bytes());
+            let remembered = cache
+                .passwords
+                .get(&key)
+                .filter(|(_, at)| now < at.saturating_add(ldap.settings.check_every));
+            if let Some((account, _)) = remembered {
+                let (name, before) = account.as_deref().ok_or(Refusal::Invalid)?;
+                let is_same =
+                    |account: &User| account.identity == before.identity && account.link_id == before.link_id;
+                if self.accounts.current().await.user(name).is_some_and(is_same) {
+                    return self.known_by_ldap(name).await;
+                }
             }
-        }
-        let person = match ldap.ask(Query::Login { name: user, password }).await? {
-            Found::Person(person) => person,
-            Found::Nobody => return Err(Refusal::Invalid),
-            Found::WrongPassword => {
-                cache.passwords.insert(key, (None, now));
-                return Err(Refusal::Invalid);
+            let person = match ldap.ask(Query::Login { name: user, password }).await? {
+                Found::Person(person) => person,
+                Found::Nobody => return Err(Refusal::Invalid),
+                Found::WrongPassword => {
+                    cache.passwords.insert(key, (None, now));
+                    return Err(Refusal::Invalid);
+                }
+            };
+            let (name, account) = self.store_login(ldap, &person).await.map_err(refusal)?;
+            *cache.check_of(&person.subject).lock().await = Some(Check { is_present: true, at: now });
+            if !ldap.settings.groups.admit(&person.groups) {
+                return Err(refusal(excluded(&person)));
             }
-        };
-        let (name, account) = self.store_login(ldap, &person).await.map_err(refusal)?;
-        *cache.check_of(&person.subject).lock().await = Some(Check { is_present: true, at: now });
-        if !ldap.settings.groups.admit(&person.groups) {
-            return Err(refusal(excluded(&person)));
-        }
-        cache.passwords.insert(key, (Some(Arc::new((name.clone(), account))), now));
-        self.known_by_ldap(&name).await
+            cache.passwords.insert(key, (Some(Arc::new((name.clone(), account))), now));
+            self.known_by_ldap(&name).await
+        })
     }
 
     async fn known_by_ldap(&self, name: &str) -> Result<Caller, Refusal> {
@@ -266,27 +269,29 @@ impl Guard {
     }
 
     /// Checks that the person of an account is still in the directory, and updates the groups.
-    pub(crate) async fn confirm(&self, name: &str) -> Result<(), Refusal> {
-        let ldap = self.rules.load().ldap.clone().ok_or(Refusal::Invalid)?;
-        let directory = self.accounts.current().await;
-        let subject = directory.account(name).and_then(User::ldap_subject).ok_or(Refusal::Invalid)?;
-        let check = ldap.cache.check_of(subject);
-        let mut check = check.lock().await;
-        let now = self.runtime.clock.monotonic();
-        let is_confirmed =
-            self.accounts.current().await.account(name).is_some_and(|user| user.groups_ms.is_some());
-        let holds = |check: &Check| {
-            now < check.at.saturating_add(ldap.settings.check_every) && check.is_present == is_confirmed
-        };
-        let is_present = match check.filter(holds) {
-            Some(check) => check.is_present,
-            None => {
-                let is_present = self.ask_and_store(&ldap, name, subject).await?;
-                *check = Some(Check { is_present, at: now });
-                is_present
-            }
-        };
-        if is_present { Ok(()) } else { Err(Refusal::Invalid) }
+    pub(crate) fn confirm<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), Refusal>> {
+        Box::pin(async move {
+            let ldap = self.rules.load().ldap.clone().ok_or(Refusal::Invalid)?;
+            let directory = self.accounts.current().await;
+            let subject = directory.account(name).and_then(User::ldap_subject).ok_or(Refusal::Invalid)?;
+            let check = ldap.cache.check_of(subject);
+            let mut check = check.lock().await;
+            let now = self.runtime.clock.monotonic();
+            let is_confirmed =
+                self.accounts.current().await.account(name).is_some_and(|user| user.groups_ms.is_some());
+            let holds = |check: &Check| {
+                now < check.at.saturating_add(ldap.settings.check_every) && check.is_present == is_confirmed
+            };
+            let is_present = match check.filter(holds) {
+                Some(check) => check.is_present,
+                None => {
+                    let is_present = self.ask_and_store(&ldap, name, subject).await?;
+                    *check = Some(Check { is_present, at: now });
+                    is_present
+                }
+            };
+            if is_present { Ok(()) } else { Err(Refusal::Invalid) }
+        })
     }
 
     /// Returns whether the person is there.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use async_trait::async_trait;
+use dockless_runtime::async_trait;
 
 use crate::pattern::PatternError;
 

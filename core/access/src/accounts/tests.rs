@@ -14,7 +14,7 @@ use crate::{Access, Credentials, NameProof, ProvenUser, Refusal, Scope, Settings
 #[derive(Default)]
 struct MemoryRows(Mutex<Rows>);
 
-#[async_trait::async_trait]
+#[dockless_runtime::async_trait]
 impl AccountStore for MemoryRows {
     fn revision(&self) -> std::result::Result<u64, RowError> {
         Ok(self.0.lock().unwrap().revision)

@@ -4,12 +4,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::{BegunLogin, Identity, IdentityProvider, NameProof, ProvenUser, ProviderError, SecretSource};
-use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use dockless_http::ClientOptions;
-use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
+use dockless_runtime::{Runtime, async_trait};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::Url;
 use serde::Deserialize;

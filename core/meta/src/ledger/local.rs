@@ -16,9 +16,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use async_trait::async_trait;
 use batch::{QUEUE_COMMANDS_MAX, Request, Submission};
-use dockless_runtime::{Runtime, ShutdownTrigger, shutdown};
+use dockless_runtime::{Runtime, ShutdownTrigger, async_trait, shutdown};
 use shared::{Shared, State};
 use tokio::sync::{mpsc, oneshot, watch};
 

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use async_trait::async_trait;
+use dockless_runtime::async_trait;
 use dockless_runtime::clock::Clock;
 use tokio::sync::watch;
 

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_runtime::{Clock, Runtime};
+use dockless_runtime::{Clock, Runtime, async_trait};
 use dockless_store::{Blob, BlobRead, StoreError};
 use futures_util::{StreamExt as _, stream};
 

@@ -4,10 +4,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_runtime::Runtime;
+use dockless_runtime::{Runtime, async_trait};
 use dockless_store::{Blob, BlobRead, StoreError};
 use futures_util::{StreamExt as _, stream};
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_runtime::async_trait;
 
 use crate::content::Manifest;
 use crate::source::{Principal, RequestContext, Source, SourceBlob, SourceError, SourceStatus, SourceTraits};

@@ -3,11 +3,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use dockless_oci::Digest;
 use dockless_oci::digest::{Algorithm, Hasher};
-use dockless_runtime::Runtime;
+use dockless_runtime::{Runtime, async_trait};
 use dockless_store::{Blob, BlobRead, StoreError};
 use dockless_trust::encryption::{EncryptedLayer, LayerKey};
 use futures_util::FutureExt as _;

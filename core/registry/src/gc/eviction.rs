@@ -5,12 +5,11 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_meta::command::Command;
 use dockless_meta::{OrphanBlob, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_runtime::{BoxFuture, CacheEntry, Evictable, timeout};
+use dockless_runtime::{BoxFuture, CacheEntry, Evictable, async_trait, timeout};
 use futures_util::future::join_all;
 
 use super::cached_image::{CachedImage, TAGS_MAX, last_use, was_pushed_here};

@@ -8,11 +8,10 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_meta::command::PULLS_MAX;
 use dockless_meta::{Command, Keeper, is_object_tag};
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_runtime::{Lru, timeout};
+use dockless_runtime::{Lru, async_trait, timeout};
 use futures_util::future::join;
 use serde::{Deserialize, Serialize};
 

@@ -9,11 +9,10 @@ use std::os::fd::BorrowedFd;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::digest::Hasher;
 use dockless_oci::{Algorithm, Digest, RepositoryName};
-use dockless_runtime::{Clock, timeout};
+use dockless_runtime::{Clock, async_trait, timeout};
 use dockless_store::{Blob, BlobRead, BlobStore, ChainList, Sent, StoreError, UploadId};
 use tokio::sync::watch;
 

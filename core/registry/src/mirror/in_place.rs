@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::Digest;
-use dockless_runtime::Clock;
+use dockless_runtime::{Clock, async_trait};
 use dockless_store::{Blob, BlobRead, StoreError};
 
 use super::lookup::LookupKey;

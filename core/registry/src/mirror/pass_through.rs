@@ -8,11 +8,10 @@ use std::os::fd::BorrowedFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::Digest;
 use dockless_oci::digest::Hasher;
-use dockless_runtime::BoxFuture;
+use dockless_runtime::{BoxFuture, async_trait};
 use dockless_store::{Blob, BlobRead, Sent, StoreError};
 use futures_util::{FutureExt as _, StreamExt as _};
 

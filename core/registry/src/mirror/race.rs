@@ -9,9 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::{Buf as _, Bytes};
-use dockless_runtime::{BoxFuture, timeout};
+use dockless_runtime::{BoxFuture, async_trait, timeout};
 use dockless_store::{BlobRead, VerifiedFile};
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::Mutex;

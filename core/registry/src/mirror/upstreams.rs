@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_runtime::async_trait;
 
 use super::Mirror;
 use super::tracked_source::TrackedSource;

@@ -127,7 +127,7 @@ mod tests {
     /// A blob with fewer bytes than its stated size.
     struct ShortBlob(Bytes);
 
-    #[async_trait::async_trait]
+    #[dockless_runtime::async_trait]
     impl dockless_store::BlobRead for ShortBlob {
         fn try_read(&self, _: u64, _: usize) -> Option<Result<Bytes, StoreError>> {
             None

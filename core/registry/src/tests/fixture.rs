@@ -4,13 +4,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_meta::{Applied, Command, Event, Ledger, LedgerError, LocalLedger, MemoryLedger, View};
 use dockless_oci::media_type::{OCI_CONFIG, OCI_LAYER_GZIP, OCI_MANIFEST};
 use dockless_oci::{Algorithm, Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::simulation::Simulation;
-use dockless_runtime::{Disk, MetricRegistry, Runtime};
+use dockless_runtime::{Disk, MetricRegistry, Runtime, async_trait};
 use dockless_store::{BlobStore, FilesystemStore, MemoryStore, UploadId, UploadStatus};
 use serde_json::json;
 use tokio::sync::watch;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_meta::{Member, NameChange, NodeId, Stamp};
 use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_runtime::async_trait;
 use dockless_runtime::disk::write_file_durable;
 use dockless_runtime::simulation::Simulation;
 

@@ -4,7 +4,6 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
 use object_store::azure::{AzureCredential, MicrosoftAzureBuilder};
 use object_store::client::{HttpClient, HttpConnector};
@@ -146,7 +145,7 @@ impl<T> fmt::Debug for Renewable<T> {
     }
 }
 
-#[async_trait]
+#[async_trait::async_trait]
 impl<T: Send + Sync> CredentialProvider for Renewable<T> {
     type Credential = T;
 

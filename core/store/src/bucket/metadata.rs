@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dockless_meta::{Ledger, snapshot};
 use dockless_runtime::disk::remove_tree;
-use dockless_runtime::{Job, OpenMode, Priority};
+use dockless_runtime::{BoxFuture, Job, OpenMode, Priority};
 use futures_util::TryStreamExt as _;
 use object_store::ObjectStore;
 use object_store::path::Path;
@@ -77,56 +77,60 @@ impl BucketStore {
     ///
     /// # Errors
     /// [`StoreError::DiskFull`], [`StoreError::Io`]: also if the prefix belongs to another registry.
-    pub async fn save_metadata(
-        &self,
-        ledger: &dyn Ledger,
-        scratch: &FilePath,
-        job: &Job,
-    ) -> Result<u64, StoreError> {
-        let inside = &self.inside;
-        let saved = list(&*inside.bucket, &inside.prefix).await?;
-        let view = ledger.view().map_err(of_ledger)?.for_job(job);
-        let (index, is_empty) = (view.index(), view.repositories(None, 1).map_err(of_ledger)?.is_empty());
-        // An empty node may be about to join a cluster, and must not claim the prefix.
-        if self.leaving || (is_empty && saved.is_empty()) {
-            return Ok(index);
-        }
-        let (writer, newest) = (self.writer().await?, saved.last().cloned());
-        let is_needless = match &newest {
-            Some(newest) if newest.writer == writer => newest.index >= index,
-            // A node that was started on a new disk must not hide the snapshots of the lost one.
-            _ => is_empty,
-        };
-        if is_needless {
-            return Ok(index);
-        }
-        let (runtime, time_ms) = (&inside.runtime, inside.runtime.clock.unix_ms());
-        let room =
-            runtime.budget.allocate(Priority::Push, newest.as_ref().map_or(0, |last| last.size)).await?;
-        let (disk, scratch) = (runtime.disk.clone(), scratch.to_owned());
-        let write = move || -> Result<_, StoreError> {
-            let written = snapshot::write(&disk, &scratch, time_ms, &view);
-            let file = disk.open(&snapshot::path_of(&scratch, index), OpenMode::Read);
-            // The open file stays readable, and a crash from here on leaves nothing.
-            remove_tree(&*disk, &scratch)?;
-            written.map_err(|error| StoreError::Io(error.to_string()))?;
-            let file = file?;
-            Ok((file.stat()?.size, file))
-        };
-        let (size, file) = runtime.blocking("write a snapshot", write).await??;
-        drop(room);
-        let number = newest.map_or(1, |newest| newest.number + 1);
-        let place =
-            Path::from(format!("{}/metadata/{number:010}-{time_ms}-{writer}-{index}{SUFFIX}", inside.prefix));
-        // Writing can take minutes, in which another node may have taken over.
-        self.writer().await?;
-        let content = Blob::new(size, Arc::new(UploadReader { runtime: runtime.clone(), file }));
-        inside.upload(&place, &content, &mut None).await?;
-        let new = Saved { number, index, time_ms, writer, size, place };
-        for old in expired(saved.into_iter().chain([new]).collect()) {
-            inside.remove(&old.place).await?;
-        }
-        Ok(index)
+    pub fn save_metadata<'a>(
+        &'a self,
+        ledger: &'a dyn Ledger,
+        scratch: &'a FilePath,
+        job: &'a Job,
+    ) -> BoxFuture<'a, Result<u64, StoreError>> {
+        Box::pin(async move {
+            let inside = &self.inside;
+            let saved = list(&*inside.bucket, &inside.prefix).await?;
+            let view = ledger.view().map_err(of_ledger)?.for_job(job);
+            let (index, is_empty) = (view.index(), view.repositories(None, 1).map_err(of_ledger)?.is_empty());
+            // An empty node may be about to join a cluster, and must not claim the prefix.
+            if self.leaving || (is_empty && saved.is_empty()) {
+                return Ok(index);
+            }
+            let (writer, newest) = (self.writer().await?, saved.last().cloned());
+            let is_needless = match &newest {
+                Some(newest) if newest.writer == writer => newest.index >= index,
+                // A node that was started on a new disk must not hide the snapshots of the lost one.
+                _ => is_empty,
+            };
+            if is_needless {
+                return Ok(index);
+            }
+            let (runtime, time_ms) = (&inside.runtime, inside.runtime.clock.unix_ms());
+            let room =
+                runtime.budget.allocate(Priority::Push, newest.as_ref().map_or(0, |last| last.size)).await?;
+            let (disk, scratch) = (runtime.disk.clone(), scratch.to_owned());
+            let write = move || -> Result<_, StoreError> {
+                let written = snapshot::write(&disk, &scratch, time_ms, &view);
+                let file = disk.open(&snapshot::path_of(&scratch, index), OpenMode::Read);
+                // The open file stays readable, and a crash from here on leaves nothing.
+                remove_tree(&*disk, &scratch)?;
+                written.map_err(|error| StoreError::Io(error.to_string()))?;
+                let file = file?;
+                Ok((file.stat()?.size, file))
+            };
+            let (size, file) = runtime.blocking("write a snapshot", write).await??;
+            drop(room);
+            let number = newest.map_or(1, |newest| newest.number + 1);
+            let place = Path::from(format!(
+                "{}/metadata/{number:010}-{time_ms}-{writer}-{index}{SUFFIX}",
+                inside.prefix
+            ));
+            // Writing can take minutes, in which another node may have taken over.
+            self.writer().await?;
+            let content = Blob::new(size, Arc::new(UploadReader { runtime: runtime.clone(), file }));
+            inside.upload(&place, &content, &mut None).await?;
+            let new = Saved { number, index, time_ms, writer, size, place };
+            for old in expired(saved.into_iter().chain([new]).collect()) {
+                inside.remove(&old.place).await?;
+            }
+            Ok(index)
+        })
     }
 
     /// The id under which this node owns the prefix now.

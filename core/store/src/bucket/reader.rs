@@ -6,8 +6,8 @@
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use dockless_runtime::async_trait;
 use futures_util::FutureExt as _;
 use futures_util::future::Shared;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};

@@ -6,7 +6,7 @@ use std::path::Path as FilePath;
 use dockless_meta::{Command, Ledger, LedgerError, LocalLedger, SharedChange, snapshot};
 use dockless_oci::digest::{Algorithm, Digest};
 use dockless_runtime::disk::{create_dir_durable, write_all_at};
-use dockless_runtime::{OpenMode, Runtime};
+use dockless_runtime::{BoxFuture, OpenMode, Runtime};
 use futures_util::future::try_join_all;
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use object_store::path::Path;
@@ -55,43 +55,46 @@ pub struct Recovered {
 /// # Errors
 /// [`StoreError::Io`], [`StoreError::DiskFull`]; [`StoreError::Unavailable`] if a node still runs on the prefix. The
 /// bucket is unchanged, and `directory` must not be used.
-pub async fn recover(
-    runtime: &Runtime,
-    settings: &BucketSettings,
+pub fn recover<'a>(
+    runtime: &'a Runtime,
+    settings: &'a BucketSettings,
     until_ms: Option<u64>,
-    directory: &FilePath,
-) -> Result<Recovered, StoreError> {
-    let connector = Connector::new(settings)?;
-    let (probe, bucket) = (connector.connect(RETRIED_AT_START)?, connector.connect(RETRIED_MAX)?);
-    let prefix = Path::from(settings.shared_prefix.as_deref().unwrap_or(&settings.prefix));
-    let mut saved = metadata::list(&*probe, &prefix).await.map_err(|error| settings.explain(error))?;
-    let count = saved.len();
-    saved.retain(|saved| until_ms.is_none_or(|until_ms| saved.time_ms <= until_ms));
-    let saved = saved.pop().ok_or_else(|| {
-        let which = if count == 0 { "no metadata" } else { "only newer metadata" };
-        StoreError::Io(format!("`{}` has {which} below `{prefix}/`", settings.bucket))
-    })?;
-    let running = Probe { bucket: &*bucket, prefix: &prefix };
-    let recovering = async {
-        running.ask(&*runtime.clock).await?;
-        download(runtime, &*bucket, &saved, directory).await?;
-        let ledger =
-            LocalLedger::open(runtime.clone(), directory.to_owned(), dockless_meta::Settings::default())
-                .await;
-        let ledger =
-            ledger.map_err(|error| StoreError::Io(format!("`{}` cannot be used: {error}", saved.place)))?;
-        let compared = compare(&*bucket, &prefix, settings.shared_prefix.is_some(), &*ledger, &saved).await;
-        ledger.stop().await.map_err(of_ledger)?;
-        // A node may have returned meanwhile.
-        running.check().await.and(compared)
-    };
-    let recovered = Box::pin(recovering).await;
-    running.end().await;
-    let recovered = recovered?;
-    match bucket.delete(&marker_in(&prefix)).await {
-        Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(recovered),
-        Err(error) => Err(failed(error)),
-    }
+    directory: &'a FilePath,
+) -> BoxFuture<'a, Result<Recovered, StoreError>> {
+    Box::pin(async move {
+        let connector = Connector::new(settings)?;
+        let (probe, bucket) = (connector.connect(RETRIED_AT_START)?, connector.connect(RETRIED_MAX)?);
+        let prefix = Path::from(settings.shared_prefix.as_deref().unwrap_or(&settings.prefix));
+        let mut saved = metadata::list(&*probe, &prefix).await.map_err(|error| settings.explain(error))?;
+        let count = saved.len();
+        saved.retain(|saved| until_ms.is_none_or(|until_ms| saved.time_ms <= until_ms));
+        let saved = saved.pop().ok_or_else(|| {
+            let which = if count == 0 { "no metadata" } else { "only newer metadata" };
+            StoreError::Io(format!("`{}` has {which} below `{prefix}/`", settings.bucket))
+        })?;
+        let running = Probe { bucket: &*bucket, prefix: &prefix };
+        let recovering = async {
+            running.ask(&*runtime.clock).await?;
+            download(runtime, &*bucket, &saved, directory).await?;
+            let ledger =
+                LocalLedger::open(runtime.clone(), directory.to_owned(), dockless_meta::Settings::default())
+                    .await;
+            let ledger = ledger
+                .map_err(|error| StoreError::Io(format!("`{}` cannot be used: {error}", saved.place)))?;
+            let compared =
+                compare(&*bucket, &prefix, settings.shared_prefix.is_some(), &*ledger, &saved).await;
+            ledger.stop().await.map_err(of_ledger)?;
+            // A node may have returned meanwhile.
+            running.check().await.and(compared)
+        };
+        let recovered = Box::pin(recovering).await;
+        running.end().await;
+        let recovered = recovered?;
+        match bucket.delete(&marker_in(&prefix)).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(recovered),
+            Err(error) => Err(failed(error)),
+        }
+    })
 }
 
 async fn download(

@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_runtime::simulation::{Random, SimDisk};
-use dockless_runtime::{BoxFuture, Disk as _, Runtime, ShutdownTrigger, Spawn, shutdown, timeout};
+use dockless_runtime::{
+    BoxFuture, Disk as _, Runtime, ShutdownTrigger, Spawn, async_trait, shutdown, timeout,
+};
 use tokio::sync::watch;
 
 use crate::{ChunkId, Engine, Error, Outcome, Replicas, Settings, VolumeName, lock};

@@ -12,13 +12,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_meta::conformance::sample;
 use dockless_meta::event::EVENTS_PAGE_MAX;
 use dockless_meta::{Event, Ledger as _, Replica, Settings};
 use dockless_runtime::disk::create_dir_durable;
 use dockless_runtime::simulation::{Random, SimDisk, SimEntropy};
-use dockless_runtime::{BoxFuture, Disk as _, Runtime, Spawn, timeout};
+use dockless_runtime::{BoxFuture, Disk as _, Runtime, Spawn, async_trait, timeout};
 use dockless_transport::{PeerStream, Secret};
 use futures_util::future::{AbortHandle, abortable, join_all};
 use futures_util::stream::{self, StreamExt as _};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use dockless_runtime::async_trait;
 use dockless_volume::{
     AccessClass, Device, Engine, Error, HolderService, NewVolume, VolumeName, Volumes as _,
 };

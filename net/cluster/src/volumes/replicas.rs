@@ -5,10 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::Digest;
-use dockless_runtime::timeout;
+use dockless_runtime::{async_trait, timeout};
 use dockless_volume::{ChunkId, Error, Outcome, Replicas, VolumeName};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};

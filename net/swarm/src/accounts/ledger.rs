@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use dockless_meta::record::check_limits;
 use dockless_meta::{AccountChange, Applied, Command, Event, Ledger, LedgerError, Rejection, View};
 use dockless_oci::RepositoryName;
 use dockless_registry::access::merge;
+use dockless_runtime::async_trait;
 use tokio::sync::watch;
 
 use super::store::{row, unavailable};

@@ -5,12 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::ArrivingFile;
-use dockless_runtime::{Priority, timeout};
+use dockless_runtime::{Priority, async_trait, timeout};
 use dockless_store::{BlobRead, READ_BYTES_MAX, StoreError, VerifiedFile, piece_bytes};
 use dockless_transport::Member;
 use tokio::sync::watch;

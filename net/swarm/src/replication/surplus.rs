@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_overlay::Purpose;
 use dockless_overlay::spread::Parts;
 use dockless_registry::ReplicaHolders;
-use dockless_runtime::{BoxFuture, timeout};
+use dockless_runtime::{BoxFuture, async_trait, timeout};
 use futures_util::future::try_join_all;
 
 use super::Replication;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::{BlobLink, Freshness, ListOf, Names, NamesError};
+use dockless_runtime::async_trait;
 
 use super::Swarm;
 

@@ -30,7 +30,7 @@ pub(super) struct AgentRole {
 
 impl dockless_admin::AgentState for AgentRole {
     fn needs_login(&self) -> dockless_runtime::BoxFuture<'_, bool> {
-        Box::pin(self.agent.needs_login())
+        self.agent.needs_login()
     }
 }
 
@@ -65,9 +65,8 @@ impl Handler {
         let namespace = query.get("ns").and_then(head::namespace);
         let mut call = self.call(query, parts, Caller::reader(), origin, body);
         call.realm = challenge::realm(self.settings.public_url.as_deref(), origin);
-        let mut response = Box::pin(role.agent.answer(&mut call, &parts.uri, path))
-            .await
-            .unwrap_or_else(ApiError::into_response);
+        let mut response =
+            role.agent.answer(&mut call, &parts.uri, path).await.unwrap_or_else(ApiError::into_response);
         // The client may still be sending a body that the cluster has refused.
         if !response.status().is_success() && call.body.received() > 0 && parts.version < Version::HTTP_2 {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));

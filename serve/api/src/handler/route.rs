@@ -173,7 +173,7 @@ impl Handler {
             Endpoint::Manifest { repository, reference }
                 if self.settings.protocols.docker_v1 && legacy::is_schema1(&call) =>
             {
-                Box::pin(legacy::answer_schema1(&self.legacy, &mut call, repository, reference)).await?
+                legacy::answer_schema1(&self.legacy, &mut call, repository, reference).await?
             }
             _ => v2::answer(&mut call, &endpoint).await?,
         };

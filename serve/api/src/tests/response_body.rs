@@ -4,10 +4,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_common::body::response::{BlobPart, ResponseBody};
 use dockless_common::connection::activity::Activity;
+use dockless_runtime::async_trait;
 use dockless_store::{Blob, BlobRead, READ_BYTES_FIRST, StoreError};
 use http_body::Body as _;
 

@@ -8,7 +8,7 @@ use dockless_common::reply;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::access::Action;
 use dockless_registry::{ClientInfo, Error, LayoutFile as File, RequestContext};
-use dockless_runtime::Lru;
+use dockless_runtime::{BoxFuture, Lru};
 use http::{Method, StatusCode, header};
 
 use super::{Answer, OPEN, PREFIX, is_private};
@@ -49,62 +49,69 @@ impl Subject {
 }
 
 /// `GET /v2/<name>/blobs/<digest>/torrent` and `/v2/<name>/manifests/<reference>/torrent`
-pub async fn answer(legacy: &Legacy, call: &Call<'_>, address: &Address, subject: &Subject) -> Answer {
-    if *call.method != Method::GET && *call.method != Method::HEAD {
-        return Err(ApiError::wrong_method("GET, HEAD"));
-    }
-    let repository = subject.repository();
-    call.require(repository, Action::Pull)?;
-    let link = if call.access.required() {
-        let link = call.access.issue_link(&call.caller, repository);
-        link.ok_or_else(|| {
-            malformed("a torrent file needs a login with user and password, as `curl -u` does it")
-        })?
-    } else {
-        OPEN.to_owned()
-    };
-    let context = call.context(repository);
-    let (digest, files) = match subject {
-        Subject::Blob(_, digest) => {
-            let digest = Digest::parse(digest).map_err(|error| ApiError::digest(digest, error))?;
-            let size = call.registry.blob_size(&context, &digest).await?;
-            call.gate().admit_blob(&context, &digest).await?;
-            (digest.clone(), vec![(None, File::Blob(digest, size))])
+pub fn answer<'a>(
+    legacy: &'a Legacy,
+    call: &'a Call<'_>,
+    address: &'a Address,
+    subject: &'a Subject,
+) -> BoxFuture<'a, Answer> {
+    Box::pin(async move {
+        if *call.method != Method::GET && *call.method != Method::HEAD {
+            return Err(ApiError::wrong_method("GET, HEAD"));
         }
-        Subject::Image(_, reference) => {
-            let reference = Reference::parse(reference).map_err(|_| Error::ManifestUnknown)?;
-            let manifest = call.gate().manifest(&context, &reference, ClientInfo::default()).await?.0;
-            let digest = manifest.digest.clone();
-            let files = call.gate().layout(&context, manifest).await?;
-            (digest, files.into_iter().map(|(path, file)| (Some(path), file)).collect())
+        let repository = subject.repository();
+        call.require(repository, Action::Pull)?;
+        let link = if call.access.required() {
+            let link = call.access.issue_link(&call.caller, repository);
+            link.ok_or_else(|| {
+                malformed("a torrent file needs a login with user and password, as `curl -u` does it")
+            })?
+        } else {
+            OPEN.to_owned()
+        };
+        let context = call.context(repository);
+        let (digest, files) = match subject {
+            Subject::Blob(_, digest) => {
+                let digest = Digest::parse(digest).map_err(|error| ApiError::digest(digest, error))?;
+                let size = call.registry.blob_size(&context, &digest).await?;
+                call.gate().admit_blob(&context, &digest).await?;
+                (digest.clone(), vec![(None, File::Blob(digest, size))])
+            }
+            Subject::Image(_, reference) => {
+                let reference = Reference::parse(reference).map_err(|_| Error::ManifestUnknown)?;
+                let manifest = call.gate().manifest(&context, &reference, ClientInfo::default()).await?.0;
+                let digest = manifest.digest.clone();
+                let files = call.gate().layout(&context, manifest).await?;
+                (digest, files.into_iter().map(|(path, file)| (Some(path), file)).collect())
+            }
+        };
+        if digest.algorithm() != dockless_oci::Algorithm::Sha256 {
+            return Err(malformed("torrent files are made only for content with a SHA-256 digest"));
         }
-    };
-    if digest.algorithm() != dockless_oci::Algorithm::Sha256 {
-        return Err(malformed("torrent files are made only for content with a SHA-256 digest"));
-    }
-    let pieces = hash(legacy, call, &context, &digest, &files).await?;
-    let name = format!("sha256-{}", digest.hex());
-    let (content, seed) = match subject {
-        Subject::Blob(..) => (Content::File(files[0].1.size()), format!("blobs/{name}")),
-        Subject::Image(..) => {
-            let parts = |path: &Option<String>| {
-                path.iter().flat_map(|path| path.split('/')).map(str::to_owned).collect()
-            };
-            let files = files.iter().map(|(path, file)| (parts(path), file.size())).collect();
-            // Clients add the name of the directory and the path of each file.
-            (Content::Directory(files), format!("images/{name}/"))
-        }
-    };
-    let private = is_private(call.access, repository).await;
-    let torrent = Torrent { name: name.clone(), content, pieces: pieces.to_vec(), private };
-    let url = |rest: &str| address.url(&format!("{PREFIX}{link}/{repository}/{rest}"));
-    let file = torrent.encode(&url("announce"), &url(&seed));
-    let mut response = reply::content(StatusCode::OK, TORRENT, file.into());
-    let headers = response.headers_mut();
-    reply::set(headers, header::CONTENT_DISPOSITION, &format!("attachment; filename=\"{name}.torrent\""));
-    // The links in it are for one user.
-    reply::set(headers, header::CACHE_CONTROL, "no-store");
-    Ok(response)
+        let pieces = hash(legacy, call, &context, &digest, &files).await?;
+        let name = format!("sha256-{}", digest.hex());
+        let (content, seed) = match subject {
+            Subject::Blob(..) => (Content::File(files[0].1.size()), format!("blobs/{name}")),
+            Subject::Image(..) => {
+                let parts = |path: &Option<String>| {
+                    path.iter().flat_map(|path| path.split('/')).map(str::to_owned).collect()
+                };
+                let files = files.iter().map(|(path, file)| (parts(path), file.size())).collect();
+                // Clients add the name of the directory and the path of each file.
+                (Content::Directory(files), format!("images/{name}/"))
+            }
+        };
+        let private = is_private(call.access, repository).await;
+        let torrent = Torrent { name: name.clone(), content, pieces: pieces.to_vec(), private };
+        let url = |rest: &str| address.url(&format!("{PREFIX}{link}/{repository}/{rest}"));
+        let file = torrent.encode(&url("announce"), &url(&seed));
+        let mut response = reply::content(StatusCode::OK, TORRENT, file.into());
+        let headers = response.headers_mut();
+        reply::set(headers, header::CONTENT_DISPOSITION, &format!("attachment; filename=\"{name}.torrent\""));
+        // The links in it are for one user.
+        reply::set(headers, header::CACHE_CONTROL, "no-store");
+        Ok(response)
+    })
 }
 
 /// Hashes the pieces of all files, as if they were one.

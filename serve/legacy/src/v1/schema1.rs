@@ -8,7 +8,7 @@ use dockless_oci::media_type::{DOCKER_SCHEMA1, DOCKER_SCHEMA1_SIGNED};
 use dockless_oci::{Descriptor, Digest, ErrorCode, Reference, RepositoryName, Tag};
 use dockless_registry::access::Action;
 use dockless_registry::{Error, RequestContext};
-use dockless_runtime::Lru;
+use dockless_runtime::{BoxFuture, Lru};
 use http::{HeaderValue, Method, StatusCode, header};
 
 use super::chains::{self, PLATFORM, Tagged};
@@ -63,17 +63,19 @@ fn docker_minor(call: &Call<'_>) -> Option<u32> {
 }
 
 /// Answers a request for which [`is_schema1`] holds.
-pub async fn answer(
-    legacy: &Legacy,
-    call: &mut Call<'_>,
-    repository: &RepositoryName,
-    reference: &str,
-) -> Answer {
-    if *call.method == Method::PUT {
-        put(legacy, call, repository, reference).await
-    } else {
-        get(legacy, call, repository, reference).await
-    }
+pub fn answer<'a>(
+    legacy: &'a Legacy,
+    call: &'a mut Call<'_>,
+    repository: &'a RepositoryName,
+    reference: &'a str,
+) -> BoxFuture<'a, Answer> {
+    Box::pin(async move {
+        if *call.method == Method::PUT {
+            put(legacy, call, repository, reference).await
+        } else {
+            get(legacy, call, repository, reference).await
+        }
+    })
 }
 
 async fn get(legacy: &Legacy, call: &Call<'_>, repository: &RepositoryName, reference: &str) -> Answer {

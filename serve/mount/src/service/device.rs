@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use dockless_fuse::{Attributes, Errno, Filesystem, Options, ROOT_INODE, Request};
 use dockless_oci::Digest;
 use dockless_registry::LazyImage;
 use dockless_registry::index::{Tree, erofs};
-use dockless_runtime::Runtime;
+use dockless_runtime::{Runtime, async_trait};
 use serde::{Deserialize, Serialize};
 
 use super::files::{OPTIONS, fail_probe, read_failed};

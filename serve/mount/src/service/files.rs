@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_fuse::{
-    Attributes, DirectoryEntries, Errno, Filesystem, Options, ROOT_INODE, Request, operation,
+    Attributes, DirectoryEntries, Errno, ExtendedAttribute, Filesystem, Options, ROOT_INODE, Request,
+    operation,
 };
 use dockless_registry::LazyImage;
 use dockless_registry::index::{Content, Inode, InodeId, Tree};
+use dockless_runtime::async_trait;
 
 pub(super) const OPTIONS: Options = Options { writable: false, immutable: true, direct_io: false };
 
@@ -77,7 +78,7 @@ impl Filesystem for Files {
         Ok(Bytes::copy_from_slice(target))
     }
 
-    async fn extended_attributes(&self, inode: u64) -> Result<Vec<(Vec<u8>, Vec<u8>)>, Errno> {
+    async fn extended_attributes(&self, inode: u64) -> Result<Vec<ExtendedAttribute>, Errno> {
         Ok(self
             .inode(inode)?
             .attributes

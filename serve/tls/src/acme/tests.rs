@@ -4,10 +4,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_registry::access::{RowChange, RowError, Rows};
-use dockless_runtime::Clock as _;
 use dockless_runtime::simulation::Simulation;
+use dockless_runtime::{Clock as _, async_trait};
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
 use super::domain::Claim;

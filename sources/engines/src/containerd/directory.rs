@@ -10,13 +10,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_layers::blocking::{BlockingError, BlockingLimits, BlockingPool, LOOK_TIME_MAX};
 use dockless_layers::file::EngineFile;
 use dockless_oci::Digest;
 use dockless_registry::{Blob, SourceError};
 use dockless_runtime::disk::{ForeignFile, ForeignRoot};
-use dockless_runtime::{Runtime, Stat};
+use dockless_runtime::{Runtime, Stat, async_trait};
 
 use super::super::blobs::EngineBlobs;
 use super::grpc::CallError;

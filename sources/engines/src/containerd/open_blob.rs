@@ -8,14 +8,13 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_layers::blocking::{BlockingError, BlockingPool};
 use dockless_oci::Digest;
 use dockless_oci::digest::Hasher;
 use dockless_registry::StoreError;
 use dockless_runtime::disk::ForeignFile;
-use dockless_runtime::{Lru, Stat};
+use dockless_runtime::{Lru, Stat, async_trait};
 use dockless_store::{BlobRead, READ_BYTES_MAX};
 
 use super::read_bytes::{ReadBytes, ReaderProgress};

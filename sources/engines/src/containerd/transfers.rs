@@ -5,12 +5,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use dockless_oci::Digest;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_registry::{Blob, SourceError};
-use dockless_runtime::{BoxFuture, Runtime, SingleFlight, timeout};
+use dockless_runtime::{BoxFuture, Runtime, SingleFlight, async_trait, timeout};
 use futures_util::future::{FutureExt as _, Shared};
 use tokio::sync::Semaphore;
 

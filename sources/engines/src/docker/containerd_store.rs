@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_oci::Digest;
 use dockless_registry::{Blob, Manifest, SourceError};
+use dockless_runtime::async_trait;
 
 use super::super::driver::{Driver, EngineTraits, Image};
 use super::super::exports::{ExportRequest, ExportedBlobs};

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::Digest;
 use dockless_registry::{Blob, SourceError};
+use dockless_runtime::async_trait;
 use dockless_store::{BlobRead, StoreError};
 use tokio::sync::OnceCell;
 

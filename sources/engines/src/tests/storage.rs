@@ -4,11 +4,11 @@
 use std::fs;
 use std::io::Write as _;
 
-use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use dockless_layers::LayerLocation;
 use dockless_layers::file::EngineFile;
+use dockless_runtime::async_trait;
 use dockless_store::{BlobRead, StoreError};
 use flate2::Compression;
 use flate2::write::GzEncoder;

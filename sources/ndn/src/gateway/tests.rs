@@ -69,7 +69,7 @@ impl Registry {
 /// Serves other bytes than those of the digest.
 struct Liar(Bytes);
 
-#[async_trait::async_trait]
+#[dockless_runtime::async_trait]
 impl BlobParts for Liar {
     async fn part(
         &self,

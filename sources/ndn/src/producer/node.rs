@@ -4,12 +4,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 use crate::protocol::blob::BlobName;
-use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use dockless_oci::digest::Algorithm;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::{BlobBody, BlobContent, Caller, ClientInfo, Error, Registry, RequestContext};
-use dockless_runtime::{Lru, Runtime};
+use dockless_runtime::{Lru, Runtime, async_trait};
 
 use super::{BlobParts, Part, PartError};
 

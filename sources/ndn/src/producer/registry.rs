@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use crate::protocol::blob::BlobName;
-use async_trait::async_trait;
 use dockless_oci::Digest;
 use dockless_oci::digest::Algorithm;
+use dockless_runtime::async_trait;
 use dockless_upstream::PublicBlobs;
 
 use super::{BlobParts, Part, PartError};

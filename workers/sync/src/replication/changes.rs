@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dockless_meta::{ImageChange, LedgerError, Origin, View};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::jobs::{JobError, JobHandler, JobRequest, Topology, Workers};
 use dockless_registry::{Error, signature_subject};
-use dockless_runtime::timeout;
+use dockless_runtime::{async_trait, timeout};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

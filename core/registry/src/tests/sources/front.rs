@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_runtime::Runtime;
 use dockless_runtime::simulation::Simulation;
+use dockless_runtime::{Runtime, async_trait};
 use dockless_store::Blob;
 
 use super::fixture::{check_nothing_is_left, faulty, memory, offers};

@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::Reference;
-use dockless_runtime::{Clock, Runtime};
+use dockless_runtime::{Clock, Runtime, async_trait};
 use dockless_store::{Blob, BlobRead, StoreError};
 use futures_util::future::join_all;
 

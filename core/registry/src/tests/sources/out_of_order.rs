@@ -5,13 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::digest::Sha256State;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::disk::{create_dir_durable, write_file_durable};
 use dockless_runtime::simulation::Simulation;
-use dockless_runtime::{Clock, Runtime};
+use dockless_runtime::{Clock, Runtime, async_trait};
 use dockless_store::{BlobRead, ChainList, StoreError, VerifiedFile, piece_bytes};
 use futures_util::{StreamExt as _, stream};
 

@@ -5,11 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::simulation::Simulation;
-use dockless_runtime::{Clock, Runtime};
+use dockless_runtime::{Clock, Runtime, async_trait};
 use futures_util::{StreamExt as _, stream};
 
 use super::fixture::{check_nothing_is_left, get_blob, is_stored, layer, memory};

@@ -4,10 +4,9 @@ use std::io;
 use std::os::fd::BorrowedFd;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 
-use dockless_runtime::Stat;
+use dockless_runtime::{Stat, async_trait};
 
 use super::files::BlobFiles;
 use super::open_file::{OpenFile, ReadResult, Verification};

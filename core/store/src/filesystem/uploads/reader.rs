@@ -4,10 +4,9 @@ use std::io;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_runtime::disk::read_exact_at;
-use dockless_runtime::{DiskFile, Runtime};
+use dockless_runtime::{DiskFile, Runtime, async_trait};
 
 use crate::blob::{BlobRead, Sent};
 use crate::error::StoreError;

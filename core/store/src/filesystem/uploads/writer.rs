@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
+use dockless_runtime::async_trait;
 use tokio::sync::oneshot;
 
 use super::session::Session;

@@ -1,9 +1,9 @@
 //! Bodies of requests and responses: `100-continue`, early errors, slow readers, and damaged blobs.
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_common::body::response::{BlobPart, ResponseBody};
 use dockless_oci::Digest;
+use dockless_runtime::async_trait;
 use dockless_store::{Blob, BlobRead, StoreError};
 use http_body_util::BodyExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -7,13 +7,13 @@ use std::os::fd::BorrowedFd;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 
-use async_trait::async_trait;
 use bytes::{Buf as _, Bytes};
 use dockless_common::body::blob::ServedBlob;
 use dockless_common::body::sendfile::{
     FileRange, Placeholder, SENDFILE_BYTES_MAX, SENDFILE_BYTES_MIN, SendfileSlot,
 };
 use dockless_oci::Digest;
+use dockless_runtime::async_trait;
 use dockless_store::{Blob, BlobRead, READ_BYTES_FIRST, READ_BYTES_MAX, Sent, StoreError};
 use tokio::io::{AsyncReadExt as _, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};

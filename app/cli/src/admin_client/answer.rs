@@ -1,0 +1,92 @@
+//! Responses as the node sent them, and reading lists page by page.
+
+use std::ops::Deref;
+
+use dockless_config::failure::Failure;
+use dockless_oci::RepositoryName;
+use dockless_rest::repositories::{NodeUsage, Repositories, RepositoryRow, TagRow, Tags, Totals};
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
+
+use super::AdminClient;
+
+/// The number of items in a page.
+const PAGE_ITEMS: usize = 1000;
+
+/// A response that is serialised as the node sent it. So `--json` neither drops the fields of a later release, nor
+/// invents those that an earlier one lacks.
+pub(crate) struct Received<T> {
+    response: T,
+    json: Value,
+}
+
+impl<T> Deref for Received<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.response
+    }
+}
+
+impl<'de, T: DeserializeOwned> Deserialize<'de> for Received<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let json = Value::deserialize(deserializer)?;
+        Ok(Self { response: T::deserialize(&json).map_err(D::Error::custom)?, json })
+    }
+}
+
+impl<T> Serialize for Received<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.json.serialize(serializer)
+    }
+}
+
+/// Names and tags need no escaping in URLs.
+impl AdminClient {
+    /// All repositories, sorted by name.
+    pub(crate) async fn repositories(&mut self) -> Result<Vec<RepositoryRow>, Failure> {
+        let (mut all, mut after) = (Vec::new(), String::new());
+        loop {
+            let page: Repositories = self.get(&format!("repositories?n={PAGE_ITEMS}&after={after}")).await?;
+            all.extend(page.repositories);
+            match page.next {
+                Some(next) => after = next,
+                None => return Ok(all),
+            }
+        }
+    }
+
+    /// All tags of a repository, sorted by name.
+    pub(crate) async fn tags(&mut self, repository: &RepositoryName) -> Result<Vec<TagRow>, Failure> {
+        self.tags_by(repository, "sort=name").await
+    }
+
+    /// The tags of a repository that a query selects and sorts.
+    pub(crate) async fn tags_by(
+        &mut self,
+        repository: &RepositoryName,
+        query: &str,
+    ) -> Result<Vec<TagRow>, Failure> {
+        let (mut all, mut after) = (Vec::new(), String::new());
+        loop {
+            let path = format!("repositories/{repository}/tags?{query}&n={PAGE_ITEMS}&after={after}");
+            let page: Tags = self.get(&path).await?;
+            all.extend(page.tags);
+            match page.next {
+                Some(next) => after = next,
+                None => return Ok(all),
+            }
+        }
+    }
+
+    /// The contents of a repository.
+    pub(crate) async fn usage(&mut self, repository: &RepositoryName) -> Result<RepositoryRow, Failure> {
+        self.get(&format!("usage?repository={repository}")).await
+    }
+
+    /// The contents of the node; `None` if this user may not see them.
+    pub(crate) async fn totals(&mut self) -> Result<Option<Totals>, Failure> {
+        Ok(self.get_optional::<NodeUsage>("usage").await?.map(|usage| usage.totals))
+    }
+}

@@ -1,0 +1,146 @@
+//! Connects to a node on another machine, with the logins and certificates of this user.
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use dockless_config::failure::{Failure, InvalidArgument};
+use dockless_runtime::Runtime;
+use dockless_upstream::Credentials;
+use http::{HeaderMap, HeaderValue, header};
+use rustls::pki_types::ServerName;
+use tokio_rustls::TlsConnector;
+
+use super::{AdminClient, unreachable};
+use crate::logins::ClientFiles;
+use crate::trust::host::Host;
+
+/// The time limit for connecting, including the TLS handshake. Short, because a user waits for it.
+const CONNECT_MAX: Duration = Duration::from_secs(10);
+
+/// The address of a node on another machine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Remote {
+    host: Host,
+    /// Whether to use TLS. Nodes accept plain HTTP from their own machine.
+    tls: bool,
+}
+
+impl Remote {
+    /// `HOST:PORT`.
+    pub(crate) fn address(&self) -> String {
+        self.host.to_string()
+    }
+}
+
+impl FromStr for Remote {
+    type Err = InvalidArgument;
+
+    fn from_str(text: &str) -> Result<Self, InvalidArgument> {
+        if let Some(host) = text.strip_prefix("http://") {
+            let host =
+                Host::parse(host, 80).ok_or_else(|| InvalidArgument::new(text, "HOST or HOST:PORT"))?;
+            return Ok(Self { host, tls: false });
+        }
+        let host: Host = text.parse()?;
+        Ok(Self { tls: text.starts_with("https://") || !host.is_loopback(), host })
+    }
+}
+
+impl fmt::Display for Remote {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}", if self.tls { "https" } else { "http" }, self.host)
+    }
+}
+
+/// The authority that `dockless trust` installed for the host of an `https` URL.
+pub(crate) fn installed_authority(url: &str) -> Result<Option<Vec<u8>>, Failure> {
+    let url = url.parse::<http::Uri>().ok().filter(|url| url.scheme_str() == Some("https"));
+    let host = url.and_then(|url| format!("{}:{}", url.host()?, url.port_u16().unwrap_or(443)).parse().ok());
+    let files = ClientFiles::find()?;
+    Ok(host.and_then(|host: Host| files.authorities(&host.names().collect::<Vec<_>>())))
+}
+
+impl AdminClient {
+    /// Connects to a node on another machine.
+    ///
+    /// # Errors
+    /// `Unreachable` if it does not answer or its certificate is not trusted.
+    pub(crate) async fn connect_remote(remote: &Remote) -> Result<Self, Failure> {
+        let runtime = Runtime::real();
+        let files = ClientFiles::find()?;
+        let place = remote.to_string();
+        let mut headers = HeaderMap::new();
+        let host = HeaderValue::from_str(&remote.host.to_string());
+        headers.insert(header::HOST, host.map_err(|error| Failure::usage(error.to_string()))?);
+        if let Some(login) = login(remote, &files) {
+            headers.insert(header::AUTHORIZATION, login);
+        }
+        let connect = async {
+            let stream = dockless_http::connect(&place).await;
+            let stream = stream.map_err(|error| unreachable(&place, &error.to_string()))?;
+            if !remote.tls {
+                return Self::over(runtime.clone(), stream, place.clone(), "/api/v1", headers).await;
+            }
+            let stream = connector(remote, &files)?.connect(server_name(remote)?, stream).await;
+            let stream = stream.map_err(|error| {
+                unreachable(&place, &error.to_string())
+                    .hint(format!("if its certificate is not trusted here: dockless trust {}", remote.host))
+            })?;
+            Self::over(runtime.clone(), stream, place.clone(), "/api/v1", headers).await
+        };
+        dockless_runtime::timeout(&*runtime.clock, CONNECT_MAX, connect)
+            .await
+            .map_err(|_| unreachable(&place, &format!("no answer within {} s", CONNECT_MAX.as_secs())))?
+    }
+}
+
+fn server_name(remote: &Remote) -> Result<ServerName<'static>, Failure> {
+    let name = remote.host.name().to_owned();
+    ServerName::try_from(name).map_err(|error| Failure::usage(format!("`{}`: {error}", remote.host)))
+}
+
+/// Trusts the authorities of this machine, and those that `dockless trust` installed for this host.
+fn connector(remote: &Remote, files: &ClientFiles) -> Result<TlsConnector, Failure> {
+    let names: Vec<String> = remote.host.names().collect();
+    let pem = files.authorities(&names);
+    let trusted = dockless_http::also_trusting(pem.as_deref(), None)
+        .map_err(|error| Failure::failed(error.to_string()))?;
+    Ok(TlsConnector::from(Arc::new(trusted)))
+}
+
+/// The login that applies to the whole host.
+fn login(remote: &Remote, files: &ClientFiles) -> Option<HeaderValue> {
+    let address = format!("node=https://{}", remote.host).parse().ok()?;
+    let (username, password) =
+        files.accounts(&address).into_iter().find_map(|account| match account.credentials {
+            Credentials::Password { username, password } if account.path.is_empty() => {
+                Some((username, password))
+            }
+            _ => None,
+        })?;
+    let login = STANDARD.encode(format!("{username}:{password}"));
+    let mut value = HeaderValue::from_str(&format!("Basic {login}")).ok()?;
+    value.set_sensitive(true);
+    Some(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_determines_the_scheme() {
+        let read = |text: &str| text.parse::<Remote>().map(|remote| remote.to_string());
+        assert_eq!(read("registry.lan").unwrap(), "https://registry.lan:5000");
+        assert_eq!(read("registry.lan:443").unwrap(), "https://registry.lan:443");
+        assert_eq!(read("http://registry.lan").unwrap(), "http://registry.lan:80");
+        assert_eq!(read("127.0.0.1:5001").unwrap(), "http://127.0.0.1:5001");
+        assert_eq!(read("https://localhost").unwrap(), "https://localhost:443");
+        assert_eq!(read("[::1]:5000").unwrap(), "http://[::1]:5000");
+        assert!(read("registry.lan/team").is_err());
+    }
+}

@@ -1,0 +1,129 @@
+//! `dockless config`: checks the configuration and shows the settings in force.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use dockless_config::failure::Failure;
+use dockless_config::{self as config, Settings};
+use dockless_rest::settings::StoredSettings;
+use toml::{Table, Value};
+use toml_edit::{DocumentMut, Item};
+
+use super::admin_client::AdminClient;
+use crate::output;
+
+/// `dockless config`.
+#[derive(Args)]
+#[command(after_help = "\
+Reads the configuration as `dockless serve` would, from the file and the environment,
+and says where each value comes from. Errors are reported with exit code 2.
+If the node runs, the settings in its ledger follow as comments.")]
+pub(crate) struct CheckConfig {
+    /// The configuration file (also DOCKLESS_CONFIG)
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// The data directory of the running node, if the configuration names none
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// Show also the settings that have their default values
+    #[arg(long)]
+    all: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl CheckConfig {
+    /// Prints the settings as TOML. Secrets are not shown.
+    pub(crate) async fn run(&self) -> Result<(), Failure> {
+        let (settings, environment) = super::load(self.config.clone(), Table::new())?;
+        settings.http().check().map_err(|error| Failure::usage(error.to_string()))?;
+        settings.trust.rules(&dockless_runtime::disk::RealDisk)?;
+        let unprintable =
+            |error: &dyn std::fmt::Display| Failure::failed(format!("the settings cannot be shown: {error}"));
+        let mut table = Table::try_from(&settings).map_err(|error| unprintable(&error))?;
+        let defaults = Table::try_from(Settings::default()).map_err(|error| unprintable(&error))?;
+        let given = changed(table.clone(), &defaults);
+        if !self.all {
+            table = given.clone();
+        }
+        if self.json {
+            return output::json(&table);
+        }
+        if table.is_empty() {
+            output::line("# Every setting has its default value; `dockless config --all` shows them.")?;
+        }
+        let text = toml::to_string(&table).map_err(|error| unprintable(&error))?;
+        let mut document = text.parse::<DocumentMut>().map_err(|error| unprintable(&error))?;
+        let variables = config::keys_in_environment(&environment)?;
+        name_origins(document.as_table_mut(), Some(&given), Some(&variables));
+        output::text(&document.to_string())?;
+        match self.data.clone().or_else(|| super::data_directory(&settings, &environment).ok()) {
+            Some(data) => show_ledger(&data).await,
+            None => Ok(()),
+        }
+    }
+}
+
+/// Adds a comment to each value. `given` has those that are no defaults, `variables` those of the environment.
+fn name_origins(table: &mut toml_edit::Table, given: Option<&Table>, variables: Option<&Table>) {
+    for (key, item) in table.iter_mut() {
+        let [given, variable] = [given, variables].map(|table| table.and_then(|table| table.get(key.get())));
+        let origin = match (variable, given) {
+            (Some(_), _) => " # environment",
+            (None, Some(_)) => " # file",
+            (None, None) => " # default",
+        };
+        match item {
+            Item::Table(inner) => {
+                name_origins(inner, given.and_then(Value::as_table), variable.and_then(Value::as_table))
+            }
+            Item::ArrayOfTables(entries) => {
+                entries.iter_mut().for_each(|entry| entry.decor_mut().set_suffix(origin))
+            }
+            Item::Value(value) => value.decor_mut().set_suffix(origin),
+            Item::None => {}
+        }
+    }
+}
+
+/// Prints the settings in the ledger of a running node as comments, so that the output stays a configuration file.
+async fn show_ledger(data: &Path) -> Result<(), Failure> {
+    let stored: Result<Option<StoredSettings>, Failure> =
+        async { AdminClient::connect(data).await?.get_optional("settings").await }.await;
+    match stored {
+        Ok(Some(stored)) if stored.text.lines().count() > 1 => {
+            output::line("\n# From the ledger (`dockless settings`); these apply too:")?;
+            stored.text.lines().skip(1).try_for_each(|line| output::line(format!("# {line}").trim_end()))
+        }
+        Ok(_) => Ok(()),
+        Err(failure) => {
+            output::note(&format!("note: settings in the ledger are not shown: {}", failure.message));
+            Ok(())
+        }
+    }
+}
+
+/// The values that differ from their defaults.
+fn changed(table: Table, defaults: &Table) -> Table {
+    let differing = table.into_iter().filter_map(|(key, value)| match (value, defaults.get(&key)) {
+        (value, Some(default)) if value == *default => None,
+        (Value::Table(inner), Some(Value::Table(defaults))) => {
+            Some((key, Value::Table(changed(inner, defaults))))
+        }
+        (value, _) => Some((key, value)),
+    });
+    differing.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_changed_values_are_shown() {
+        let defaults: Table = toml::from_str("a = 1\n[b]\nc = 2\nd = []\n[e]\nf = 1").unwrap();
+        let table: Table = toml::from_str("a = 1\nnew = 'x'\n[b]\nc = 3\nd = []\n[e]\nf = 1").unwrap();
+        assert_eq!(changed(table, &defaults), toml::from_str("new = 'x'\n[b]\nc = 3").unwrap());
+    }
+}

@@ -1,0 +1,437 @@
+//! `dockless import`: imports images from files and from the storage of another registry.
+
+mod rebuild;
+
+use std::collections::HashSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use clap::Args;
+use dockless_backup::images::{Base, Bundle, Image};
+use dockless_config::failure::{Exit, Failure};
+use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
+use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_registry::signature_subject;
+use dockless_runtime::Disk;
+use dockless_runtime::disk::RealDisk;
+use serde_json::json;
+
+use super::NodeArgs;
+use super::admin_client::AdminClient;
+use super::progress::Progress;
+use super::target::Target;
+use crate::output;
+
+/// `dockless import PATH`.
+#[derive(Args)]
+#[command(after_help = "\
+PATH is an OCI image layout (a directory or a .tar, as `dockless export`,
+skopeo and buildah write it), an archive of `docker save` or `podman save`, or
+the storage directory of a CNCF distribution registry (registry:2) or of
+distribd. Only blobs that the node does not have are copied. The blobs of a
+registry on the same file system are hard-linked instead, and the old directory
+can be used or deleted afterwards.
+
+Tags keep their push times where PATH has them. A damaged or unsupported image
+is reported and skipped, and the command then exits with 1. So is an image of
+`dockless export --since` whose earlier image the node does not have.
+
+  dockless import /media/stick/images
+  dockless import app.tar --as you/app:1
+  dockless import /var/lib/registry
+  distribd export > export.json; dockless import /var/lib/distribd --names export.json")]
+pub(crate) struct Import {
+    /// The directory or archive to read
+    #[arg(value_name = "PATH")]
+    path: PathBuf,
+    /// Another name for the image, or for the repository of all images
+    #[arg(long = "as", value_name = "REPOSITORY[:TAG]")]
+    name: Option<Target>,
+    /// The output of `distribd export`, for the storage directory of distribd, which has no names of images
+    #[arg(long, value_name = "FILE")]
+    names: Option<PathBuf>,
+    /// Copy the blobs of a registry instead of hard-linking them
+    #[arg(long)]
+    copy: bool,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+/// A manifest, and the content that must exist before it.
+struct Step {
+    digest: Digest,
+    bytes: Bytes,
+    parsed: ParsedManifest,
+}
+
+/// An image with the name that it gets on the node.
+struct Planned<'a> {
+    repository: RepositoryName,
+    reference: Reference,
+    image: &'a Image,
+}
+
+/// The manifests of an image, each after those to which it refers.
+#[derive(Default)]
+struct Parts {
+    steps: Vec<Step>,
+    seen: HashSet<Digest>,
+    /// Why platforms of an index are left out.
+    omitted: Vec<Defect>,
+    /// The blobs that are made from those of an earlier image.
+    bases: Vec<(Digest, Base)>,
+}
+
+/// Why a manifest cannot be imported.
+enum Defect {
+    /// Normal for the platforms of an index, because engines save only their own.
+    Absent(String),
+    Damaged(String),
+}
+
+/// A number of blobs and their total size.
+#[derive(Default)]
+struct Count {
+    blobs: u64,
+    bytes: u64,
+}
+
+impl Count {
+    fn add(&mut self, bytes: u64) {
+        self.blobs += 1;
+        self.bytes += bytes;
+    }
+}
+
+/// The result of an import.
+#[derive(Default)]
+struct Done {
+    copied: Count,
+    /// Blobs whose files the node shares with the other registry.
+    shared: Count,
+    /// Images that are incomplete, and the reason.
+    left_out: Vec<(String, String)>,
+    /// The manifests of images that need an earlier one, and of their signatures.
+    without_base: HashSet<Digest>,
+}
+
+impl Import {
+    /// Copies the images to the node.
+    pub(crate) async fn run(&self) -> Result<(), Failure> {
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+        let bundle = Bundle::open(&disk, &self.path, self.names.as_deref())?;
+        let mut done = Done { left_out: bundle.unreadable.clone(), ..Done::default() };
+        let images = self.plan(&bundle, &mut done)?;
+        if images.is_empty() && done.left_out.is_empty() {
+            return Err(Failure::failed(format!(
+                "`{}` ({}) holds no images",
+                self.path.display(),
+                bundle.format
+            )));
+        }
+        // Files can only be shared with a node on this machine.
+        let data = self.node.remote.is_none().then(|| self.node.data()).transpose()?;
+        let mut client = self.node.connect().await?;
+        let from = Origin { bundle: &bundle, node: &self.node, data: data.as_deref().filter(|_| !self.copy) };
+        let mut imported = Vec::new();
+        let progress =
+            Arc::new(Progress::of(images.iter().map(|planned| size(&bundle, planned.image)).sum()));
+        let mut waiting: Vec<_> = images.iter().collect();
+        while !waiting.is_empty() {
+            let (before, mut later) = (imported.len(), Vec::new());
+            for planned in std::mem::take(&mut waiting) {
+                progress.begin(planned.name());
+                let Err(failure) = done.add_image(&mut client, from, planned, &progress).await else {
+                    imported.push((planned.name(), planned.image.manifest.clone()));
+                    continue;
+                };
+                if done.without_base.contains(&planned.image.manifest) {
+                    later.push((planned, failure.message));
+                } else {
+                    done.left_out.push((planned.name(), failure.message));
+                }
+                // A failed upload ends the connection. If the node is gone, so does the import.
+                client = self.node.connect().await?;
+            }
+            if imported.len() == before {
+                done.left_out.extend(later.into_iter().map(|(planned, why)| (planned.name(), why)));
+            } else {
+                // The earlier image that one needs may have come after it.
+                done.without_base.clear();
+                waiting.extend(later.into_iter().map(|(planned, _)| planned));
+            }
+        }
+        drop(progress);
+        self.tell(&done, &imported)
+    }
+
+    /// Names the images. Signatures come last, because retention removes old ones whose image is missing.
+    fn plan<'a>(&self, bundle: &'a Bundle, done: &mut Done) -> Result<Vec<Planned<'a>>, Failure> {
+        let (mut signatures, mut images): (Vec<_>, Vec<_>) =
+            bundle.images.iter().partition(|image| is_signature(bundle, image));
+        if images.is_empty() {
+            images = std::mem::take(&mut signatures);
+        }
+        let path = self.path.display();
+        let given = self.name.as_ref().and_then(|name| name.reference.as_ref());
+        if given.is_some() && images.len() > 1 {
+            let message = format!("`{path}` holds {} images, which cannot all have one tag", images.len());
+            return Err(Failure::usage(message).hint("give only a repository with --as"));
+        }
+        let has_names = bundle.images.iter().any(|image| image.repository.is_some());
+        let signatures = signatures.into_iter().map(|image| (image, None));
+        let mut planned = Vec::new();
+        for (image, given) in images.into_iter().map(|image| (image, given)).chain(signatures) {
+            let digest = &image.manifest;
+            let reference = given.or(image.reference.as_ref()).cloned();
+            let reference = reference.unwrap_or_else(|| Reference::Digest(digest.clone()));
+            match self.name.as_ref().map(|name| &name.repository).or(image.repository.as_ref()) {
+                Some(repository) => {
+                    planned.push(Planned { repository: repository.clone(), reference, image })
+                }
+                None if has_names => {
+                    done.left_out.push((digest.to_string(), "it has no name; use --as".to_owned()))
+                }
+                None => {
+                    let message = format!("`{path}` does not say what the image {digest} is called");
+                    return Err(Failure::usage(message).hint("name it: --as REPOSITORY:TAG"));
+                }
+            }
+        }
+        Ok(planned)
+    }
+
+    fn tell(&self, done: &Done, imported: &[(String, Digest)]) -> Result<(), Failure> {
+        if self.node.json {
+            let row = |(image, digest): &(String, Digest)| json!({ "image": image, "digest": digest });
+            let left = |(image, why): &(String, String)| json!({ "image": image, "error": why });
+            output::json(&json!({
+                "images": imported.iter().map(row).collect::<Vec<_>>(),
+                "left_out": done.left_out.iter().map(left).collect::<Vec<_>>(),
+                "copied_blobs": done.copied.blobs,
+                "copied_bytes": done.copied.bytes,
+                "shared_blobs": done.shared.blobs,
+                "shared_bytes": done.shared.bytes,
+            }))?;
+        } else {
+            for (image, _) in imported {
+                output::line(&format!("imported {image}"))?;
+            }
+            output::line(&format!(
+                "{} in {} copied",
+                output::size(done.copied.bytes),
+                output::count(done.copied.blobs, "blob")
+            ))?;
+            if done.shared.blobs > 0 {
+                let advice = if done.left_out.is_empty() { ", which is not needed any more" } else { "" };
+                output::line(&format!(
+                    "{} in {} shared with `{}`{advice}",
+                    output::size(done.shared.bytes),
+                    output::count(done.shared.blobs, "blob"),
+                    self.path.display()
+                ))?;
+            }
+        }
+        if done.left_out.is_empty() {
+            return Ok(());
+        }
+        for (image, why) in &done.left_out {
+            output::note(&format!("{image}: {why}"));
+        }
+        let message = format!("{} could not be imported", output::count(done.left_out.len() as u64, "image"));
+        Err(Failure { exit: Exit::Failed, message, hint: None })
+    }
+}
+
+impl Planned<'_> {
+    fn name(&self) -> String {
+        Target { repository: self.repository.clone(), reference: Some(self.reference.clone()) }.to_string()
+    }
+}
+
+/// Whether an entry belongs to another image, by its tag or its subject.
+fn is_signature(bundle: &Bundle, image: &Image) -> bool {
+    subject(bundle, image).is_some()
+}
+
+fn subject(bundle: &Bundle, image: &Image) -> Option<Digest> {
+    match &image.reference {
+        Some(Reference::Tag(tag)) => signature_subject(tag),
+        _ => bundle.manifest(&image.manifest).ok()??.1.facts.subject,
+    }
+}
+
+/// The total size of the blobs of an image.
+fn size(bundle: &Bundle, image: &Image) -> u64 {
+    let mut parts = Parts::default();
+    // Errors are reported later, when the image is imported.
+    let _ = parts.add(bundle, &image.manifest);
+    parts.steps.iter().flat_map(|step| &step.parsed.facts.references).map(blob_size).sum()
+}
+
+fn blob_size(reference: &dockless_oci::manifest::ReferenceFact) -> u64 {
+    if reference.kind == ReferenceKind::Manifest || reference.foreign { 0 } else { reference.size }
+}
+
+impl Parts {
+    /// Adds a manifest after those to which it refers. An index needs at least one of its platforms.
+    fn add(&mut self, bundle: &Bundle, digest: &Digest) -> Result<(), Defect> {
+        if !self.seen.insert(digest.clone()) {
+            return Ok(());
+        }
+        let found = bundle.manifest(digest).map_err(|error| Defect::Damaged(error.to_string()))?;
+        let (bytes, parsed) =
+            found.ok_or_else(|| Defect::Absent(format!("its manifest {digest} is missing")))?;
+        let (mut has_platform, mut omitted) = (false, Vec::new());
+        for part in &parsed.facts.references {
+            if part.kind == ReferenceKind::Manifest {
+                match self.add(bundle, &part.digest) {
+                    Ok(()) => has_platform = true,
+                    Err(defect) => omitted.push(defect),
+                }
+            } else if !part.foreign {
+                let why = || format!("its blob {} is missing or not whole", part.digest);
+                match bundle.blob(&part.digest) {
+                    Ok(Some(found)) if found.size == part.size => {}
+                    Ok(Some(_)) => return Err(Defect::Damaged(why())),
+                    Ok(None) => match bundle.difference(&part.digest) {
+                        Ok(Some(mut difference)) => {
+                            rebuild::check(part, &mut difference)
+                                .map_err(|failure| Defect::Damaged(failure.message))?;
+                            self.bases.push((part.digest.clone(), difference.base));
+                        }
+                        Ok(None) => return Err(Defect::Absent(why())),
+                        Err(_) => return Err(Defect::Damaged(why())),
+                    },
+                    Err(error) => {
+                        return Err(Defect::Damaged(format!("cannot read {}: {error}", part.digest)));
+                    }
+                }
+            }
+        }
+        if !has_platform && let Some(defect) = omitted.pop() {
+            return Err(defect);
+        }
+        self.omitted.extend(omitted);
+        self.steps.push(Step { digest: digest.clone(), bytes, parsed });
+        Ok(())
+    }
+}
+
+/// Where the blobs of an import come from.
+#[derive(Clone, Copy)]
+struct Origin<'a> {
+    bundle: &'a Bundle,
+    node: &'a NodeArgs,
+    /// The data directory of the node, if files may be hard-linked into it instead of copied.
+    data: Option<&'a Path>,
+}
+
+impl Done {
+    /// Imports an image. Its name is set last.
+    async fn add_image(
+        &mut self,
+        client: &mut AdminClient,
+        from: Origin<'_>,
+        planned: &Planned<'_>,
+        progress: &Arc<Progress>,
+    ) -> Result<(), Failure> {
+        let (Planned { repository, reference, image }, mut parts) = (planned, Parts::default());
+        if let Err(Defect::Absent(why) | Defect::Damaged(why)) = parts.add(from.bundle, &image.manifest) {
+            return Err(Failure::failed(why));
+        }
+        if let Some(why) = self.lacking_base(client, from.bundle, planned, &parts).await? {
+            self.without_base.extend(parts.seen);
+            return Err(Failure::failed(why));
+        }
+        for step in &parts.steps {
+            self.add_blobs(client, from, repository, step, progress).await?;
+            let (media_type, bytes) = (&step.parsed.media_type, step.bytes.clone());
+            if step.digest == image.manifest {
+                client.put_manifest(repository, reference, media_type, bytes, image.pushed_ms).await?;
+            } else {
+                client
+                    .put_manifest(
+                        repository,
+                        &Reference::Digest(step.digest.clone()),
+                        media_type,
+                        bytes,
+                        None,
+                    )
+                    .await?;
+            }
+        }
+        for defect in parts.omitted {
+            match defect {
+                Defect::Absent(why) => output::note(&format!("{} lacks a platform: {why}", planned.name())),
+                Defect::Damaged(why) => self.left_out.push((planned.name(), format!("one platform: {why}"))),
+            }
+        }
+        Ok(())
+    }
+
+    /// Why an image cannot be rebuilt, if so. Changes nothing.
+    async fn lacking_base(
+        &self,
+        client: &mut AdminClient,
+        bundle: &Bundle,
+        Planned { repository, image, .. }: &Planned<'_>,
+        parts: &Parts,
+    ) -> Result<Option<String>, Failure> {
+        if subject(bundle, image).is_some_and(|subject| self.without_base.contains(&subject)) {
+            return Ok(Some("the image that it belongs to was not imported".to_owned()));
+        }
+        for (digest, base) in &parts.bases {
+            if rebuild::find(client, repository, base, &base.digest).await?.is_none()
+                && rebuild::find(client, repository, base, digest).await?.is_none()
+            {
+                return Ok(Some(rebuild::lacking(base)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Adds the blobs of a manifest to a repository.
+    async fn add_blobs(
+        &mut self,
+        client: &mut AdminClient,
+        Origin { bundle, node, data }: Origin<'_>,
+        repository: &RepositoryName,
+        step: &Step,
+        progress: &Arc<Progress>,
+    ) -> Result<(), Failure> {
+        for part in &step.parsed.facts.references {
+            if part.kind == ReferenceKind::Manifest || part.foreign {
+                continue;
+            }
+            let lost = || Failure::failed(format!("the file of {} is missing", part.digest));
+            let Some(upload) = client.mount(repository, &part.digest).await? else {
+                progress.add(part.size);
+                continue;
+            };
+            let Some(content) = bundle.blob(&part.digest).ok().flatten() else {
+                let difference = bundle.difference(&part.digest).ok().flatten().ok_or_else(lost)?;
+                let mut reader = node.connect().await?;
+                // The earlier image is only read to be patched, and the digest of the result is checked.
+                reader.skip_trust_policy();
+                rebuild::upload((client, &mut reader), repository, upload, part, difference, progress)
+                    .await?;
+                self.copied.add(part.size);
+                continue;
+            };
+            if let Some((data, file)) = data.zip(bundle.shareable(&part.digest))
+                && client.share(data, repository, &part.digest, &file).await
+            {
+                client.cancel(upload).await?;
+                progress.add(part.size);
+                self.shared.add(part.size);
+                continue;
+            }
+            let count = progress.clone();
+            client.upload(upload, &part.digest, &content, move |bytes| count.add(bytes)).await?;
+            self.copied.add(part.size);
+        }
+        Ok(())
+    }
+}

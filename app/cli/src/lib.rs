@@ -1,0 +1,488 @@
+//! The command line: the commands, what they share, and how they end.
+
+mod about;
+mod accounts;
+mod addresses;
+pub(crate) mod admin_client;
+mod allocator;
+mod backup;
+mod changes;
+mod check_config;
+mod client;
+mod client_files;
+mod cluster;
+mod commit;
+mod completion;
+mod copy;
+mod du;
+mod encryption;
+mod engines;
+mod exit;
+mod export;
+mod files;
+mod fsck;
+mod gc;
+mod healthcheck;
+mod help;
+mod history;
+mod hold_mounts;
+mod import;
+mod inspect;
+mod jobs;
+mod kubernetes;
+mod login;
+mod logins;
+mod ls;
+mod mirror;
+mod missing;
+mod mount;
+mod move_in;
+mod ndn;
+mod org;
+mod output;
+mod prefetch;
+mod progress;
+mod prune;
+mod public;
+mod pulls;
+mod reach;
+mod reference;
+mod replicate;
+mod rm;
+mod scan;
+mod serve;
+mod settings;
+mod sign;
+mod snapshotter;
+mod status;
+mod stop;
+mod storage;
+mod swarm;
+mod tag;
+mod tags;
+mod token;
+mod trust;
+mod user;
+mod verify;
+mod version;
+mod volume;
+
+use std::path::PathBuf;
+
+use admin_client::AdminClient;
+use admin_client::remote::Remote;
+use clap::{Args, CommandFactory, FromArgMatches as _, Parser, Subcommand};
+use dockless_config::failure::Failure;
+use dockless_config::{self as config, Settings, Sources};
+use dockless_oci::target;
+use dockless_runtime::disk::RealDisk;
+
+/// The text of `--help` after the list of commands.
+const AFTER_HELP: &str = "\
+Start a node and use it:
+  dockless serve                         a registry on 127.0.0.1:5000
+  docker push 127.0.0.1:5000/you/app:1   push to it
+  dockless ls                            list its repositories
+  dockless serve --engine unix:///var/run/docker.sock
+                                         serve the images of this machine's docker too
+
+Reach it from other machines:
+  dockless serve --listen 0.0.0.0:5000 --htpasswd FILE
+  dockless trust HOST:5000               on each of them, as root
+
+Manage a node from another machine:
+  docker login HOST:5000                 or podman login, or dockless login
+  dockless --host HOST ls
+
+Exit codes:
+  0  done
+  1  failed
+  2  the command line or the configuration is wrong
+  3  the repository, tag, manifest or blob does not exist
+  4  no node answers";
+
+/// A container registry without a dock: one binary, every machine that runs it is the registry.
+#[derive(Parser)]
+#[command(name = "dockless", version, after_help = AFTER_HELP, max_term_width = 100)]
+pub(crate) struct Cli {
+    /// Manage the node at this address, with the login that docker or podman has for it
+    #[arg(long = "host", value_name = "HOST", global = true)]
+    remote: Option<Remote>,
+    #[command(subcommand)]
+    command: Commands,
+}
+
+/// The commands of `dockless`.
+#[derive(Subcommand)]
+enum Commands {
+    /// Run a node: a complete registry, until it is stopped
+    Serve(serve::Serve),
+    /// Stop the node on this machine
+    Stop(stop::Stop),
+    /// Check the configuration, and show the settings in force
+    #[command(name = "config")]
+    CheckConfig(check_config::CheckConfig),
+    /// Show and change the settings of the registry, without a restart
+    Settings(settings::Command),
+    /// List the repositories
+    Ls(ls::Ls),
+    /// Show a repository: what it is, its signature, scans and pulls, and who can see it
+    About(about::About),
+    /// List the tags of a repository
+    Tags(tags::Tags),
+    /// Show a manifest: its type, size, references and referrers
+    Inspect(inspect::Inspect),
+    /// List the files of an image, without pulling it
+    Files(files::Files),
+    /// Print a file of an image, without pulling it
+    Cat(files::Cat),
+    /// Mount an image before its layers have arrived, or list the mounted images
+    Mount(mount::Mount),
+    /// Unmount an image
+    Unmount(mount::Unmount),
+    /// Make an image from a directory, or from the changes in a mounted image
+    Commit(commit::Commit),
+    /// Let containerd start containers before their images have arrived
+    Snapshotter(snapshotter::Snapshotter),
+    /// Add a tag to a manifest
+    Tag(tag::Tag),
+    /// List the images that a tag has named, to go back to one
+    History(history::History),
+    /// Remove tags, manifests, blobs or repositories
+    Rm(rm::Rm),
+    /// Sign an image for cosign and notation
+    Sign(sign::Sign),
+    /// Check the signatures of an image, and show who signed
+    Verify(verify::Verify),
+    /// Show the scans and vulnerabilities of an image, or scan it again
+    Scan(scan::Scan),
+    /// Show the disk usage of repositories
+    Du(du::Du),
+    /// Copy images between this node and other registries
+    Copy(copy::CopyImages),
+    /// Take over the images of a running registry, without downtime
+    MoveIn(move_in::MoveIn),
+    /// Run a replication rule now, and compare all its tags
+    Replicate(replicate::Replicate),
+    /// Log in to a registry, for `copy`, `move-in` and `--host`
+    Login(login::Login),
+    /// Remove a login of `dockless login`
+    Logout(login::Logout),
+    /// Write images to a directory or an archive, for machines without a network
+    Export(export::Export),
+    /// Import images from a directory, an archive or the storage of another registry
+    Import(import::Import),
+    /// Encrypt the layers of an image, or add recipients to an encrypted one
+    Encrypt(encryption::Encrypt),
+    /// Decrypt the layers of an image
+    Decrypt(encryption::Decrypt),
+    /// List the recipients of an encrypted image
+    Recipients(encryption::Recipients),
+    /// Back up a running node to a directory
+    Backup(backup::Backup),
+    /// Create the data directory of a new node from a backup
+    Restore(backup::Restore),
+    /// Check the data of a stopped node, and repair it
+    Fsck(fsck::Fsck),
+    /// Run garbage collection: delete unreferenced content
+    Gc(gc::Gc),
+    /// Remove old tags of a repository
+    Prune(prune::Prune),
+    /// Show the latest pushes and deletions
+    Changes(changes::Changes),
+    /// List the container engines whose images the node serves
+    Engines(engines::Engines),
+    /// Show the latest pulls: which images, by whom, and where the bytes came from
+    Pulls(pulls::Pulls),
+    /// Serve images together with other nodes: create, join, status, leave, lookup
+    Swarm(swarm::Swarm),
+    /// Replicate the registry with raft, so that a failed node loses no push: create, join, status
+    Cluster(cluster::Cluster),
+    /// Manage file systems for containers: create, mount, snapshot, clone
+    Volume(volume::Volume),
+    /// Manage the storage backend: move
+    Storage(storage::Storage),
+    /// Show the state of the node
+    Status(status::Status),
+    /// Manage users
+    User(user::User),
+    /// Manage organisations with their members and teams
+    Org(org::Org),
+    /// Manage tokens and robots
+    Token(token::Token),
+    /// Choose which repositories everybody may pull
+    Public(public::Public),
+    /// Make docker, podman, helm and other clients here trust a node's certificate
+    Trust(trust::Trust),
+    /// Let docker, podman, containerd and BuildKit on this machine pull through a node
+    Mirror(mirror::Mirror),
+    /// Fetch images of mirrored registries into the cache
+    Prefetch(prefetch::Prefetch),
+    /// Push and pull signed files of any kind
+    Client(client::Client),
+    /// Pull images over Named Data Networking: serve, client, forward
+    Ndn(Box<ndn::Ndn>),
+    /// Exit with 0 when the node on this machine works
+    Healthcheck(healthcheck::Healthcheck),
+    /// Commands that the Helm chart runs in its pods
+    #[command(hide = true)]
+    Kubernetes(kubernetes::Kubernetes),
+    /// Keep the mounts of a node open while it restarts
+    #[command(hide = true)]
+    HoldMounts(hold_mounts::HoldMounts),
+    /// Serve the files of a shared volume
+    #[command(hide = true)]
+    ShareVolume(volume::ShareVolume),
+    /// Print the completion script of a shell
+    Completion(completion::Completion),
+    /// Print the reference pages of this version
+    Reference(reference::Reference),
+    /// Print the version
+    Version(version::Version),
+}
+
+impl Commands {
+    /// Whether the command mounts, or serves mounts.
+    fn needs_linux(&self) -> bool {
+        matches!(
+            self,
+            Self::Mount(_)
+                | Self::Unmount(_)
+                | Self::Snapshotter(_)
+                | Self::HoldMounts(_)
+                | Self::ShareVolume(_)
+        )
+    }
+
+    /// Whether the command is about a node that may be elsewhere. Those with [`NodeArgs`] decide by themselves.
+    fn takes_host(&self) -> bool {
+        !matches!(
+            self,
+            Self::Serve(_)
+                | Self::Stop(_)
+                | Self::CheckConfig(_)
+                | Self::Restore(_)
+                | Self::Fsck(_)
+                | Self::Trust(_)
+                | Self::Login(_)
+                | Self::Logout(_)
+                | Self::Client(_)
+                | Self::Mirror(_)
+                | Self::Snapshotter(_)
+                | Self::Ndn(_)
+                | Self::Kubernetes(_)
+                | Self::HoldMounts(_)
+                | Self::ShareVolume(_)
+                | Self::Completion(_)
+                | Self::Reference(_)
+                | Self::Version(_)
+        )
+    }
+}
+
+/// Which node a command connects to, and the format of its output.
+#[derive(Args)]
+pub(crate) struct NodeArgs {
+    /// Manage the node at this address, with the login that docker or podman has for it
+    #[arg(long = "host", value_name = "HOST")]
+    remote: Option<Remote>,
+    /// The data directory of the node
+    ///
+    /// The command connects to the node's admin socket in it. Also DOCKLESS_DATA, or `data` in the configuration
+    /// file.
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// The configuration file of the node (also DOCKLESS_CONFIG)
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl NodeArgs {
+    /// Connects to the node.
+    async fn connect(&self) -> Result<AdminClient, Failure> {
+        match &self.remote {
+            Some(remote) => AdminClient::connect_remote(remote).await,
+            None => AdminClient::connect(&self.data()?).await,
+        }
+    }
+
+    /// The data directory of the node, for commands that need more than a connection.
+    fn data(&self) -> Result<PathBuf, Failure> {
+        if self.remote.is_some() {
+            return Err(only_here());
+        }
+        let mut flags = toml::Table::new();
+        if let Some(data) = &self.data {
+            config::insert(&mut flags, "data", path_value(data)?);
+        }
+        let (settings, environment) = load(self.config.clone(), flags)?;
+        data_directory(&settings, &environment)
+    }
+}
+
+/// The error for `--host` with a command that works on this machine.
+fn only_here() -> Failure {
+    Failure::usage("this command works on this machine only")
+        .hint("run it on the node's own machine, without `--host`")
+}
+
+/// The environment, name and value.
+type Environment = Vec<(String, String)>;
+
+/// Reads the settings from the named file (or the one that `DOCKLESS_CONFIG` names), the environment and `flags`.
+fn load(file: Option<PathBuf>, flags: toml::Table) -> Result<(Settings, Environment), Failure> {
+    let environment = config::environment()?;
+    let file = configuration_file(file, &environment);
+    let sources = Sources { file: file.as_deref(), environment: &environment, flags };
+    let settings = Settings::load(&RealDisk, sources)?;
+    Ok((settings, environment))
+}
+
+/// The file of `--config`, or else that of `DOCKLESS_CONFIG`.
+fn configuration_file(flag: Option<PathBuf>, environment: &[(String, String)]) -> Option<PathBuf> {
+    flag.or_else(|| {
+        let (_, path) = environment.iter().find(|(name, _)| name == config::CONFIG_VARIABLE)?;
+        (!path.is_empty()).then(|| PathBuf::from(path))
+    })
+}
+
+/// The data directory that the settings name, or the default of this user.
+fn data_directory(settings: &Settings, environment: &[(String, String)]) -> Result<PathBuf, Failure> {
+    match &settings.data {
+        Some(data) => Ok(data.clone()),
+        None => Ok(config::default_data(environment, rustix::process::geteuid().is_root())?),
+    }
+}
+
+/// A path as a value of the configuration.
+fn path_value(path: &std::path::Path) -> Result<toml::Value, Failure> {
+    let text = path.to_str().ok_or_else(|| Failure::usage(format!("`{}` is not UTF-8", path.display())))?;
+    Ok(toml::Value::String(text.to_owned()))
+}
+
+/// Runs the command that was given on the command line, and ends the process with its exit code.
+pub fn main() -> ! {
+    // Must be the first step, because all TLS connections use this provider. The only possible error is that one is
+    // already installed.
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    exit::immediately(run())
+}
+
+fn run() -> u8 {
+    let mut definition = command();
+    let matches = definition.get_matches_mut();
+    let Cli { remote, command } = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let done = if remote.is_some() && !command.takes_host() {
+        Err(only_here())
+    } else if !cfg!(target_os = "linux") && command.needs_linux() {
+        Err(Failure::failed(dockless_fuse::NEEDS_LINUX))
+    } else {
+        addresses::check(&definition, &matches).and_then(|()| dispatch(command))
+    };
+    match done {
+        Ok(()) => 0,
+        Err(failure) => {
+            output::failure(&failure);
+            failure.exit as u8
+        }
+    }
+}
+
+fn dispatch(command: Commands) -> Result<(), Failure> {
+    match command {
+        Commands::Serve(serve) => serve.run(),
+        Commands::Stop(stop) => block_on(stop.run()),
+        Commands::CheckConfig(check) => block_on(check.run()),
+        Commands::Ls(ls) => block_on(ls.run()),
+        Commands::About(about) => block_on(about.run()),
+        Commands::Scan(scan) => block_on(scan.run()),
+        Commands::Tags(tags) => block_on(tags.run()),
+        Commands::Inspect(inspect) => block_on(inspect.run()),
+        Commands::Files(files) => block_on(files.run()),
+        Commands::Cat(cat) => block_on(cat.run()),
+        Commands::Mount(mount) => block_on(mount.run()),
+        Commands::Unmount(unmount) => unmount.run(),
+        Commands::Commit(commit) => block_on(commit.run()),
+        Commands::Snapshotter(snapshotter) => snapshotter.run(),
+        Commands::Tag(tag) => block_on(tag.run()),
+        Commands::Rm(rm) => block_on(rm.run()),
+        Commands::Sign(sign) => block_on(sign.run()),
+        Commands::Verify(verify) => block_on(verify.run()),
+        Commands::Du(du) => block_on(du.run()),
+        Commands::History(history) => block_on(history.run()),
+        Commands::Copy(copy) => block_on(copy.run()),
+        Commands::MoveIn(move_in) => block_on(move_in.run()),
+        Commands::Replicate(replicate) => block_on(replicate.run()),
+        Commands::Login(login) => block_on(login.run()),
+        Commands::Logout(logout) => logout.run(),
+        Commands::Export(export) => block_on(export.run()),
+        Commands::Import(import) => block_on(import.run()),
+        Commands::Encrypt(encrypt) => block_on(encrypt.run()),
+        Commands::Decrypt(decrypt) => block_on(decrypt.run()),
+        Commands::Recipients(recipients) => block_on(recipients.run()),
+        Commands::Backup(backup) => block_on(backup.run()),
+        Commands::Restore(restore) => restore.run(),
+        Commands::Fsck(fsck) => block_on(fsck.run()),
+        Commands::Gc(gc) => block_on(gc.run()),
+        Commands::Prune(prune) => block_on(prune.run()),
+        Commands::Changes(changes) => block_on(changes.run()),
+        Commands::Engines(engines) => block_on(engines.run()),
+        Commands::Pulls(pulls) => block_on(pulls.run()),
+        Commands::Swarm(swarm) => block_on(swarm.run()),
+        Commands::Cluster(cluster) => block_on(cluster.run()),
+        Commands::Volume(volume) => block_on(volume.run()),
+        Commands::ShareVolume(share) => block_on(share.run()),
+        Commands::Storage(storage) => block_on(storage.run()),
+        Commands::Status(status) => block_on(status.run()),
+        Commands::User(user) => block_on(user.run()),
+        Commands::Org(org) => block_on(org.run()),
+        Commands::Token(token) => block_on(token.run()),
+        Commands::Settings(settings) => block_on(settings.run()),
+        Commands::Public(public) => block_on(public.run()),
+        Commands::Trust(trust) => block_on(trust.run()),
+        Commands::Mirror(mirror) => mirror.run(),
+        Commands::Prefetch(prefetch) => block_on(prefetch.run()),
+        Commands::Client(client) => block_on(client.run()),
+        Commands::Ndn(ndn) => ndn.run(),
+        Commands::Healthcheck(healthcheck) => block_on(healthcheck.run()),
+        Commands::Kubernetes(kubernetes) => block_on(kubernetes.run()),
+        Commands::HoldMounts(hold) => block_on(hold.run()),
+        Commands::Completion(completion) => completion.run(),
+        Commands::Reference(reference) => reference.run(),
+        Commands::Version(version) => version.run(),
+    }
+}
+
+/// Runs a command that speaks to a node, on this thread.
+fn block_on(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| Failure::failed(format!("cannot start: {error}")))?.block_on(work)
+}
+
+/// The command line as clap sees it, for completion and the reference page.
+fn command() -> clap::Command {
+    help::grouped(Cli::command())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_line_is_consistent() {
+        command().debug_assert();
+    }
+
+    #[test]
+    fn the_reference_page_names_the_flags_there_are() {
+        let command = command();
+        let serve = command.find_subcommand("serve").unwrap();
+        for (key, flag) in config::reference::FLAGS {
+            let found = serve.get_arguments().any(|arg| arg.get_long() == flag.strip_prefix("--"));
+            assert!(found, "`{key}` says it is set by `{flag}`");
+        }
+    }
+}

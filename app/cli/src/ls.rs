@@ -1,0 +1,97 @@
+//! `dockless ls`: the repositories of a node.
+
+use clap::Args;
+use dockless_config::failure::Failure;
+use dockless_rest::node::Engines;
+use dockless_rest::nodes::SwarmRepositories;
+use dockless_rest::repositories::{Repositories, RepositoryRow};
+
+use super::admin_client::AdminClient;
+use super::{NodeArgs, target};
+use crate::output::{self, Table};
+
+/// `dockless ls [PREFIX]`.
+#[derive(Args)]
+pub(crate) struct Ls {
+    /// Only list repositories whose names begin with this
+    prefix: Option<String>,
+    /// List the names of the repositories of all reachable swarm members
+    #[arg(long)]
+    swarm: bool,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+impl Ls {
+    /// Prints the list.
+    pub(crate) async fn run(&self) -> Result<(), Failure> {
+        let mut client = self.node.connect().await?;
+        let prefix = target::without_host(self.prefix.as_deref().unwrap_or_default());
+        if self.swarm {
+            return self.of_swarm(&mut client, prefix).await;
+        }
+        let mut repositories = client.repositories().await?;
+        let others = repositories.len() as u64;
+        repositories.retain(|repository| repository.name.as_str().starts_with(prefix));
+        // For a node on another machine, only administrators can list its engines.
+        let engines = client.get_optional("engines").await?.unwrap_or_default();
+        for engine in left_out(&engines) {
+            output::note(&format!("without the images of {engine}"));
+        }
+        if self.node.json {
+            return output::json(&Repositories { repositories, next: None });
+        }
+        if repositories.is_empty() {
+            output::note(&match others {
+                0 => "no repositories yet; push one, for example with `docker push 127.0.0.1:5000/you/app:1`"
+                    .to_owned(),
+                1 => format!("there is 1 repository, but none begins with {prefix}"),
+                others => format!("there are {others} repositories, but none begins with {prefix}"),
+            });
+            return Ok(());
+        }
+        output::text(&table(&repositories).render())
+    }
+}
+
+impl Ls {
+    async fn of_swarm(&self, client: &mut AdminClient, prefix: &str) -> Result<(), Failure> {
+        let mut answer: SwarmRepositories = client.get("swarm/repositories").await?;
+        answer.repositories.retain(|name| name.as_str().starts_with(prefix));
+        if self.node.json {
+            return output::json(&answer);
+        }
+        let text: String = answer.repositories.iter().map(|name| format!("{name}\n")).collect();
+        if text.is_empty() {
+            output::note("no member that answers shares such a repository");
+            return Ok(());
+        }
+        output::text(&text)
+    }
+}
+
+/// The engines whose images are not in the list, with the reason.
+fn left_out(answer: &Engines) -> Vec<String> {
+    let without = answer.engines.iter().filter(|engine| engine.images.is_none());
+    let reasons = without.map(|engine| {
+        let why =
+            engine.problem.as_deref().or(engine.note.as_deref()).unwrap_or("it does not list its images");
+        format!("{}: {why}", engine.label)
+    });
+    reasons.collect()
+}
+
+/// The text output.
+fn table(repositories: &[RepositoryRow]) -> Table {
+    let mut table = Table::new(&["REPOSITORY", ">TAGS", ">MANIFESTS", ">BLOBS", ">SIZE"]);
+    for RepositoryRow { name, held, manifests, tags, blobs, bytes } in repositories {
+        let [tags, manifests, blobs] = [tags, manifests, blobs].map(ToString::to_string);
+        let row = if *held {
+            vec![name.to_string(), tags, manifests, blobs, output::size(*bytes)]
+        } else {
+            vec![name.to_string(), "-".into(), "-".into(), "-".into(), "in an engine".into()]
+        };
+        table.row(row);
+    }
+    table
+}

@@ -1,0 +1,56 @@
+//! Announces a deletion that reaches tags which the node did not list, because other members of its swarm had them.
+
+use std::io::IsTerminal as _;
+
+use dockless_config::failure::{Exit, Failure};
+use dockless_oci::{Digest, RepositoryName};
+use dockless_rest::nodes::SwarmStatus;
+
+use super::admin_client::AdminClient;
+use super::client_files::consent;
+use crate::output;
+
+/// The most tags that the announcement names.
+const TAGS_NAMED_MAX: usize = 10;
+
+/// Says which tags of a repository, or of one manifest in it, a deletion may remove, if the swarm has more than the
+/// node. On a terminal it then asks, unless `is_confirmed`; scripts go on.
+///
+/// # Errors
+/// The user declined, or the tags cannot be listed.
+pub(super) async fn announce(
+    client: &mut AdminClient,
+    repository: &RepositoryName,
+    manifest: Option<&Digest>,
+    is_confirmed: bool,
+) -> Result<(), Failure> {
+    // Only administrators get the status.
+    if client.get_optional::<SwarmStatus>("swarm").await?.is_none_or(|swarm| !swarm.joined) {
+        return Ok(());
+    }
+    // In this order, because listing the tags copies their names to the node.
+    let listed = match client.usage(repository).await {
+        Err(failure) if failure.exit == Exit::NotFound => 0,
+        repository => repository?.tags,
+    };
+    let mut tags = match client.tags(repository).await {
+        Err(failure) if failure.exit == Exit::NotFound => return Ok(()),
+        tags => tags?,
+    };
+    // The tags of engines have no digest, and stay.
+    tags.retain(|row| row.digest.is_some());
+    let in_swarm = tags.len() as u64;
+    tags.retain(|row| manifest.is_none_or(|digest| row.digest.as_ref() == Some(digest)));
+    if tags.is_empty() {
+        return Ok(());
+    }
+    let mut names: Vec<_> = tags.iter().take(TAGS_NAMED_MAX).map(|row| row.tag.as_str()).collect();
+    names.extend((tags.len() > TAGS_NAMED_MAX).then_some("..."));
+    output::note(&format!(
+        "this deletion applies to the whole swarm, where {repository} has {} ({listed} on this node); it concerns {}",
+        output::count(in_swarm, "tag"),
+        names.join(", ")
+    ));
+    let goes_on = is_confirmed || in_swarm <= listed || !std::io::stdin().is_terminal();
+    consent("Delete on all members?", goes_on, "--yes")
+}

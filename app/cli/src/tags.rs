@@ -1,0 +1,82 @@
+//! `dockless tags`: the tags of a repository.
+
+use clap::Args;
+use dockless_config::failure::Failure;
+use dockless_rest::repositories::{self, TagRow};
+
+use super::admin_client::escaped;
+use super::target::Target;
+use super::{NodeArgs, missing, scan};
+use crate::output::{self, Table};
+
+/// `dockless tags REPOSITORY`.
+#[derive(Args)]
+#[command(after_help = "\
+PUSHED is when the tag was set to its digest, in UTC. SIZE is the size of the whole
+image; for an index, the total of all its platforms.")]
+pub(crate) struct Tags {
+    /// The repository
+    repository: Target,
+    /// List the newest first, with their pulls from this node and their scans
+    #[arg(long)]
+    newest: bool,
+    /// List only tags that contain this text, in the format of `--newest`
+    #[arg(long, value_name = "TEXT")]
+    filter: Option<String>,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+impl Tags {
+    /// Prints the list.
+    pub(crate) async fn run(&self) -> Result<(), Failure> {
+        let repository = self.repository.whole()?;
+        let mut client = self.node.connect().await?;
+        let is_by_time = self.newest || self.filter.is_some();
+        let filter = escaped(self.filter.as_deref().unwrap_or_default());
+        let query = if is_by_time { format!("sort=pushed&q={filter}") } else { "sort=name".to_owned() };
+        let tags = match client.tags_by(repository, &query).await {
+            Ok(tags) => tags,
+            Err(failure) => return Err(missing::explain(&mut client, &self.repository, failure).await),
+        };
+        if self.node.json {
+            return output::json(&repositories::Tags { repository: repository.clone(), tags, next: None });
+        }
+        if is_by_time {
+            return output::text(&with_use(&tags).render());
+        }
+        let mut table = Table::new(&["TAG", "PUSHED", ">SIZE", "DIGEST"]);
+        for row in &tags {
+            let unknown = || "-".to_owned();
+            table.row(vec![
+                row.tag.to_string(),
+                row.pushed_ms.map_or_else(unknown, output::date),
+                row.size.map_or_else(unknown, output::size),
+                row.digest.as_ref().map_or("in an engine".into(), ToString::to_string),
+            ]);
+            if row.hides {
+                let told = "in an engine too: the one above is served".to_owned();
+                table.row(vec![row.tag.to_string(), unknown(), unknown(), told]);
+            }
+        }
+        output::text(&table.render())
+    }
+}
+
+fn with_use(tags: &[TagRow]) -> Table {
+    let mut table =
+        Table::new(&["TAG", "PUSHED", ">SIZE", ">PULLS", "LAST PULL", "SCANS", "VULNERABILITIES"]);
+    for row in tags {
+        let cells = [
+            Some(row.tag.to_string()),
+            row.pushed_ms.map(output::date),
+            row.size.map(output::size),
+            row.pulls.map(|pulls| pulls.count.to_string()),
+            row.pulls.and_then(|pulls| pulls.last_ms).map(output::date),
+            row.scan.map(|state| state.as_str().to_owned()),
+            row.vulnerabilities.as_ref().map(scan::counts),
+        ];
+        table.row(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())).into());
+    }
+    table
+}

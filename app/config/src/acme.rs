@@ -1,0 +1,59 @@
+//! The settings of certificates that are ordered by ACME.
+
+use dockless_runtime::Disk;
+
+use super::secret::read_text;
+use super::{ConfigError, Settings};
+
+/// The most names. Each has its own orders.
+const DOMAINS_MAX: usize = 100;
+
+impl Settings {
+    /// Validates `tls.domains` and `tls.acme_*`.
+    pub(super) fn check_acme(&self) -> Result<(), ConfigError> {
+        let tls = &self.tls;
+        let refuse = |text: String| Err(ConfigError::Contradiction(text));
+        if tls.domains.is_empty() {
+            return Ok(());
+        }
+        if tls.domains.len() > DOMAINS_MAX {
+            return refuse(format!("`tls.domains` has more than {DOMAINS_MAX} names"));
+        }
+        let is_valid =
+            |name: &str| dockless_tls::is_dns_name(name) && name.contains('.') && !name.contains(['*', '_']);
+        if let Some(name) = tls.domains.iter().find(|name| !is_valid(name)) {
+            return refuse(format!(
+                "`{name}` in `tls.domains` (`--domain`) is not a full host name such as `registry.example.org`; write it \
+                 without scheme, port and wildcard"
+            ));
+        }
+        let url = tls.acme_directory().parse::<http::Uri>();
+        if !url.is_ok_and(|url| url.scheme_str() == Some("https")) {
+            return refuse("`tls.acme_directory` must be a URL that begins with `https://`".to_owned());
+        }
+        let conflicts = [
+            (tls.certificate.is_some(), "`tls.certificate` is set too; remove one of them"),
+            (
+                self.http.plain_http,
+                "`http.plain_http` turns TLS off; behind a proxy, let the proxy get the certificate",
+            ),
+            (self.agent.is_on(), "this node is an agent or a guest; give the name to the servers"),
+        ];
+        match conflicts.iter().find(|(applies, _)| *applies) {
+            Some((_, conflict)) => refuse(format!("`tls.domains` (`--domain`) is set, but {conflict}")),
+            None => Ok(()),
+        }
+    }
+}
+
+impl super::settings::Tls {
+    /// The URL of the authority's directory.
+    pub fn acme_directory(&self) -> &str {
+        self.acme_directory.as_deref().unwrap_or(dockless_tls::LETS_ENCRYPT)
+    }
+
+    /// The content of `tls.acme_ca`.
+    pub fn acme_ca(&self, disk: &dyn Disk) -> Result<Option<Vec<u8>>, ConfigError> {
+        self.acme_ca.as_ref().map(|path| read_text(disk, path).map(String::into_bytes)).transpose()
+    }
+}

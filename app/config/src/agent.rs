@@ -1,0 +1,222 @@
+//! The `[agent]` section, and the token that admits agents.
+
+use std::path::{Path, PathBuf};
+
+use dockless_oci::hex;
+use dockless_runtime::Disk;
+use dockless_transport::{GuestToken, Secret as SharedSecret};
+use dockless_upstream::{CLUSTER, Servers};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::ConfigError;
+use super::secret::{Secret, read_text};
+use super::settings::Settings;
+
+/// The prefix of agent tokens.
+const PREFIX: &str = "dla1-";
+
+/// A cache on each machine, in front of a cluster and of mirrored registries; see `docs/guides/agents.md`. A node is an agent
+/// if it has `agent.token` or `agent.token_file`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Agent {
+    /// The token that `dockless cluster token --agent` prints; without a cluster, 64 hexadecimal digits. Agents with the
+    /// same token share layers. It gives read-only access to all images.
+    pub token: Option<Secret>,
+    /// A file with the value of `agent.token`.
+    pub token_file: Option<PathBuf>,
+    /// The client addresses of the cluster, such as `https://a.lan:5000`: a load balancer, or each server.
+    pub servers: Vec<String>,
+    /// A PEM file with the certificates of the servers, or of the authorities that signed them. The system's root
+    /// certificates are trusted as well.
+    pub ca: Option<PathBuf>,
+    /// The names of the cluster in images, such as `registry.lan:5000`, for which containerd uses the agent as a mirror.
+    /// The hosts in `agent.servers` count as well.
+    pub names: Vec<String>,
+    /// Accept requests from other machines only for `/healthz`, `/readyz` and `/metrics`.
+    pub local_only: bool,
+}
+
+/// The secret that a cluster shares with its agents.
+#[derive(Clone)]
+pub struct AgentToken(SharedSecret);
+
+impl AgentToken {
+    /// The token of a cluster that has none in its configuration. It does not reveal the secret of the cluster.
+    pub fn of_cluster(secret: &SharedSecret) -> Self {
+        Self(SharedSecret(secret.derive("agents")))
+    }
+
+    /// The token of the setting `key` or of its file.
+    fn read(
+        disk: &dyn Disk,
+        key: &str,
+        value: Option<&Secret>,
+        path: Option<&Path>,
+    ) -> Result<Option<Self>, ConfigError> {
+        let text = match (value, path) {
+            (Some(secret), _) => secret.reveal().to_owned(),
+            (None, Some(path)) => read_text(disk, path)?,
+            (None, None) => return Ok(None),
+        };
+        let secret = super::secret::from_digits(text.trim().trim_start_matches(PREFIX));
+        let invalid = || {
+            ConfigError::Contradiction(format!(
+                "`{key}` is not a token for agents: use the one that `dockless cluster token --agent` prints, or 64 \
+                 hexadecimal digits"
+            ))
+        };
+        secret.map(|secret| Some(Self(secret))).ok_or_else(invalid)
+    }
+
+    /// The text form, for the operator.
+    pub fn reveal(&self) -> String {
+        format!("{PREFIX}{}", hex::encode(&self.0.0))
+    }
+
+    /// The bearer token with which agents read from the cluster. It does not admit to their swarm.
+    pub fn login(&self) -> String {
+        hex::encode(&self.0.derive("agent login"))
+    }
+
+    /// The secret of the swarm of the agents.
+    pub fn swarm(&self) -> SharedSecret {
+        SharedSecret(self.0.derive("agent swarm"))
+    }
+}
+
+impl Agent {
+    /// Whether the node is an agent.
+    pub fn is_on(&self) -> bool {
+        self.token.is_some() || self.token_file.is_some()
+    }
+
+    /// Whether the node is a guest: an agent whose token is a guest token.
+    pub fn is_guest(&self) -> bool {
+        self.token.as_ref().is_some_and(|token| GuestToken::is_meant(token.reveal()))
+    }
+
+    /// The token of a guest.
+    ///
+    /// # Errors
+    /// The token is invalid. The error does not quote it.
+    pub fn guest_token(&self) -> Result<Option<GuestToken>, ConfigError> {
+        let token = self.token.as_ref().filter(|_| self.is_guest());
+        let invalid = |error| ConfigError::Contradiction(format!("`swarm.token`: {error}"));
+        token.map(|token| token.reveal().parse()).transpose().map_err(invalid)
+    }
+
+    /// Validates the section, and refuses settings that an agent would ignore.
+    pub(super) fn check(settings: &Settings) -> Result<(), ConfigError> {
+        let contradiction = |text: String| Err(ConfigError::Contradiction(text));
+        let agent = &settings.agent;
+        if !agent.is_on() {
+            if *agent == Self::default() {
+                return Ok(());
+            }
+            return contradiction(
+                "an agent needs `agent.token` or `agent.token_file`: `dockless cluster token --agent` prints it".to_owned(),
+            );
+        }
+        if agent.token.is_some() && agent.token_file.is_some() {
+            return contradiction(
+                "`agent.token` and `agent.token_file` are both set; one is enough".to_owned(),
+            );
+        }
+        // Without the text: somebody may have written a password into it.
+        if agent.servers.iter().any(|server| Servers::origin(server).is_none()) {
+            return contradiction(
+                "`agent.servers` has an invalid address; write only scheme, host and port: `https://a.lan:5000`".to_owned(),
+            );
+        }
+        let is_guest = agent.guest_token()?.is_some();
+        if is_guest && (!agent.servers.is_empty() || agent.ca.is_some()) {
+            return contradiction(
+                "a guest finds and recognises the members by its token: remove `agent.servers` and `agent.ca`".to_owned(),
+            );
+        }
+        let has_cluster = is_guest || !agent.servers.is_empty();
+        if !has_cluster && (settings.upstream.is_empty() || !agent.names.is_empty()) {
+            return contradiction(
+                "this agent has no cluster: set `agent.servers`, or only `upstream` for a mirror".to_owned(),
+            );
+        }
+        if settings.upstream.iter().any(|upstream| upstream.address.0.name() == CLUSTER) {
+            return contradiction(format!(
+                "on an agent, `{CLUSTER}` is the name of its cluster: rename the upstream"
+            ));
+        }
+        let (access, cluster, swarm) = (&settings.access, &settings.cluster, &settings.swarm);
+        let of_servers = [
+            ("access.accounts", access.accounts),
+            ("access.htpasswd", access.htpasswd.is_some()),
+            ("access.token.realm", access.token.realm.is_some()),
+            ("cluster.token", cluster.token.is_some() || cluster.token_file.is_some()),
+            ("read_only", settings.read_only),
+            ("s3.listen", !settings.s3.listen.is_empty()),
+            ("swarm.token", swarm.token.is_some() || swarm.token_file.is_some()),
+            ("trust.policy", !settings.trust.policy.is_empty() && has_cluster),
+        ];
+        match of_servers.iter().find(|(_, is_set)| *is_set) {
+            Some((key, _)) => {
+                let node = if is_guest { "a guest" } else { "an agent" };
+                contradiction(format!("{node} cannot have `{key}`: remove it, or set it on the servers"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// The certificates in `agent.ca`.
+    pub fn ca(&self, disk: &dyn Disk) -> Result<Option<Vec<u8>>, ConfigError> {
+        self.ca.as_deref().map(|path| read_text(disk, path).map(String::into_bytes)).transpose()
+    }
+}
+
+impl Settings {
+    /// Moves a guest token from where it was given to `agent.token`, which makes the node an agent.
+    pub(super) fn adopt_guest_token(&mut self, disk: &dyn Disk) {
+        let (swarm, agent) = (&mut self.swarm, &mut self.agent);
+        let (value, file) = match agent.is_on() {
+            true => (&mut agent.token, &mut agent.token_file),
+            false => (&mut swarm.token, &mut swarm.token_file),
+        };
+        let token = match (&*value, &*file) {
+            (Some(token), None) => Some(token.clone()),
+            // The node reports an unreadable file when it starts. Other commands do not need it.
+            (None, Some(path)) => read_text(disk, path).ok().map(Secret::from),
+            _ => None,
+        };
+        if let Some(token) = token.filter(|token| GuestToken::is_meant(token.reveal())) {
+            (*value, *file) = (None, None);
+            agent.token = Some(token);
+        }
+    }
+
+    /// The token of this node, if it is an agent.
+    ///
+    /// # Errors
+    /// The file cannot be read, or the token is invalid. The error does not quote it.
+    pub fn own_agent_token(&self, disk: &dyn Disk) -> Result<Option<AgentToken>, ConfigError> {
+        AgentToken::read(disk, "agent.token", self.agent.token.as_ref(), self.agent.token_file.as_deref())
+    }
+
+    /// The token that this cluster member accepts from agents, if one is configured.
+    ///
+    /// # Errors
+    /// As [`Settings::own_agent_token`], and if it would make agents members.
+    pub fn cluster_agent_token(&self, disk: &dyn Disk) -> Result<Option<AgentToken>, ConfigError> {
+        let (value, path) = (self.cluster.agent_token.as_ref(), self.cluster.agent_token_file.as_deref());
+        let token = AgentToken::read(disk, "cluster.agent_token", value, path)?;
+        if let Some((agents, members)) = token.as_ref().zip(self.cluster_token(disk)?)
+            && agents.0 == members.secret
+        {
+            return Err(ConfigError::Contradiction(
+                "`cluster.agent_token` is the secret of the cluster, so agents could become members: make another one \
+                 with `openssl rand -hex 32`"
+                    .to_owned(),
+            ));
+        }
+        Ok(token)
+    }
+}

@@ -1,0 +1,93 @@
+//! Secrets in the settings and in files. No log, error message or reference page ever shows them.
+
+use std::borrow::Cow;
+use std::fmt;
+use std::path::Path;
+
+use dockless_registry::access::{SecretSource, read_secret_file};
+use dockless_runtime::Disk;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::{Deserialize, Serialize, Serializer};
+
+use super::ConfigError;
+
+/// Printed instead of a secret.
+pub(super) const REDACTED: &str = "(secret)";
+
+/// A secret given in the settings; `Debug` and `Serialize` write `(secret)`.
+#[derive(Clone, PartialEq, Eq, Deserialize)]
+#[serde(transparent)]
+pub struct Secret(String);
+
+impl Secret {
+    /// The secret itself, for the one place that uses it.
+    pub(crate) fn reveal(&self) -> &str {
+        &self.0
+    }
+}
+
+impl From<String> for Secret {
+    fn from(text: String) -> Self {
+        Self(text)
+    }
+}
+
+impl JsonSchema for Secret {
+    fn schema_name() -> Cow<'static, str> {
+        "Secret".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({ "type": "string", "writeOnly": true })
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(REDACTED)
+    }
+}
+
+impl Serialize for Secret {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(REDACTED)
+    }
+}
+
+/// A secret of 64 hexadecimal digits, as `openssl rand -hex 32` prints them.
+pub(super) fn from_digits(text: &str) -> Option<dockless_transport::Secret> {
+    dockless_oci::hex::decode(&text.trim().to_ascii_lowercase())?
+        .try_into()
+        .ok()
+        .map(dockless_transport::Secret)
+}
+
+/// The whole text of a file with a secret or with certificates.
+pub(super) fn read_text(disk: &dyn Disk, path: &Path) -> Result<String, ConfigError> {
+    read_secret_file(disk, path)
+        .map_err(|source| ConfigError::UnreadableSecret { path: path.to_owned(), source })
+}
+
+/// The secret of a setting or of its `_file` variant, which follows renewals of the file.
+pub(super) fn renewable(
+    disk: &dyn Disk,
+    value: Option<&Secret>,
+    path: Option<&Path>,
+) -> Result<Option<SecretSource>, ConfigError> {
+    let Some(path) = path else { return Ok(value.map(|secret| secret.reveal().into())) };
+    let unreadable = |source| ConfigError::UnreadableSecret { path: path.to_owned(), source };
+    SecretSource::open(disk, path).map(Some).map_err(unreadable)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_is_never_printed() {
+        let secret: Secret = serde_json::from_str("\"hunter2\"").unwrap();
+        assert_eq!(secret.reveal(), "hunter2");
+        assert_eq!(format!("{secret:?}"), REDACTED);
+        assert_eq!(serde_json::to_string(&secret).unwrap(), "\"(secret)\"");
+    }
+}

@@ -1,0 +1,84 @@
+//! What a change of the settings does, without secrets.
+
+use dockless_rest::settings::{Change, ChangeKind};
+use toml::Value;
+
+use super::keys::{KEYS, SharedKey};
+use super::{Document, Entry};
+use crate::FileOrText;
+
+impl Document {
+    /// The entries in which `after` differs.
+    pub fn changes_to(&self, after: &Self) -> Vec<Change> {
+        let mut changes = Vec::new();
+        for key in &KEYS {
+            let (before, after) = (self.entries(key), after.entries(key));
+            let find = |entries: &[Entry], id: &str| entries.iter().position(|entry| entry.id == id);
+            let mut note = |kind, before: Option<&Entry>, after: Option<&Entry>| {
+                let shown = |entry: &Entry| summary(key, &entry.value);
+                let (before, after) = (before.map(shown), after.map(shown));
+                add(&mut changes, Change { key: key.name.to_owned(), kind, before, after });
+            };
+            for entry in before.iter().filter(|entry| find(after, &entry.id).is_none()) {
+                note(ChangeKind::Removed, Some(entry), None);
+            }
+            let mut last = 0;
+            for entry in after {
+                let Some(at) = find(before, &entry.id) else {
+                    note(ChangeKind::Added, None, Some(entry));
+                    continue;
+                };
+                if before[at] != *entry {
+                    note(ChangeKind::Changed, Some(&before[at]), Some(entry));
+                }
+                if at < last {
+                    note(ChangeKind::Moved, None, Some(entry));
+                }
+                last = last.max(at);
+            }
+        }
+        changes
+    }
+}
+
+/// Adds a change. An entry that replaces one with the same summary differs only in a hidden part, such as the path of a
+/// webhook, so the two are one change.
+fn add(changes: &mut Vec<Change>, change: Change) {
+    let replaced = changes.iter().position(|earlier| {
+        (earlier.kind, change.kind) == (ChangeKind::Removed, ChangeKind::Added)
+            && earlier.key == change.key
+            && earlier.before == change.after
+    });
+    match replaced {
+        Some(at) => {
+            changes[at] = Change { kind: ChangeKind::Changed, before: change.after.clone(), ..change }
+        }
+        None => changes.push(change),
+    }
+}
+
+/// An entry on one line, as it also goes into the audit log: keys by their hashes, and a webhook without the path and
+/// query of its address, which are a secret for some receivers.
+fn summary(key: &SharedKey, entry: &Value) -> String {
+    let mut entry = entry.clone();
+    key.hide_secrets(&mut entry);
+    for field in key.files {
+        let values = match entry.get_mut(*field) {
+            Some(Value::Array(values)) => values.iter_mut().collect(),
+            value => Vec::from_iter(value),
+        };
+        for value in values {
+            if let Ok(content @ FileOrText::Content(_)) = value.clone().try_into::<FileOrText>() {
+                *value = content.name().into();
+            }
+        }
+    }
+    if key.name == "webhook"
+        && let Some(Value::String(url)) = entry.get_mut("url")
+        && let Some(host) = url.find("://").map(|at| at + 3)
+        && let Some(end) = url[host..].find(['/', '?', '#']).filter(|end| host + end + 1 < url.len())
+    {
+        *url = format!("{}/...", &url[..host + end]);
+    }
+    entry.to_string()
+}

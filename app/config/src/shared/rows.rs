@@ -1,0 +1,240 @@
+//! The settings of the registry as rows of the ledger: `settings/KEY`, and `settings/KEY/ID` for an entry of a list.
+
+use std::collections::BTreeMap;
+
+use dockless_meta::{AccountChange, LedgerError, View};
+use dockless_registry::PolicyRule;
+use dockless_registry::access::Pattern;
+use serde::{Deserialize, Serialize};
+use toml::{Table, Value};
+
+use super::keys::{KEYS, SharedKey};
+use super::{Document, Entry, check_entry, short_hash, typed};
+use crate::Settings;
+use crate::patterns::Patterns;
+use crate::trust::refusing_rule;
+
+const PREFIX: &str = "settings/";
+
+/// Gets a random value at each change. So two changes always conflict, and a version reveals no secret.
+const REVISION: &str = "settings/revision";
+
+/// The format of a row.
+const FORMAT: u32 = 1;
+
+/// The distance between appended entries, which leaves room to insert others without rewriting rows.
+const POSITION_STEP: u64 = 1024;
+
+/// Rows read at once.
+const PAGE: usize = 1_000;
+
+#[derive(Serialize, Deserialize)]
+struct Row {
+    version: u32,
+    value: Value,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    position: Option<u64>,
+}
+
+impl Row {
+    fn encode(value: Value, position: Option<u64>) -> String {
+        serde_json::to_string(&Self { version: FORMAT, value, position }).expect("TOML has only string keys")
+    }
+
+    fn decode(text: &str) -> Option<Self> {
+        serde_json::from_str::<Self>(text).ok().filter(|row| row.version == FORMAT)
+    }
+}
+
+/// All rows of settings at one moment.
+#[derive(Clone, Default, PartialEq)]
+pub struct Rows(pub(super) BTreeMap<String, String>);
+
+/// What a node makes of the rows.
+#[derive(Default)]
+pub struct Usable {
+    /// With only the keys of the registry.
+    pub settings: Settings,
+    /// They stand in for rules of the trust policy that cannot be read.
+    pub refusals: Vec<PolicyRule>,
+    /// What the operator should correct.
+    pub problems: Vec<String>,
+}
+
+impl Rows {
+    /// Reads all rows of the settings.
+    pub fn read(view: &View) -> Result<Self, LedgerError> {
+        let mut rows = BTreeMap::<String, String>::new();
+        loop {
+            let page = view.accounts(PREFIX, rows.last_key_value().map(|(key, _)| key.as_str()), PAGE)?;
+            let is_last = page.len() < PAGE;
+            rows.extend(page);
+            if is_last {
+                return Ok(Self(rows));
+            }
+        }
+    }
+
+    /// Whether the ledger has no settings.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Changes with every change of a row.
+    pub fn version(&self) -> String {
+        short_hash(
+            &self
+                .0
+                .iter()
+                .flat_map(|(key, value)| [key.as_str(), "\n", value.as_str(), "\n"])
+                .collect::<String>(),
+        )
+    }
+
+    /// The rows of a key in the order of its entries, each with its id.
+    fn of(&self, key: &SharedKey) -> Vec<(&str, Option<Row>)> {
+        let own = self.0.iter().filter_map(|(name, text)| {
+            let (name, id) = split(name);
+            (name == key.name && key.is_list != id.is_empty()).then(|| (id, Row::decode(text)))
+        });
+        let mut rows: Vec<_> = own.collect();
+        rows.sort_by_key(|(id, row)| (row.as_ref().and_then(|row| row.position), *id));
+        rows
+    }
+
+    /// The settings as they were written.
+    pub fn document(&self) -> Document {
+        let entries = |key: &SharedKey| -> Vec<Entry> {
+            let rows = self.of(key).into_iter();
+            rows.filter_map(|(id, row)| Some(Entry { id: id.to_owned(), value: row?.value })).collect()
+        };
+        Document(KEYS.iter().map(|key| (key.name, entries(key))).filter(|(_, all)| !all.is_empty()).collect())
+    }
+
+    /// The valid entries. In place of each other one, something that allows no more than it may have.
+    pub fn usable(&self) -> Usable {
+        let (mut table, mut usable) = (Table::new(), Usable::default());
+        for key in &KEYS {
+            let mut values = Vec::new();
+            for (_, row) in self.of(key) {
+                let value = row.map(|row| row.value);
+                let checked = value.as_ref().map(|value| check_entry(key, value));
+                let cause = match checked {
+                    Some(Ok(())) => {
+                        values.extend(value);
+                        continue;
+                    }
+                    Some(Err(error)) => error.to_string().replace('\n', " "),
+                    None => "it is damaged, or a later release wrote it".to_owned(),
+                };
+                let repositories = value
+                    .as_ref()
+                    .and_then(|value| Patterns::deserialize(value.get("repositories")?.clone()).ok());
+                let repositories = repositories
+                    .unwrap_or_else(|| Pattern::parse("**").expect("two stars are a pattern").into());
+                let (substitute, effect) = substitute(key, &repositories);
+                values.extend(substitute);
+                if key.name == "trust.policy" {
+                    usable.refusals.extend(repositories.iter().map(|one| refusing_rule(one.clone(), &cause)));
+                }
+                usable.problems.push(format!(
+                    "an entry of `{}` in the ledger cannot be used ({cause}), so {effect}; correct it with `dockless \
+                     settings apply`",
+                    key.name
+                ));
+            }
+            key.put(&mut table, values);
+        }
+        let is_known = |name: &&String| *name == REVISION || SharedKey::named(split(name).0).is_some();
+        for name in self.0.keys().filter(|name| !is_known(name)) {
+            usable.problems.push(format!(
+                "this release does not apply the setting `{}`; upgrade this node",
+                split(name).0
+            ));
+        }
+        usable.problems.dedup();
+        usable.settings = typed(table).expect("each entry was parsed by itself");
+        usable
+    }
+
+    /// The changes that make the rows those of `document`. Rows of unknown keys stay. `revision` is a random text.
+    pub fn changes_to(&self, document: &Document, revision: &str) -> Vec<AccountChange> {
+        let mut wanted = BTreeMap::new();
+        for key in &KEYS {
+            let stored: BTreeMap<_, _> =
+                self.of(key).into_iter().filter_map(|(id, row)| Some((id, row?))).collect();
+            let entries = document.entries(key);
+            let last_stored = entries.iter().rposition(|entry| stored.contains_key(entry.id.as_str()));
+            let mut previous = 0_u64;
+            for (at, Entry { id, value }) in entries.iter().enumerate() {
+                let row = stored.get(id.as_str());
+                let step = if last_stored.is_some_and(|last| at < last) { 1 } else { POSITION_STEP };
+                // Merged entries may share a position; their ids then order them.
+                let follows = |position: &u64| {
+                    *position > previous || (*position == previous && at > 0 && entries[at - 1].id < *id)
+                };
+                previous =
+                    row.and_then(|row| row.position).filter(follows).unwrap_or(previous.saturating_add(step));
+                let position = key.is_list.then_some(previous);
+                let name = format!("{PREFIX}{}{}{id}", key.name, if key.is_list { "/" } else { "" });
+                let is_same = row.is_some_and(|row| row.value == *value && row.position == position);
+                let text = self.0.get(&name).filter(|_| is_same).cloned();
+                wanted.insert(name, text.unwrap_or_else(|| Row::encode(value.clone(), position)));
+            }
+        }
+        let removed = self
+            .0
+            .keys()
+            .filter(|name| SharedKey::named(split(name).0).is_some() && !wanted.contains_key(*name));
+        let mut changes: Vec<_> = removed.map(|name| self.change(name, None)).collect();
+        changes.extend(wanted.into_iter().map(|(name, text)| self.change(&name, Some(text))));
+        changes.retain(|change| change.before != change.after);
+        if !changes.is_empty() {
+            changes.push(self.change(REVISION, Some(Row::encode(revision.into(), None))));
+        }
+        changes
+    }
+
+    /// The changes that make the registry need logins.
+    pub fn changes_for_accounts(&self) -> Vec<AccountChange> {
+        let mut changes = vec![
+            self.change("settings/access.accounts", Some(Row::encode(true.into(), None))),
+            self.change("settings/access.open", None),
+        ];
+        changes.retain(|change| change.before != change.after);
+        changes
+    }
+
+    fn change(&self, name: &str, after: Option<String>) -> AccountChange {
+        AccountChange { key: name.to_owned(), before: self.0.get(name).cloned(), after }
+    }
+}
+
+/// The key and the id in the name of a row.
+fn split(name: &str) -> (&str, &str) {
+    let name = name.strip_prefix(PREFIX).unwrap_or(name);
+    name.split_once('/').unwrap_or((name, ""))
+}
+
+/// What stands in for an entry that cannot be used, and what that means.
+fn substitute(key: &SharedKey, repositories: &Patterns) -> (Option<Value>, &'static str) {
+    let entry = |field: &str, value: Value| {
+        let repositories = Value::Array(repositories.iter().map(|one| one.as_str().into()).collect());
+        let fields = [("repositories".to_owned(), repositories), (field.to_owned(), value)];
+        Some(Value::Table(Table::from_iter(fields)))
+    };
+    match key.name {
+        "access.accounts" => (Some(true.into()), "logins are needed"),
+        "access.token_lifetime" | "access.refresh_lifetime" => (Some("60s".into()), "tokens last one minute"),
+        // Without any rule, the users of a password file may do everything. No user has a colon in the name.
+        "access.rules" => {
+            let rule = "users = [':']\nrepositories = ['none']\nactions = ['pull']".parse().ok();
+            (rule.map(Value::Table), "it grants nothing")
+        }
+        "tags.immutable" => (entry("tags", "*".into()), "all tags of its repositories are immutable"),
+        "gc.retention" => (entry("untagged_after", "never".into()), "its repositories keep all images"),
+        "storage.quotas" => (entry("bytes", "0".into()), "its repositories accept nothing new"),
+        "trust.policy" => (None, "the images of its repositories are refused"),
+        _ => (None, "it is left out"),
+    }
+}

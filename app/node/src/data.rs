@@ -1,0 +1,45 @@
+//! Opens the data directory of a node.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use dockless_backup::images;
+use dockless_config::failure::Failure;
+use dockless_runtime::Runtime;
+use dockless_store::{DataDirectory, DataDirectoryError};
+
+use super::failed;
+
+/// Locks the data directory.
+///
+/// # Errors
+/// If the directory is in use or cannot be opened, with a hint.
+pub(super) async fn open(runtime: &Runtime, data: &Path) -> Result<DataDirectory, Failure> {
+    let (disk, path) = (runtime.disk.clone(), data.to_owned());
+    let foreign = move || images::find_distribution(&disk, &path);
+    if let Ok(Ok(Some(_))) = runtime.blocking("look at the data directory", foreign).await {
+        let data = data.display();
+        return Err(Failure::failed(format!("`{data}` is the storage of another registry")).hint(format!(
+            "give this node a directory of its own with `--data`, then run: dockless import {data}"
+        )));
+    }
+    let (disk, path) = (runtime.disk.clone(), data.to_owned());
+    let opened = runtime.blocking("open data directory", move || DataDirectory::open(&*disk, &path)).await;
+    opened.map_err(failed("cannot open the data directory"))?.map_err(|error| {
+        let failure = Failure::failed(error.to_string());
+        match error {
+            DataDirectoryError::Locked { .. } => failure
+                .hint("stop that one (`dockless status` shows it), or give another directory with `--data`"),
+            DataDirectoryError::Io { error, .. } if is_of_path(error.kind()) => {
+                failure.hint("give a directory that this user may write with `--data`")
+            }
+            _ => failure,
+        }
+    })
+}
+
+/// Whether the error is caused by the given path, and not by the disk.
+fn is_of_path(kind: ErrorKind) -> bool {
+    use ErrorKind as Kind;
+    matches!(kind, Kind::PermissionDenied | Kind::NotFound | Kind::NotADirectory | Kind::ReadOnlyFilesystem)
+}

@@ -1,0 +1,156 @@
+//! Connects guests and members: what a member does for guests, and how a guest uses the members.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use dockless_api::{Guest, GuestApi, SwarmAnswer};
+use dockless_cluster::Cluster;
+use dockless_config::failure::Failure;
+use dockless_oci::{Digest, RepositoryName};
+use dockless_rest::guests::{Greeting, GuestStatus, KnownGuest, KnownMember, Welcome};
+use dockless_runtime::{Runtime, async_trait};
+use dockless_swarm::{Host, Swarm};
+use dockless_transport::{GuestToken, Issuer, NodeKey, Permit};
+use dockless_upstream::Members;
+use http::StatusCode;
+
+use super::cluster::{invalid_body, json, refusal};
+
+/// The file in which a guest remembers the members.
+const FILE: &str = "guest.json";
+
+/// The number of other members that a guest is told of.
+const MEMBERS_MAX: usize = 15;
+
+/// The number of other members whose addresses are in a token.
+const OTHERS_IN_TOKEN_MAX: usize = 2;
+
+/// The number of other guests that a guest is told of. It finds more through these.
+const GUESTS_MAX: usize = 16;
+
+/// The number of addresses of a guest that are passed on.
+const ADDRESSES_MAX: usize = 8;
+
+/// How long a guest is named to others after its last greeting. It greets once a minute.
+const GUEST_HOLDS: Duration = Duration::from_secs(150);
+
+/// Makes the node a guest. Returns its members.
+pub(super) async fn join(
+    runtime: &Runtime,
+    token: GuestToken,
+    swarm: &Swarm,
+    data: &Path,
+) -> Result<Arc<Members>, Failure> {
+    // Permits are bound to the key, and build machines are often clones of one disk.
+    let mut seed = [0; 32];
+    runtime.entropy.fill(&mut seed);
+    let key = NodeKey::from_seed(seed);
+    let tls = token.tls(&key).map_err(|error| Failure::failed(error.to_string()))?;
+    let members =
+        Members::open(runtime.clone(), tls, token.addresses, data.join(FILE)).await.map_err(|error| {
+            Failure::usage(format!("cannot use the guest token: {error}"))
+                .hint("copy all that `dockless swarm token --guest` prints, with the addresses after `@`")
+        })?;
+    let host = Arc::new(MembersOfGuest(members.clone()));
+    swarm.be_guest(dockless_swarm::Guest::new(runtime.clock.clone(), key, token.issuer, host));
+    Ok(members)
+}
+
+struct MembersOfGuest(Arc<Members>);
+
+#[async_trait]
+impl Host for MembersOfGuest {
+    async fn permit(&self, repository: &RepositoryName, digest: &Digest) -> Option<String> {
+        self.0.permit(repository, digest).await
+    }
+
+    async fn greet(&self, addresses: Vec<SocketAddr>) -> Option<Vec<KnownGuest>> {
+        self.0.greet(addresses).await
+    }
+
+    fn status(&self) -> GuestStatus {
+        self.0.status()
+    }
+}
+
+/// The guests of a member.
+pub(super) struct Guests {
+    runtime: Runtime,
+    /// `None` on an agent or guest, whose swarm is not a registry.
+    swarm: Option<Arc<Swarm>>,
+    cluster: Arc<Cluster>,
+    /// Those that have greeted last, the latest first, each with the time.
+    recent: Mutex<Vec<(Duration, KnownGuest)>>,
+}
+
+impl Guests {
+    pub(super) fn new(runtime: Runtime, swarm: Option<Arc<Swarm>>, cluster: Arc<Cluster>) -> Arc<Self> {
+        Arc::new(Self { runtime, swarm, cluster, recent: Mutex::default() })
+    }
+
+    /// The token for guests; `None` if the node is no member.
+    pub(super) fn token(&self) -> Option<GuestToken> {
+        let mut members = self.members().into_iter();
+        let mut addresses = members.next()?.addresses;
+        // A stored token then also starts new guests after this member is lost.
+        addresses
+            .extend(members.filter_map(|other| other.addresses.into_iter().next()).take(OTHERS_IN_TOKEN_MAX));
+        Some(self.issuer()?.token(addresses))
+    }
+
+    fn issuer(&self) -> Option<Issuer> {
+        match self.cluster.token() {
+            Ok(token) => Some(Issuer::new(&token.secret)),
+            Err(_) => self.swarm.as_ref()?.issuer(),
+        }
+    }
+
+    /// This member, and then the others.
+    fn members(&self) -> Vec<KnownMember> {
+        match &self.swarm {
+            Some(swarm) if !self.cluster.is_joined() => swarm.members_for_guests(),
+            _ => self.cluster.members_for_guests(),
+        }
+    }
+
+    /// Records a guest, and returns the others.
+    fn meet(&self, guest: &Guest, mut addresses: Vec<SocketAddr>) -> Vec<KnownGuest> {
+        addresses.truncate(ADDRESSES_MAX);
+        let (id, now) = (guest.node.to_string(), self.runtime.clock.monotonic());
+        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        recent.retain(|(at, other)| other.id != id && now < *at + GUEST_HOLDS);
+        recent.truncate(GUESTS_MAX);
+        let others = recent.iter().map(|(_, other)| other.clone()).collect();
+        recent.insert(0, (now, KnownGuest { id, addresses }));
+        others
+    }
+}
+
+impl GuestApi for Guests {
+    fn admits(&self, guest: &Guest) -> bool {
+        self.issuer().is_some_and(|issuer| issuer.id() == guest.issuer)
+    }
+
+    fn permit(&self, guest: &Guest, digest: Digest) -> Option<String> {
+        let expires_ms = self.runtime.clock.unix_ms() + Permit::LIFETIME.as_secs() * 1000;
+        Some(self.issuer()?.permit(guest.node, digest, expires_ms).to_string())
+    }
+
+    fn welcome(&self, guest: &Guest, greeting: &[u8]) -> SwarmAnswer {
+        let Greeting { addresses } = match serde_json::from_slice(greeting) {
+            Ok(greeting) => greeting,
+            Err(error) => return invalid_body(&error),
+        };
+        let mut members = self.members().into_iter();
+        let Some(own) = members.next() else {
+            return refusal(StatusCode::SERVICE_UNAVAILABLE, "this node is no member now");
+        };
+        json(&Welcome {
+            own,
+            members: members.take(MEMBERS_MAX).collect(),
+            guests: self.meet(guest, addresses),
+        })
+    }
+}

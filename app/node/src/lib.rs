@@ -1,0 +1,423 @@
+//! A node: opens and connects all parts, runs them until a signal arrives, and shuts them down.
+
+mod access;
+pub mod activation;
+mod address;
+mod admin_socket;
+pub mod agent;
+mod audit;
+mod bind;
+pub mod blobs;
+mod bucket;
+mod certificates;
+mod cluster;
+mod comparison;
+mod data;
+mod disk;
+mod engines;
+mod guests;
+pub mod kubernetes;
+mod listening;
+mod load;
+pub mod logging;
+pub mod mounts;
+mod namespaces;
+mod ndn;
+pub mod notify;
+mod objects;
+pub mod port_holder;
+pub mod processes;
+mod protection;
+mod server;
+mod settings;
+pub mod signals;
+mod stateful_set;
+mod swarm;
+mod upstreams;
+mod volume_service;
+mod volume_storage;
+mod workers;
+
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use dockless_agent::Agent;
+use dockless_api::MemberStream;
+use dockless_cluster::{Cluster, ClusterSource};
+use dockless_config::Settings;
+use dockless_config::failure::Failure;
+use dockless_registry::access::Access;
+use dockless_registry::{InternalRegistry, LedgerAccounts, Parts, Source};
+use dockless_runtime::budget::BudgetParts;
+use dockless_runtime::disk::CountedDisk;
+use dockless_runtime::entropy::hex_id;
+use dockless_runtime::metric::Counter;
+use dockless_runtime::{MetricRegistry, Runtime};
+use dockless_store::DataDirectory;
+use dockless_store::shared_uploads::SharedUploads;
+use dockless_swarm::{Swarm, SwarmSource};
+use dockless_tls::Certificates;
+
+use dockless_volume::Engine;
+use futures_util::FutureExt as _;
+use futures_util::future::LocalBoxFuture;
+use tokio::sync::mpsc;
+
+use crate::logging::LogHandle;
+use crate::notify::{Notifier, State};
+use access::UnsavedKey;
+use activation::PassedSocket;
+use bind::Bound;
+use server::{Server, Sockets};
+use settings::LiveSettings;
+use signals::{SignalAction, Signals};
+use stateful_set::StatefulSet;
+
+/// Loads the configuration from the same sources as at the start.
+pub type LoadSettings<'a> = &'a dyn Fn() -> Result<Settings, Failure>;
+
+/// Writes a line for the user or the program that started the node.
+pub type PrintLine<'a> = &'a dyn Fn(&str) -> Result<(), Failure>;
+
+/// The arguments of [`run`].
+pub struct Start<'a> {
+    /// The configuration.
+    pub settings: Settings,
+    /// The data directory.
+    pub data: PathBuf,
+    /// The sockets that the service manager opened.
+    pub sockets: Vec<PassedSocket>,
+    /// Changes the log level.
+    pub log: LogHandle,
+    /// Reports to the service manager.
+    pub notifier: Notifier,
+    /// Called on SIGHUP.
+    pub load_settings: LoadSettings<'a>,
+    /// Whether the first line of output is JSON.
+    pub json: bool,
+    /// Writes a line to standard output.
+    pub print_line: PrintLine<'a>,
+}
+
+/// Runs a node until a signal stops it.
+///
+/// # Errors
+/// If it cannot start, or does not stop cleanly.
+pub fn run(start: Start<'_>) -> LocalBoxFuture<'_, Result<(), Failure>> {
+    Box::pin(run_until_stopped(start))
+}
+
+async fn run_until_stopped(mut start: Start<'_>) -> Result<(), Failure> {
+    let passed = std::mem::take(&mut start.sockets);
+    let mut signals = Signals::catch()?;
+    let context = Context::open(&start.settings, &start.data).await?;
+    let Context { runtime, settings, data, .. } = &context;
+    let stateful_set = StatefulSet::open(runtime, settings, data).await?;
+    let sockets = Sockets::bind(&context, passed).await?;
+    let (services, members) = Services::open(&context, &sockets.clients).await?;
+    let Services { access, registry, cluster, tls, live, .. } = &services;
+    tokio::select! {
+        joined = cluster::join(runtime, settings, cluster, live) => joined?,
+        () = signals.stop() => return Err(Failure::failed("stopped before the node was in its cluster")),
+    }
+
+    let catch_up = ndn::CatchUp::new(services.swarm.clone(), live.clone());
+    let _serving_ndn =
+        ndn::serve(runtime, settings, registry, services.engines.clone(), access, catch_up.clone()).await?;
+    let (server, served) = Server::start(&context, &services, sockets, members).await?;
+    catch_up.on_swarm_started();
+    server.listening.announce(data, start.json, start.print_line);
+
+    engines::warn_of_problems(runtime, registry);
+    disk::watch(runtime, settings, registry);
+    live.workers.begin_syncs();
+    workers::start(runtime, settings, registry, data);
+    if let Some(set) = &stateful_set {
+        runtime.spawn("members of the StatefulSet", set.clone().keep_members(cluster.clone()));
+    }
+
+    let end = async {
+        let ready = volume_storage::report_ready(&context, &services.volumes, &start.notifier);
+        tokio::select! {
+            biased;
+            () = ready.then(|()| std::future::pending()) => {}
+            // An error means that the task is gone, and with it the sockets.
+            _ = served => {}
+        }
+        services.stop(&context, &server, stateful_set.as_deref()).await
+    };
+    let reload = || start.reload(runtime, live, tls.as_ref());
+    let ended =
+        until_stopped(&start.notifier, &mut signals, server.drain(&context), Box::pin(end), reload).await;
+    server.remove_sockets(runtime);
+    ended
+}
+
+/// The runtime, settings and data directory, which all parts of a node use.
+struct Context<'a> {
+    runtime: Runtime,
+    settings: &'a Settings,
+    metrics: Arc<MetricRegistry>,
+    /// The absolute path of `directory`.
+    data: PathBuf,
+    /// Locked until it is dropped.
+    directory: DataDirectory,
+}
+
+impl<'a> Context<'a> {
+    async fn open(settings: &'a Settings, data: &Path) -> Result<Self, Failure> {
+        let metrics = Arc::new(MetricRegistry::new());
+        let data = std::path::absolute(data)
+            .map_err(|error| Failure::failed(format!("{}: {error}", data.display())))?;
+        let parts = BudgetParts { blobs: data.join("store"), volumes: data.join(dockless_volume::DIRECTORY) };
+        let runtime =
+            counting_runtime(&metrics).with_budget_of_parts(&data, Some(parts), settings.reserve().0);
+        let directory = data::open(&runtime, &data).await?;
+        Ok(Self { runtime, settings, metrics, data, directory })
+    }
+}
+
+/// The parts of a node behind its HTTP server.
+struct Services {
+    access: Arc<Access>,
+    live: Arc<LiveSettings>,
+    registry: InternalRegistry,
+    engines: Vec<Arc<dyn Source>>,
+    beside: Option<Arc<dyn Source>>,
+    agent: Option<Arc<Agent>>,
+    swarm: Arc<Swarm>,
+    cluster: Arc<Cluster>,
+    volumes: Arc<Engine>,
+    tls: Option<Arc<Certificates>>,
+    /// The `Via` header of requests to upstreams, by which the node detects a loop.
+    via: String,
+}
+
+impl Services {
+    /// Opens them, without joining a swarm or cluster. Also returns the connections of swarm members.
+    async fn open(
+        context: &Context<'_>,
+        bound: &[Bound],
+    ) -> Result<(Self, mpsc::Receiver<MemberStream>), Failure> {
+        let Context { runtime, settings, metrics, data, directory } = context;
+        let (access, unsaved_key) = access::open(runtime, settings, directory).await?;
+        let access = Arc::new(access);
+        access.register(metrics);
+        let own_hosts = engines::own_hosts(&*runtime.disk, settings, bound);
+        let (swarm, members) = swarm::open(runtime, settings, directory, &access, metrics);
+        let beside = swarm::beside(runtime, settings)?;
+        let via = format!("1.1 dockless-{}", hex_id(&*runtime.entropy, 8));
+        let (upstreams, agent) = upstreams::open(runtime, settings, metrics, &via, &swarm, data).await?;
+        let ndn = ndn::source(runtime, settings);
+        let others = [beside.clone(), Some(SwarmSource::new(swarm.clone()) as Arc<dyn Source>)];
+        let others = others
+            .into_iter()
+            .flatten()
+            .chain(ndn.clone().map(|ndn| ndn as Arc<dyn Source>))
+            .chain(upstreams)
+            .collect();
+        let opened = open_registry(context, &access, &swarm, others, &own_hosts, unsaved_key, &via);
+        let ((registry, engines, cluster, live), tls) =
+            tokio::try_join!(opened, certificates::open(runtime, settings, directory))?;
+        if let Some(tls) = &tls {
+            certificates::connect(context, tls, live.ledger.clone()).await?;
+        }
+        if let Some(ndn) = ndn {
+            live.add_ndn(ndn).await;
+        }
+        let volumes = volume_storage::open(context, &registry, &swarm, &cluster).await?;
+        Ok((
+            Self { access, live, registry, engines, beside, agent, swarm, cluster, volumes, tls, via },
+            members,
+        ))
+    }
+
+    /// Shuts down after the last request, and makes everything durable.
+    async fn stop(
+        &self,
+        context: &Context<'_>,
+        server: &Server,
+        stateful_set: Option<&StatefulSet>,
+    ) -> Result<(), Failure> {
+        let Context { runtime, settings, .. } = context;
+        if !settings.http.stop_delay.0.is_zero() && self.cluster.is_joined() {
+            cluster::finish_uploads(runtime, &self.registry, settings.http.drain_timeout.0).await;
+        }
+        if let Some(set) = stateful_set {
+            set.leave_if_surplus(&self.cluster).await;
+        }
+        if let Some(agent) = &self.agent {
+            agent.save().await;
+        }
+        server.flush(runtime).await;
+        self.registry.stop().await.map_err(failed("cannot stop the registry cleanly"))
+    }
+}
+
+/// Handles signals until `end` completes. The first request to stop runs `stop`; the second aborts.
+async fn until_stopped(
+    notifier: &Notifier,
+    signals: &mut Signals,
+    stop: impl Future<Output = ()>,
+    end: impl Future<Output = Result<(), Failure>>,
+    reload: impl Fn(),
+) -> Result<(), Failure> {
+    let mut end = std::pin::pin!(end);
+    loop {
+        tokio::select! {
+            ended = &mut end => return ended,
+            action = signals.next() => match action {
+                SignalAction::Reload => reload(),
+                SignalAction::Stop => break,
+            },
+        }
+    }
+    notifier.tell(State::Stopping);
+    tracing::info!("stopping: waiting for running requests; a second signal stops at once");
+    let stopped = async {
+        stop.await;
+        end.await
+    };
+    tokio::select! {
+        ended = stopped => {
+            tracing::info!("stopped");
+            ended
+        }
+        () = signals.stop() => Err(Failure::failed("stopped at once by a second signal")),
+    }
+}
+
+/// The real runtime, with a metric that counts its syncs.
+fn counting_runtime(metrics: &MetricRegistry) -> Runtime {
+    let syncs = Counter::default();
+    metrics.register("disk_syncs", "Syncs of files and directories", syncs.clone());
+    let real = Runtime::real();
+    Runtime { disk: Arc::new(CountedDisk::new(real.disk, syncs)), ..real }
+}
+
+/// Opens the ledger and the store, concurrently, and then the registry, whose sources are the engines and `others`.
+async fn open_registry(
+    context: &Context<'_>,
+    access: &Arc<Access>,
+    swarm: &Arc<Swarm>,
+    others: Vec<Arc<dyn Source>>,
+    own_hosts: &[String],
+    unsaved_key: Option<UnsavedKey>,
+    via: &str,
+) -> Result<(InternalRegistry, Vec<Arc<dyn Source>>, Arc<Cluster>, Arc<LiveSettings>), Failure> {
+    let Context { runtime, settings, metrics, directory, .. } = context;
+    let (within, rules) = (runtime.clone(), settings.decryption.clone());
+    let load = move || rules.iter().map(|rule| rule.load(&within)).collect::<Result<Vec<_>, Failure>>();
+    let decryption =
+        runtime.blocking("read keys", load).await.map_err(failed("cannot read the keys"))??.concat();
+    let blobs = blobs::open_disk(runtime, settings, directory);
+    let (cluster, blobs) = tokio::join!(cluster::open(runtime, settings, directory), blobs);
+    let cluster = cluster?;
+    let ledger = swarm.ledger(cluster.ledger());
+    let opened = settings::Opened::new(context, &*ledger, access, unsaved_key, via).await?;
+    let blobs = Box::pin(blobs::open(runtime, settings, directory, blobs?, cluster.ledger())).await?;
+    if let Some(bucket) = &blobs.bucket {
+        bucket::start(context, bucket, &cluster);
+    }
+    let own_blobs = blobs.store;
+    swarm.share_uploads(own_blobs.clone());
+    let blobs =
+        SharedUploads::new(own_blobs.clone(), runtime.clock.clone(), vec![cluster.clone(), swarm.clone()]);
+    access.connect(Arc::new(LedgerAccounts(ledger.clone())));
+    // The clients of an agent have no names here. They were checked before a source is asked.
+    let of_engines = if settings.agent.is_on() { Arc::new(Access::anonymous()) } else { access.clone() };
+    let engines = engines::open(runtime, settings, directory, &of_engines, metrics, own_hosts);
+    let sources: Vec<_> = engines.iter().map(|engine| engine.clone() as Arc<dyn Source>).collect();
+    let registry = InternalRegistry::new(Parts {
+        ledger: ledger.clone(),
+        blobs: blobs.clone(),
+        runtime: runtime.clone(),
+        settings: dockless_registry::Settings { decryption, ..opened.registry(context) },
+        sources: sources
+            .iter()
+            .cloned()
+            .chain([ClusterSource::new(cluster.clone()) as Arc<dyn Source>])
+            .chain(others)
+            .chain(opened.upstreams())
+            .collect(),
+        names: Some(swarm.clone()),
+        metrics,
+    });
+    if settings.engine.load {
+        for engine in &engines {
+            let (ledger, blobs, engine) = (ledger.clone(), blobs.clone(), engine.clone());
+            let loader = load::Loader {
+                registry: registry.for_clients(),
+                ledger,
+                blobs,
+                runtime: runtime.clone(),
+                engine,
+            };
+            runtime.spawn("load into an engine", loader.run());
+        }
+    }
+    cluster.attach(registry.clone(), own_blobs);
+    cluster.register(metrics);
+    registry.share_uses_with(&[swarm.clone(), cluster.clone()]);
+    cluster::share_logins(settings, &cluster, access.clone());
+    registry.jobs().connect(&[swarm.clone(), cluster.clone()]);
+    let live = opened.start(
+        context,
+        ledger.clone(),
+        access.clone(),
+        registry.clone(),
+        cluster.clone(),
+        swarm.clone(),
+    );
+    if !engines.is_empty() {
+        let (registry, clock) = (registry.for_clients(), runtime.clock.clone());
+        let comparison = comparison::Comparison { registry, ledger, blobs, clock, engines };
+        runtime.spawn("compare pulls with engines", comparison.run());
+    }
+    Ok((registry, sources, cluster, live))
+}
+
+impl Start<'_> {
+    /// Reloads the configuration, and applies the settings that can change at run time.
+    fn reload(&self, runtime: &Runtime, live: &Arc<LiveSettings>, tls: Option<&Arc<Certificates>>) {
+        self.notifier.tell(State::Reloading);
+        match (self.load_settings)() {
+            Ok(settings) => {
+                self.log.set(&settings.log);
+                if !self.settings.needs_no_restart_for(&settings) {
+                    tracing::warn!(
+                        "changes other than those of the logs and of the registry's rules take effect at the next start"
+                    );
+                }
+                let live = live.clone();
+                runtime.spawn("settings reload", async move {
+                    match live.reload(settings).await {
+                        Ok(()) => tracing::info!("read the configuration again"),
+                        Err(failure) => tracing::error!(
+                            "cannot reload the configuration, so its rules stay as they were: {}",
+                            failure.message
+                        ),
+                    }
+                });
+            }
+            Err(failure) => {
+                tracing::error!("cannot reload the configuration, so it stays as it was: {}", failure.message)
+            }
+        }
+        if let Some(tls) = tls.cloned() {
+            tls.retry_orders();
+            runtime.spawn("certificate reload", async move {
+                if let Err(error) = tls.refresh().await {
+                    tracing::error!(%error, "cannot reload the certificates; the previous ones stay in use");
+                }
+            });
+        }
+        self.notifier.tell(State::Ready);
+    }
+}
+
+/// Converts an error into the failure `WHAT: ERROR`.
+fn failed<E: Display>(what: &'static str) -> impl Fn(E) -> Failure {
+    move |error| Failure::failed(format!("{what}: {error}"))
+}

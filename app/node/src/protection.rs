@@ -1,0 +1,169 @@
+//! Remembers which settings protect a data directory, so that a start without them is noticed.
+//!
+//! The record is the file `keys/protection`, with one setting on each line. Backups contain it, but not the
+//! configuration.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use dockless_config::Settings;
+use dockless_config::failure::Failure;
+use dockless_registry::access::TOKEN_KEY_FILE;
+use dockless_runtime::Disk;
+use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
+
+const FILE: &str = "protection";
+
+/// Far more than all lines take.
+const FILE_BYTES_MAX: usize = 4096;
+
+/// The line that records the operator's decision to run without logins.
+const OPEN: &str = "access.open";
+
+/// The line that records that the settings in the ledger make clients log in.
+const LOGINS_IN_LEDGER: &str = "settings/access.accounts";
+
+/// The line that records that the node is a guest.
+const GUEST: &str = "--swarm-token dlg1-…";
+
+/// A setting that protects content.
+struct Protection {
+    key: &'static str,
+    /// Whether it makes clients log in.
+    is_login: bool,
+    is_set: fn(&Settings) -> bool,
+}
+
+const PROTECTIONS: [Protection; 8] = [
+    Protection { key: "access.accounts", is_login: true, is_set: |settings| settings.access.accounts },
+    Protection {
+        key: "access.htpasswd",
+        is_login: true,
+        is_set: |settings| settings.access.htpasswd.is_some(),
+    },
+    Protection {
+        key: "access.token.realm",
+        is_login: true,
+        is_set: |settings| settings.access.token.realm.is_some(),
+    },
+    Protection {
+        key: "agent.servers",
+        is_login: true,
+        is_set: |settings| settings.agent.is_on() && !settings.agent.is_guest(),
+    },
+    Protection { key: GUEST, is_login: true, is_set: |settings| settings.agent.is_guest() },
+    Protection { key: "access.rules", is_login: false, is_set: |settings| !settings.access.rules.is_empty() },
+    Protection {
+        key: "tags.immutable",
+        is_login: false,
+        is_set: |settings| !settings.tags.immutable.is_empty(),
+    },
+    Protection { key: "trust.policy", is_login: false, is_set: |settings| !settings.trust.policy.is_empty() },
+];
+
+/// The protection that the data directory had last.
+pub(super) struct Record {
+    keys: PathBuf,
+    text: String,
+    /// Whether the file has `text`.
+    is_saved: bool,
+}
+
+/// What protects the data directory now.
+pub(super) struct Present<'a> {
+    /// The node's own configuration.
+    pub(super) file: &'a Settings,
+    /// The settings in the ledger.
+    pub(super) shared: &'a Settings,
+    /// Whether both together make clients log in.
+    pub(super) has_logins: bool,
+    /// Whether the ledger has accounts of users.
+    pub(super) has_users: bool,
+}
+
+impl Record {
+    pub(super) fn read(disk: &dyn Disk, keys: &Path) -> Result<Self, Failure> {
+        let path = keys.join(FILE);
+        let text = match read_file(disk, &path, FILE_BYTES_MAX) {
+            Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+            Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+            Err(error) => return Err(Failure::failed(format!("cannot read `{}`: {error}", path.display()))),
+        };
+        Ok(Self { keys: keys.to_owned(), text, is_saved: true })
+    }
+
+    /// Compares the protection with the recorded one, warns of what was lost, and takes note of the present one.
+    ///
+    /// # Errors
+    /// The data directory had logins or the node has a public name, the settings have none, and `access.open` is not set.
+    pub(super) fn update(&mut self, disk: &dyn Disk, now: &Present<'_>) -> Result<(), Failure> {
+        let Present { file, shared, has_logins, has_users } = *now;
+        // Neither the ledger nor an earlier start can decide this.
+        if let Some(domain) = file.tls.domains.first().filter(|_| !has_logins && !file.access.open) {
+            return Err(Failure::usage(format!(
+                "this node has the public name {domain}, but no logins are configured: everybody could pull, push and delete its images"
+            ))
+            .hint("add `--accounts` or `--htpasswd FILE`; to run without logins, add `--open`"));
+        }
+        let was_set = |key: &str| self.text.lines().any(|line| line == key);
+        let (present, absent): (Vec<_>, Vec<_>) = PROTECTIONS.iter().partition(|one| (one.is_set)(file));
+        let lost: Vec<_> =
+            absent.into_iter().filter(|one| was_set(one.key) && !(one.is_set)(shared)).collect();
+        let lost_keys = lost.iter().map(|one| format!("`{}`", one.key)).collect::<Vec<_>>().join(", ");
+        let has_lost_logins = lost.iter().any(|one| one.is_login);
+        // The ledger cannot open what this node's own configuration has protected.
+        let is_opened =
+            !has_logins && (file.access.open || was_set(OPEN) || (shared.access.open && !has_lost_logins));
+        if !has_logins && !is_opened {
+            if was_set(GUEST) {
+                return Err(Failure::usage(
+                    "this data directory belongs to a guest, but no guest token is given: everybody could pull its cached images",
+                )
+                .hint("a guest needs its token at each start, in `--swarm-token`, `DOCKLESS_SWARM_TOKEN` or `swarm.token_file`; `dockless swarm token --guest` prints it on a member. To run without logins instead, add `--open`"));
+            }
+            if has_lost_logins {
+                return Err(refusal(&format!("was last used with {lost_keys}")));
+            }
+            // Earlier releases kept no record, and a member of a cluster gets its accounts from the others.
+            if has_users {
+                return Err(refusal("has accounts"));
+            }
+            if was_set(LOGINS_IN_LEDGER) || disk.stat(&self.keys.join(TOKEN_KEY_FILE)).is_ok() {
+                return Err(refusal("was used with logins"));
+            }
+        }
+        if !lost.is_empty() {
+            tracing::warn!(
+                "the last start had {lost_keys}, and this one does not: that protection no longer applies"
+            );
+        }
+        let by_ledger = (has_logins && !file.has_logins()).then_some(LOGINS_IN_LEDGER);
+        let lines = present.iter().map(|one| one.key).chain(by_ledger).chain(is_opened.then_some(OPEN));
+        let updated: String = lines.flat_map(|key| [key, "\n"]).collect();
+        self.is_saved &= updated == self.text;
+        self.text = updated;
+        Ok(())
+    }
+
+    /// Writes the record if it has changed. A failure is only logged, so that a node with a full disk starts and space
+    /// can be freed.
+    pub(super) fn save(&mut self, disk: &dyn Disk) {
+        if self.is_saved {
+            return;
+        }
+        let path = self.keys.join(FILE);
+        let written = create_dir_durable(disk, &self.keys)
+            .and_then(|()| write_file_durable(disk, &path, self.text.as_bytes(), true));
+        self.is_saved = written.is_ok();
+        if let Err(error) = written {
+            tracing::warn!(path = %path.display(), %error, "cannot record the protection; the next start tries again");
+        }
+    }
+}
+
+fn refusal(history: &str) -> Failure {
+    Failure::usage(format!(
+        "this data directory {history}, but no logins are configured now: everybody could pull, push and delete its images"
+    ))
+    .hint("start with the node's configuration, `--accounts` or `--htpasswd FILE`; to run without logins, add `--open`")
+}

@@ -1,0 +1,187 @@
+//! The sockets of a node, and the HTTP server that answers on them.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+
+use dockless_api::{
+    AuditLog, BoundListener, Handler, HandlerParts, ListenerSocket, MemberStream, NodeFacts, ObjectApi,
+    SettingsApi as _, Telemetry,
+};
+use dockless_config::Settings;
+use dockless_config::failure::Failure;
+use dockless_fuse::Daemon;
+use dockless_runtime::{Runtime, ShutdownTrigger, shutdown};
+use tokio::net::UnixListener;
+use tokio::sync::{mpsc, oneshot};
+
+use super::activation::PassedSocket;
+use super::address::Address;
+use super::bind::{self, Bound};
+use super::listening::Listening;
+use super::{Context, Services, admin_socket, audit, mounts, namespaces, objects, swarm, volume_service};
+
+/// The bound sockets. Connections wait in the kernel until the server starts.
+pub(super) struct Sockets {
+    admin: UnixListener,
+    admin_path: PathBuf,
+    /// Those of `listen` and of the service manager.
+    pub(super) clients: Vec<Bound>,
+    /// Those of `s3.listen`.
+    objects: Vec<Bound>,
+}
+
+impl Sockets {
+    pub(super) async fn bind(context: &Context<'_>, passed: Vec<PassedSocket>) -> Result<Self, Failure> {
+        let Context { runtime, settings, directory, .. } = context;
+        let (admin, admin_path) =
+            admin_socket::bind(runtime, directory, settings.admin_socket.as_deref()).await?;
+        let clients = bind::bind(runtime, &settings.listen, passed, !settings.tls.domains.is_empty()).await?;
+        Ok(Self { admin, admin_path, clients, objects: objects::bind(runtime, settings).await? })
+    }
+
+    fn into_listeners(
+        self,
+        members: mpsc::Receiver<MemberStream>,
+        objects: &Arc<dyn ObjectApi>,
+        settings: &Settings,
+    ) -> Vec<BoundListener> {
+        let own = |socket, admin| BoundListener { socket, admin, plain: admin, tls: false, objects: None };
+        [own(ListenerSocket::Unix(self.admin), true), own(ListenerSocket::Members(members), false)]
+            .into_iter()
+            .chain(self.clients.into_iter().map(|bound| listener(bound, None, settings)))
+            .chain(self.objects.into_iter().map(|bound| listener(bound, Some(objects), settings)))
+            .collect()
+    }
+}
+
+/// The running HTTP server, with the mounts and volumes that it offers.
+pub(super) struct Server {
+    pub(super) listening: Listening,
+    /// Weak, so that the parts of the handler are dropped when the server ends.
+    handler: Weak<Handler>,
+    stop: ShutdownTrigger,
+    admin_path: PathBuf,
+    volumes: volume_service::Running,
+    audit: Option<AuditLog>,
+    _daemon: Arc<Daemon>,
+}
+
+impl Server {
+    /// Joins the swarm and starts to serve. The receiver completes when the last connection has ended.
+    pub(super) async fn start(
+        context: &Context<'_>,
+        services: &Services,
+        sockets: Sockets,
+        members: mpsc::Receiver<MemberStream>,
+    ) -> Result<(Self, oneshot::Receiver<()>), Failure> {
+        let Context { runtime, settings, metrics, data, directory } = context;
+        let Services { access, registry, cluster, tls, .. } = services;
+        // The node may have joined a cluster. If its ledger cannot be read yet, requests are refused until it can.
+        let _unavailable = services.live.clone().refresh().await;
+        let joined = swarm::start(runtime, settings, services).await?;
+        let listening = Listening::new(&sockets.clients, &sockets.objects, settings).await;
+        listening.warn(settings, access.required(), tls.as_deref());
+        Listening::explain_private_hub(settings, access);
+        if access.required() && access.has_anonymous_writes() && !settings.tls.domains.is_empty() {
+            tracing::warn!(
+                "this node has a public name, and a rule of `access.rules` lets `anonymous` change images"
+            );
+        }
+        namespaces::warn(access, registry, &*cluster.ledger()).await;
+        let objects = objects::open(runtime, settings, registry, access, cluster.clone())?;
+        let audit = audit::open(runtime, settings).await?;
+        let parts = HandlerParts {
+            registry: registry.for_clients(),
+            access: access.clone(),
+            runtime: runtime.clone(),
+            settings: dockless_api::Settings { via: Some(services.via.clone()), ..settings.http() },
+            metrics: metrics.clone(),
+            tls: tls.clone(),
+            facts: NodeFacts {
+                version: env!("CARGO_PKG_VERSION").to_owned(),
+                data: data.clone(),
+                listeners: listening.urls.clone(),
+                names: listening.declared_names(settings),
+                is_agent: settings.agent.is_on(),
+                is_guest: settings.agent.is_guest(),
+            },
+            swarm: Some(joined),
+            keys: Some(directory.keys()),
+            telemetry: Telemetry {
+                audit: audit.clone(),
+                continue_trace: Some(dockless_telemetry::continue_trace),
+            },
+        };
+        let key_files = dockless_legacy::KeyFiles::new(Some(directory.keys()));
+        runtime.spawn("share key files", key_files.keep_shared(registry.for_clients(), runtime.clone()));
+        let daemon = mounts::start_daemon(runtime, data).await?;
+        mounts::serve_images(runtime, registry, access.clone(), daemon.clone(), data).await?;
+        let volumes = volume_service::start(context, services.volumes.clone(), registry, &daemon).await?;
+        let handler = Handler::new(parts).map_err(|error| Failure::usage(error.to_string()))?;
+        handler.add_settings(services.live.clone());
+        handler.add_volumes(volumes.service.clone(), settings.volumes.dockyard.clone());
+        if let Some(agent) = &services.agent {
+            handler.set_agent(agent.clone(), settings.agent.local_only);
+        }
+        let admin_path = sockets.admin_path.clone();
+        let (stop, served) = serve(runtime, &handler, sockets.into_listeners(members, &objects, settings));
+        let handler = Arc::downgrade(&handler);
+        Ok((Self { listening, handler, stop, admin_path, volumes, audit, _daemon: daemon }, served))
+    }
+
+    /// Fails `/readyz` for `http.stop_delay`, then closes the sockets and drains the connections.
+    pub(super) async fn drain(&self, context: &Context<'_>) {
+        let delay = context.settings.http.stop_delay.0;
+        if !delay.is_zero() {
+            if let Some(handler) = self.handler.upgrade() {
+                handler.announce_stop();
+            }
+            context.runtime.clock.sleep(delay).await;
+        }
+        self.stop.trigger();
+    }
+
+    /// Syncs the volumes and the audit log, after the last request.
+    pub(super) async fn flush(&self, runtime: &Runtime) {
+        self.volumes.stop(runtime).await;
+        if let Some(audit) = &self.audit {
+            audit.flush().await;
+        }
+    }
+
+    /// Deletes the files of the Unix sockets.
+    pub(super) fn remove_sockets(&self, runtime: &Runtime) {
+        self.listening.remove_sockets(runtime, &self.admin_path);
+    }
+}
+
+/// Starts to accept connections. Returns the trigger of the shutdown, and a receiver that completes after it.
+fn serve(
+    runtime: &Runtime,
+    handler: &Arc<Handler>,
+    listeners: Vec<BoundListener>,
+) -> (ShutdownTrigger, oneshot::Receiver<()>) {
+    let (stop, stopping) = shutdown();
+    let (over, served) = oneshot::channel();
+    let serving = dockless_api::serve(handler.clone(), listeners, stopping);
+    runtime.spawn("serve", async move {
+        serving.await;
+        // The receiver is gone when a second signal stops the node at once.
+        let _ = over.send(());
+    });
+    (stop, served)
+}
+
+/// A configured socket with the protocols that it accepts.
+fn listener(bound: Bound, objects: Option<&Arc<dyn ObjectApi>>, settings: &Settings) -> BoundListener {
+    let (socket, plain, tls) = match bound {
+        Bound::Tcp(listener, address) => {
+            let plain = settings.http.plain_http || Address::Tcp(address).is_local();
+            (ListenerSocket::Tcp(listener), plain, !settings.http.plain_http)
+        }
+        Bound::Unix(listener, _) | Bound::PassedUnix(listener, _) => {
+            (ListenerSocket::Unix(listener), true, false)
+        }
+    };
+    BoundListener { socket, admin: false, plain, tls, objects: objects.cloned() }
+}

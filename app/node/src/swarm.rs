@@ -1,0 +1,285 @@
+//! Connects the swarm with the other parts of the node.
+
+use std::sync::Arc;
+
+use dockless_api::{Guest, MemberStream, Peer, SwarmAnswer, SwarmApi, SwarmParts, SwarmRequest};
+use dockless_cluster::Cluster;
+use dockless_config::failure::Failure;
+use dockless_config::{AgentToken, Settings};
+use dockless_meta::NodeId;
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_registry::access::{Access, Pattern};
+use dockless_registry::{
+    Manifest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceStatus, SourceTraits,
+};
+use dockless_rest::nodes::JoinToken;
+use dockless_runtime::{MetricRegistry, Runtime, async_trait};
+use dockless_store::DataDirectory;
+use dockless_swarm::{Request, Response, Swarm};
+use dockless_transport::GuestStream;
+use dockless_upstream::Beside;
+use http::{Method, StatusCode};
+use tokio::sync::mpsc;
+
+use super::guests::Guests;
+use super::settings::LiveSettings;
+use super::{Services, cluster};
+
+/// The number of connections of other members that may wait for the HTTP server.
+const WAITING_MAX: usize = 64;
+
+/// Creates the swarm part of a node; nothing runs until it joins a swarm. Also returns the connections of other
+/// members.
+pub(super) fn open(
+    runtime: &Runtime,
+    settings: &Settings,
+    directory: &DataDirectory,
+    access: &Arc<Access>,
+    metrics: &MetricRegistry,
+) -> (Arc<Swarm>, mpsc::Receiver<MemberStream>) {
+    let (streams, mut incoming) = mpsc::channel(WAITING_MAX);
+    let (accepted, connections) = mpsc::channel(WAITING_MAX);
+    // A guest must not use the files of an earlier membership.
+    let files = if settings.agent.is_guest() { directory.swarm().join("guest") } else { directory.swarm() };
+    let swarm = Swarm::new(runtime.clone(), settings.swarm(), files, access.clone(), streams, metrics);
+    let ((queue, mut guests), of_guests) = (mpsc::channel(WAITING_MAX), accepted.clone());
+    swarm.admit_guests(queue);
+    runtime.spawn("guests", async move {
+        while let Some(GuestStream { node, address, issuer, stream }) = guests.recv().await {
+            let peer = Peer::Guest(Guest { node, address, issuer });
+            if of_guests.send(MemberStream { peer, stream: Box::new(stream) }).await.is_err() {
+                return;
+            }
+        }
+    });
+    runtime.spawn("members", async move {
+        while let Some(stream) = incoming.recv().await {
+            let dockless_transport::IncomingStream { node, stream, .. } = stream;
+            if accepted
+                .send(MemberStream { peer: Peer::Member(node), stream: Box::new(stream) })
+                .await
+                .is_err()
+            {
+                return;
+            }
+        }
+    });
+    (swarm, connections)
+}
+
+/// The registry in `swarm.beside`, if it is set.
+pub(super) fn beside(runtime: &Runtime, settings: &Settings) -> Result<Option<Arc<dyn Source>>, Failure> {
+    let Some(address) = settings.swarm.beside()? else { return Ok(None) };
+    let authority = settings.beside_ca(&*runtime.disk)?;
+    let beside = Beside::new(runtime.clone(), address, authority.as_deref());
+    let beside = beside.map_err(|error| Failure::usage(format!("cannot use `swarm.beside_ca`: {error}")))?;
+    Ok(Some(beside))
+}
+
+/// Sets what the swarm shares: pushed images, those of the registry `beside` this node, and those of engines that the
+/// settings allow. Then joins the swarm from the settings, or the one that the node was in before.
+pub(super) async fn start(
+    runtime: &Runtime,
+    settings: &Settings,
+    services: &Services,
+) -> Result<SwarmParts, Failure> {
+    let Services { swarm, registry, live, .. } = services;
+    let (cluster, engines, beside) =
+        (services.cluster.clone(), services.engines.clone(), services.beside.clone());
+    let mut offered: Vec<Arc<dyn Source>> = match settings.swarm.engines.as_slice() {
+        [] => Vec::new(),
+        patterns => {
+            let offer = |engine| Arc::new(Offered { engine, patterns: patterns.to_vec() }) as Arc<dyn Source>;
+            engines.into_iter().map(offer).collect()
+        }
+    };
+    offered.extend(beside);
+    let shared = registry.for_members(offered.clone());
+    swarm.attach(registry.clone(), offered);
+    let token = settings.swarm_token(&*runtime.disk)?;
+    if !cluster.is_joined() {
+        swarm.start(token).await.map_err(|error| Failure::failed(error.to_string()))?;
+    } else if token.is_some() {
+        return Err(Failure::usage("this node is in a cluster, so it cannot join a swarm")
+            .hint("leave out `swarm.token`, `swarm.token_file` and `--swarm-token`"));
+    }
+    let agents = settings.cluster_agent_token(&*runtime.disk)?;
+    swarm.guest_queue().into_iter().for_each(|queue| cluster.admit_guests(queue));
+    let guests =
+        Guests::new(runtime.clone(), (!settings.agent.is_on()).then(|| swarm.clone()), cluster.clone());
+    let api = Api {
+        swarm: swarm.clone(),
+        cluster,
+        live: live.clone(),
+        agents,
+        guests: guests.clone(),
+        is_guest: settings.agent.is_guest(),
+    };
+    Ok(SwarmParts { api: Arc::new(api), guests, registry: shared })
+}
+
+struct Api {
+    swarm: Arc<Swarm>,
+    cluster: Arc<Cluster>,
+    live: Arc<LiveSettings>,
+    /// The configured token of agents.
+    agents: Option<AgentToken>,
+    guests: Arc<Guests>,
+    is_guest: bool,
+}
+
+impl Api {
+    /// Answers the requests about guests, and refuses those that a guest cannot carry out.
+    async fn administer_guests(&self, asked: &SwarmRequest) -> Option<SwarmAnswer> {
+        let is_change = asked.method == Method::POST;
+        Some(match asked.path.as_str() {
+            "guest" => cluster::json(&self.swarm.guest_status(is_change).await?),
+            path if self.is_guest && (is_change || path.ends_with("token")) => cluster::refusal(
+                StatusCode::CONFLICT,
+                "this node is a guest: run that on a member, or start the node with another `--swarm-token`",
+            ),
+            "guest-token" => match self.guests.token() {
+                Some(token) => cluster::json(&JoinToken { token: token.to_string() }),
+                None => cluster::refusal(
+                    StatusCode::CONFLICT,
+                    "only members of a swarm or cluster have guests: create one with `dockless swarm create`",
+                ),
+            },
+            _ => return None,
+        })
+    }
+
+    /// Passes on the response to `create`, once members that join would get this node's need for logins.
+    async fn founded(&self, response: SwarmAnswer) -> SwarmAnswer {
+        match self.live.share_accounts().await {
+            Ok(()) => response,
+            Err(error) => {
+                let message = format!(
+                    "it was created, but other members would not need logins ({error}): set `access.accounts = true` with \
+                     `dockless settings apply`"
+                );
+                cluster::refusal(StatusCode::SERVICE_UNAVAILABLE, &message)
+            }
+        }
+    }
+
+    fn token_of_agents(&self) -> Option<AgentToken> {
+        self.agents.clone().or_else(|| Some(AgentToken::of_cluster(&self.cluster.token().ok()?.secret)))
+    }
+}
+
+fn request(request: SwarmRequest) -> Request {
+    let SwarmRequest { method, path, query, body } = request;
+    Request { method, path, query, body }
+}
+
+fn answer(answer: Response) -> SwarmAnswer {
+    match answer {
+        Response::Json(status, body) => SwarmAnswer::Json(status, body),
+        Response::Blob(repository, digest) => SwarmAnswer::Blob(repository, digest),
+    }
+}
+
+#[async_trait]
+impl SwarmApi for Api {
+    fn may_read(&self, member: &NodeId, repository: &RepositoryName) -> bool {
+        self.swarm.may_read(member, repository)
+    }
+
+    fn is_agent(&self, token: &str) -> bool {
+        // The time of a comparison of digests says nothing about the token.
+        let is_equal = |login: String| Digest::sha256(login.as_bytes()) == Digest::sha256(token.as_bytes());
+        !token.contains('.') && self.token_of_agents().is_some_and(|agents| is_equal(agents.login()))
+    }
+
+    fn is_caught_up(&self) -> bool {
+        self.swarm.is_caught_up()
+    }
+
+    async fn catch_up(&self) -> Result<(), dockless_registry::Error> {
+        self.swarm.catch_up().await.map_err(|why| dockless_registry::Error::Unavailable(why.to_string()))
+    }
+
+    async fn answer(&self, member: &NodeId, asked: SwarmRequest) -> SwarmAnswer {
+        answer(self.swarm.answer(member, request(asked)).await)
+    }
+
+    async fn administer(&self, asked: SwarmRequest) -> SwarmAnswer {
+        if let Some(answer) = self.administer_guests(&asked).await {
+            return answer;
+        }
+        if self.cluster.is_joined() && ["create", "join"].contains(&asked.path.as_str()) {
+            return cluster::refusal(StatusCode::CONFLICT, "this node is in a cluster, not in a swarm");
+        }
+        answer(self.swarm.administer(request(asked)).await)
+    }
+
+    async fn administer_cluster(&self, asked: SwarmRequest) -> SwarmAnswer {
+        if let Some(answer) = self.administer_guests(&asked).await {
+            return answer;
+        }
+        let was_joined = self.cluster.is_joined();
+        let response = cluster::administer(&self.cluster, self.token_of_agents(), &asked).await;
+        if asked.path == "create" && !was_joined && self.cluster.is_joined() {
+            return self.founded(response).await;
+        }
+        response
+    }
+}
+
+/// The images of an engine that other members may pull.
+struct Offered {
+    engine: Arc<dyn Source>,
+    patterns: Vec<Pattern>,
+}
+
+impl Offered {
+    fn offers(&self, repository: &RepositoryName) -> bool {
+        self.patterns.iter().any(|pattern| pattern.matches(repository.as_str()))
+    }
+}
+
+#[async_trait]
+impl Source for Offered {
+    fn traits(&self) -> &SourceTraits {
+        self.engine.traits()
+    }
+
+    fn is_private(&self) -> bool {
+        self.engine.is_private()
+    }
+
+    async fn manifest(
+        &self,
+        context: &RequestContext,
+        reference: &Reference,
+    ) -> Result<Option<Manifest>, SourceError> {
+        if self.offers(&context.repository) {
+            self.engine.manifest(context, reference).await
+        } else {
+            Ok(None)
+        }
+    }
+
+    async fn blob(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+    ) -> Result<Option<SourceBlob>, SourceError> {
+        if self.offers(&context.repository) { self.engine.blob(context, digest).await } else { Ok(None) }
+    }
+
+    async fn tags(&self, context: &RequestContext) -> Result<Option<Vec<Tag>>, SourceError> {
+        if self.offers(&context.repository) { self.engine.tags(context).await } else { Ok(None) }
+    }
+
+    async fn repositories(&self, principal: &Principal) -> Result<Vec<RepositoryName>, SourceError> {
+        let mut names = self.engine.repositories(principal).await?;
+        names.retain(|name| self.offers(name));
+        Ok(names)
+    }
+
+    async fn status(&self) -> SourceStatus {
+        self.engine.status().await
+    }
+}

@@ -1,1 +1,0 @@
-//! The integration tests live in the test target of this package; this library is empty.
