@@ -17,6 +17,7 @@ use std::time::Duration;
 use dockless_runtime::Clock as _;
 use dockless_runtime::clock::real::RealClock;
 use dockless_testkit::process::{binary, old_binary};
+use dockless_testkit::wait::{let_pass, until};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
@@ -34,15 +35,6 @@ async fn signed(site: &Site, secret: &str, request: &str) -> u16 {
     let mut request = routes::Request::parse(request);
     signature::sign(&mut request, ("configured", secret), false);
     request.send(&site.objects).await.status
-}
-
-/// Waits for a state, as long as a loaded machine may need.
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let clock = RealClock::new();
-    while !holds().await {
-        assert!(clock.monotonic() < Duration::from_secs(60), "timed out waiting until {what}");
-        clock.sleep(Duration::from_millis(200)).await;
-    }
 }
 
 #[tokio::test]
@@ -89,7 +81,7 @@ async fn the_audit_log_says_who_changed_what_and_who_logged_in() {
 #[tokio::test]
 async fn a_change_whose_client_disconnects_is_in_the_audit_log() {
     let site = Site::start().await;
-    let (session, clock) = (site.session("alice", PASSWORD).await, RealClock::new());
+    let session = site.session("alice", PASSWORD).await;
     until("the entry is written", async || {
         // Soon the wrong password is delayed for longer than this client waits.
         let mut stream = TcpStream::connect(site.node.address()).await.unwrap();
@@ -98,7 +90,7 @@ async fn a_change_whose_client_disconnects_is_in_the_audit_log() {
             .write_all(format!("{head}\r\ncontent-length: 11\r\n\r\ndo=password").as_bytes())
             .await
             .unwrap();
-        clock.sleep(Duration::from_millis(300)).await;
+        let_pass(Duration::from_millis(300)).await;
         rustix::net::sockopt::set_socket_linger(&stream, Some(Duration::ZERO)).unwrap();
         drop(stream);
         let parts = [r#""result":"interrupted","user":"alice""#, r#""do":"password""#];
@@ -183,8 +175,8 @@ async fn secret_files_are_read_in_utf16_and_after_a_renewal() {
 }
 
 #[tokio::test]
-#[ignore = "long: needs the binary of the previous release"]
-async fn credentials_of_the_previous_release_keep_working() {
+#[ignore = "long: needs the binary of c11e55f"]
+async fn credentials_of_c11e55f_keep_working() {
     let site = Site::start_with(&old_binary(), "").await;
     let mut credentials = site.credentials("1d").await;
     // That release stored the console's token for pulling without its limit.

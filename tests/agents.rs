@@ -2,52 +2,44 @@
 
 use dockless_oci::hex;
 use dockless_testkit::client::parameter;
-use dockless_testkit::process::{Options, free_port};
-use dockless_testkit::{Client, Image, ImageBuilder, Process};
+use dockless_testkit::command::{on, run_with};
+use dockless_testkit::machine::swarm::meet;
+use dockless_testkit::machine::{Kind, free_address};
+use dockless_testkit::wait::until;
+use dockless_testkit::{Client, Image, ImageBuilder, Machine, pull};
 use dockless_transport::Secret;
 use futures_util::future::join_all;
 
-use crate::cli::{on, run_with};
-use crate::cluster::machine::{Machine, free_address};
-use crate::cluster::until;
-use crate::swarm::{Member, pull};
-
 type Settings<'a> = &'a [(&'a str, &'a str)];
 
-fn options(port: u16, knows: Option<u16>, settings: Settings<'_>) -> Options {
-    let (listen, known) = (format!("127.0.0.1:{port}"), knows.map(|port| format!("127.0.0.1:{port}")));
-    let own = [
-        ("SWARM_LISTEN", &*listen),
-        ("SWARM_MDNS", "false"),
-        ("SWARM_BOOTSTRAP", known.as_deref().unwrap_or("")),
-    ];
-    let environment =
-        own.iter().chain(settings).map(|(name, value)| (format!("DOCKLESS_{name}"), (*value).to_owned()));
-    Options { environment: environment.collect(), ..Options::default() }
+/// A stopped agent that knows the address of at most one other.
+fn stopped_agent(knows: Option<u16>, settings: Settings<'_>) -> Machine {
+    let known = knows.map(|port| format!("127.0.0.1:{port}")).unwrap_or_default();
+    let mut agent = Machine::new(Kind::Swarm).with(&[("DOCKLESS_SWARM_BOOTSTRAP", &known)]);
+    settings.iter().for_each(|(name, value)| agent.set(&format!("DOCKLESS_{name}"), value));
+    agent
 }
 
-pub(crate) async fn agents<const N: usize>(settings: Settings<'_>) -> [Member; N] {
+pub(crate) async fn agents<const N: usize>(settings: Settings<'_>) -> [Machine; N] {
     let mut first = None;
     let agents = [(); N].map(|()| {
-        let port = free_port();
-        let process = Process::start(&options(port, first, settings));
-        first.get_or_insert(port);
-        Member { process, port }
+        let agent = stopped_agent(first, settings).started();
+        first.get_or_insert(agent.port());
+        agent
     });
-    for agent in &agents {
-        agent.knows(N - 1).await;
-    }
+    meet(&agents).await;
     agents
 }
 
-fn restart(agent: Member, settings: Settings<'_>) -> Process {
-    Process::start_in(agent.process.stop().1, &options(agent.port, None, settings))
+/// Starts a stopped agent, which must remember the others.
+fn start_again(agent: Machine, settings: Settings<'_>) -> Machine {
+    Machine { options: stopped_agent(None, settings).options, ..agent }.started()
 }
 
 /// A cluster of one server with accounts.
 pub(crate) fn server() -> Machine {
-    let mut server = Machine::new();
-    server.set("ACCESS_ACCOUNTS", "true");
+    let mut server = Machine::new(Kind::Cluster);
+    server.set("DOCKLESS_ACCESS_ACCOUNTS", "true");
     server.start();
     server.token("create");
     server
@@ -97,10 +89,10 @@ async fn private_layers_leave_the_cluster_once_and_reach_only_its_users() {
     let secret = server.run(&["cluster", "token", "--agent"]).expect(0).stdout;
     // One of the servers is down.
     let servers = format!("http://{},{}", free_address(), url(&server));
-    let agents: [Member; 3] = agents(&[("AGENT_TOKEN", &secret), ("AGENT_SERVERS", &servers)]).await;
+    let agents: [Machine; 3] = agents(&[("AGENT_TOKEN", &secret), ("AGENT_SERVERS", &servers)]).await;
     let status = agents[0].run(&["swarm", "status"]).expect(0).stdout;
     assert!(status.contains("this node is an agent") && !status.contains("merge"), "{status}");
-    let clients = agents.each_ref().map(|agent| agent.process.client());
+    let clients = agents.each_ref().map(|agent| agent.client());
     let logins = clients.each_ref().map(|client| client.with_login("alice", &alice));
     let image = ImageBuilder::new(1).layers(1, LAYER_BYTES).build();
     logins[0].push_image("alice/app", Some("1"), &image).await;
@@ -123,11 +115,10 @@ async fn private_layers_leave_the_cluster_once_and_reach_only_its_users() {
     // A manifest that names the layer does not make it part of another repository, also on an agent that lacks it.
     server.client().with_login("bob", &bob).push_manifest("bob/app", "1", &image.manifest).await;
     let settings = [("AGENT_TOKEN", &*secret), ("AGENT_SERVERS", &*servers)];
-    let port = free_port();
-    let empty = Member { process: Process::start(&options(port, Some(agents[0].port), &settings)), port };
+    let empty = stopped_agent(Some(agents[0].port()), &settings).started();
     empty.knows(3).await;
     let [manifest, _, layer] = paths("bob/app", &image);
-    for client in [empty.process.client(), agents[1].process.client()] {
+    for client in [empty.client(), agents[1].client()] {
         let of_bob = bearer(&client, ("bob", &bob), "bob/app").await;
         client.get(&manifest).header("authorization", &of_bob).send().await.expect(200);
         for range in ["bytes=0-", "bytes=0-99"] {
@@ -155,9 +146,7 @@ async fn private_layers_leave_the_cluster_once_and_reach_only_its_users() {
     ] {
         server.client().request(method, path).header("authorization", &login).send().await.expect(status);
     }
-    on(&agents[0].process.data(), &["cluster", "join", secret.trim()])
-        .expect(1)
-        .assert_stderr("not a cluster token");
+    on(&agents[0].data(), &["cluster", "join", secret.trim()]).expect(1).assert_stderr("not a cluster token");
 
     // Moved tags, deletions and revocations count with the next request.
     let next = ImageBuilder::new(2).build();
@@ -178,8 +167,8 @@ async fn without_its_cluster_an_agent_serves_valid_tokens_and_what_was_public() 
     let alice = user(&server, "alice");
     let (secret, servers) = (server.run(&["cluster", "token", "--agent"]).expect(0).stdout, url(&server));
     let settings = [("AGENT_TOKEN", &*secret), ("AGENT_SERVERS", &*servers)];
-    let [agent] = agents(&settings).await;
-    let (client, owner) = (agent.process.client(), agent.process.client().with_login("alice", &alice));
+    let [mut agent] = agents(&settings).await;
+    let (client, owner) = (agent.client(), agent.client().with_login("alice", &alice));
     let [public, later, private] = [1, 2, 3].map(|seed| ImageBuilder::new(seed).build());
     owner.push_image("alice/open", Some("1"), &public).await;
     owner.push_image("alice/app", Some("1"), &private).await;
@@ -201,7 +190,8 @@ async fn without_its_cluster_an_agent_serves_valid_tokens_and_what_was_public() 
     .await;
 
     server.kill();
-    let agent = restart(agent, &settings);
+    agent.stop();
+    let agent = start_again(agent, &settings);
     let client = agent.client();
     client.get("/v2/").send().await.expect(200);
     client.get("/readyz?for=pulls").send().await.expect(200);
@@ -234,8 +224,8 @@ async fn refusals_of_the_cluster_hold_for_cached_layers_and_during_an_outage() {
     let (alice, bob) = (user(&server, "alice"), user(&server, "bob"));
     let (secret, servers) = (server.run(&["cluster", "token", "--agent"]).expect(0).stdout, url(&server));
     let settings = [("AGENT_TOKEN", &*secret), ("AGENT_SERVERS", &*servers)];
-    let [agent] = agents(&settings).await;
-    let client = agent.process.client();
+    let [mut agent] = agents(&settings).await;
+    let client = agent.client();
     let [public, deleted, of_bob] = [1, 2, 3].map(|seed| ImageBuilder::new(seed).build());
     client.with_login("alice", &alice).push_image("alice/open", Some("1"), &public).await;
     client.with_login("alice", &alice).push_image("alice/app", Some("1"), &deleted).await;
@@ -265,7 +255,8 @@ async fn refusals_of_the_cluster_hold_for_cached_layers_and_during_an_outage() {
     client.get(&of_bob[1]).header("authorization", bobs_token).send().await.expect(401);
 
     server.kill();
-    let agent = Process::start_in(agent.process.kill(), &options(agent.port, None, &settings));
+    agent.kill();
+    let agent = start_again(agent, &settings);
     for path in public {
         agent.client().get(path).send().await.expect(200);
     }
@@ -292,10 +283,10 @@ async fn a_private_upstream_image_goes_only_to_callers_whom_the_upstream_accepts
     );
     let secret = "ab".repeat(32);
     let settings = [("AGENT_TOKEN", &*secret), ("UPSTREAM", &*upstreams)];
-    let [first, second] = agents(&settings).await;
+    let [first, mut second] = agents(&settings).await;
     let mirrored = paths("alice/app", &private).map(|path| format!("{path}?ns=hub.example"));
     let before = sent_bytes(&registry.client()).await;
-    for client in [first.process.client(), second.process.client()] {
+    for client in [first.client(), second.client()] {
         for path in &mirrored {
             client.with_basic("alice", &alice).get(path).send().await.expect(200);
             let refused = client.get(path).send().await.expect(401);
@@ -308,12 +299,13 @@ async fn a_private_upstream_image_goes_only_to_callers_whom_the_upstream_accepts
         }
     }
     assert!(sent_bytes(&registry.client()).await - before < 3 << 19, "the layer was sent twice");
-    pull(&second.process.client(), "open.example/alice/app", "1", &private).await;
-    pull(&second.process.client(), "hub.example/alice/open", "1", &public).await;
-    second.process.client().post("/v2/hub.example/alice/app/blobs/uploads/").send().await.expect(403);
+    pull(&second.client(), "open.example/alice/app", "1", &private).await;
+    pull(&second.client(), "hub.example/alice/open", "1", &public).await;
+    second.client().post("/v2/hub.example/alice/app/blobs/uploads/").send().await.expect(403);
 
     registry.kill();
-    let second = restart(second, &settings);
+    second.stop();
+    let second = start_again(second, &settings);
     pull(&second.client(), "hub.example/alice/open", "1", &public).await;
     for path in &mirrored {
         second.client().get(path).send().await.expect(503);

@@ -8,15 +8,15 @@ use std::sync::Arc;
 
 use bytes::Buf as _;
 use dockless_oci::Algorithm;
+use dockless_testkit::command::on;
 use dockless_testkit::layer::{Packing, file, image_of};
-use dockless_testkit::process::{Options, free_port};
+use dockless_testkit::machine::cluster::settle;
+use dockless_testkit::machine::swarm::{member, token};
+use dockless_testkit::machine::{Kind, form};
+use dockless_testkit::process::Options;
 use dockless_testkit::push::with_parameter;
-use dockless_testkit::{Content, ImageBuilder, Process};
+use dockless_testkit::{Content, ImageBuilder, Machine, Process, pull};
 use tempfile::TempDir;
-
-use crate::cli::on;
-use crate::cluster::machine::{Machine, form, settle};
-use crate::swarm::{Member, environment, member, pull};
 
 /// The largest page of arm64.
 const PAGE_BYTES: u64 = 64 << 10;
@@ -124,24 +124,25 @@ async fn a_data_directory_moves_to_arm64_and_back() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: needs the arm64 binary"]
 async fn a_mixed_swarm_serves_the_images_of_both_architectures() {
-    let (native, port, mut options) = (member(1, None, &[], &[]), free_port(), options(&[WITHOUT_SHA]));
-    options.environment.extend(environment(1, port, Some(native.port), &[]));
-    let emulated = Member { process: Process::start_binary(&emulator(), empty(), &options), port };
+    let native = member(1, None, &[], &[]);
+    let emulated =
+        Machine { binary: emulator(), options: options(&[WITHOUT_SHA]), ..Machine::new(Kind::Swarm) };
+    let emulated = emulated.with(&[("DOCKLESS_SWARM_TOKEN", &token(1, Some(native.port())))]).started();
     native.knows(1).await;
     emulated.knows(1).await;
     // Layers of this size are exchanged in pieces.
     for (seed, from, to) in [(1, &native, &emulated), (2, &emulated, &native)] {
         let (image, tag) = (ImageBuilder::new(seed).layers(2, 3_000_001).build(), seed.to_string());
-        from.process.client().push_image("you/app", Some(&tag), &image).await;
-        pull(&to.process.client(), "you/app", &tag, &image).await;
+        from.client().push_image("you/app", Some(&tag), &image).await;
+        pull(&to.client(), "you/app", &tag, &image).await;
     }
 }
 
 #[tokio::test]
 #[ignore = "long: needs the arm64 binary"]
 async fn a_mixed_cluster_takes_pushes_at_each_member() {
-    let emulated = Machine { binary: emulator(), options: options(&[]), ..Machine::new() };
-    let mut machines = [Machine::new(), Machine::new(), emulated];
+    let emulated = Machine { binary: emulator(), options: options(&[]), ..Machine::new(Kind::Cluster) };
+    let mut machines = [Machine::new(Kind::Cluster), Machine::new(Kind::Cluster), emulated];
     form(&mut machines).await;
     for (seed, from, to) in [(1, 0, 2), (2, 2, 1)] {
         let image = ImageBuilder::new(seed).layers(2, 300_000).build();

@@ -6,18 +6,19 @@ pub(crate) mod service;
 
 use std::path::Path;
 
-use dockless_testkit::{Client, Image, ImageBuilder};
+use dockless_testkit::command::{CommandResult, on, run_with};
+use dockless_testkit::machine::cluster::settle;
+use dockless_testkit::machine::{Kind, form};
+use dockless_testkit::wait::until;
+use dockless_testkit::{Client, Image, ImageBuilder, Machine};
 
 use self::service::Bucket;
-use crate::cli::{CommandResult, run_with};
-use crate::cluster::machine::{Machine, form, settle};
-use crate::cluster::until;
 
 const SHARED: (&str, &str) = ("S3_SHARED_PREFIX", "all");
 const SAVED_OFTEN: (&str, &str) = ("SAVE_METADATA_EVERY", "1s");
 
 fn machine(bucket: &Bucket, settings: &[(&str, &str)]) -> Machine {
-    let mut machine = Machine::new();
+    let mut machine = Machine::new(Kind::Cluster);
     machine.options.environment = bucket.settings(settings);
     machine
 }
@@ -58,7 +59,7 @@ pub(crate) fn recover(machine: &Machine) -> CommandResult {
 /// Waits until the bucket has the metadata of everything that a cluster has applied so far.
 pub(crate) async fn saved(machines: &[Machine], bucket: &Bucket) {
     settle(machines).await;
-    let applied = machines[0].status()["members"][0]["applied"].as_u64();
+    let applied = machines[0].cluster().members[0].applied;
     until("the metadata is not saved", async || bucket.saved_index() >= applied).await;
 }
 
@@ -67,14 +68,14 @@ async fn a_cluster_merges_its_prefixes_stores_blobs_once_and_is_recovered() {
     let (bucket, old, new) = (Bucket::start(), image(1), image(2));
     let mut machines = ["a", "b", "c"].map(|prefix| machine(&bucket, &[("S3_PREFIX", prefix), SAVED_OFTEN]));
     // It would read from the bucket at any time.
-    machines.iter_mut().for_each(|machine| machine.set("INDEX_BACKGROUND", "false"));
+    machines.iter_mut().for_each(|machine| machine.set("DOCKLESS_INDEX_BACKGROUND", "false"));
     form(&mut machines).await;
     machines[0].push("old", &old).await;
     settle(&machines).await;
     assert_eq!(bucket.keys("/blobs/").len(), 6);
     for at in 0..3 {
         machines[at].stop();
-        machines[at].set("STORAGE_S3_SHARED_PREFIX", "all");
+        machines[at].set("DOCKLESS_STORAGE_S3_SHARED_PREFIX", "all");
         machines[at].start();
         machines[at].push("new", &new).await;
         settle(&machines).await;
@@ -103,9 +104,9 @@ async fn a_cluster_merges_its_prefixes_stores_blobs_once_and_is_recovered() {
     assert!(bucket.state().log.iter().all(|(_, key, _)| !key.contains("/blobs/")));
 
     // A removed member has the same rows, and must not act on them.
-    let (id, removed) = (machines[3].own("id"), machines.remove(3));
+    let (id, removed) = (machines[3].own().id, machines.remove(3));
     until("it is not removed", async || machines[0].run(&["cluster", "remove", &id]).code == Some(0)).await;
-    until("it is still a member", async || removed.status()["joined"] == false).await;
+    until("it is still a member", async || !removed.cluster().joined).await;
     delete(&removed, &new).await;
     removed.run(&["gc", "--now"]).expect(1);
     machines[0].pull("new", &new).await;
@@ -178,7 +179,7 @@ async fn backup_and_fsck_succeed_only_if_the_bucket_has_the_blobs() {
                 run_configured(&node, &["fsck", "--json"], data).expect(0).json()["blobs_in_bucket"],
                 2
             );
-            crate::cli::on(data, &["fsck"]).expect(1).assert_stderr("--config");
+            on(data, &["fsck"]).expect(1).assert_stderr("--config");
         }
 
         // In a shared prefix, another generation does not count.
@@ -241,7 +242,7 @@ async fn a_download_is_redirected_only_for_clients_that_may_pull() {
     client.get(&target).header("if-none-match", format!("\"{}\"", layer.digest)).send().await.expect(304);
     client.get(&target.replace("/app/", "/other/")).send().await.expect(404);
     node.stop();
-    node.set("ACCESS_ACCOUNTS", "true");
+    node.set("DOCKLESS_ACCESS_ACCOUNTS", "true");
     node.start();
     node.client().get(&target).send().await.expect(401);
 }

@@ -13,11 +13,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use dockless_oci::digest::Algorithm;
 use dockless_oci::media_type;
+use dockless_rest::node::Status;
+use dockless_testkit::command::{CommandResult, on, run_with};
 use dockless_testkit::process::{Options, binary};
-use dockless_testkit::{Client, Content, Image, ImageBuilder, Process};
+use dockless_testkit::{Client, Content, Image, ImageBuilder, Process, admin};
 use serde_json::{Value, json};
-
-use crate::cli::{CommandResult, on, run_with};
 
 fn start() -> Process {
     Process::start(&Options::default())
@@ -255,5 +255,5 @@ fn import_and_export_point_to_copy() {
 
 /// The status of the only replication rule.
 pub(crate) fn rule_status(node: &Process) -> Value {
-    on(&node.data(), &["status", "--json"]).expect(0).json()["replication"][0].clone()
+    json!(admin::get::<Status>(&node.data(), "status").replication.first())
 }

@@ -10,18 +10,18 @@ use std::time::Duration;
 use dockless_oci::{Algorithm, Digest, hex, media_type};
 use dockless_runtime::disk::{RealDisk, read_file, write_file_durable};
 use dockless_runtime::{Disk as _, Runtime};
+use dockless_testkit::command::on;
 use dockless_testkit::image::random_bytes;
 use dockless_testkit::layer::{Packing, file, image_of};
+use dockless_testkit::machine::swarm::member;
 use dockless_testkit::process::Options;
 use dockless_testkit::push::with_parameter;
-use dockless_testkit::{Client, Content, Image, ImageBuilder, Process};
+use dockless_testkit::wait::until;
+use dockless_testkit::{Client, Content, Image, ImageBuilder, Machine, Process, pull};
 use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-
-use crate::cli::on;
-use crate::swarm::{Member, member, pull};
 
 /// The rate of a slow link in bytes per second, at which a layer takes five seconds.
 const SLOW_RATE: usize = 600_000;
@@ -112,7 +112,7 @@ async fn deltas(node: &Process, event: &str) -> usize {
 
 async fn has_made(client: &Client, count: usize) {
     let made = async || metric(client, "deltas_total{event=\"made\"}").await == count;
-    crate::cluster::until("the delta is complete", made).await;
+    until("the delta is complete", made).await;
 }
 
 /// A registry with these images as `app:1` and following.
@@ -174,15 +174,15 @@ async fn an_agent_gets_a_delta_from_its_servers() {
     let token = server.run(&["cluster", "token", "--agent"]).expect(0).stdout;
     let servers = format!("http://{}", link.to(server.client().address()).await);
     let [agent] = crate::agents::agents(&[("AGENT_TOKEN", &token), ("AGENT_SERVERS", &servers)]).await;
-    let client = agent.process.client().with_login("alice", &password);
+    let client = agent.client().with_login("alice", &password);
     pull(&client, "alice/app", "1", &old).await;
     let percent = link.share_of_pull(&client, "alice/app", "2", &new).await;
-    assert!(percent < 50, "{percent} %\n{}", agent.process.stderr());
+    assert!(percent < 50, "{percent} %\n{}", agent.process().stderr());
 
     // Only the cluster knows whether both layers may be read.
-    let token = crate::agents::bearer(&agent.process.client(), ("alice", &password), "alice/app").await;
+    let token = crate::agents::bearer(&agent.client(), ("alice", &password), "alice/app").await;
     drop(server);
-    let client = agent.process.client();
+    let client = agent.client();
     let status = async |path: &str| client.get(path).header("authorization", &token).send().await.status;
     let layer = format!("/v2/alice/app/blobs/{}", new.layers[1].digest);
     assert_eq!(status(&layer).await, 200);
@@ -321,19 +321,16 @@ async fn a_rule_with_a_bandwidth_limit_pushes_a_delta() {
     let rule =
         format!("[[replication]]\nname = 'ship'\nto = 'http://{}'\nbandwidth = '512KiB'", target.address());
     crate::copy::apply(&source, &rule).expect(0);
-    crate::cluster::until("it is replicated", async || {
-        crate::copy::has(&target.client(), "app:2", &new).await
-    })
-    .await;
+    until("it is replicated", async || crate::copy::has(&target.client(), "app:2", &new).await).await;
     pull(&target.client(), "app", "2", &new).await;
     assert!(metric(&target.client(), "delta_saved_bytes_total").await > new.layers[1].bytes.len() / 2);
 }
 
 /// Members that have `app:1`. The first one sends pieces slowly, and has `app:2`.
-async fn swarm_behind_slow_member(secret: u8, zones: &[&str], old: &Image, new: &Image) -> Vec<Member> {
-    let mut members = Vec::<Member>::new();
+async fn swarm_behind_slow_member(secret: u8, zones: &[&str], old: &Image, new: &Image) -> Vec<Machine> {
+    let mut members = Vec::<Machine>::new();
     for zone in zones {
-        let first = members.first().map(|first| first.port);
+        let first = members.first().map(|first| first.port());
         let limit = if first.is_none() { "1MiB" } else { "100MiB" };
         let settings = [
             ("DOCKLESS_SWARM_COPIES", "1"),
@@ -344,9 +341,9 @@ async fn swarm_behind_slow_member(secret: u8, zones: &[&str], old: &Image, new: 
     }
     for member in &members {
         member.knows(zones.len() - 1).await;
-        member.process.client().push_image("app", Some("1"), old).await;
+        member.client().push_image("app", Some("1"), old).await;
     }
-    members[0].process.client().push_image("app", Some("2"), new).await;
+    members[0].client().push_image("app", Some("2"), new).await;
     members
 }
 
@@ -355,9 +352,9 @@ async fn members_pass_a_delta_on_within_and_between_zones() {
     let [old, new] = [1, 2].map(|version| release_of(100, Packing::Tar, version));
     for (secret, zones) in [(59, &["a"; 5][..]), (60, &["a", "b", "b"])] {
         let members = swarm_behind_slow_member(secret, zones, &old, &new).await;
-        let clients = Vec::from_iter(members[1..].iter().map(|member| member.process.client()));
+        let clients = Vec::from_iter(members[1..].iter().map(|member| member.client()));
         join_all(clients.iter().map(|client| pull(client, "app", "2", &new))).await;
-        let made = join_all(members.iter().map(|member| deltas(&member.process, "made"))).await;
+        let made = join_all(members.iter().map(|member| deltas(member.process(), "made"))).await;
         assert_eq!((made[0], made.iter().sum()), (1, 1), "{zones:?}");
         let saved = join_all(clients.iter().map(|client| metric(client, "delta_saved_bytes_total"))).await;
         assert!(saved.iter().any(|saved| *saved > new.layers[1].bytes.len() / 3), "{zones:?}: {saved:?}");

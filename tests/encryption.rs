@@ -8,11 +8,10 @@ use std::path::{Path, PathBuf};
 
 use dockless_oci::digest::Algorithm;
 use dockless_oci::media_type;
+use dockless_testkit::command::{CommandResult, on};
 use dockless_testkit::process::Options;
 use dockless_testkit::{Client, Content, Image, Process};
 use serde_json::Value;
-
-use crate::cli::{CommandResult, on};
 
 /// The path of a key of the unit tests.
 pub(crate) fn key(name: &str) -> String {

@@ -6,12 +6,11 @@
 use std::sync::Arc;
 
 use dockless_oci::Digest;
+use dockless_testkit::command::on;
 use dockless_testkit::process::Options;
 use dockless_testkit::push::with_parameter;
 use dockless_testkit::{Client, Process};
 use serde_json::Value;
-
-use crate::cli::on;
 
 const DATA: &[u8] = include_bytes!("fixtures/9afc5f2.tar.zst");
 

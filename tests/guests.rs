@@ -2,16 +2,14 @@
 
 mod modified;
 
-use dockless_testkit::process::{Options, free_port};
-use dockless_testkit::{Client, Image, ImageBuilder, Process};
+use dockless_testkit::command::run_with;
+use dockless_testkit::machine::Kind;
+use dockless_testkit::machine::swarm::member;
+use dockless_testkit::wait::until;
+use dockless_testkit::{Client, Image, ImageBuilder, Machine, pull};
 use futures_util::future::join_all;
 use rustix::process::Signal;
 use serde_json::Value;
-
-use crate::cli::run_with;
-use crate::cluster::machine::Machine;
-use crate::cluster::until;
-use crate::swarm::{Member, member, pull};
 
 /// All bytes of the members' secret.
 const SECRET: u8 = 50;
@@ -21,48 +19,39 @@ const LAYER_BYTES: usize = 1 << 20;
 
 const ACCOUNTS: (&str, &str) = ("DOCKLESS_ACCESS_ACCOUNTS", "true");
 
-fn options(port: u16, (name, token): (&str, &str)) -> Options {
-    let listen = format!("127.0.0.1:{port}");
-    let variables = [(name, token), ("DOCKLESS_SWARM_LISTEN", &*listen), ("DOCKLESS_SWARM_MDNS", "false")];
-    let environment = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
-    Options { environment, ..Options::default() }
+fn guest(token: &str) -> Machine {
+    Machine::new(Kind::Swarm).with(&[("DOCKLESS_SWARM_TOKEN", token)]).started()
 }
 
-fn guest(token: &str) -> Member {
-    let port = free_port();
-    Member { process: Process::start(&options(port, ("DOCKLESS_SWARM_TOKEN", token))), port }
+fn restart(mut guest: Machine, token: &str) -> Machine {
+    guest.stop();
+    guest.with(&[("DOCKLESS_SWARM_TOKEN", token)]).started()
 }
 
-fn restart(guest: Member, token: &str) -> Member {
-    let options = options(guest.port, ("DOCKLESS_SWARM_TOKEN", token));
-    Member { process: Process::start_in(guest.process.stop().1, &options), port: guest.port }
-}
-
-fn guest_token(member: &Member) -> String {
+fn guest_token(member: &Machine) -> String {
     let command = member.run(&["swarm", "token", "--guest"]).expect(0).stdout;
     command.trim().strip_prefix("dockless serve --swarm-token ").unwrap().to_owned()
 }
 
 /// Adds a user, and returns a token of theirs, which is faster to check than a password.
-fn user(member: &Member, arguments: &[&str]) -> String {
+fn user(member: &Machine, arguments: &[&str]) -> String {
     member.run(&[&["user", "add"], arguments].concat()).expect(0);
     let added = member.run(&["token", "add", "--json", "login", "--for", arguments[0]]).expect(0).json();
     added["token"].as_str().unwrap().to_owned()
 }
 
 /// Waits until a guest reaches exactly this many members and other guests.
-async fn reaches(guest: &Member, members: usize, guests: usize) {
+async fn reaches(guest: &Machine, members: usize, guests: usize) {
     until("the guest reaches other nodes than expected", async || {
-        let status = &guest.run(&["status", "--json"]).expect(0).json()["guest"];
-        let reached = status["members"].as_array().unwrap().iter().filter(|one| one["reached"] == true);
-        reached.count() == members && status["guests"] == guests
+        let status = guest.status().guest.unwrap();
+        status.members.iter().filter(|one| one.reached).count() == members && status.guests == guests
     })
     .await;
 }
 
 /// The bytes that a guest has received from the members.
-async fn from_members(guest: &Member) -> usize {
-    let metrics = guest.process.client().get("/metrics").send().await.expect(200).body;
+async fn from_members(guest: &Machine) -> usize {
+    let metrics = guest.client().get("/metrics").send().await.expect(200).body;
     let mut lines = std::str::from_utf8(&metrics).unwrap().lines();
     let line = lines.find(|line| line.starts_with("dockless_upstream_received_bytes_total"));
     line.unwrap().rsplit(' ').next().unwrap().parse().unwrap()
@@ -87,13 +76,13 @@ async fn login_status(client: &Client, user: &str, password: &str) -> u16 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_team_works_on_after_losing_a_server_and_removing_a_user() {
     let a = member(SECRET, None, &[ACCOUNTS], &[]);
-    let [b, c] = [(); 2].map(|()| member(SECRET, Some(a.port), &[], &[]));
+    let [b, c] = [(); 2].map(|()| member(SECRET, Some(a.port()), &[], &[]));
     for server in [&a, &b, &c] {
         server.knows(2).await;
     }
     let (alice, bob) = (user(&a, &["alice", "--administrator"]), user(&a, &["bob"]));
     for server in [&b, &c] {
-        let client = server.process.client();
+        let client = server.client();
         until("the users are not shared", async || {
             client.get("/v2/").send().await.status == 401 && login_status(&client, "bob", &bob).await == 200
         })
@@ -107,32 +96,32 @@ async fn a_team_works_on_after_losing_a_server_and_removing_a_user() {
     reaches(&of_bob, 3, 1).await;
     assert!(of_bob.run(&["status"]).stdout.contains("guest; reaches 3 of 3 members"));
 
-    let (private, as_bob) = (image(1), of_bob.process.client().with_login("bob", &bob));
+    let (private, as_bob) = (image(1), of_bob.client().with_login("bob", &bob));
     as_bob.push_image("bob/app", Some("1"), &private).await;
     as_bob.post("/v2/alice/app/blobs/uploads/").send().await.expect(403);
     until("the image is not replicated", async || {
         [&a, &b, &c].iter().all(|server| {
             let has = server.run(&["inspect", "bob/app:1"]).code == Some(0);
-            has && server.status()["too_few_copies"] == 0
+            has && server.swarm().too_few_copies == 0
         })
     })
     .await;
 
     // The only server in the token is lost.
-    drop(a.process.kill());
+    drop(a);
     let of_alice = restart(of_alice, &token);
     reaches(&of_alice, 2, 1).await;
     pull(&as_bob, "bob/app", "1", &private).await;
-    let as_alice = of_alice.process.client().with_login("alice", &alice);
+    let as_alice = of_alice.client().with_login("alice", &alice);
     pull(&as_alice, "bob/app", "1", &private).await;
     assert!(from_members(&of_alice).await < LAYER_BYTES, "the layer did not come from the other guest");
     for path in paths("bob/app", &private) {
-        of_alice.process.client().get(&path).send().await.expect(401);
+        of_alice.client().get(&path).send().await.expect(401);
     }
 
     b.run(&["user", "rm", "bob"]).expect(0);
     for node in [&c, &of_bob] {
-        let client = node.process.client();
+        let client = node.client();
         until("the user can log in", async || login_status(&client, "bob", &bob).await == 401).await;
     }
     as_alice.push_image("alice/app", Some("1"), &image(2)).await;
@@ -142,24 +131,21 @@ async fn a_team_works_on_after_losing_a_server_and_removing_a_user() {
 async fn guests_share_a_layer_act_as_their_users_and_end_with_a_rotation() {
     let server = member(SECRET, None, &[ACCOUNTS, ("DOCKLESS_AUDIT_FILE", "-")], &[]);
     let (alice, token) = (user(&server, &["alice"]), guest_token(&server));
-    let directory = tempfile::tempdir().unwrap();
-    let file = directory.path().join("token");
-    #[expect(clippy::disallowed_methods, reason = "a file for a real process")]
-    std::fs::write(&file, format!("{token}\n")).unwrap();
-    let port = free_port();
-    let process = Process::start(&options(port, ("DOCKLESS_SWARM_TOKEN_FILE", file.to_str().unwrap())));
-    let guests = [Member { process, port }, guest(&token), guest(&token)];
+    let mut with_file = Machine::new(Kind::Swarm);
+    let file = with_file.write("token", &format!("{token}\n"));
+    with_file.set("DOCKLESS_SWARM_TOKEN_FILE", &file);
+    let guests = [with_file.started(), guest(&token), guest(&token)];
     for guest in &guests {
         reaches(guest, 1, 2).await;
     }
-    let clients = guests.each_ref().map(|guest| guest.process.client().with_login("alice", &alice));
+    let clients = guests.each_ref().map(|guest| guest.client().with_login("alice", &alice));
     let large = ImageBuilder::new(1).layers(1, 4 * LAYER_BYTES).build();
     clients[0].push_image("alice/app", Some("1"), &large).await;
     join_all(clients.iter().map(|client| pull(client, "alice/app", "1", &large))).await;
     let sent: usize = join_all(guests.iter().map(from_members)).await.into_iter().sum();
     // Two guests may begin in the same moment.
     assert!((4 * LAYER_BYTES..9 * LAYER_BYTES).contains(&sent), "the member sent {sent} bytes");
-    let audit = server.process.stdout();
+    let audit = server.process().stdout();
     let mut entries = audit.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     let push =
         entries.find(|entry| entry["target"] == "/v2/alice/app/manifests/1" && entry["result"] == "done");
@@ -175,10 +161,10 @@ async fn guests_share_a_layer_act_as_their_users_and_end_with_a_rotation() {
 
     server.run(&["swarm", "rotate"]).expect(0);
     let [_, _, last] = guests;
-    last.process.client().with_basic("alice", &alice).get("/v2/alice/app/tags/list").send().await.expect(503);
+    last.client().with_basic("alice", &alice).get("/v2/alice/app/tags/list").send().await.expect(503);
     assert!(last.run(&["status"]).stdout.contains("the guest token was replaced"));
     let last = restart(last, &guest_token(&server));
-    last.process.client().with_login("alice", &alice).get("/v2/alice/app/tags/list").send().await.expect(200);
+    last.client().with_login("alice", &alice).get("/v2/alice/app/tags/list").send().await.expect(200);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -187,7 +173,7 @@ async fn an_offline_guest_serves_each_user_what_they_have_pulled() {
     let (alice, root) = (user(&server, &["alice"]), user(&server, &["root", "--administrator"]));
     let (bob, token) = (user(&server, &["bob"]), guest_token(&server));
     let laptop = guest(&token);
-    let (client, owner) = (laptop.process.client(), server.process.client().with_login("root", &root));
+    let (client, owner) = (laptop.client(), server.client().with_login("root", &root));
     let [private, public, of_bob] = [1, 2, 3].map(|seed| ImageBuilder::new(seed).build());
     for (repository, image) in [("alice/app", &private), ("alice/open", &public), ("bob/app", &of_bob)] {
         owner.push_image(repository, Some("1"), image).await;
@@ -205,9 +191,9 @@ async fn an_offline_guest_serves_each_user_what_they_have_pulled() {
     server.run(&["user", "rm", "bob"]).expect(0);
     assert_eq!(login_status(&client, "bob", &bob).await, 401);
 
-    drop(server.process.kill());
-    let laptop = restart(laptop, &token);
-    let client = laptop.process.client();
+    drop(server);
+    let mut laptop = restart(laptop, &token);
+    let client = laptop.client();
     client.get("/v2/").send().await.expect(401);
     pull(&client.with_login("alice", &alice), "alice/app", "1", &private).await;
     pull(&client, "alice/open", "1", &public).await;
@@ -223,19 +209,19 @@ async fn an_offline_guest_serves_each_user_what_they_have_pulled() {
     }
     client.get(&layer).send().await.expect(401);
     #[expect(clippy::disallowed_methods, reason = "a file of a real process")]
-    let stored = std::fs::read_to_string(laptop.process.data().join("agent.json")).unwrap();
+    let stored = std::fs::read_to_string(laptop.data().join("agent.json")).unwrap();
     assert!(!stored.contains(&alice));
 
     // A week later.
     let (file, mut stored) =
-        (laptop.process.data().join("agent.json"), serde_json::from_str::<Value>(&stored).unwrap());
+        (laptop.data().join("agent.json"), serde_json::from_str::<Value>(&stored).unwrap());
     for pull in stored["pulls"].as_array_mut().unwrap() {
         pull[1] = (pull[1].as_u64().unwrap() - 7 * 24 * 3_600_000).into();
     }
-    let directory = laptop.process.stop().1;
+    laptop.stop();
     #[expect(clippy::disallowed_methods, reason = "a file of a real process")]
     std::fs::write(file, stored.to_string()).unwrap();
-    let laptop = Process::start_in(directory, &options(laptop.port, ("DOCKLESS_SWARM_TOKEN", &token)));
+    laptop.start();
     laptop.client().with_basic("alice", &alice).get(&layer).send().await.expect(503);
 }
 
@@ -244,7 +230,7 @@ async fn rejected_credentials_end_offline_access_to_all_repositories() {
     let server = member(SECRET, None, &[ACCOUNTS], &[]);
     let logins = ["alice", "bob"].map(|name| (name, user(&server, &[name])));
     let (laptop, private) = (guest(&guest_token(&server)), ImageBuilder::new(1).build());
-    let [alice, bob] = logins.each_ref().map(|(name, token)| laptop.process.client().with_basic(name, token));
+    let [alice, bob] = logins.each_ref().map(|(name, token)| laptop.client().with_basic(name, token));
     for (client, repository) in [(&alice, "alice/app"), (&bob, "bob/app")] {
         client.push_image(repository, Some("1"), &private).await;
         pull(client, repository, "1", &private).await;
@@ -253,7 +239,7 @@ async fn rejected_credentials_end_offline_access_to_all_repositories() {
     bob.get("/v2/bob/other/manifests/1").send().await.expect(401);
     assert_ne!(alice.get("/v2/bob/other/manifests/1").send().await.status, 200);
 
-    drop(server.process.kill());
+    drop(server);
     alice.get(&paths("alice/app", &private)[1]).send().await.expect(200);
     bob.get(&paths("bob/app", &private)[1]).send().await.expect(503);
 }
@@ -264,12 +250,12 @@ async fn a_silent_member_does_not_make_a_guest_offline() {
     let (alice, token) = (user(&first, &["alice"]), guest_token(&first));
     // It goes on using the only member that there is at its start.
     let laptop = guest(&token);
-    let (client, private) = (laptop.process.client().with_basic("alice", &alice), image(1));
+    let (client, private) = (laptop.client().with_basic("alice", &alice), image(1));
     client.push_image("alice/app", Some("1"), &private).await;
     pull(&client, "alice/app", "1", &private).await;
-    let second = member(SECRET, Some(first.port), &[], &[]);
+    let second = member(SECRET, Some(first.port()), &[], &[]);
     reaches(&laptop, 2, 0).await;
-    first.process.signal(Signal::STOP);
+    first.process().signal(Signal::STOP);
     // The command waits for the silent member, but the change is made.
     drop(second.run(&["user", "rm", "alice"]));
     client.get(&paths("alice/app", &private)[1]).send().await.expect(401);
@@ -277,8 +263,8 @@ async fn a_silent_member_does_not_make_a_guest_offline() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_has_guests_too() {
-    let mut server = Machine::new();
-    server.set("ACCESS_ACCOUNTS", "true");
+    let mut server = Machine::new(Kind::Cluster);
+    server.set("DOCKLESS_ACCESS_ACCOUNTS", "true");
     server.start();
     server.run(&["swarm", "token", "--guest"]).expect(1).assert_stderr("only members");
     server.token("create");
@@ -286,8 +272,7 @@ async fn a_cluster_has_guests_too() {
     let token = server.run(&["cluster", "token", "--guest"]).expect(0).stdout;
     let guests = [guest(&token), guest(&token)];
     reaches(&guests[1], 1, 1).await;
-    let clients =
-        guests.each_ref().map(|one| one.process.client().with_login("alice", password.as_str().unwrap()));
+    let clients = guests.each_ref().map(|one| one.client().with_login("alice", password.as_str().unwrap()));
     let private = image(1);
     clients[0].push_image("alice/app", Some("1"), &private).await;
     for client in &clients {

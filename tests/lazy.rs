@@ -7,14 +7,14 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
+use dockless_testkit::command::{CommandResult, on};
 use dockless_testkit::image::random_bytes;
 use dockless_testkit::layer::{Kind, Packing, file, image_of, special};
 use dockless_testkit::process::Options;
+use dockless_testkit::wait::until;
 use dockless_testkit::{Client, Image, Process};
 use serde_json::Value;
 
-use crate::cli::{CommandResult, on};
-use crate::cluster::until;
 use crate::encryption::{add_encrypted, assert_image, key};
 
 /// Two layers with 8 MiB that no compression shrinks, and small files between them.

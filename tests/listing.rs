@@ -1,6 +1,7 @@
 //! The console's lists: the start page with its search, orders and filters, and the table of tags.
 
 use dockless_oci::{Algorithm, media_type};
+use dockless_testkit::command::on;
 use dockless_testkit::image::index;
 use dockless_testkit::process::Options;
 use dockless_testkit::{Client, Content, Image, ImageBuilder, Process};
@@ -133,8 +134,7 @@ async fn who_may_list_but_not_pull_learns_nothing_about_content() {
                   { users = ['anonymous'], repositories = ['ml/**'], actions = ['catalog', 'pull'] }]";
     let environment = vec![("DOCKLESS_ACCESS_RULES".to_owned(), rules.to_owned())];
     let node = Process::start(&Options { arguments: vec!["--accounts".to_owned()], environment, port: None });
-    let root =
-        crate::cli::on(&node.data(), &["user", "add", "root", "--administrator", "--json"]).expect(0).json();
+    let root = on(&node.data(), &["user", "add", "root", "--administrator", "--json"]).expect(0).json();
     let shop = fill(&node.client().with_basic("root", root["password"].as_str().unwrap())).await;
     let client = node.client();
     assert_eq!(listed(&client, "/").await, ["ml/tiny", "acme/shop"]);

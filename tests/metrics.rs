@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use dockless_runtime::Disk as _;
-use dockless_runtime::disk::{RealDisk, write_file_durable};
+use dockless_runtime::disk::RealDisk;
 use dockless_store::blob_path;
-use dockless_testkit::process::{Options, free_port};
-use dockless_testkit::{Client, ImageBuilder, Process};
-
-use crate::cli::on;
-use crate::cluster::until;
-use crate::swarm::{pull, swarm_of};
+use dockless_testkit::command::on;
+use dockless_testkit::machine::Kind;
+use dockless_testkit::machine::swarm::swarm_of;
+use dockless_testkit::process::Options;
+use dockless_testkit::wait::until;
+use dockless_testkit::{Client, ImageBuilder, Machine, Process, pull};
 
 const QUERIES: [&str; 2] =
     [include_str!("../deploy/grafana/dockless.json"), include_str!("../deploy/prometheus/rules.yaml")];
@@ -54,14 +54,10 @@ impl Unmoved {
     }
 }
 
-fn cluster_node(configuration: &str) -> Process {
-    let directory = tempfile::tempdir().unwrap();
-    let configuration = format!("cluster.listen = ['127.0.0.1:{}']\n{configuration}", free_port());
-    for (name, text) in [("users", USERS), ("node.toml", &configuration)] {
-        write_file_durable(&RealDisk, &directory.path().join(name), text.as_bytes(), true).unwrap();
-    }
-    let arguments = vec!["--config".to_owned(), "node.toml".to_owned()];
-    Process::start_in(directory.into(), &Options { arguments, ..Options::default() })
+fn cluster_node(configuration: &str) -> Machine {
+    let machine = Machine::new(Kind::Cluster).configured(configuration);
+    machine.write("users", USERS);
+    machine.started()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -72,9 +68,9 @@ async fn every_metric_of_the_dashboard_and_the_alerts_moves() {
         [1, 2, 3].map(|seed| ImageBuilder::new(seed).layers(1, UNCACHED_BYTES).build());
 
     // Lookups of members of this release, and connections and requests that stay open.
-    let reader = second.process.client();
+    let reader = second.client();
     unmoved.scrape(&reader).await;
-    first.process.client().push_image("team/base", Some("1"), &image).await;
+    first.client().push_image("team/base", Some("1"), &image).await;
     pull(&reader, "team/base", "1", &image).await;
     let open = tokio::net::TcpStream::connect(reader.address()).await.unwrap();
     open.writable().await.unwrap();
@@ -92,20 +88,12 @@ async fn every_metric_of_the_dashboard_and_the_alerts_moves() {
     let public = Process::start_in(plain.stop().1, &options);
     unmoved.wait_for("dockless_certificate_", &public.client()).await;
 
-    let upstream = format!("[[upstream]]\naddress = 'docker.io=http://{}'\n", first.process.address());
+    let upstream = format!("[[upstream]]\naddress = 'docker.io=http://{}'\n", first.process().address());
     let node =
         cluster_node(&format!("access.htpasswd = 'users'\naccess.administrators = ['you']\n{upstream}"));
     let (client, data) = (node.client().with_basic("you", "secret"), node.data());
     unmoved.scrape(&client).await;
-    let quota = node.directory().path().join("quota.toml");
-    write_file_durable(
-        &RealDisk,
-        &quota,
-        b"[[storage.quotas]]\nrepositories = 'team/**'\nbytes = '1GiB'",
-        true,
-    )
-    .unwrap();
-    on(&data, &["settings", "apply", quota.to_str().unwrap()]).expect(0);
+    node.apply_settings("[[storage.quotas]]\nrepositories = 'team/**'\nbytes = '1GiB'");
     client.push_image("team/app", Some("removed"), &removed).await;
     client.push_image("team/app", Some("damaged"), &damaged).await;
     pull(&client, "docker.io/team/base", "1", &image).await;
@@ -117,10 +105,10 @@ async fn every_metric_of_the_dashboard_and_the_alerts_moves() {
     let lost = &damaged.layers[0].digest;
     RealDisk.remove(&blob_path(&data.join("store"), lost)).unwrap();
     client.get(&format!("/v2/team/app/blobs/{lost}")).send().await.expect(404);
-    let token = on(&data, &["cluster", "create"]).expect(0).stdout;
+    node.token("create");
     let joining = cluster_node("");
     unmoved.scrape(&joining.client()).await;
-    on(&joining.data(), &["cluster", "join", token.split_whitespace().last().unwrap()]).expect(0);
+    joining.join(&node);
     unmoved.wait_for("dockless_cluster_missing_blobs", &joining.client()).await;
     let names = Vec::from_iter(unmoved.0.lock().unwrap().keys().copied());
     for name in names {

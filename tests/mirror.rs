@@ -11,10 +11,9 @@ use std::time::Duration;
 use dockless_runtime::Clock as _;
 use dockless_runtime::clock::real::RealClock;
 use dockless_runtime::disk::{RealDisk, write_file_durable};
+use dockless_testkit::command::on;
 use dockless_testkit::process::{Options, free_port};
 use dockless_testkit::{Client, Image, ImageBuilder, Process};
-
-use crate::cli::on;
 
 /// The user `you` with the password `password`, in the format of `htpasswd`.
 const USERS: &[u8] = b"you:$2y$05$RrLK8L0CbxICgaGDVH/y8eKnM1/SD8.OlRyHv/jXn0ECr.j.kAzl.\n";

@@ -12,19 +12,14 @@ mod swarm;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
-use dockless_runtime::Clock as _;
-use dockless_runtime::clock::real::RealClock;
 use dockless_runtime::simulation::Random;
+use dockless_testkit::command::on;
+use dockless_testkit::wait::eventually;
 use dockless_testkit::{Client, Process};
 use tempfile::TempDir;
 
 use self::image::{ModelImage, send};
-use crate::cli::on;
-
-/// What a loaded machine may need for what takes a second on an idle one.
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// The retention rules of all nodes. `gc.grace` keeps its default, so that only the test starts collections.
 const RULES: &str = r#"
@@ -193,18 +188,5 @@ impl Drop for Model {
         if std::thread::panicking() {
             eprintln!("{}", self.steps.join("\n"));
         }
-    }
-}
-
-/// Retries until an attempt succeeds; panics with the last error after [`LIMIT`].
-pub(crate) async fn eventually<T>(attempt: impl AsyncFn() -> Result<T, String>) -> T {
-    let clock = RealClock::new();
-    let until = clock.monotonic() + LIMIT;
-    loop {
-        match attempt().await {
-            Ok(value) => return value,
-            Err(error) => assert!(clock.monotonic() < until, "{error}"),
-        }
-        clock.sleep(Duration::from_millis(100)).await;
     }
 }

@@ -11,6 +11,7 @@ use dockless_runtime::clock::real::RealClock;
 use dockless_runtime::disk::{RealDisk, write_file_durable};
 use dockless_testkit::image::{Content, random_bytes};
 use dockless_testkit::process::{Options, free_port};
+use dockless_testkit::wait::until;
 use dockless_testkit::{Client, Image, ImageBuilder, Process, Response};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -20,9 +21,6 @@ const USERS: &str = "you:$2y$05$RrLK8L0CbxICgaGDVH/y8eKnM1/SD8.OlRyHv/jXn0ECr.j.
 
 /// What the client writes when it asks over HTTP instead.
 const OVER_HTTP: &str = "falling back to HTTP";
-
-/// The longest that a busy machine may take.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 fn loopback() -> SocketAddr {
     (Ipv4Addr::LOCALHOST, free_port()).into()
@@ -174,11 +172,8 @@ async fn a_server_registers_again_when_the_forwarder_was_restarted() {
     drop(first);
     let _ = server.stderr_line("the connection to the NDN forwarder ended");
     let _second = forward(address);
-    let clock = RealClock::new();
-    while server.stderr().matches("registered the prefix").count() < 2 {
-        assert!(clock.monotonic() < PATIENCE, "{}", server.stderr());
-        clock.sleep(Duration::from_millis(20)).await;
-    }
+    let is_registered = async || server.stderr().matches("registered the prefix").count() >= 2;
+    until("the prefix is not registered again", is_registered).await;
     let client = client(registry.address(), &address.to_string());
     pull(&client.client(), "app", &image).await;
     assert!(!client.stderr().contains(OVER_HTTP), "{}", client.stderr());

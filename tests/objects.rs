@@ -1,56 +1,25 @@
 //! Object storage of the real binary while nodes are killed and copies are damaged: what was acknowledged is there.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_oci::digest::Digest;
-use dockless_runtime::clock::real::RealClock;
-use dockless_runtime::{Clock as _, timeout};
 use dockless_store::blob_path;
-use dockless_testkit::process::{Options, free_port};
-use dockless_testkit::{Client, Process};
+use dockless_testkit::command::on;
+use dockless_testkit::machine::swarm::machine;
+use dockless_testkit::machine::{Kind, form, free_address};
+use dockless_testkit::process::free_port;
+use dockless_testkit::wait::until;
+use dockless_testkit::{Client, Machine};
 use futures_util::future::join_all;
-use tempfile::TempDir;
-
-use crate::cli::on;
-use crate::cluster::until;
-use crate::swarm::{Member, member};
-
-/// What a loaded machine may need for what takes a second on an idle one.
-const LIMIT: Duration = Duration::from_secs(90);
 
 /// Clients that write at the same time.
 const WRITERS: usize = 4;
 
-/// A node with a port for objects and one for the other nodes.
-struct Node {
-    process: Process,
-    ports: (u16, u16),
-}
-
-impl Node {
-    fn start() -> Self {
-        let ports = (free_port(), free_port());
-        Self { process: Process::start(&options(ports)), ports }
-    }
-
-    fn again(directory: Arc<TempDir>, ports: (u16, u16)) -> Self {
-        Self { process: Process::start_in(directory, &options(ports)), ports }
-    }
-
-    /// A client of its object storage, which needs no signature on a node without users.
-    fn objects(&self) -> Client {
-        Client::new(([127, 0, 0, 1], self.ports.0).into())
-    }
-}
-
-fn options((objects, members): (u16, u16)) -> Options {
-    let variable = |name: &str, port: u16| (name.to_owned(), format!("127.0.0.1:{port}"));
-    let environment =
-        vec![variable("DOCKLESS_S3_LISTEN", objects), variable("DOCKLESS_CLUSTER_LISTEN", members)];
-    Options { environment, ..Options::default() }
+/// Starts a node with object storage. Also returns a client of that, which needs no signature without users.
+fn with_objects(machine: Machine) -> (Machine, Client) {
+    let address = free_address();
+    (machine.with(&[("DOCKLESS_S3_LISTEN", &address)]).started(), Client::new(address.parse().unwrap()))
 }
 
 /// The data of an object: some fit into memory, others do not.
@@ -83,91 +52,62 @@ async fn write(client: Client, writer: usize, count: &AtomicUsize) -> Vec<String
     acknowledged
 }
 
-/// Kills a node while clients write to it, once each has written so many objects; what it acknowledged, and its
-/// directory.
-async fn killed_while_writing(node: Node, each: usize) -> (Vec<String>, Arc<TempDir>, (u16, u16)) {
-    let clients: Vec<_> = (0..WRITERS).map(|writer| (node.objects(), writer)).collect();
-    let Node { process, ports } = node;
+/// Kills a node while clients write to it, once each has written so many objects. Returns what it acknowledged.
+async fn killed_while_writing(node: &mut Machine, objects: &Client, each: usize) -> Vec<String> {
     let count = AtomicUsize::new(0);
-    let writing = join_all(clients.into_iter().map(|(client, writer)| write(client, writer, &count)));
+    let writing = join_all((0..WRITERS).map(|writer| write(objects.clone(), writer, &count)));
     let killing = async {
-        let clock = RealClock::new();
-        let until = clock.monotonic() + LIMIT;
-        while count.load(Ordering::Relaxed) < WRITERS * each {
-            assert!(clock.monotonic() < until, "only {count:?} objects were written");
-            clock.sleep(Duration::from_millis(100)).await;
-        }
-        process.kill()
+        until("too few objects are written", async || count.load(Ordering::Relaxed) >= WRITERS * each).await;
+        node.kill();
     };
-    let (acknowledged, directory) = tokio::join!(writing, killing);
-    (acknowledged.concat(), directory, ports)
+    tokio::join!(writing, killing).0.concat()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_node_has_every_object_that_it_acknowledged() {
-    let node = Node::start();
-    let _ = node.objects().put("/kept").send().await.expect(200);
-    let (acknowledged, directory, ports) = killed_while_writing(node, 10).await;
-    let node = Node::again(directory, ports);
+    let (mut node, objects) = with_objects(Machine::new(Kind::Cluster));
+    let _ = objects.put("/kept").send().await.expect(200);
+    let acknowledged = killed_while_writing(&mut node, &objects, 10).await;
+    node.start();
     for name in &acknowledged {
-        assert!(has(&node.objects(), name).await, "{name}");
+        assert!(has(&objects, name).await, "{name}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[expect(clippy::disallowed_methods, reason = "damages a file of a real process")]
 async fn three_nodes_lose_no_object_when_one_is_killed_and_another_has_a_damaged_copy() {
-    let nodes = [Node::start(), Node::start(), Node::start()];
-    let created = on(&nodes[0].process.data(), &["cluster", "create"]).expect(0).stdout;
-    let token = created.split_whitespace().last().unwrap();
-    for node in &nodes[1..] {
-        on(&node.process.data(), &["cluster", "join", token]).expect(0);
-    }
-    let _ = nodes[0].objects().put("/kept").send().await.expect(200);
-    let [first, second, third] = nodes;
-    let (acknowledged, directory, ports) = killed_while_writing(first, 10).await;
+    let (mut nodes, objects): (Vec<_>, Vec<_>) =
+        (0..3).map(|_| with_objects(Machine::new(Kind::Cluster))).unzip();
+    form(&mut nodes).await;
+    let _ = objects[0].put("/kept").send().await.expect(200);
+    let acknowledged = killed_while_writing(&mut nodes[0], &objects[0], 10).await;
     let large = acknowledged.iter().find(|name| name.ends_with('0')).unwrap();
-    let everywhere = async {
-        for name in &acknowledged {
-            for node in [&second, &third] {
-                while !has(&node.objects(), name).await {
-                    RealClock::new().sleep(Duration::from_millis(100)).await;
-                }
-            }
+    for name in &acknowledged {
+        for client in &objects[1..] {
+            until("an acknowledged object is missing", async || has(client, name).await).await;
         }
-    };
-    timeout(&RealClock::new(), LIMIT, everywhere).await.expect("an acknowledged object is missing");
+    }
 
-    let path = blob_path(&third.process.data().join("store"), &Digest::sha256(&data(large)));
+    let path = blob_path(&nodes[2].data().join("store"), &Digest::sha256(&data(large)));
     let mut damaged = std::fs::read(&path).unwrap();
     damaged[300_000] ^= 1;
     std::fs::write(&path, damaged).unwrap();
-    let repaired = async {
-        while !has(&third.objects(), large).await {
-            RealClock::new().sleep(Duration::from_millis(100)).await;
-        }
-    };
-    timeout(&RealClock::new(), LIMIT, repaired).await.expect("the damaged object is not repaired");
+    until("the damaged object is not repaired", async || has(&objects[2], large).await).await;
 
-    let first = Node::again(directory, ports);
+    nodes[0].start();
     for name in &acknowledged {
-        assert!(has(&first.objects(), name).await, "{name}");
+        assert!(has(&objects[0], name).await, "{name}");
     }
 }
 
 /// Members of a swarm that acknowledge an object once two of them have it, and clients of their object storage.
-async fn swarm_of(members: usize, secret: u8) -> Vec<(Member, Client)> {
-    let mut nodes: Vec<(Member, Client)> = Vec::new();
+async fn swarm_of(members: usize, secret: u8) -> Vec<(Machine, Client)> {
+    let mut nodes: Vec<(Machine, Client)> = Vec::new();
     for _ in 0..members {
-        let port = free_port();
-        let listen = format!("127.0.0.1:{port}");
-        let settings = [
-            ("DOCKLESS_S3_LISTEN", listen.as_str()),
-            ("DOCKLESS_SWARM_COPIES", "2"),
-            ("DOCKLESS_SWARM_ACKNOWLEDGE", "2"),
-        ];
-        let first = nodes.first().map(|(first, _)| first.port);
-        nodes.push((member(secret, first, &settings, &[]), Client::new(([127, 0, 0, 1], port).into())));
+        let settings = [("DOCKLESS_SWARM_COPIES", "2"), ("DOCKLESS_SWARM_ACKNOWLEDGE", "2")];
+        let first = nodes.first().map(|(first, _)| first.port());
+        nodes.push(with_objects(machine(secret, first, &settings)));
     }
     for (node, _) in &nodes {
         node.knows(members - 1).await;
@@ -240,11 +180,10 @@ async fn the_members_of_a_swarm_have_the_same_buckets() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_swarm_loses_no_acknowledged_object_when_a_member_is_killed() {
     let mut nodes = swarm_of(3, 42).await;
-    let (Member { process, port }, client) = nodes.remove(0);
+    let (mut writer, client) = nodes.remove(0);
     let _ = client.put("/kept").send().await.expect(200);
-    let ports = (client.address().port(), port);
     // A write waits until another member has copied the object, which takes seconds on a slow disk.
-    let (acknowledged, _, _) = killed_while_writing(Node { process, ports }, 2).await;
+    let acknowledged = killed_while_writing(&mut writer, &client, 2).await;
     for (_, client) in &nodes {
         for name in &acknowledged {
             assert!(has(client, name).await, "{name}");
@@ -258,12 +197,11 @@ async fn a_swarm_loses_no_acknowledged_object_when_a_member_is_killed() {
 
 #[tokio::test]
 async fn a_cluster_member_without_a_majority_serves_its_objects_and_denies_none() {
-    let [node, other] = [Node::start(), Node::start()];
-    let created = on(&node.process.data(), &["cluster", "create"]).expect(0).stdout;
-    let client = node.objects();
+    let [(node, client), (other, _)] = [(); 2].map(|()| with_objects(Machine::new(Kind::Cluster)));
+    let created = on(&node.data(), &["cluster", "create"]).expect(0).stdout;
     client.put("/kept").send().await.expect(200);
     client.put("/kept/a").body(data("a")).send().await.expect(200);
-    on(&other.process.data(), &["cluster", "join", created.trim()]).expect(0);
+    on(&other.data(), &["cluster", "join", created.trim()]).expect(0);
     client.get("/kept/b").send().await.expect(404);
     drop(other);
     until("the object is denied", async || client.get("/kept/b").send().await.status == 503).await;

@@ -1,13 +1,13 @@
 //! What the console, the REST API and the commands say about a repository and its tags.
 
 use dockless_oci::{Algorithm, media_type};
+use dockless_testkit::command::on;
 use dockless_testkit::image::index;
 use dockless_testkit::process::Options;
+use dockless_testkit::wait::until;
 use dockless_testkit::{Client, Content, ImageBuilder, Process};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-
-use crate::cli::on;
 
 fn run(node: &Process, command: &str) -> Value {
     on(&node.data(), &command.split(' ').chain(["--json"]).collect::<Vec<_>>()).expect(0).json()
@@ -56,8 +56,7 @@ async fn a_repository_is_described_by_its_image_and_counts_pulls() {
         client.get(&format!("/v2/app/manifests/{reference}")).send().await.expect(200);
     }
     let node = Process::start_in(node.stop().1, &Options::default());
-    crate::cluster::until("the counts are lost", async || run(&node, "about app")["pulls"]["count"] == 2)
-        .await;
+    until("the counts are lost", async || run(&node, "about app")["pulls"]["count"] == 2).await;
     let about = run(&node, "about app");
     assert_eq!(
         (&about["current"]["pulls"]["count"], &about["current"]["about"]["licenses"]),

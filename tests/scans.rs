@@ -6,20 +6,15 @@ mod results;
 
 use std::fs;
 use std::sync::Arc;
-use std::time::Duration;
 
 use dockless_oci::{Algorithm, media_type};
-use dockless_runtime::clock::real::RealClock;
-use dockless_runtime::{Clock as _, timeout};
-use dockless_testkit::process::{Options, free_port};
-use dockless_testkit::{Content, Image, ImageBuilder, Process};
+use dockless_testkit::command::{CommandResult, on};
+use dockless_testkit::machine::{Kind, group_of};
+use dockless_testkit::process::Options;
+use dockless_testkit::wait::eventually;
+use dockless_testkit::{Content, Image, ImageBuilder, Machine, Process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::cli::{CommandResult, on};
-
-/// Much more than a scan takes on an idle machine.
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// Passes for `team/good` alone, if the image lies there as an OCI layout.
 const CONFIG: &str = r#"
@@ -29,28 +24,14 @@ repositories = "team/**"
 command = ["sh", "-c", "cat {directory}/oci-layout && test $DOCKLESS_SCAN_REPOSITORY = team/good"]
 "#;
 
-fn options(directory: &TempDir, cluster: bool) -> Options {
-    let config = directory.path().join("scan.toml");
-    fs::write(&config, CONFIG).unwrap();
-    let arguments = vec!["--config".to_owned(), config.display().to_string()];
-    let listen = || ("DOCKLESS_CLUSTER_LISTEN".to_owned(), format!("127.0.0.1:{}", free_port()));
-    Options { arguments, environment: cluster.then(listen).into_iter().collect(), ..Options::default() }
-}
-
 /// Waits for the results of an image.
 async fn results(node: &Process, image: &str) -> Vec<Value> {
-    let clock = RealClock::new();
-    let wait = async {
-        loop {
-            let shown = on(&node.data(), &["inspect", image, "--json"]).expect(0).json();
-            let results = shown["referrers"].as_array().unwrap();
-            if !results.is_empty() {
-                return results.clone();
-            }
-            clock.sleep(Duration::from_millis(100)).await;
-        }
-    };
-    timeout(&clock, LIMIT, wait).await.unwrap_or_else(|_| panic!("{image} was not scanned"))
+    eventually(async || {
+        let shown = on(&node.data(), &["inspect", image, "--json"]).expect(0).json();
+        let results = shown["referrers"].as_array().unwrap();
+        if results.is_empty() { Err(format!("{image} was not scanned")) } else { Ok(results.clone()) }
+    })
+    .await
 }
 
 /// What the program printed.
@@ -115,8 +96,7 @@ fn scan(node: &Process, words: &str) -> CommandResult {
 
 #[tokio::test]
 async fn each_pushed_image_gets_the_result_of_the_program() {
-    let directory = tempfile::tempdir().unwrap();
-    let node = Process::start(&options(&directory, false));
+    let node = start(CONFIG);
     node.client().push_image("other/app", Some("1"), &image(1)).await;
     node.client().push_image("team/good", Some("1"), &image(2)).await;
     node.client().push_image("team/bad", Some("1"), &image(3)).await;
@@ -132,18 +112,16 @@ async fn each_pushed_image_gets_the_result_of_the_program() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_of_a_cluster_scans_for_all() {
-    let directory = tempfile::tempdir().unwrap();
-    let nodes = [0, 1].map(|_| Process::start(&options(&directory, true)));
-    let created = on(&nodes[0].data(), &["cluster", "create"]).expect(0).stdout;
-    on(&nodes[1].data(), &["cluster", "join", created.split_whitespace().last().unwrap()]).expect(0);
+    let machines = group_of(Kind::Cluster, [CONFIG; 2]).await;
+    let nodes = machines.each_ref().map(Machine::process);
     nodes[1].client().push_image("team/good", Some("1"), &image(1)).await;
-    for node in &nodes {
+    for node in nodes {
         let found = results(node, "team/good:1").await;
         assert_eq!((&found[0]["scan"], found.len()), (&"names: passed".into(), 1));
     }
-    let before = scan(&nodes[1], "team/good:1 --json").expect(0).json()["scans"][0].take();
+    let before = scan(nodes[1], "team/good:1 --json").expect(0).json()["scans"][0].take();
     on(&nodes[0].data(), &["cluster", "rotate"]).expect(0);
-    assert_eq!(scan(&nodes[1], "team/good:1 --json").expect(0).json()["scans"][0], before);
-    let after = scan(&nodes[1], "team/good:1 --again --json").expect(0).json()["scans"][0].take();
+    assert_eq!(scan(nodes[1], "team/good:1 --json").expect(0).json()["scans"][0], before);
+    let after = scan(nodes[1], "team/good:1 --again --json").expect(0).json()["scans"][0].take();
     assert!(after["result"]["at_ms"].as_u64() > before["result"]["at_ms"].as_u64(), "a follower's request");
 }

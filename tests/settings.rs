@@ -9,18 +9,17 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use dockless_testkit::command::{CommandResult, on};
+use dockless_testkit::machine::Kind;
 use dockless_testkit::process::binary;
-use dockless_testkit::{Client, ImageBuilder};
-
-use crate::cli::{CommandResult, on};
-use crate::cluster::machine::Machine;
+use dockless_testkit::{Client, ImageBuilder, Machine};
 
 const ACCOUNTS: &str = "access.accounts = true\n";
 const IMMUTABLE: &str = "[[tags.immutable]]\nrepositories = '**'\ntags = 'v*'\n";
 
 /// A running node with this configuration file.
 fn node(configuration: &str) -> Machine {
-    let mut machine = Machine::new();
+    let mut machine = Machine::new(Kind::Cluster);
     machine.configure(&format!("# node\n{configuration}"));
     machine.start();
     machine

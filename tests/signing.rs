@@ -7,17 +7,16 @@ use std::sync::Arc;
 
 use dockless_oci::{Algorithm, media_type};
 use dockless_runtime::disk::{RealDisk, write_file_durable};
+use dockless_testkit::command::{CommandResult, on};
 use dockless_testkit::image::{Content, index};
 use dockless_testkit::process::{Options, free_port};
+use dockless_testkit::wait::until;
 use dockless_testkit::{Client, Image, ImageBuilder, Process, Response};
 use dockless_trust::keys::PrivateKey;
 use dockless_trust::signatures::Signer;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::cli::{CommandResult, on};
-use crate::cluster::until;
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../core/trust/fixtures");
 const COSIGN_PAYLOAD: &str = "application/vnd.dev.cosign.simplesigning.v1+json";

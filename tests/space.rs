@@ -6,12 +6,11 @@ use dockless_oci::Algorithm;
 use dockless_runtime::clock::real::RealClock;
 use dockless_runtime::disk::{RealDisk, write_file_durable};
 use dockless_runtime::{Clock as _, Disk as _};
+use dockless_testkit::command::on;
 use dockless_testkit::image::{index, random_bytes};
 use dockless_testkit::process::Options;
 use dockless_testkit::{Image, ImageBuilder, Process};
 use serde_json::json;
-
-use crate::cli::on;
 
 /// The total size of the stored blobs.
 fn stored(data: &Path) -> u64 {

@@ -21,170 +21,29 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dockless_oci::media_type::OCI_MANIFEST;
+use dockless_rest::nodes::{Membership, Transfer, Transfers};
 use dockless_runtime::clock::real::RealClock;
 use dockless_runtime::{Clock as _, Runtime};
 use dockless_store::blob_path;
-use dockless_swarm::Token;
+use dockless_testkit::command::on;
+use dockless_testkit::machine::Kind;
+use dockless_testkit::machine::swarm::{connected, machine, meet, member, swarm_of};
 use dockless_testkit::process::{Options, free_port};
-use dockless_testkit::{Client, Image, ImageBuilder, Process};
-use dockless_transport::Secret;
+use dockless_testkit::wait::{eventually, let_pass, until};
+use dockless_testkit::{Client, Image, ImageBuilder, Machine, Process, admin, pull};
 use futures_util::future::join_all;
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::cli::{CommandResult, on};
 use malicious_member::{MaliciousMember, Pieces, Reply};
-
-/// The time limit for changes that take a second on an idle machine.
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// The output of `htpasswd -nbB -C 4 you secret`.
 const USERS: &str = "you:$2b$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW\n";
 
-/// A node with a port for other members.
-pub(crate) struct Member {
-    pub(crate) process: Process,
-    pub(crate) port: u16,
-}
-
-/// Starts a member that knows the address of at most one other member.
-pub(crate) fn member(
-    secret: u8,
-    knows: Option<u16>,
-    settings: &[(&str, &str)],
-    arguments: &[&str],
-) -> Member {
-    let port = free_port();
-    let environment = environment(secret, port, knows, settings);
-    let arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
-    Member { process: Process::start(&Options { arguments, environment, port: None }), port }
-}
-
-/// Starts members that are connected to each other.
-pub(crate) async fn swarm_of<const N: usize>(secret: u8, settings: &[(&str, &str)]) -> [Member; N] {
-    let mut first = None;
-    let members = [(); N].map(|()| {
-        let member = member(secret, first, settings, &[]);
-        first.get_or_insert(member.port);
-        member
-    });
-    for member in &members {
-        member.knows(N - 1).await;
-    }
-    members
-}
-
-/// Starts a killed member again. It remembers the others.
-fn again(killed: Arc<TempDir>, port: u16, secret: u8, settings: &[(&str, &str)]) -> Member {
-    let environment = environment(secret, port, None, settings);
-    Member { process: Process::start_in(killed, &Options { environment, ..Options::default() }), port }
-}
-
-pub(crate) fn environment(
-    secret: u8,
-    port: u16,
-    knows: Option<u16>,
-    settings: &[(&str, &str)],
-) -> Vec<(String, String)> {
-    let addresses = knows.map(|port| format!("127.0.0.1:{port}")).into_iter().collect();
-    let token = Token::new(Secret([secret; 32]), addresses).to_string();
-    let mut environment = vec![
-        ("DOCKLESS_SWARM_TOKEN".to_owned(), token),
-        ("DOCKLESS_SWARM_LISTEN".to_owned(), format!("127.0.0.1:{port}")),
-        ("DOCKLESS_SWARM_MDNS".to_owned(), "false".to_owned()),
-    ];
-    environment.extend(settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
-    environment
-}
-
-impl Member {
-    fn client(&self) -> Client {
-        self.process.client()
-    }
-
-    pub(crate) fn status(&self) -> Value {
-        on(&self.process.data(), &["swarm", "status", "--json"]).expect(0).json()
-    }
-
-    pub(crate) fn id(&self) -> String {
-        self.status()["id"].as_str().unwrap().to_owned()
-    }
-
-    pub(crate) fn run(&self, arguments: &[&str]) -> CommandResult {
-        on(&self.process.data(), arguments)
-    }
-
-    /// The secret that the node uses, without addresses. Empty while it reconnects.
-    pub(crate) fn secret(&self) -> String {
-        let command = self.run(&["swarm", "token"]).stdout;
-        command.trim().trim_start_matches("dockless swarm join ").split('@').next().unwrap().to_owned()
-    }
-
-    /// Whether all blobs of an image are on the disk of this node.
-    #[expect(clippy::disallowed_methods, reason = "the files of a real process")]
-    fn stores(&self, image: &Image) -> bool {
-        image.blobs().all(|blob| blob_path(&self.process.data().join("store"), &blob.digest).exists())
-    }
-
-    /// Waits until `holds` is true for the state of the swarm, as seen by this node.
-    pub(crate) async fn wait_for(&self, what: &str, holds: impl Fn(&Value) -> bool) {
-        let clock = RealClock::new();
-        let until = clock.monotonic() + LIMIT;
-        loop {
-            let status = self.status();
-            if holds(&status) {
-                return;
-            }
-            assert!(clock.monotonic() < until, "{what}: {status:#}\n{}", self.process.stderr());
-            clock.sleep(Duration::from_millis(100)).await;
-        }
-    }
-
-    pub(crate) async fn knows(&self, others: usize) {
-        self.wait_for("the others are connected", |status| connected(status) == others).await;
-    }
-
-    /// Waits until the node has saved this many members, which it does shortly after they connect.
-    #[expect(clippy::disallowed_methods, reason = "a file of a real process")]
-    pub(crate) async fn remembers(&self, others: usize) {
-        let file = self.process.data().join("swarm/members");
-        self.wait_for("the others are remembered", |_| {
-            std::fs::read_to_string(&file).is_ok_and(|text| text.lines().count() == others)
-        })
-        .await;
-    }
-
-    /// Waits until the node knows that something was deleted.
-    async fn lacks(&self, path: &str) {
-        let clock = RealClock::new();
-        let until = clock.monotonic() + LIMIT;
-        while self.client().get(path).send().await.status != 404 {
-            assert!(clock.monotonic() < until, "{path} is still there");
-            clock.sleep(Duration::from_millis(100)).await;
-        }
-    }
-
-    async fn has_enough_copies(&self) {
-        self.wait_for("there are enough copies", |status| status["too_few_copies"] == 0).await;
-    }
-}
-
-fn connected(status: &Value) -> usize {
-    let members = status["members"].as_array().map(Vec::as_slice).unwrap_or_default();
-    members.iter().filter(|member| member["connected"] == true).count()
-}
-
-/// Pulls an image by tag and by digest, and compares all bytes.
-pub(crate) async fn pull(client: &Client, repository: &str, tag: &str, image: &Image) {
-    for reference in [tag, image.manifest.digest.as_str()] {
-        let answer = client.get(&format!("/v2/{repository}/manifests/{reference}")).send().await.expect(200);
-        assert_eq!(answer.body, image.manifest.bytes, "{reference}");
-    }
-    for blob in image.blobs() {
-        let answer = client.get(&format!("/v2/{repository}/blobs/{}", blob.digest)).send().await.expect(200);
-        assert!(answer.body == blob.bytes, "{} bytes of {}", answer.body.len(), blob.bytes.len());
-    }
+/// Lets the second pass for which a member may reuse the answers of others.
+async fn outlast_reuse() {
+    let_pass(Duration::from_millis(1_100)).await;
 }
 
 async fn tags(client: &Client, repository: &str) -> Value {
@@ -195,7 +54,7 @@ async fn tags(client: &Client, repository: &str) -> Value {
 async fn a_swarm_of_eight_serves_images_when_some_nodes_die() {
     let mut members = vec![member(1, None, &[], &[])];
     for _ in 1..8 {
-        let last = members.last().map(|member| member.port);
+        let last = members.last().map(|member| member.port());
         members.push(member(1, last, &[], &[]));
     }
     for member in &members {
@@ -210,7 +69,7 @@ async fn a_swarm_of_eight_serves_images_when_some_nodes_die() {
 
     // Kills the node that received the push and knows all others, after its content was copied.
     members[0].has_enough_copies().await;
-    drop(members.remove(0).process.kill());
+    drop(members.remove(0));
     for member in &members {
         pull(&member.client(), "you/app", "v1", &image).await;
     }
@@ -224,7 +83,7 @@ async fn a_swarm_of_eight_serves_images_when_some_nodes_die() {
     for member in &members {
         member.has_enough_copies().await;
     }
-    let survivors: Vec<Client> = members[..5].iter().map(Member::client).collect();
+    let survivors: Vec<Client> = members[..5].iter().map(Machine::client).collect();
     let victims = members.split_off(5);
     let pulls = join_all((0..50).map(|number| {
         let (client, image) = (&survivors[number % 5], &images[number % 10]);
@@ -232,8 +91,8 @@ async fn a_swarm_of_eight_serves_images_when_some_nodes_die() {
     }));
     let deaths = async {
         for victim in victims {
-            RealClock::new().sleep(Duration::from_millis(100)).await;
-            drop(victim.process.kill());
+            let_pass(Duration::from_millis(100)).await;
+            drop(victim);
         }
     };
     tokio::join!(pulls, deaths);
@@ -244,16 +103,16 @@ async fn an_image_is_found_on_a_member_that_answers_late() {
     let settings = [("DOCKLESS_SWARM_COPIES", "1")];
     let holder = member(24, None, &settings, &[]);
     let others =
-        [member(24, Some(holder.port), &settings, &[]), member(24, Some(holder.port), &settings, &[])];
+        [member(24, Some(holder.port()), &settings, &[]), member(24, Some(holder.port()), &settings, &[])];
     for other in &others {
         other.knows(2).await;
     }
     let image = ImageBuilder::new(1).build();
     holder.client().push_image("you/app", Some("v1"), &image).await;
-    holder.process.signal(Signal::STOP);
+    holder.process().signal(Signal::STOP);
     let goes_on = async {
-        RealClock::new().sleep(Duration::from_secs(1)).await;
-        holder.process.signal(Signal::CONT);
+        let_pass(Duration::from_secs(1)).await;
+        holder.process().signal(Signal::CONT);
     };
     let clients = [others[0].client(), others[1].client()];
     let (listed, ..) =
@@ -263,10 +122,10 @@ async fn an_image_is_found_on_a_member_that_answers_late() {
     // The others know an older image by now.
     let newer = ImageBuilder::new(2).build();
     holder.client().push_image("you/app", Some("v1"), &newer).await;
-    holder.process.signal(Signal::STOP);
+    holder.process().signal(Signal::STOP);
     let goes_on = async {
-        RealClock::new().sleep(Duration::from_secs(1)).await;
-        holder.process.signal(Signal::CONT);
+        let_pass(Duration::from_secs(1)).await;
+        holder.process().signal(Signal::CONT);
     };
     tokio::join!(pull(&clients[1], "you/app", "v1", &newer), goes_on);
 }
@@ -274,8 +133,8 @@ async fn an_image_is_found_on_a_member_that_answers_late() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_push_and_deletion_win_on_all_nodes() {
     let a = member(2, None, &[], &[]);
-    let b = member(2, Some(a.port), &[], &[]);
-    let c = member(2, Some(a.port), &[], &[]);
+    let b = member(2, Some(a.port()), &[], &[]);
+    let mut c = member(2, Some(a.port()), &[], &[]);
     for node in [&a, &b, &c] {
         node.knows(2).await;
     }
@@ -295,18 +154,18 @@ async fn the_last_push_and_deletion_win_on_all_nodes() {
     for node in [&a, &b, &c] {
         node.has_enough_copies().await;
     }
-    let (port, directory) = (c.port, c.process.kill());
+    c.kill();
     b.client().delete("/v2/app/manifests/v1").send().await.expect(202);
     b.client().delete(&format!("/v2/app/manifests/{}", old.manifest.digest)).send().await.expect(202);
     for node in [&a, &b] {
         node.client().get("/v2/app/manifests/v1").send().await.expect(404);
         assert_eq!(tags(&node.client(), "app").await, serde_json::json!([]));
     }
-    let c = again(directory, port, 2, &[]);
+    c.start_again(&[]);
     c.knows(2).await;
     for node in [&a, &b, &c] {
         node.client().get("/v2/app/manifests/v1").send().await.expect(404);
-        node.lacks(&format!("/v2/app/manifests/{}", old.manifest.digest)).await;
+        node.answers(&format!("/v2/app/manifests/{}", old.manifest.digest), 404).await;
     }
 
     // A node without connections serves what it has, with a warning that it could not ask others.
@@ -328,7 +187,7 @@ async fn members_cannot_change_private_or_protected_content() {
     std::io::Write::write_all(&mut rules.as_file(), text.as_bytes()).unwrap();
     let (users, rules) = (users.path().to_str().unwrap(), rules.path().to_str().unwrap());
     let guarded = member(3, None, &[], &["--htpasswd", users, "--config", rules]);
-    let open = member(3, Some(guarded.port), &[], &[]);
+    let open = member(3, Some(guarded.port()), &[], &[]);
     guarded.knows(1).await;
     open.knows(1).await;
     let owner = guarded.client().with_login("you", "secret");
@@ -352,40 +211,34 @@ async fn members_cannot_change_private_or_protected_content() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_joins_and_leaves_with_commands() {
-    let plain = |port: u16| {
-        let environment = vec![
-            ("DOCKLESS_SWARM_LISTEN".to_owned(), format!("127.0.0.1:{port}")),
-            ("DOCKLESS_SWARM_MDNS".to_owned(), "false".to_owned()),
-        ];
-        Member { process: Process::start(&Options { environment, ..Options::default() }), port }
-    };
-    let (a, b) = (plain(free_port()), plain(free_port()));
-    assert_eq!(a.status()["joined"], false);
-    let created = on(&a.process.data(), &["swarm", "create"]).expect(0).stdout;
+    let [a, b] = [(); 2].map(|()| Machine::new(Kind::Swarm).started());
+    assert_eq!(a.ok("swarm status"), serde_json::json!({ "joined": false }));
+    let created = on(&a.data(), &["swarm", "create"]).expect(0).stdout;
     let token = created.trim().strip_prefix("dockless swarm join ").unwrap().to_owned();
-    on(&b.process.data(), &["swarm", "join", &token[..30]]).expect(1).assert_stderr("cut off");
-    assert_eq!(b.status()["joined"], false);
+    on(&b.data(), &["swarm", "join", &token[..30]]).expect(1).assert_stderr("cut off");
+    assert!(b.membership().is_none());
     let nowhere = format!("127.0.0.1:{}", free_port());
     let mistyped = format!("{}@{nowhere}", token.split_once('@').unwrap().0);
-    on(&b.process.data(), &["swarm", "join", &mistyped])
+    on(&b.data(), &["swarm", "join", &mistyped])
         .expect(1)
         .assert_stderr(&format!("no member was reached at {nowhere}"));
-    assert_eq!(b.status()["joined"], false);
-    on(&a.process.data(), &["swarm", "join", &token]).expect(0);
-    let joined = on(&b.process.data(), &["swarm", "join", &token, "--json"]).expect(0).json();
+    assert!(b.membership().is_none());
+    on(&a.data(), &["swarm", "join", &token]).expect(0);
+    let joined = on(&b.data(), &["swarm", "join", &token, "--json"]).expect(0).json();
     assert_eq!(joined["members"][0]["connected"], true);
+    assert_eq!(b.ok("swarm status")["members"][0]["id"], a.id());
     let image = ImageBuilder::new(1).build();
     b.client().push_image("app", Some("v1"), &image).await;
-    let found = on(&a.process.data(), &["swarm", "lookup", "app"]).expect(0).stdout;
-    assert_eq!(on(&a.process.data(), &["ls", "--swarm", "ap"]).expect(0).stdout, "app\n");
+    let found = on(&a.data(), &["swarm", "lookup", "app"]).expect(0).stdout;
+    assert_eq!(on(&a.data(), &["ls", "--swarm", "ap"]).expect(0).stdout, "app\n");
     assert!(found.contains("connected"), "{found}");
-    on(&b.process.data(), &["swarm", "leave"]).expect(0);
-    assert_eq!(b.status()["joined"], false);
+    on(&b.data(), &["swarm", "leave"]).expect(0);
+    assert!(b.membership().is_none());
     a.knows(0).await;
     pull(&a.client(), "app", "v1", &image).await;
     pull(&b.client(), "app", "v1", &image).await;
     assert_eq!(image.manifest.media_type, OCI_MANIFEST);
-    on(&b.process.data(), &["swarm", "leave"]).expect(1).assert_stderr("in no swarm");
+    on(&b.data(), &["swarm", "leave"]).expect(1).assert_stderr("in no swarm");
 }
 
 /// How a malicious member responds to requests for a blob that it announces.
@@ -406,7 +259,7 @@ async fn wrong_bytes_are_rejected_and_a_retry_uses_another_member() {
         // With one copy, the third node has only what it pulled.
         let settings = &[("DOCKLESS_SWARM_COPIES", "1")][..];
         let honest = member(4, None, settings, &[]);
-        let puller = member(4, Some(honest.port), settings, &[]);
+        let puller = member(4, Some(honest.port()), settings, &[]);
         let image = ImageBuilder::new(7).layers(1, 3_000_000).build();
         honest.client().push_image("app", Some("v1"), &image).await;
         let layer = image.layers[0].clone();
@@ -425,7 +278,7 @@ async fn wrong_bytes_are_rejected_and_a_retry_uses_another_member() {
                 Attack::Silence | Attack::Refusal => Some(Reply::of(wrong)),
             }
         };
-        let malicious_member = MaliciousMember::start(4, honest.port, Arc::new(answers)).await;
+        let malicious_member = MaliciousMember::start(4, honest.port(), Arc::new(answers)).await;
         puller.knows(2).await;
         pull_manifest(&puller.client(), &image).await;
         let path = format!("/v2/app/blobs/{}", image.layers[0].digest);
@@ -444,7 +297,7 @@ async fn wrong_bytes_are_rejected_and_a_retry_uses_another_member() {
                 Ok(answer) => assert!(answer.status == 503 || answer.status == 404, "{attack:?}: {answer:?}"),
                 Err(_) => {}
             }
-            assert!(tries < 10, "{attack:?}: no correct response\n{}", puller.process.stderr());
+            assert!(tries < 10, "{attack:?}: no correct response\n{}", puller.process().stderr());
         }
         drop(malicious_member);
     }
@@ -459,10 +312,10 @@ async fn pull_manifest(client: &Client, image: &Image) {
 async fn forged_and_outdated_changes_of_tags_are_ignored() {
     let settings = &[("DOCKLESS_SWARM_COPIES", "1")][..];
     let honest = member(5, None, settings, &[]);
-    let puller = member(5, Some(honest.port), settings, &[]);
+    let puller = member(5, Some(honest.port()), settings, &[]);
     let image = ImageBuilder::new(1).build();
     honest.client().push_image("app", Some("v1"), &image).await;
-    let writer = honest.status()["id"].as_str().unwrap().to_owned();
+    let writer = honest.id();
     let evil = ImageBuilder::new(2).build();
     let evil_digest = evil.manifest.digest.to_string();
     let key = dockless_transport::NodeKey::from_seed([200; 32]);
@@ -484,7 +337,7 @@ async fn forged_and_outdated_changes_of_tags_are_ignored() {
     let answers = move |_: &str, path: &str| {
         Some(if path.starts_with("/peer/v1/changes") { Reply::of(answer.clone()) } else { Reply::missing() })
     };
-    let malicious_member = MaliciousMember::start(5, honest.port, Arc::new(answers)).await;
+    let malicious_member = MaliciousMember::start(5, honest.port(), Arc::new(answers)).await;
     puller.knows(2).await;
     honest.knows(2).await;
     for node in [&puller, &honest] {
@@ -497,26 +350,25 @@ async fn forged_and_outdated_changes_of_tags_are_ignored() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_secret_reaches_all_members_except_the_excluded_one() {
     let a = member(6, None, &[], &[]);
-    let b = member(6, Some(a.port), &[], &[]);
-    let away = member(6, Some(a.port), &[], &[]);
-    let stolen = member(6, Some(a.port), &[], &[]);
+    let b = member(6, Some(a.port()), &[], &[]);
+    let mut away = member(6, Some(a.port()), &[], &[]);
+    let stolen = member(6, Some(a.port()), &[], &[]);
     for node in [&a, &b, &away, &stolen] {
         node.knows(3).await;
     }
     away.remembers(3).await;
-    let (port, directory) = (away.port, away.process.kill());
+    away.kill();
     a.knows(2).await;
-    let id = stolen.status()["id"].as_str().unwrap().to_owned();
-    on(&a.process.data(), &["swarm", "rotate", "--without", "nobody"])
-        .expect(1)
-        .assert_stderr("no member is called");
-    on(&a.process.data(), &["swarm", "rotate", "--without", &id[..12]]).expect(0);
+    let id = stolen.id();
+    on(&a.data(), &["swarm", "rotate", "--without", "nobody"]).expect(1).assert_stderr("no member is called");
+    on(&a.data(), &["swarm", "rotate", "--without", &id[..12]]).expect(0);
     a.knows(1).await;
     b.knows(1).await;
     stolen.knows(0).await;
     // This node was down meanwhile.
-    again(directory, port, 6, &[]).knows(2).await;
-    assert_eq!(connected(&stolen.status()), 0);
+    away.start_again(&[]);
+    away.knows(2).await;
+    assert_eq!(connected(&stolen.swarm()), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -524,21 +376,15 @@ async fn a_node_removes_a_surplus_copy_that_is_not_used() {
     let settings =
         [("DOCKLESS_SWARM_COPIES", "1"), ("DOCKLESS_SWARM_SURPLUS_AFTER", "3s"), ("DOCKLESS_GC_GRACE", "3s")];
     let keeper = member(9, None, &settings, &[]);
-    let other = member(9, Some(keeper.port), &settings, &[]);
+    let other = member(9, Some(keeper.port()), &settings, &[]);
     other.knows(1).await;
     let image = ImageBuilder::new(1).layers(2, 100_000).build();
     keeper.client().push_image("you/app", Some("v1"), &image).await;
     pull(&other.client(), "you/app", "v1", &image).await;
-    let held = |member: &Member| {
-        on(&member.process.data(), &["du", "--json"]).expect(0).json()["total"]["blobs"].clone()
-    };
+    let held =
+        |member: &Machine| on(&member.data(), &["du", "--json"]).expect(0).json()["total"]["blobs"].clone();
     // The last layer may not be stored yet. The configuration was stored before it was served.
-    let clock = RealClock::new();
-    let until = clock.monotonic() + LIMIT;
-    while held(&other) != 0 {
-        assert!(clock.monotonic() < until, "the copy still exists\n{}", other.process.stderr());
-        clock.sleep(Duration::from_millis(200)).await;
-    }
+    until("the copy still exists", async || held(&other) == 0).await;
     assert_eq!(held(&keeper), 3);
     pull(&other.client(), "you/app", "v1", &image).await;
 }
@@ -546,16 +392,16 @@ async fn a_node_removes_a_surplus_copy_that_is_not_used() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_that_pull_the_same_layer_exchange_pieces() {
     let source = member(21, None, &[("DOCKLESS_SWARM_COPIES", "1")], &[]);
-    let pullers: Vec<Member> =
-        (0..4).map(|_| member(21, Some(source.port), &[("DOCKLESS_SWARM_COPIES", "1")], &[])).collect();
+    let pullers: Vec<Machine> =
+        (0..4).map(|_| member(21, Some(source.port()), &[("DOCKLESS_SWARM_COPIES", "1")], &[])).collect();
     for puller in &pullers {
         puller.knows(4).await;
     }
     let image = ImageBuilder::new(5).layers(1, 24 << 20).build();
     source.client().push_image("large", Some("v1"), &image).await;
-    let clients: Vec<Client> = pullers.iter().map(Member::client).collect();
+    let clients: Vec<Client> = pullers.iter().map(Machine::client).collect();
     join_all(clients.iter().map(|client| pull(client, "large", "v1", &image))).await;
-    let own = source.status()["id"].as_str().expect("a node has an id")[..8].to_owned();
+    let own = source.id()[..8].to_owned();
     let mut from_others = 0;
     for client in &clients {
         let metrics = client.get("/metrics").send().await.expect(200);
@@ -581,37 +427,31 @@ async fn a_layer_reaches_another_zone_once() {
     const LAYER_BYTES: u64 = 16 << 20;
     let zone = |name| [("DOCKLESS_SWARM_ZONE", name), ("DOCKLESS_SWARM_COPIES", "1")];
     let source = member(23, None, &zone("east"), &[]);
-    let near = member(23, Some(source.port), &zone("east"), &[]);
-    let far: Vec<Member> = (0..4).map(|_| member(23, Some(source.port), &zone("west"), &[])).collect();
+    let near = member(23, Some(source.port()), &zone("east"), &[]);
+    let far: Vec<Machine> = (0..4).map(|_| member(23, Some(source.port()), &zone("west"), &[])).collect();
     for member in far.iter().chain([&near]) {
         member.knows(5).await;
     }
     let image = ImageBuilder::new(7).layers(1, LAYER_BYTES as usize).build();
     source.client().push_image("large", Some("v1"), &image).await;
-    let clients: Vec<Client> = far.iter().map(Member::client).collect();
+    let clients: Vec<Client> = far.iter().map(Machine::client).collect();
     join_all(clients.iter().map(|client| pull(client, "large", "v1", &image))).await;
-    let east: Vec<String> =
-        [&source, &near].map(|member| member.status()["id"].as_str().unwrap()[..8].to_owned()).into();
+    let east: Vec<String> = [&source, &near].map(|member| member.id()[..8].to_owned()).into();
     let mut crossed = 0;
     for client in &clients {
         crossed += received_from(client, &east).await;
     }
     assert!((LAYER_BYTES..LAYER_BYTES * 2).contains(&crossed), "{crossed} bytes crossed the zones");
-    assert_eq!(near.status()["zone"], "east");
+    assert_eq!(near.swarm().zone, "east");
 }
 
 /// The exchange of a blob on a node, once `holds` is true for it.
-async fn transfer(node: &Member, holds: impl Fn(&Value) -> bool) -> Value {
-    let clock = RealClock::new();
-    let until = clock.monotonic() + LIMIT;
-    loop {
-        let top = on(&node.process.data(), &["swarm", "top", "--json"]).expect(0).json();
-        if let Some(found) = top["transfers"].as_array().unwrap().iter().find(|transfer| holds(transfer)) {
-            return found.clone();
-        }
-        assert!(clock.monotonic() < until, "{top}");
-        clock.sleep(Duration::from_millis(50)).await;
-    }
+async fn transfer(node: &Machine, holds: impl Fn(&Transfer) -> bool) -> Transfer {
+    eventually(async || {
+        let Transfers { transfers } = admin::get(&node.data(), "swarm/transfers");
+        transfers.iter().find(|transfer| holds(transfer)).cloned().ok_or_else(|| format!("{transfers:#?}"))
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -621,19 +461,20 @@ async fn a_pull_goes_on_after_the_node_was_killed() {
     let source = member(24, None, &limits, &[]);
     let image = ImageBuilder::new(8).layers(1, LAYER_BYTES as usize).build();
     source.client().push_image("large", Some("v1"), &image).await;
-    let puller = member(24, Some(source.port), &limits[1..], &[]);
+    let mut puller = member(24, Some(source.port()), &limits[1..], &[]);
     puller.knows(1).await;
     let (client, digest) = (puller.client(), image.blobs().last().unwrap().digest.clone());
     Runtime::real().spawn("interrupted pull", async move {
         let _ = client.get(&format!("/v2/large/blobs/{digest}")).try_send().await;
     });
-    let held = transfer(&puller, |transfer| transfer["held"].as_u64() > Some(LAYER_BYTES / 2)).await;
-    let puller = again(puller.process.kill(), puller.port, 24, &limits[1..]);
+    let held = transfer(&puller, |transfer| transfer.held > LAYER_BYTES / 2).await.held;
+    puller.kill();
+    puller.start_again(&limits[1..]);
     puller.knows(1).await;
     pull(&puller.client(), "large", "v1", &image).await;
     let again = counter(&puller.client(), "dockless_swarm_received_bytes_total").await;
     // The last pieces may not have reached the disk.
-    let saved = held["held"].as_u64().unwrap() * 3 / 4;
+    let saved = held * 3 / 4;
     assert!(again < LAYER_BYTES - saved, "{again} bytes were received again, after {held}");
 }
 
@@ -642,30 +483,29 @@ async fn pullers_finish_without_the_source_once_they_have_every_piece() {
     const LAYER_BYTES: u64 = 24 << 20;
     let limits = |limit| [("DOCKLESS_SWARM_UPLOAD_LIMIT", limit), ("DOCKLESS_SWARM_COPIES", "1")];
     let source = member(25, None, &limits("3MiB"), &[]);
-    let pullers: Vec<Member> = (0..4).map(|_| member(25, Some(source.port), &limits("1MiB"), &[])).collect();
+    let pullers: Vec<Machine> =
+        (0..4).map(|_| member(25, Some(source.port()), &limits("1MiB"), &[])).collect();
     for puller in &pullers {
         puller.knows(4).await;
     }
     let image = ImageBuilder::new(9).layers(1, LAYER_BYTES as usize).build();
     source.client().push_image("large", Some("v1"), &image).await;
-    let clients: Vec<Client> = pullers.iter().map(Member::client).collect();
+    let clients: Vec<Client> = pullers.iter().map(Machine::client).collect();
     let pulling = join_all(clients.iter().map(|client| pull(client, "large", "v1", &image)));
     let killing = async {
-        let sent = |transfer: &Value| -> u64 {
-            transfer["sent"].as_object().unwrap().values().filter_map(Value::as_u64).sum()
-        };
+        let sent = |transfer: &Transfer| transfer.sent.values().sum::<u64>();
         // Once the pullers have every piece together, they no longer ask the source.
-        let (clock, mut before) = (RealClock::new(), 0);
+        let mut before = 0;
         loop {
             let now = sent(&transfer(&source, |transfer| sent(transfer) >= LAYER_BYTES).await);
             if std::mem::replace(&mut before, now) == now {
                 break;
             }
-            clock.sleep(Duration::from_secs(1)).await;
+            let_pass(Duration::from_secs(1)).await;
         }
-        let held = transfer(&pullers[0], |_| true).await["held"].as_u64().unwrap();
+        let held = transfer(&pullers[0], |_| true).await.held;
         assert!(held < LAYER_BYTES, "the pull was over before");
-        drop(source.process.kill());
+        drop(source);
     };
     futures_util::future::join(pulling, killing).await;
 }
@@ -674,20 +514,20 @@ async fn pullers_finish_without_the_source_once_they_have_every_piece() {
 async fn members_that_send_wrong_pieces_or_none_waste_little() {
     const LAYER_BYTES: u64 = 24 << 20;
     let source = member(26, None, &[("DOCKLESS_SWARM_COPIES", "1")], &[]);
-    let pullers: Vec<Member> =
-        (0..4).map(|_| member(26, Some(source.port), &[("DOCKLESS_SWARM_COPIES", "1")], &[])).collect();
+    let pullers: Vec<Machine> =
+        (0..4).map(|_| member(26, Some(source.port()), &[("DOCKLESS_SWARM_COPIES", "1")], &[])).collect();
     let wasted = Arc::new(AtomicU64::new(0));
     let mut malicious = Vec::new();
     for behaviour in [Pieces::Wrong, Pieces::Wrong, Pieces::Stalled] {
         let pieces = (behaviour, LAYER_BYTES, wasted.clone());
-        malicious.push(MaliciousMember::with_pieces(26, source.port, pieces).await);
+        malicious.push(MaliciousMember::with_pieces(26, source.port(), pieces).await);
     }
     for puller in &pullers {
         puller.knows(7).await;
     }
     let image = ImageBuilder::new(10).layers(1, LAYER_BYTES as usize).build();
     source.client().push_image("large", Some("v1"), &image).await;
-    let clients: Vec<Client> = pullers.iter().map(Member::client).collect();
+    let clients: Vec<Client> = pullers.iter().map(Machine::client).collect();
     join_all(clients.iter().map(|client| pull(client, "large", "v1", &image))).await;
     let wasted = wasted.load(Ordering::Relaxed);
     let wanted = LAYER_BYTES * pullers.len() as u64;
@@ -710,16 +550,16 @@ async fn a_swarm_pulls_a_layer_from_upstream_only_once() {
     registry.client().push_image("library/app", Some("v1"), &image).await;
     let upstream = format!("docker.io=http://{}", registry.address());
     let first = member(22, None, &[], &["--upstream", &upstream]);
-    let mut members: Vec<Member> =
-        (0..5).map(|_| member(22, Some(first.port), &[], &["--upstream", &upstream])).collect();
+    let mut members: Vec<Machine> =
+        (0..5).map(|_| member(22, Some(first.port()), &[], &["--upstream", &upstream])).collect();
     members.push(first);
     for member in &members {
         member.knows(5).await;
     }
-    let clients: Vec<Client> = members.iter().map(Member::client).collect();
+    let clients: Vec<Client> = members.iter().map(Machine::client).collect();
     join_all(clients.iter().map(|client| pull(client, "library/app", "v1", &image))).await;
     let sent = counter(&registry.client(), "dockless_http_sent_bytes_total").await;
-    let logs: Vec<String> = members.iter().map(|member| member.process.stderr()).collect();
+    let logs: Vec<String> = members.iter().map(|member| member.process().stderr()).collect();
     assert!(
         sent < LAYER_BYTES * 3 / 2,
         "the registry sent {sent} bytes to six nodes\n{}",
@@ -731,7 +571,7 @@ async fn a_swarm_pulls_a_layer_from_upstream_only_once() {
 async fn a_range_is_served_before_the_bytes_in_front_of_it_arrive() {
     let settings = [("DOCKLESS_SWARM_UPLOAD_LIMIT", "1MiB"), ("DOCKLESS_SWARM_COPIES", "1")];
     let sender = member(25, None, &settings, &[]);
-    let receiver = member(25, Some(sender.port), &settings[1..], &[]);
+    let receiver = member(25, Some(sender.port()), &settings[1..], &[]);
     receiver.knows(1).await;
     let image = ImageBuilder::new(1).layers(1, 24 << 20).build();
     sender.client().push_image("you/app", Some("v1"), &image).await;
@@ -742,7 +582,7 @@ async fn a_range_is_served_before_the_bytes_in_front_of_it_arrive() {
     let (from, to) = (20_000_000, 20_099_999);
     let range = client.get(&path).header("range", format!("bytes={from}-{to}")).send().await.expect(206);
     assert!(range.body == layer.bytes.slice(from..=to), "the bytes differ");
-    let top = on(&receiver.process.data(), &["swarm", "top", "--json"]).expect(0).json();
+    let top = on(&receiver.data(), &["swarm", "top", "--json"]).expect(0).json();
     let held = top["transfers"][0]["held"].as_u64().unwrap_or(u64::MAX);
     assert!(held < 12 << 20, "{held} bytes arrived before the range: {top}");
 }
@@ -751,7 +591,7 @@ async fn a_range_is_served_before_the_bytes_in_front_of_it_arrive() {
 async fn a_member_keeps_to_its_upload_limit_and_shows_what_it_sends() {
     let settings = [("DOCKLESS_SWARM_UPLOAD_LIMIT", "1MiB"), ("DOCKLESS_SWARM_COPIES", "1")];
     let sender = member(21, None, &settings, &[]);
-    let receiver = member(21, Some(sender.port), &settings[1..], &[]);
+    let receiver = member(21, Some(sender.port()), &settings[1..], &[]);
     receiver.knows(1).await;
     let image = ImageBuilder::new(1).layers(1, 6 << 20).build();
     sender.client().push_image("you/app", Some("v1"), &image).await;
@@ -763,15 +603,13 @@ async fn a_member_keeps_to_its_upload_limit_and_shows_what_it_sends() {
         let _ = done.send(());
     });
     for (node, direction) in [(&sender, "sent"), (&receiver, "received")] {
-        let transfer = loop {
-            let top = on(&node.process.data(), &["swarm", "top", "--json"]).expect(0).json();
-            if let Some(transfer) = top["transfers"].as_array().unwrap().first()
-                && transfer[direction].as_object().is_some_and(|members| members.len() == 1)
-            {
-                break transfer.clone();
-            }
-            assert!(runtime.clock.monotonic() - begun < LIMIT, "{top}");
-        };
+        let transfer = eventually(async || {
+            let top = node.ok("swarm top");
+            let transfer = &top["transfers"][0];
+            let has_one_member = transfer[direction].as_object().is_some_and(|members| members.len() == 1);
+            if has_one_member { Ok(transfer.clone()) } else { Err(top.to_string()) }
+        })
+        .await;
         assert_eq!(transfer["repository"], "you/app");
         let speed = transfer[format!("{direction}_per_second")].as_u64().unwrap();
         assert!(speed < 2 << 20, "{transfer}");

@@ -2,12 +2,11 @@
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
-use dockless_runtime::clock::real::RealClock;
 use dockless_runtime::disk::{RealDisk, read_file, write_file_durable};
-use dockless_runtime::{Clock as _, Disk as _, Runtime, timeout};
+use dockless_runtime::{Disk as _, Runtime};
 use dockless_testkit::process::Options;
+use dockless_testkit::wait::{eventually, until};
 use dockless_testkit::{ImageBuilder, Process};
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::trace::v1::Span;
@@ -15,9 +14,6 @@ use prost::Message as _;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
-
-/// What a loaded machine may need for what takes some seconds on an idle one.
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// The trace of a client, its own span in it, and both as a header (W3C Trace Context).
 const TRACE: [u8; 16] = [0x4b; 16];
@@ -61,17 +57,15 @@ impl Collector {
 
     /// Waits for a span that fits.
     async fn span(&self, fits: impl Fn(&Span) -> bool) -> Span {
-        let clock = RealClock::new();
-        let arrived = async {
-            loop {
-                if let Some(span) = self.spans.lock().unwrap().iter().find(|span| fits(span)) {
-                    return span.clone();
-                }
-                clock.sleep(Duration::from_millis(50)).await;
-            }
-        };
-        let span = timeout(&clock, LIMIT, arrived).await;
-        span.unwrap_or_else(|_| panic!("no such span among {:#?}", self.spans.lock().unwrap()))
+        eventually(async || {
+            let spans = self.spans.lock().unwrap();
+            spans
+                .iter()
+                .find(|span| fits(span))
+                .cloned()
+                .ok_or_else(|| format!("no such span among {spans:#?}"))
+        })
+        .await
     }
 }
 
@@ -156,13 +150,10 @@ async fn the_audit_log_has_changes_and_refused_attempts() {
     let delete = anybody.delete("/v2/team/app/manifests/v1").header("authorization", bearer);
     let _ = delete.send().await.expect(401);
     // Responses wait until their lines are queued, not until they are written.
-    let clock = RealClock::new();
-    let written = async {
-        while !lines(&log).last().is_some_and(|line| line.contains("DELETE")) {
-            clock.sleep(Duration::from_millis(20)).await;
-        }
-    };
-    let _ = timeout(&clock, LIMIT, written).await;
+    until("the log lacks the deletion", async || {
+        lines(&log).last().is_some_and(|line| line.contains("DELETE"))
+    })
+    .await;
     let pushed = lines(&log);
     let manifest = "done alice none PUT /v2/team/app/manifests/v1 201";
     assert_eq!(

@@ -2,19 +2,15 @@
 //! restart of the node.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
-use dockless_runtime::clock::real::RealClock;
+use dockless_runtime::Runtime;
 use dockless_runtime::disk::{RealDisk, write_file_durable};
-use dockless_runtime::{Clock as _, Runtime, timeout};
 use dockless_testkit::process::Options;
+use dockless_testkit::wait::eventually;
 use dockless_testkit::{ImageBuilder, Process};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
-
-/// What a loaded machine may need for what takes a second on an idle one.
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// A program that refuses the first request and accepts the others.
 pub(crate) struct Receiver {
@@ -60,13 +56,11 @@ impl Receiver {
 
     /// Waits for so many changes: action, repository and tag of each.
     pub(crate) async fn changes(&self, count: usize) -> Vec<String> {
-        let clock = RealClock::new();
-        let arrived = async {
-            while self.accepted.lock().unwrap().len() < count {
-                clock.sleep(Duration::from_millis(20)).await;
-            }
-        };
-        let _ = timeout(&clock, LIMIT, arrived).await;
+        eventually(async || {
+            let accepted = self.accepted.lock().unwrap();
+            if accepted.len() >= count { Ok(()) } else { Err(format!("too few changes: {accepted:#?}")) }
+        })
+        .await;
         let accepted = self.accepted.lock().unwrap();
         let text = |envelope: &Value| {
             let event = &envelope["events"][0];

@@ -36,7 +36,7 @@ pub fn binary() -> PathBuf {
     path
 }
 
-/// The path of the binary of the oldest release that works in one swarm or cluster with this one.
+/// The path of the binary of the earlier release that this one is mixed with.
 ///
 /// # Panics
 /// Outside the long tier, which builds it.
@@ -44,7 +44,7 @@ pub fn binary() -> PathBuf {
 #[expect(clippy::disallowed_methods, reason = "the test runner sets the path of the binary")]
 pub fn old_binary() -> PathBuf {
     let path = std::env::var_os("DOCKLESS_OLD_BIN");
-    path.expect("DOCKLESS_OLD_BIN is not set: run `cargo xtask test --long`").into()
+    path.expect("DOCKLESS_OLD_BIN is not set: run `cargo xtask test --long upgrades`").into()
 }
 
 /// The output of the child process, by line.

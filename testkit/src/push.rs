@@ -3,6 +3,7 @@
 use crate::client::Client;
 use crate::image::{Content, Image};
 use crate::response::Response;
+use crate::wait::until;
 
 /// Adds a query parameter to a URL, as clients do with the `Location` of an upload.
 #[must_use]
@@ -49,5 +50,25 @@ impl Client {
         }
         let reference = tag.unwrap_or(image.manifest.digest.as_str());
         self.push_manifest(repository, reference, &image.manifest).await;
+    }
+
+    /// Pushes an image as docker does, which tries again after errors of the server.
+    pub async fn push_with_retries(&self, repository: &str, tag: &str, image: &Image) {
+        for blob in image.blobs() {
+            let target = format!("/v2/{repository}/blobs/uploads/?digest={}", blob.digest);
+            until("a blob is not taken", async || {
+                self.post(&target).body(blob.bytes.clone()).send().await.status == 201
+            })
+            .await;
+        }
+        self.push_manifest_with_retries(repository, tag, &image.manifest).await;
+    }
+
+    /// Sends a manifest until the registry takes it.
+    pub async fn push_manifest_with_retries(&self, repository: &str, tag: &str, manifest: &Content) {
+        until("a manifest is not taken", async || {
+            self.put_manifest(repository, tag, manifest).await.status == 201
+        })
+        .await;
     }
 }

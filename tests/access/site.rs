@@ -8,6 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::{RealDisk, read_file, write_file_durable};
+use dockless_testkit::command::on;
 use dockless_testkit::process::{Options, binary, free_port};
 use dockless_testkit::{Client, Image, ImageBuilder, Process, Response};
 use serde_json::{Value, json};
@@ -15,7 +16,6 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::TcpListener;
 
 use super::policies::Policy;
-use crate::cli::on;
 
 /// The password of all users, and the content of the secret file.
 pub(super) const PASSWORD: &str = "wonderland";

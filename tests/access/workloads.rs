@@ -11,6 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::{RealDisk, write_file_durable};
+use dockless_testkit::command::{CommandResult, on};
 use dockless_testkit::process::Options;
 use dockless_testkit::{ImageBuilder, Process};
 use serde_json::{Value, json};
@@ -19,7 +20,6 @@ use tokio::net::TcpListener;
 
 use super::site::text;
 use super::until;
-use crate::cli::{CommandResult, on};
 
 enum Key {
     Rsa(RsaKeyPair),

@@ -1,16 +1,17 @@
 //! A bucket that loses objects, or refuses to delete them.
 
-use dockless_testkit::Image;
+use dockless_testkit::machine::cluster::settle;
+use dockless_testkit::machine::form;
+use dockless_testkit::wait::until;
+use dockless_testkit::{Image, Machine};
 
 use super::service::Bucket;
 use super::{SHARED, delete, image, machine};
-use crate::cluster::machine::{Machine, form, settle};
-use crate::cluster::until;
 
 async fn members_with(bucket: &Bucket, image: &Image) -> [Machine; 3] {
     let mut machines = [(); 3].map(|()| machine(bucket, &[SHARED]));
     // It would read from the bucket at any time.
-    machines.iter_mut().for_each(|machine| machine.set("INDEX_BACKGROUND", "false"));
+    machines.iter_mut().for_each(|machine| machine.set("DOCKLESS_INDEX_BACKGROUND", "false"));
     form(&mut machines).await;
     machines[0].push("v1", image).await;
     settle(&machines).await;

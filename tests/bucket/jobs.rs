@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use dockless_testkit::machine::cluster::{leader_first, settle};
+use dockless_testkit::machine::form;
+use dockless_testkit::wait::until;
 use dockless_testkit::{Image, ImageBuilder};
 
 use super::service::Bucket;
 use super::{SHARED, collect, delete, image, machine};
-use crate::cluster::machine::{form, leader_first, settle};
-use crate::cluster::until;
 
 fn many_blobs(count: usize) -> Image {
     ImageBuilder::new(1).layers(count - 1, 100).artifact("application/vnd.example").build()
@@ -39,9 +40,9 @@ async fn a_removal_waits_for_a_check_that_takes_over_a_minute() {
     leader_first(&mut machines);
     bucket.state().slow = Some(("GET", Duration::from_secs(63)));
     // At a follower, which waits for the leader.
-    machines[1].run(&["cluster", "remove", &machines[1].own("id")]).expect(0);
+    machines[1].run(&["cluster", "remove", &machines[1].own().id]).expect(0);
     assert!(bucket.state().waiting_max > 0);
-    assert_eq!(machines[0].status()["members"].as_array().unwrap().len(), 1);
+    assert_eq!(machines[0].cluster().members.len(), 1);
 }
 
 #[tokio::test]

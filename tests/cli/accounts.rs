@@ -3,11 +3,10 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use dockless_testkit::command::{CommandResult, on, run_with};
 use dockless_testkit::process::Options;
 use dockless_testkit::{ImageBuilder, Process};
 use tempfile::TempDir;
-
-use super::{CommandResult, on, run_with};
 
 fn node() -> Process {
     Process::start(&Options { arguments: vec!["--accounts".to_owned()], ..Options::default() })

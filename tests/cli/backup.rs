@@ -5,11 +5,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use dockless_testkit::command::{on, run};
 use dockless_testkit::process::Options;
-use dockless_testkit::{Image, ImageBuilder, Process};
-
-use super::{on, run};
-use crate::swarm::pull;
+use dockless_testkit::wait::blocking::let_pass;
+use dockless_testkit::{Image, ImageBuilder, Process, pull};
 
 fn text(path: &Path) -> &str {
     path.to_str().unwrap()
@@ -235,7 +234,7 @@ async fn the_memory_of_a_copy_does_not_grow_with_the_blobs() {
                 .lines()
                 .find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse().ok());
             peak = peak.max(now.unwrap_or(0_u64));
-            std::thread::sleep(std::time::Duration::from_millis(20));
+            let_pass(std::time::Duration::from_millis(20));
         }
         let report: serde_json::Value =
             serde_json::from_slice(&child.wait_with_output().unwrap().stdout).unwrap();

@@ -3,10 +3,9 @@
 use dockless_oci::Digest;
 use dockless_oci::digest::Algorithm;
 use dockless_runtime::Runtime;
+use dockless_testkit::command::{on, run};
 use dockless_testkit::process::Options;
 use dockless_testkit::{Content, Image, ImageBuilder, Process};
-
-use super::{on, run};
 
 /// A node with an image in `team/web` that has two tags and a signature.
 async fn furnished() -> (Process, Image, Image) {

@@ -2,9 +2,8 @@
 
 use dockless_runtime::disk::{RealDisk, write_file_durable};
 use dockless_testkit::Process;
+use dockless_testkit::command::{on, run_with};
 use dockless_testkit::process::{Options, free_port};
-
-use super::{on, run_with};
 
 const DIRECTORY: &str = "DOCKLESS_TLS_ACME_DIRECTORY";
 

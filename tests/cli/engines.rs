@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::{RealDisk, write_file_durable};
+use dockless_testkit::command::{on, run, run_with};
 use dockless_testkit::process::{Options, free_port};
 use dockless_testkit::{ImageBuilder, Process};
 use tempfile::TempDir;
 
 use self::fake::{Behaviour, Fake, SOCKET};
-use super::{on, run, run_with};
 
 /// The time limit for responses that must not wait for a hanging engine. The node itself waits much less.
 const SOON: Duration = Duration::from_secs(30);

@@ -8,12 +8,10 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use dockless_oci::Digest;
+use dockless_testkit::command::{on, run};
 use dockless_testkit::process::Options;
-use dockless_testkit::{Content, Image, ImageBuilder, Process};
+use dockless_testkit::{Content, Image, ImageBuilder, Process, pull};
 use serde_json::json;
-
-use super::{on, run};
-use crate::swarm::pull;
 
 fn text(path: &Path) -> &str {
     path.to_str().unwrap()

@@ -1,9 +1,8 @@
 //! Requests that exceed a limit get a status, an error body and a `Retry-After`. The number of metrics does not grow.
 
+use dockless_testkit::command::on;
 use dockless_testkit::process::Options;
 use dockless_testkit::{ImageBuilder, Process};
-
-use super::on;
 
 /// The URL for starting uploads.
 const UPLOADS: &str = "/v2/team/web/blobs/uploads/";

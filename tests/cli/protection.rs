@@ -5,11 +5,10 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
+use dockless_testkit::command::{CommandResult, on};
 use dockless_testkit::process::{Options, free_port};
 use dockless_testkit::{ImageBuilder, Process};
 use rustix::process::Signal;
-
-use super::{CommandResult, on};
 
 /// The output of `htpasswd -nbB -C 4 you secret`.
 const USERS: &str = "you:$2b$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW\n";

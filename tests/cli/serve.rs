@@ -4,10 +4,9 @@ use std::path::Path;
 
 use dockless_runtime::disk::{RealDisk, write_file_durable};
 use dockless_testkit::Process;
+use dockless_testkit::command::{on, run, run_with};
 use dockless_testkit::process::{Options, free_port};
 use rustix::fs::stat;
-
-use super::{on, run, run_with};
 
 /// The arguments of `serve` for a free port and the data directory `data`.
 fn serve<'a>(data: &'a Path, listen: &'a str, further: &[&'a str]) -> Vec<&'a str> {

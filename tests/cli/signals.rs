@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use dockless_runtime::disk::{RealDisk, write_file_durable};
 use dockless_testkit::Process;
+use dockless_testkit::command::{on, run_with};
 use dockless_testkit::process::Options;
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-use super::on;
 
 /// The socket of a service manager, and options for a node that notifies it.
 fn service_manager() -> (TempDir, UnixDatagram, Options) {
@@ -115,7 +114,7 @@ fn no_exit_handler_runs_beside_the_threads_of_a_node() {
     let directory = tempfile::tempdir().unwrap();
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let (data, address) = (directory.path().to_str().unwrap(), taken.local_addr().unwrap().to_string());
-    let ended = super::run_with(&[("LD_DEBUG", "files")], &["serve", "--data", data, "--listen", &address]);
+    let ended = run_with(&[("LD_DEBUG", "files")], &["serve", "--data", data, "--listen", &address]);
     let ended = ended.expect(1);
     ended.assert_stderr("calling init");
     assert!(!ended.stderr.contains("calling fini"), "{}", ended.stderr);

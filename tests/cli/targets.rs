@@ -14,11 +14,10 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use dockless_oci::digest::Algorithm;
 use dockless_oci::media_type;
+use dockless_testkit::command::{CommandResult, on, run};
 use dockless_testkit::process::{Options, binary, free_port};
 use dockless_testkit::{Content, ImageBuilder, Process};
 use serde_json::json;
-
-use super::{CommandResult, on, run};
 
 const TABLE: &str = include_str!("targets.txt");
 

@@ -6,9 +6,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use dockless_runtime::disk::{Disk as _, RealDisk, read_file, write_file_durable};
 use dockless_testkit::Process;
+use dockless_testkit::command::{CommandResult, on, run};
 use dockless_testkit::process::{Options, free_port};
-
-use super::{CommandResult, on, run};
 
 /// The text of a file below `root`, if it exists.
 fn text(root: &Path, path: &str) -> Option<String> {

@@ -2,15 +2,15 @@
 
 mod partitions;
 
+use dockless_rest::nodes::ClusterStatus;
+use dockless_testkit::admin;
 use dockless_testkit::process::{Options, free_port};
-use serde_json::Value;
 
 use crate::inside::{Dockerd, Node, Sandbox};
 
 fn leads(node: &Node) -> bool {
-    let status: Value = serde_json::from_str(&node.command("cluster status --json").ok()).unwrap();
-    let members = status["members"].as_array().unwrap();
-    members.iter().any(|member| member["own"] == true && member["role"] == "leader")
+    let status: ClusterStatus = admin::get(&node.data(), "cluster");
+    status.members.iter().any(|member| member.own && member.role == "leader")
 }
 
 #[test]

@@ -3,21 +3,16 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
 
-use dockless_runtime::Clock as _;
-use dockless_runtime::clock::real::RealClock;
 use dockless_testkit::process::{Options, binary, free_port};
-use dockless_testkit::{Client, Image, ImageBuilder, Process};
+use dockless_testkit::wait::blocking::until;
+use dockless_testkit::{Client, Image, ImageBuilder, Process, wait};
 use tempfile::TempDir;
 
 use crate::inside::layout::GREETING;
 use crate::inside::tool::{ToolOutput, contains_all};
 use crate::inside::{Dockerd, Node, Sandbox};
-use crate::swarm::members::{connected, environment, received_in_all, until};
-
-/// What a loaded machine may need until the node notices that there is room.
-const LIMIT: Duration = Duration::from_secs(60);
+use crate::swarm::members::{connected, environment, received_in_all};
 
 struct SmallDisk(Arc<TempDir>);
 
@@ -155,12 +150,7 @@ async fn a_full_disk_refuses_pushes_and_goes_on_when_there_is_room() {
 
     for image in &pushed[1..] {
         let path = format!("/v2/app/manifests/{}", image.manifest.digest);
-        let clock = RealClock::new();
-        let until = clock.monotonic() + LIMIT;
-        while client.delete(&path).send().await.status != 202 {
-            assert!(clock.monotonic() < until, "nothing can be deleted:\n{}", node.stderr());
-            clock.sleep(Duration::from_millis(200)).await;
-        }
+        wait::until("nothing can be deleted", async || client.delete(&path).send().await.status == 202).await;
     }
     collect(&node.data());
     assert_eq!(std::fs::read_dir(node.data().join("store/uploads")).unwrap().count(), 0, "nothing half done");

@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use dockless_testkit::wait::blocking::eventually;
+
 use crate::inside::layout::GREETING;
 use crate::inside::network::Network;
 use crate::inside::tool::{Tool, contains_all};
@@ -48,14 +50,14 @@ impl Drop for Running<'_> {
 /// Repeats a command until it prints `answer`.
 #[track_caller]
 pub(crate) fn wait(answer: &str, ask: impl Fn() -> Tool) {
-    for _ in 0..300 {
+    eventually(|| {
         let output = ask().run();
-        if output.succeeded() && output.ok().trim() == answer {
-            return;
+        if !output.succeeded() {
+            return Err(format!("not {answer}: {output}"));
         }
-        std::thread::sleep(std::time::Duration::from_millis(100));
-    }
-    panic!("not {answer} after half a minute: {}", ask().run());
+        let printed = output.ok();
+        if printed.trim() == answer { Ok(()) } else { Err(format!("not {answer}: {printed}")) }
+    });
 }
 
 #[test]

@@ -12,6 +12,7 @@ use std::time::Duration;
 use dockless_testkit::image::random_bytes;
 use dockless_testkit::layer::{Entry, File, Kind, Packing, file, image_of, special};
 use dockless_testkit::process::{Options, binary};
+use dockless_testkit::wait::blocking::{let_pass, until};
 use dockless_testkit::{Image, Process};
 use serde_json::Value;
 
@@ -49,17 +50,6 @@ fn mount(node: &Node, sandbox: &Sandbox, words: &str) -> PathBuf {
         (0..).map(|number| sandbox.path(&format!("mount {number}"))).find(|path| !path.exists()).unwrap();
     node.command(&format!("mount {words}")).arg(&directory).ok();
     directory
-}
-
-#[track_caller]
-fn until(what: &str, holds: impl Fn() -> bool) {
-    let waited = (0..1200).find(|_| {
-        holds() || {
-            std::thread::sleep(Duration::from_millis(100));
-            false
-        }
-    });
-    assert!(waited.is_some(), "{what}");
 }
 
 fn mounts(node: &Node) -> Vec<Value> {
@@ -255,7 +245,7 @@ fn a_reader_survives_kills_of_the_node_and_the_deletion_of_its_image() {
     let path = root.join("a");
     let reader = std::thread::spawn(move || fs::read(path));
     for pause in [0, 30, 100, 200] {
-        std::thread::sleep(Duration::from_millis(pause));
+        let_pass(Duration::from_millis(pause));
         node = Node::within(node.kill(), &options);
     }
     assert!(reader.join().unwrap().unwrap() == random_bytes(1, LARGE_BYTES));

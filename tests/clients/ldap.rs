@@ -7,13 +7,13 @@ use std::net::TcpListener;
 use dockless_testkit::Response;
 use dockless_testkit::client::basic;
 use dockless_testkit::process::{Options, free_port};
+use dockless_testkit::wait::blocking::until;
 use serde_json::Value;
 
 use self::slapd::{PASSWORD, Slapd, dn};
 use crate::guides::{Machine, blocks};
 use crate::inside::Node;
 use crate::inside::tool::contains_all;
-use crate::swarm::members::until;
 
 const PAGE: &str = "docs/guides/ldap.md";
 

@@ -3,18 +3,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use dockless_testkit::Client;
 use dockless_testkit::process::{Options, free_port};
+use dockless_testkit::wait::blocking::eventually;
 use serde_json::Value;
 
 use crate::inside::tool::{Tool, contains_all};
 use crate::inside::{Daemon, Flavour, Layout, Node, Sandbox};
-
-/// How often Prometheus and the test look, and the maximum number of looks: a rate needs two scrapes.
-const PAUSE: Duration = Duration::from_millis(500);
-const LOOKS_MAX: usize = 240;
 
 fn deploy(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy").join(name).canonicalize().unwrap()
@@ -59,19 +55,6 @@ impl Prometheus {
         let encoded: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
         let answer = self.get(&format!("/api/v1/query?query={encoded}"));
         answer["data"]["result"].as_array().unwrap().len()
-    }
-
-    /// Waits until `done`; the last value is the message if it never is.
-    fn wait(&self, mut done: impl FnMut() -> Result<(), String>) {
-        let mut missing = String::new();
-        for _ in 0..LOOKS_MAX {
-            match done() {
-                Ok(()) => return,
-                Err(still) => missing = still,
-            }
-            std::thread::sleep(PAUSE);
-        }
-        panic!("after two minutes: {missing}");
     }
 }
 
@@ -129,11 +112,11 @@ fn every_query_of_the_dashboard_returns_data() {
 
     let queries = queries();
     assert!(queries.len() > 20, "the dashboard has {} queries", queries.len());
-    prometheus.wait(|| match queries.iter().find(|query| prometheus.series(query) == 0) {
+    eventually(|| match queries.iter().find(|query| prometheus.series(query) == 0) {
         Some(query) => Err(format!("no data for {query}")),
         None => Ok(()),
     });
-    prometheus.wait(|| {
+    eventually(|| {
         let answer = prometheus.get("/api/v1/rules");
         let rules = answer["data"]["groups"][0]["rules"].as_array().unwrap();
         let unwell = rules.iter().find(|rule| rule["health"] != "ok");

@@ -1,13 +1,9 @@
 //! A container that scans each pushed image.
 
-use std::time::Duration;
-
 use dockless_testkit::process::Options;
+use dockless_testkit::wait::blocking::eventually;
 
 use crate::inside::{Flavour, Layout, Node, Sandbox};
-
-/// Looks at the result, with half a second between them.
-const LOOKS_MAX: usize = 240;
 
 #[test]
 fn podman_runs_the_container_of_a_scan() {
@@ -31,13 +27,13 @@ fn podman_runs_the_container_of_a_scan() {
     let mut layout = Layout::new(sandbox.path("layout"));
     let stored = layout.runnable("1", Flavour::Oci, 0);
     node.push("team/app", "1", &layout, &stored);
-    for _ in 0..LOOKS_MAX {
+    let shown = eventually(|| {
         let shown = node.command("inspect team/app:1").ok();
         if shown.contains("contents: ") {
-            assert!(shown.contains("contents: passed"), "{shown}");
-            return;
+            Ok(shown)
+        } else {
+            Err(format!("the image was not scanned: {shown}"))
         }
-        std::thread::sleep(Duration::from_millis(500));
-    }
-    panic!("the image was not scanned");
+    });
+    assert!(shown.contains("contents: passed"), "{shown}");
 }

@@ -16,9 +16,10 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use dockless_testkit::tier;
+use dockless_testkit::wait::blocking::until;
 
 use crate::inside::tool::{Tool, contains_all};
-use host::{Host, until};
+use host::Host;
 
 /// Bytes that cannot be compressed, and differ for each seed.
 fn noise(seed: u64, length: usize) -> Vec<u8> {

@@ -3,14 +3,13 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use dockless_runtime::Clock as _;
-use dockless_runtime::clock::real::RealClock;
 use dockless_store::blob_path;
-use dockless_testkit::{Content, Image, ImageBuilder};
+use dockless_testkit::command::on;
+use dockless_testkit::machine::cluster::{leader_first, settle};
+use dockless_testkit::machine::{Kind, form, free_address, start_all};
+use dockless_testkit::wait::{let_pass, until};
+use dockless_testkit::{Content, Image, ImageBuilder, Machine, pull};
 use rustix::process::Signal;
-
-use super::machine::{Machine, form, free_address, leader_first, settle, start_all};
-use super::until;
 
 fn image(seed: u64) -> Image {
     ImageBuilder::new(seed).build()
@@ -18,7 +17,7 @@ fn image(seed: u64) -> Image {
 
 /// A cluster with `app:1`, the leader first.
 async fn three(prepare: impl FnOnce(&mut [Machine; 3])) -> [Machine; 3] {
-    let mut machines = [(); 3].map(|()| Machine::new());
+    let mut machines = [(); 3].map(|()| Machine::new(Kind::Cluster));
     prepare(&mut machines);
     form(&mut machines).await;
     machines[0].push("1", &image(1)).await;
@@ -31,8 +30,8 @@ async fn three(prepare: impl FnOnce(&mut [Machine; 3])) -> [Machine; 3] {
 fn as_founders(machines: &mut [Machine; 3]) {
     let founders = machines.each_ref().map(|machine| machine.address.clone()).join(",");
     for machine in machines {
-        machine.set("CLUSTER_FOUNDERS", &founders);
-        machine.set("CLUSTER_TOKEN", &"ab".repeat(32));
+        machine.set("DOCKLESS_CLUSTER_FOUNDERS", &founders);
+        machine.set("DOCKLESS_CLUSTER_TOKEN", &"ab".repeat(32));
     }
 }
 
@@ -48,12 +47,12 @@ async fn assert_fenced(machine: &Machine) {
 #[tokio::test]
 async fn an_unreachable_joiner_is_refused_and_both_nodes_go_on() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut machines = [Machine::new(), Machine::new()];
-    machines[1].set("CLUSTER_ADVERTISE", &silent.local_addr().unwrap().to_string());
+    let mut machines = [Machine::new(Kind::Cluster), Machine::new(Kind::Cluster)];
+    machines[1].set("DOCKLESS_CLUSTER_ADVERTISE", &silent.local_addr().unwrap().to_string());
     start_all(&mut machines);
     let token = machines[0].token("create");
     machines[1].run(&["cluster", "join", &token]).expect(1).assert_stderr("correct `cluster.advertise`");
-    assert_eq!(machines[1].status()["joined"], false);
+    assert!(!machines[1].cluster().joined);
     settle(&machines[..1]).await;
     for machine in &machines {
         machine.push("1", &image(1)).await;
@@ -69,7 +68,7 @@ async fn rolled_back_and_moved_members_heal_and_a_clone_is_refused() {
     machines[0].push("2", &image(2)).await;
     settle(&machines).await;
 
-    let mut clone = Machine { directory: cloned, ..Machine::new() };
+    let mut clone = Machine { directory: cloned, ..Machine::new(Kind::Cluster) };
     clone.start();
     clone.reports("a copy of this data directory").await;
     assert_fenced(&clone).await;
@@ -100,7 +99,7 @@ async fn rolled_back_and_moved_members_heal_and_a_clone_is_refused() {
 async fn a_removed_founder_is_neither_ready_nor_writable() {
     let machines = three(as_founders).await;
     // The leader, through a follower.
-    machines[1].run(&["cluster", "remove", &machines[0].own("id")]).expect(0);
+    machines[1].run(&["cluster", "remove", &machines[0].own().id]).expect(0);
     settle(&machines[1..]).await;
     let [mut removed, others @ ..] = machines;
     removed.reports("was removed").await;
@@ -129,11 +128,11 @@ async fn the_last_survivor_recovers_the_cluster_and_former_members_are_fenced() 
     survivor.client().get("/v2/app/manifests/2").send().await.expect(503);
 
     // An empty node cannot join without a quorum, and denies nothing meanwhile.
-    let mut empty = Machine::new();
+    let mut empty = Machine::new(Kind::Cluster);
     empty.start();
     let (data, token) = (empty.data(), survivor.token("token"));
     let runtime = dockless_runtime::Runtime::real();
-    let join = runtime.blocking("join", move || crate::cli::on(&data, &["cluster", "join", &token]));
+    let join = runtime.blocking("join", move || on(&data, &["cluster", "join", &token]));
     let recover = async {
         empty.answers("/v2/app/tags/list", 503).await;
         assert_fenced(&empty).await;
@@ -172,7 +171,7 @@ async fn rotation_locks_out_the_old_token_also_after_restarts() {
     machines.iter_mut().for_each(Machine::kill);
     start_all(&mut machines);
     machines[0].reports("`cluster.token` is not the one in use").await;
-    let mut joiner = Machine::new();
+    let mut joiner = Machine::new(Kind::Cluster);
     joiner.start();
     for token in [&old, &between] {
         joiner.run(&["cluster", "join", token]).expect(1).assert_stderr("the token is the current one");
@@ -183,15 +182,15 @@ async fn rotation_locks_out_the_old_token_also_after_restarts() {
     // A disk from before the rotation takes the secret from the configuration.
     machines[2].kill();
     machines[2].directory = snapshot;
-    machines[2].set("CLUSTER_TOKEN", &new);
+    machines[2].set("DOCKLESS_CLUSTER_TOKEN", &new);
     machines[2].start();
     machines[2].pull("2", &image(2)).await;
 }
 
 #[tokio::test]
 async fn a_login_token_works_on_all_members_until_the_secret_is_replaced() {
-    let mut machines = [Machine::new(), Machine::new()];
-    machines.iter_mut().for_each(|machine| machine.set("ACCESS_ACCOUNTS", "true"));
+    let mut machines = [Machine::new(Kind::Cluster), Machine::new(Kind::Cluster)];
+    machines.iter_mut().for_each(|machine| machine.set("DOCKLESS_ACCESS_ACCOUNTS", "true"));
     machines[0].start();
     let user = machines[0].run(&["user", "add", "alice", "--json"]).expect(0).json();
     let log_in = async |machine: &Machine| {
@@ -220,7 +219,7 @@ async fn a_member_deletes_nothing_that_another_protects() {
         "gc.untagged_after = '1s'\ngc.retention = [{ repositories = 'app', keep_newest = 1 }]";
     const CAREFUL: &str = "tags.immutable = [{ repositories = 'app', tags = 'v*' }]\n\
         storage.quotas = [{ repositories = '**', bytes = '1GiB' }]";
-    let mut machines = [(); 3].map(|()| Machine::new());
+    let mut machines = [(); 3].map(|()| Machine::new(Kind::Cluster));
     for (machine, text) in machines.iter_mut().zip([EAGER, EAGER, CAREFUL]) {
         machine.configure(text);
     }
@@ -235,7 +234,7 @@ async fn a_member_deletes_nothing_that_another_protects() {
     machines[2].stop();
     machines[0].stop();
     // A short grace period would endanger the pushes above on a loaded machine.
-    machines[0].set("GC_GRACE", "1s");
+    machines[0].set("DOCKLESS_GC_GRACE", "1s");
     machines[0].start();
     machines[0].answers("/readyz", 200).await;
     let client = machines[0].client();
@@ -245,17 +244,17 @@ async fn a_member_deletes_nothing_that_another_protects() {
     client.put_manifest("app", "v1", &image(2).manifest).await.expect(409);
     machines[2].start();
     settle(&machines).await;
-    dockless_runtime::Runtime::real().clock.sleep(Duration::from_secs(1)).await;
+    let_pass(Duration::from_secs(1)).await;
     machines[0].run(&["gc", "--now"]).expect(0);
     for (reference, image) in &images {
-        crate::swarm::pull(&client, "app", reference, image).await;
+        pull(&client, "app", reference, image).await;
     }
 
     // Once the members agree, the rules apply.
     for machine in &mut machines[1..] {
         machine.stop();
         machine.configure(EAGER);
-        machine.set("GC_GRACE", "1s");
+        machine.set("DOCKLESS_GC_GRACE", "1s");
         machine.start();
     }
     machines[0].answers("/v2/app/manifests/2", 404).await;
@@ -263,7 +262,7 @@ async fn a_member_deletes_nothing_that_another_protects() {
         machines[0].run(&["inspect", &untagged, "--json"]).stdout.matches("\"app\"").count() == 0
     })
     .await;
-    assert_eq!(machines[0].status()["problems"], serde_json::json!([]));
+    assert_eq!(machines[0].cluster().problems, [""; 0]);
 }
 
 #[tokio::test]
@@ -294,22 +293,22 @@ async fn repair_after_a_power_cut_removes_no_file() {
 #[expect(clippy::disallowed_methods, reason = "the files of real processes")]
 async fn removals_and_pushes_count_only_files_that_are_on_the_disks() {
     // A push would restore the file from the cache in memory.
-    let machines = three(|all| all.iter_mut().for_each(|one| one.set("LIMITS_CACHE_BYTES_MAX", "0"))).await;
+    let machines =
+        three(|all| all.iter_mut().for_each(|one| one.set("DOCKLESS_LIMITS_CACHE_BYTES_MAX", "0"))).await;
     let image = image(1);
     let layer = image.blobs().last().unwrap();
     let file = |number: usize| blob_path(&machines[number].data().join("store"), &layer.digest);
     (0..2).for_each(|number| std::fs::remove_file(file(number)).unwrap());
-    machines[0].run(&["cluster", "remove", &machines[2].own("id")]).expect(0);
+    machines[0].run(&["cluster", "remove", &machines[2].own().id]).expect(0);
     assert!(file(0).exists() && file(1).exists());
 
     (0..2).for_each(|number| std::fs::remove_file(file(number)).unwrap());
-    let id = machines[1].own("id");
+    let id = machines[1].own().id;
     machines[0].run(&["cluster", "remove", &id]).expect(1).assert_stderr("have all images");
     machines[0].run(&["cluster", "remove", "--force", &id]).expect(0);
-    until("the status claims the lost layer", async || {
-        machines[0].status()["members"][0]["missing_blobs"] == 1
-    })
-    .await;
+    machines[0]
+        .wait_for_cluster("the layer is missing", |status| status.members[0].missing_blobs == Some(1))
+        .await;
     let client = machines[0].client();
     client.put_manifest("app", "2", &image.manifest).await.expect(503);
     client.head(&format!("/v2/app/blobs/{}", layer.digest)).send().await.expect(404);
@@ -320,12 +319,12 @@ async fn removals_and_pushes_count_only_files_that_are_on_the_disks() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_was_skipped_does_not_deny_an_acknowledged_tag() {
     let machines = three(|_| {}).await;
-    let (slow, client) = (machines[2].process.as_ref().unwrap(), machines[2].client());
+    let (slow, client) = (machines[2].process(), machines[2].client());
     slow.signal(Signal::STOP);
     machines[0].push("2", &image(2)).await;
     // The request waits at the member, and competes with the changes that it has missed.
     let resume = async {
-        RealClock::new().sleep(Duration::from_millis(100)).await;
+        let_pass(Duration::from_millis(100)).await;
         slow.signal(Signal::CONT);
     };
     let (response, ()) = tokio::join!(client.head("/v2/app/manifests/2").send(), resume);
@@ -335,7 +334,7 @@ async fn a_member_that_was_skipped_does_not_deny_an_acknowledged_tag() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upload_outlives_the_delayed_stop_of_its_member() {
     let mut machines =
-        three(|machines| machines.iter_mut().for_each(|one| one.set("HTTP_STOP_DELAY", "1s"))).await;
+        three(|machines| machines.iter_mut().for_each(|one| one.set("DOCKLESS_HTTP_STOP_DELAY", "1s"))).await;
     let (stopping, blob) = (machines[2].process.take().unwrap(), Content::random(1, 1_000));
     let client = stopping.client();
     stopping.signal(Signal::TERM);
@@ -343,7 +342,7 @@ async fn an_upload_outlives_the_delayed_stop_of_its_member() {
     let begun = client.post("/v2/app/blobs/uploads/").send().await.expect(202);
     assert_eq!(begun.header("connection"), Some("close"));
     until("the node still listens", async || client.get("/healthz").try_send().await.is_err()).await;
-    RealClock::new().sleep(Duration::from_millis(500)).await;
+    let_pass(Duration::from_millis(500)).await;
     let end = format!("{}&digest={}", begun.location(), blob.digest);
     machines[0].client().put(&end).body(blob.bytes).send().await.expect(201);
     assert!(stopping.wait().success());
@@ -354,7 +353,7 @@ async fn a_refusal_names_the_members_whose_disks_are_full() {
     let mut machines = three(|_| {}).await;
     for machine in &mut machines[1..] {
         machine.stop();
-        machine.set("STORAGE_RESERVE", "1000000GiB");
+        machine.set("DOCKLESS_STORAGE_RESERVE", "1000000GiB");
         machine.start();
     }
     settle(&machines).await;
@@ -367,7 +366,7 @@ async fn a_refusal_names_the_members_whose_disks_are_full() {
     let quorum = client.put_manifest("app", "2", &image.manifest).await.expect(403);
     for (refusal, machine) in [(&own, &machines[1]), (&quorum, &machines[1]), (&quorum, &machines[2])] {
         let text = String::from_utf8_lossy(&refusal.body);
-        assert!(text.contains("on the cluster member") && text.contains(&machine.own("name")), "{text}");
+        assert!(text.contains("on the cluster member") && text.contains(&machine.own().name), "{text}");
     }
     machines[1].pull("1", &self::image(1)).await;
 }

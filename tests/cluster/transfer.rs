@@ -7,12 +7,12 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use dockless_testkit::ImageBuilder;
+use dockless_testkit::command::on;
 use dockless_testkit::image::random_bytes;
+use dockless_testkit::machine::Kind;
+use dockless_testkit::wait::until;
+use dockless_testkit::{ImageBuilder, Machine};
 use serde_json::json;
-
-use super::machine::Machine;
-use super::until;
 
 /// A connection ends after so many bytes: one piece of a snapshot, and a part of the next.
 const CARRIED_MAX: u64 = 3 << 19;
@@ -43,7 +43,7 @@ fn breaking_proxy(target: String) -> (String, Arc<AtomicUsize>) {
 
 #[tokio::test]
 async fn an_interrupted_snapshot_resumes_also_after_a_restart() {
-    let (mut leader, mut joiner) = (Machine::new(), Machine::new());
+    let (mut leader, mut joiner) = (Machine::new(Kind::Cluster), Machine::new(Kind::Cluster));
     leader.start();
     // Together a snapshot of more than 6 MB.
     let large = |seed| {
@@ -54,11 +54,11 @@ async fn an_interrupted_snapshot_resumes_also_after_a_restart() {
         leader.push(&format!("v{seed}"), &large(seed)).await;
     }
     let (address, cuts) = breaking_proxy(joiner.address.clone());
-    joiner.set("CLUSTER_ADVERTISE", &address);
+    joiner.set("DOCKLESS_CLUSTER_ADVERTISE", &address);
     joiner.start();
     let (data, token) = (joiner.data(), leader.token("create"));
     // It fails when its node is killed.
-    let joining = std::thread::spawn(move || crate::cli::on(&data, &["cluster", "join", &token]));
+    let joining = std::thread::spawn(move || on(&data, &["cluster", "join", &token]));
     until("the link does not break", async || cuts.load(Ordering::Relaxed) >= 3).await;
     joiner.kill();
     joining.join().unwrap();

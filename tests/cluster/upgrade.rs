@@ -4,10 +4,11 @@
 //! `keys`. Member 1 had `app:before` when it created the cluster, `app:all` reached all members, and `app:last` was
 //! acknowledged after member 3 had stopped and just before the other two were killed.
 
-use dockless_testkit::ImageBuilder;
+use dockless_testkit::machine::cluster::{leader_first, settle};
+use dockless_testkit::machine::{Kind, form, start_all};
 use dockless_testkit::process::{binary, old_binary};
-
-use super::machine::{Machine, form, leader_first, settle, start_all};
+use dockless_testkit::wait::until;
+use dockless_testkit::{ImageBuilder, Machine};
 
 const DATA: &[u8] = include_bytes!("../fixtures/c11e55f-cluster.tar.zst");
 
@@ -18,7 +19,7 @@ async fn data_directories_of_c11e55f_form_their_cluster_again() {
     tar::Archive::new(zstd::Decoder::new(DATA).unwrap()).unpack(unpacked.path()).unwrap();
     let mut machines = [1, 2, 3].map(|number| {
         // The addresses are part of the data.
-        let machine = Machine { address: format!("127.0.11.{number}:19501"), ..Machine::new() };
+        let machine = Machine { address: format!("127.0.11.{number}:19501"), ..Machine::new(Kind::Cluster) };
         std::fs::rename(unpacked.path().join(number.to_string()), machine.data()).unwrap();
         machine.run(&["fsck", "--repair"]).expect(0);
         machine
@@ -55,7 +56,7 @@ async fn push_and_pull(machines: &[Machine], pushed: &mut u64) {
 #[tokio::test]
 #[ignore = "long: needs the binary of commit c11e55f"]
 async fn a_cluster_mixed_with_c11e55f_works_under_leaders_of_both_releases() {
-    let (old, mut pushed) = (|| Machine { binary: old_binary(), ..Machine::new() }, 0);
+    let (old, mut pushed) = (|| Machine { binary: old_binary(), ..Machine::new(Kind::Cluster) }, 0);
     let mut machines = vec![old(), old(), old()];
     form(&mut machines).await;
     push_and_pull(&machines, &mut pushed).await;
@@ -71,7 +72,7 @@ async fn a_cluster_mixed_with_c11e55f_works_under_leaders_of_both_releases() {
     machines[1].run(&["cluster", "rotate"]).expect(1).assert_stderr("upgrade all members first");
 
     // Under a leader of each release, a node of the other joins and is removed.
-    for (leading, mut joiner) in [(old_binary(), Machine::new()), (binary(), old())] {
+    for (leading, mut joiner) in [(old_binary(), Machine::new(Kind::Cluster)), (binary(), old())] {
         for attempt in 0.. {
             leader_first(&mut machines);
             if machines[0].binary == leading {
@@ -80,10 +81,7 @@ async fn a_cluster_mixed_with_c11e55f_works_under_leaders_of_both_releases() {
             assert!(attempt < 30, "{} is never elected", leading.display());
             // A leader that is back before the election timeout stays the leader.
             machines[0].kill();
-            super::until("the others elect a leader", async || {
-                machines[1..].iter().any(|one| one.own("role") == "leader")
-            })
-            .await;
+            until("the others elect a leader", async || machines[1..].iter().any(|one| one.leads())).await;
             machines[0].start();
             settle(&machines).await;
         }
@@ -92,8 +90,8 @@ async fn a_cluster_mixed_with_c11e55f_works_under_leaders_of_both_releases() {
         machines.push(joiner);
         push_and_pull(&machines, &mut pushed).await;
         let joiner = machines.pop().unwrap();
-        machines[1].run(&["cluster", "remove", &joiner.own("id")]).expect(0);
-        super::until("the removed node stays", async || joiner.status()["joined"] == false).await;
+        machines[1].run(&["cluster", "remove", &joiner.own().id]).expect(0);
+        until("the removed node stays", async || !joiner.cluster().joined).await;
     }
 
     for machine in machines.iter_mut().filter(|machine| machine.binary != binary()) {
@@ -104,5 +102,5 @@ async fn a_cluster_mixed_with_c11e55f_works_under_leaders_of_both_releases() {
     settle(&machines).await;
     machines[0].token("rotate");
     push_and_pull(&machines, &mut pushed).await;
-    assert_eq!(machines[0].status()["problems"], serde_json::json!([]));
+    assert_eq!(machines[0].cluster().problems, [""; 0]);
 }

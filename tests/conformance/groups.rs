@@ -4,14 +4,14 @@ use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
-use dockless_runtime::Clock as _;
-use dockless_runtime::clock::real::RealClock;
+use dockless_testkit::machine::swarm::swarm_of;
 use dockless_testkit::tier::count;
+use dockless_testkit::wait::let_pass;
 use dockless_testkit::{Balancer, Client, ImageBuilder};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 
 use super::{Case, blobs, errors, steps, workflow};
-use crate::{cluster, swarm};
+use crate::cluster;
 
 /// Cases that run at the same time, each in its own repositories.
 const AT_ONCE: usize = 3;
@@ -49,7 +49,7 @@ async fn run_cases(members: [SocketAddr; 3]) {
             if !client.was_refused() {
                 break;
             }
-            RealClock::new().sleep(RETRY_AFTER).await;
+            let_pass(RETRY_AFTER).await;
         }
         Some(name)
     };
@@ -60,17 +60,17 @@ async fn run_cases(members: [SocketAddr; 3]) {
 
 #[tokio::test]
 async fn the_cases_pass_across_the_members_of_a_swarm() {
-    let members: [_; 3] = swarm::swarm_of(140, &[]).await;
+    let members: [_; 3] = swarm_of(140, &[]).await;
     // In its first seconds a member asks all others, instead of those that the directories name.
     for member in &members {
-        member.wait_for("it is established", |status| status["established"] == true).await;
+        member.wait_for("it is established", |status| status.established).await;
     }
-    run_cases(members.each_ref().map(|member| member.process.address())).await;
+    run_cases(members.each_ref().map(|member| member.process().address())).await;
 }
 
 #[tokio::test]
 async fn the_cases_pass_across_the_members_of_a_cluster() {
     let nodes = cluster::three(&ImageBuilder::new(9_999).build()).await;
-    nodes[0].is_complete().await;
-    run_cases(nodes.each_ref().map(|node| node.process.address())).await;
+    cluster::is_complete(&nodes[0]).await;
+    run_cases(nodes.each_ref().map(|node| node.process().address())).await;
 }

@@ -1,10 +1,10 @@
 //! The history of a tag, and going back.
 
 use dockless_testkit::Process;
+use dockless_testkit::command::on;
 use dockless_testkit::process::Options;
 
 use super::{has, image, push, start};
-use crate::cli::on;
 
 fn history(node: &Process) -> Vec<String> {
     let listed = on(&node.data(), &["history", "you/app:1", "--json"]).expect(0).json();

@@ -1,10 +1,10 @@
 //! Moving in from a running registry.
 
 use dockless_testkit::Process;
+use dockless_testkit::command::{CommandResult, on};
 use serde_json::{Value, json};
 
 use super::{apply, assert_blobs, cutting_proxy, digest, has, image, push, start};
-use crate::cli::{CommandResult, on};
 
 fn move_in(node: &Process, old: &Process, further: &[&str]) -> CommandResult {
     on(&node.data(), &[&["move-in", &old.address().to_string(), "--json"], further].concat())

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use dockless_runtime::Clock as _;
 use dockless_runtime::clock::real::RealClock;
+use dockless_testkit::command::on;
 use dockless_testkit::process::Options;
+use dockless_testkit::wait::{let_pass, until};
 use dockless_testkit::{ImageBuilder, Process};
 
 use super::{apply, assert_blobs, digest, has, image, push, rule_status, start};
-use crate::cli::on;
-use crate::cluster::until;
 use crate::signing::key;
 
 fn rule(direction: &str, other: &Process, further: &str) -> String {
@@ -85,18 +85,17 @@ async fn two_registries_that_push_to_each_other_come_to_rest() {
         apply(node, &rule("to", other, "delete = true")).expect(0);
         at_rest(node).await;
     }
-    let clock = RealClock::new();
     let (one, two) = (image(20), image(21));
     tokio::join!(push(&nodes[0], "app:both", &one), push(&nodes[1], "app:both", &two));
     // The echo of each push meets the next one.
     for seed in 1..=6 {
         push(&nodes[0], "app:latest", &image(seed)).await;
-        clock.sleep(Duration::from_millis(90 * seed)).await;
+        let_pass(Duration::from_millis(90 * seed)).await;
     }
     let changes = || nodes.each_ref().map(|node| on(&node.data(), &["changes", "--json"]).stdout);
     until("nothing changes any more", async || {
         let before = changes();
-        clock.sleep(Duration::from_secs(1)).await;
+        let_pass(Duration::from_secs(1)).await;
         before == changes() && nodes.iter().all(|node| rule_status(node)["pending"] == 0)
     })
     .await;

@@ -3,13 +3,12 @@
 use dockless_oci::{Algorithm, media_type};
 use dockless_runtime::Disk as _;
 use dockless_runtime::disk::{RealDisk, read_file, write_file_durable};
+use dockless_testkit::command::on;
 use dockless_testkit::image::random_bytes;
 use dockless_testkit::layer::Packing;
-use dockless_testkit::{Content, ImageBuilder};
+use dockless_testkit::{Content, ImageBuilder, pull};
 
 use super::{registry_with, release};
-use crate::cli::on;
-use crate::swarm::pull;
 
 #[tokio::test]
 async fn an_import_rebuilds_the_image_or_names_the_base_and_changes_nothing() {

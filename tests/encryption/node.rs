@@ -1,13 +1,11 @@
 //! A node with keys, which serves `decrypted/REPOSITORY`.
 
-use dockless_testkit::ImageBuilder;
 use dockless_testkit::image::index;
-use dockless_testkit::process::free_port;
+use dockless_testkit::machine::{Kind, swarm};
+use dockless_testkit::{ImageBuilder, Machine};
 use serde_json::json;
 
 use super::*;
-use crate::cluster::until;
-use crate::swarm;
 
 /// `you`, `other` and `writer`, each with the password `secret`.
 const HASH: &str = "$2b$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW";
@@ -195,28 +193,23 @@ async fn with_logins_only_a_permission_of_ones_own_gives_plain_text() {
 #[tokio::test]
 async fn members_of_a_swarm_exchange_only_ciphertext() {
     let (image, plain) = (image(), swarm::member(91, None, &[], &[]));
-    let keyed = swarm::member(91, Some(plain.port), &[("DOCKLESS_DECRYPTION", &rules())], &[]);
+    let keyed = swarm::member(91, Some(plain.port()), &[("DOCKLESS_DECRYPTION", &rules())], &[]);
     keyed.knows(1).await;
-    add_encrypted(&plain.process, "secret/app:1", &image).await;
-    assert_image(&keyed.process.client(), "decrypted/secret/app", "1", &image).await;
-    assert_only_ciphertext(&keyed.process, &plain.process, &image).await;
+    add_encrypted(plain.process(), "secret/app:1", &image).await;
+    assert_image(&keyed.client(), "decrypted/secret/app", "1", &image).await;
+    assert_only_ciphertext(keyed.process(), plain.process(), &image).await;
 }
 
 #[tokio::test]
 async fn members_of_a_cluster_exchange_only_ciphertext() {
-    let listen = || format!("127.0.0.1:{}", free_port());
-    let environment = vec![("DOCKLESS_CLUSTER_LISTEN".to_owned(), listen())];
-    let plain = Process::start(&Options { environment, ..Options::default() });
-    let (keyed, image) = (Process::start(&with_keys(&[("DOCKLESS_CLUSTER_LISTEN", &listen())])), image());
-    add_encrypted(&plain, "secret/app:1", &image).await;
-    let created = command(&plain, "cluster create").expect(0).stdout;
-    command(&keyed, &format!("cluster join {}", created.split_whitespace().last().unwrap())).expect(0);
-    until("the image does not arrive", async || {
-        keyed.client().get("/v2/secret/app/manifests/1").send().await.status == 200
-    })
-    .await;
+    let (image, plain) = (image(), Machine::new(Kind::Cluster).started());
+    let keyed = Machine::new(Kind::Cluster).with(&[("DOCKLESS_DECRYPTION", &rules())]).started();
+    add_encrypted(plain.process(), "secret/app:1", &image).await;
+    plain.token("create");
+    keyed.join(&plain);
+    keyed.answers("/v2/secret/app/manifests/1", 200).await;
     assert_image(&keyed.client(), "decrypted/secret/app", "1", &image).await;
-    assert_only_ciphertext(&keyed, &plain, &image).await;
+    assert_only_ciphertext(keyed.process(), plain.process(), &image).await;
 }
 
 #[tokio::test]

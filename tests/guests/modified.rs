@@ -10,7 +10,10 @@ use dockless_oci::Digest;
 use dockless_pieces::{Control, HEADER_BYTES, Message, PieceSet, Status, message_length};
 use dockless_runtime::Runtime;
 use dockless_testkit::client::basic;
+use dockless_testkit::machine::swarm::member;
 use dockless_testkit::process::free_port;
+use dockless_testkit::wait::until;
+use dockless_testkit::{Machine, pull};
 use dockless_transport::{
     Discovery, GuestToken, Issuer, LookupCounters, NodeKey, PeerStream, Permit, Secret, SecureChannel,
     Settings,
@@ -22,9 +25,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{ACCOUNTS, LAYER_BYTES, SECRET, guest, guest_token, image, paths, reaches, user};
-use crate::cluster::until;
 use crate::encryption::key;
-use crate::swarm::{Member, member, pull};
 
 /// What the members sign with. A guest does not have it.
 pub(super) fn issuer() -> Issuer {
@@ -51,7 +52,7 @@ struct ModifiedGuest {
 }
 
 impl ModifiedGuest {
-    async fn start(token: &str, knows: &Member) -> Self {
+    async fn start(token: &str, knows: &Machine) -> Self {
         let (runtime, key) = (Runtime::real(), NodeKey::from_seed([200; 32]));
         let token: GuestToken = token.parse().unwrap();
         let settings = Settings {
@@ -60,7 +61,7 @@ impl ModifiedGuest {
             key: key.clone(),
             listen: vec![SocketAddr::from(([127, 0, 0, 1], free_port()))],
             advertise: Vec::new(),
-            bootstrap: vec![format!("127.0.0.1:{}", knows.port)],
+            bootstrap: vec![format!("127.0.0.1:{}", knows.port())],
             remembered: Vec::new(),
             mdns: false,
             name: "modified".to_owned(),
@@ -191,10 +192,10 @@ async fn ask_for_pieces(mut stream: PeerStream, received: &Mutex<Received>) -> i
 }
 
 /// A member with the private image `alice/app:1`, the guest token, and the password of alice.
-async fn registry() -> (Member, String, String) {
+async fn registry() -> (Machine, String, String) {
     let server = member(SECRET, None, &[ACCOUNTS], &[]);
     let (token, alice) = (guest_token(&server), user(&server, &["alice"]));
-    server.process.client().with_login("alice", &alice).push_image("alice/app", Some("1"), &image(1)).await;
+    server.client().with_login("alice", &alice).push_image("alice/app", Some("1"), &image(1)).await;
     (server, token, alice)
 }
 
@@ -202,13 +203,13 @@ async fn registry() -> (Member, String, String) {
 async fn members_and_guests_refuse_a_guest_without_a_permit() {
     let ((server, token, alice), private) = (registry().await, image(1));
     let (bob, honest) = (user(&server, &["bob"]), guest(&token));
-    pull(&honest.process.client().with_login("alice", &alice), "alice/app", "1", &private).await;
+    pull(&honest.client().with_login("alice", &alice), "alice/app", "1", &private).await;
     let modified = ModifiedGuest::start(&token, &honest).await;
     reaches(&honest, 1, 1).await;
     let ([tag, manifest, layer], digest) = (paths("alice/app", &private), &private.layers[0].digest);
 
     // A manifest of one's own that names the layer gives no permit for it.
-    server.process.client().with_login("bob", &bob).push_manifest("bob/app", "1", &private.manifest).await;
+    server.client().with_login("bob", &bob).push_manifest("bob/app", "1", &private.manifest).await;
     let requests = [
         format!("GET {tag}"),
         format!("GET {manifest}"),
@@ -234,7 +235,9 @@ async fn members_and_guests_refuse_a_guest_without_a_permit() {
     }
     let secret = token.parse::<GuestToken>().unwrap().secret;
     let as_member = SecureChannel::new(&secret, &modified.key, b"http/1.1").unwrap();
-    assert!(as_member.connect(TcpStream::connect(("127.0.0.1", server.port)).await.unwrap()).await.is_err());
+    assert!(
+        as_member.connect(TcpStream::connect(("127.0.0.1", server.port())).await.unwrap()).await.is_err()
+    );
 
     let other: NodeId = honest.id().parse().unwrap();
     let (own, soon_ms) = (modified.key.id(), Runtime::real().clock.unix_ms() + 60_000);
@@ -289,7 +292,7 @@ async fn a_guest_that_claims_to_have_a_layer_gets_none_of_it_and_spoils_no_pull(
     modified.received.lock().unwrap().sends_wrong_bytes = true;
     reaches(&first, 1, 1).await;
     let (client, [tag, _, layer]) =
-        (first.process.client().with_login("alice", &alice), paths("alice/app", &private));
+        (first.client().with_login("alice", &alice), paths("alice/app", &private));
     assert_eq!(client.get(&tag).send().await.expect(200).body, private.manifest.bytes);
     let range = client.get(&layer).header("range", "bytes=0-99").send().await.expect(206);
     assert_eq!(range.body, private.layers[0].bytes[..100]);
@@ -306,7 +309,7 @@ async fn a_guest_that_claims_to_have_a_layer_gets_none_of_it_and_spoils_no_pull(
     modified.received.lock().unwrap().sends_wrong_bytes = false;
     let second = guest(&token);
     reaches(&second, 1, 2).await;
-    pull(&second.process.client().with_login("alice", &alice), "alice/app", "1", &private).await;
+    pull(&second.client().with_login("alice", &alice), "alice/app", "1", &private).await;
     assert!(super::from_members(&second).await < LAYER_BYTES);
     let [open, block, list] = [10, 3, 6];
     until("no exchange is opened", async || modified.received.lock().unwrap().kinds.contains(&open)).await;
@@ -325,10 +328,8 @@ async fn neither_a_push_permission_nor_a_refused_image_opens_a_layer() {
     let (server, private) = (member(SECRET, None, &settings, &[]), image(1));
     let (token, alice, bob) = (guest_token(&server), user(&server, &["alice"]), user(&server, &["bob"]));
     let honest = guest(&token);
-    let (as_alice, as_bob) = (
-        honest.process.client().with_basic("alice", &alice),
-        honest.process.client().with_basic("bob", &bob),
-    );
+    let (as_alice, as_bob) =
+        (honest.client().with_basic("alice", &alice), honest.client().with_basic("bob", &bob));
     for repository in ["alice/app", "alice/signed"] {
         as_alice.push_image(repository, Some("1"), &private).await;
     }
@@ -363,7 +364,7 @@ async fn a_guest_cannot_pose_as_a_member() {
             refused += 1;
         }
     };
-    let client = honest.process.client();
+    let client = honest.client();
     tokio::select! {
         () = accept => panic!("the guest completed the handshake"),
         status = super::login_status(&client, "alice", "secret") => assert_eq!(status, 503),

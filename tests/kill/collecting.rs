@@ -9,22 +9,19 @@ use std::time::Duration;
 use dockless_runtime::clock::real::RealClock;
 use dockless_runtime::disk::RealDisk;
 use dockless_runtime::simulation::Random;
-use dockless_runtime::{Clock as _, Disk as _, Runtime, timeout};
+use dockless_runtime::{Disk as _, Runtime, timeout};
+use dockless_testkit::command::on;
 use dockless_testkit::process::Options;
 use dockless_testkit::push::with_parameter;
+use dockless_testkit::wait::eventually;
 use dockless_testkit::{Client, Content, Image, ImageBuilder, Process};
 use futures_util::future::join_all;
-
-use crate::cli::on;
 
 const KILLS: u64 = 30;
 const CLIENTS: u64 = 4;
 /// A small number, so that images share layers.
 const LAYERS: u64 = 12;
 const TAGS: usize = 3;
-/// The time limit for the final checks on a busy machine.
-const LIMIT: Duration = Duration::from_secs(180);
-
 fn options() -> Options {
     let settings = [("DOCKLESS_GC_GRACE", "20s"), ("DOCKLESS_GC_UNTAGGED_AFTER", "1s")];
     let environment = settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
@@ -171,16 +168,14 @@ async fn tagged_images_are_complete_after_kills_during_collections() {
     let expected: BTreeSet<String> = images
         .flat_map(|image| image.blobs().map(|blob| blob.digest.to_string()).collect::<Vec<_>>())
         .collect();
-    let clock = RealClock::new();
-    let until = clock.monotonic() + LIMIT;
-    while stored(&node.data()) != expected {
-        assert!(
-            clock.monotonic() < until,
-            "{} files are left, {} are used",
-            stored(&node.data()).len(),
-            expected.len()
-        );
-        clock.sleep(Duration::from_secs(1)).await;
+    eventually(async || {
         on(&node.data(), &["gc", "--now"]).expect(0);
-    }
+        let left = stored(&node.data());
+        if left == expected {
+            Ok(())
+        } else {
+            Err(format!("{} files are left, {} are used", left.len(), expected.len()))
+        }
+    })
+    .await;
 }

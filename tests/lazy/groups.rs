@@ -3,29 +3,22 @@
 use std::os::unix::fs::FileExt as _;
 
 use dockless_store::blob_path;
+use dockless_testkit::Machine;
+use dockless_testkit::machine::swarm::{machine, member, swarm_of};
+use dockless_testkit::process::old_binary;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
-use crate::swarm::{Member, member};
 
 /// A small part of the lower layer of [`image`], whose spans have 1 MiB.
 const FEW_BYTES: u64 = 3 << 20;
 
 /// Members that keep no replicas, so that they receive only what is read.
-async fn swarm<const N: usize>(secret: u8, settings: &[(&str, &str)]) -> [Member; N] {
+async fn swarm<const N: usize>(secret: u8, settings: &[(&str, &str)]) -> [Machine; N] {
     let settings =
         [settings, &[("DOCKLESS_SWARM_COPIES", "1"), ("DOCKLESS_INDEX_READ_TIMEOUT", "2s")]].concat();
-    let mut first = None;
-    let members = [(); N].map(|()| {
-        let member = member(secret, first, &settings, &[]);
-        first.get_or_insert(member.port);
-        member
-    });
-    for member in &members {
-        member.knows(N - 1).await;
-    }
-    members
+    swarm_of(secret, &settings).await
 }
 
 /// The bytes of indexes and spans that a node has received, if it has not stored the lower layer.
@@ -40,13 +33,13 @@ async fn received(node: &Process, image: &Image) -> u64 {
 #[tokio::test]
 async fn a_small_read_fetches_one_span_which_the_reader_then_serves() {
     let ([origin, reader, last], image) = (swarm(61, &[]).await, image(Packing::Gzip));
-    origin.process.client().push_image("app", Some("1"), &image).await;
-    assert_eq!(run(&reader.process, "cat app:1 link").expect(0).stdout, "hello\n");
-    assert!((1 << 19..FEW_BYTES).contains(&received(&reader.process, &image).await));
+    origin.client().push_image("app", Some("1"), &image).await;
+    assert_eq!(run(reader.process(), "cat app:1 link").expect(0).stdout, "hello\n");
+    assert!((1 << 19..FEW_BYTES).contains(&received(reader.process(), &image).await));
 
     let layer = &image.layers[0];
-    let range = async |member: &Member| {
-        let request = member.process.client();
+    let range = async |member: &Machine| {
+        let request = member.client();
         let response = request
             .get(&format!("/v2/app/blobs/{}", layer.digest))
             .header("range", "bytes=7000000-7001023")
@@ -55,45 +48,43 @@ async fn a_small_read_fetches_one_span_which_the_reader_then_serves() {
         assert_eq!(response.expect(206).body, layer.bytes[7_000_000..7_001_024]);
     };
     range(&last).await;
-    assert!(received(&last.process, &image).await < FEW_BYTES);
-    assert_eq!(paths(&last.process, "app:1").len(), 5);
+    assert!(received(last.process(), &image).await < FEW_BYTES);
+    assert_eq!(paths(last.process(), "app:1").len(), 5);
 
     drop(origin);
-    assert_eq!(run(&last.process, "cat app:1 link").expect(0).stdout, "hello\n");
+    assert_eq!(run(last.process(), "cat app:1 link").expect(0).stdout, "hello\n");
     range(&reader).await;
-    run(&last.process, "cat app:1 first").expect(1);
+    run(last.process(), "cat app:1 first").expect(1);
 }
 
 #[tokio::test]
 async fn a_damaged_span_in_the_cache_is_fetched_again() {
     let ([origin, reader], image) = (swarm(62, &[]).await, image(Packing::Tar));
-    origin.process.client().push_image("app", Some("1"), &image).await;
-    let (client, range) = (reader.process.client(), "bytes=2000000-2000099");
+    origin.client().push_image("app", Some("1"), &image).await;
+    let (client, range) = (reader.client(), "bytes=2000000-2000099");
     let path = format!("/v2/app/blobs/{}", image.layers[0].digest);
     for _ in 0..2 {
         let response = client.get(&path).header("range", range).send().await.expect(206);
         assert_eq!(response.body, image.layers[0].bytes[2_000_000..2_000_100]);
-        let [data] = &find(&reader.process.data().join("spans"), "data")[..] else {
-            panic!("one layer is cached")
-        };
+        let [data] = &find(&reader.data().join("spans"), "data")[..] else { panic!("one layer is cached") };
         fs::File::options().write(true).open(data).unwrap().write_all_at(b"wrong", 2_000_000).unwrap();
     }
-    assert!((2 << 20..FEW_BYTES).contains(&received(&reader.process, &image).await));
+    assert!((2 << 20..FEW_BYTES).contains(&received(reader.process(), &image).await));
 }
 
 #[tokio::test]
 async fn a_span_that_is_damaged_on_one_member_comes_from_another() {
     let ([origin, holder, reader], image) = (swarm(67, &[]).await, image(Packing::Tar));
-    origin.process.client().push_image("app", Some("1"), &image).await;
-    assert_eq!(run(&holder.process, "cat app:1 link").expect(0).stdout, "hello\n");
+    origin.client().push_image("app", Some("1"), &image).await;
+    assert_eq!(run(holder.process(), "cat app:1 link").expect(0).stdout, "hello\n");
 
     // From now on only the holder has the right bytes.
     let layer = &image.layers[0];
     let greeting = layer.bytes.windows(6).position(|window| window == b"hello\n").unwrap() as u64;
-    let stored = blob_path(&origin.process.data().join("store"), &layer.digest);
+    let stored = blob_path(&origin.data().join("store"), &layer.digest);
     let stored = fs::File::options().write(true).open(stored).unwrap();
     stored.write_all_at(b"wrong", greeting).unwrap();
-    assert_eq!(run(&reader.process, "cat app:1 link").expect(0).stdout, "hello\n");
+    assert_eq!(run(reader.process(), "cat app:1 link").expect(0).stdout, "hello\n");
 }
 
 /// A relay to `server` that changes the text `right` in responses to `wrong`.
@@ -137,31 +128,31 @@ async fn a_forged_span_never_reaches_a_reader() {
 async fn a_replica_receives_the_index_and_passes_it_on() {
     let settings = [("DOCKLESS_SWARM_COPIES", "2")];
     let origin = member(63, None, &settings, &[]);
-    let replica = member(63, Some(origin.port), &settings, &[]);
+    let replica = member(63, Some(origin.port()), &settings, &[]);
     origin.knows(1).await;
     let image = image(Packing::Gzip);
-    origin.process.client().push_image("app", Some("1"), &image).await;
+    origin.client().push_image("app", Some("1"), &image).await;
     // Each member indexes the small layer itself.
-    until("the replica has received one index", async || indexes(&replica.process).await == (1, 1)).await;
-    until("the origin has built both", async || indexes(&origin.process).await == (2, 0)).await;
+    until("the replica has received one index", async || indexes(replica.process()).await == (1, 1)).await;
+    until("the origin has built both", async || indexes(origin.process()).await == (2, 0)).await;
 
     drop(origin);
-    let reader = member(63, Some(replica.port), &[("DOCKLESS_SWARM_COPIES", "1")], &[]);
-    until("the reader gets the file", async || run(&reader.process, "cat app:1 link").stdout == "hello\n")
+    let reader = member(63, Some(replica.port()), &[("DOCKLESS_SWARM_COPIES", "1")], &[]);
+    until("the reader gets the file", async || run(reader.process(), "cat app:1 link").stdout == "hello\n")
         .await;
-    assert_eq!(run(&replica.process, "cat app:1 link").expect(0).stdout, "hello\n");
-    assert_eq!(indexes(&replica.process).await, (1, 1));
+    assert_eq!(run(replica.process(), "cat app:1 link").expect(0).stdout, "hello\n");
+    assert_eq!(indexes(replica.process()).await, (1, 1));
 }
 
 #[tokio::test]
 async fn a_replica_builds_the_index_that_no_member_has() {
     let copies = ("DOCKLESS_SWARM_COPIES", "2");
     let origin = member(68, None, &[copies, ("DOCKLESS_INDEX_BACKGROUND", "false")], &[]);
-    let replica = member(68, Some(origin.port), &[copies], &[]);
+    let replica = member(68, Some(origin.port()), &[copies], &[]);
     origin.knows(1).await;
-    origin.process.client().push_image("app", Some("1"), &image(Packing::Gzip)).await;
-    until("the replica has built both", async || indexes(&replica.process).await == (2, 0)).await;
-    assert_eq!(indexes(&origin.process).await, (0, 0));
+    origin.client().push_image("app", Some("1"), &image(Packing::Gzip)).await;
+    until("the replica has built both", async || indexes(replica.process()).await == (2, 0)).await;
+    assert_eq!(indexes(origin.process()).await, (0, 0));
 }
 
 #[tokio::test]
@@ -187,14 +178,14 @@ async fn a_node_with_users_takes_no_index_from_an_open_member() {
     fs::write(&users, "you:$2b$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW\n").unwrap();
     let open = member(64, None, &[("DOCKLESS_SWARM_COPIES", "1")], &[]);
     let settings = [("DOCKLESS_SWARM_COPIES", "1"), ("DOCKLESS_SWARM_PRIVATE", "members")];
-    let locked = member(64, Some(open.port), &settings, &["--htpasswd", users.to_str().unwrap()]);
+    let locked = member(64, Some(open.port()), &settings, &["--htpasswd", users.to_str().unwrap()]);
     locked.knows(1).await;
-    open.process.client().push_image("app", Some("1"), &image).await;
+    open.client().push_image("app", Some("1"), &image).await;
     assert_eq!(
-        run(&locked.process, &format!("cat app@{} link", image.manifest.digest)).expect(0).stdout,
+        run(locked.process(), &format!("cat app@{} link", image.manifest.digest)).expect(0).stdout,
         "hello\n"
     );
-    assert!(blob_path(&locked.process.data().join("store"), &image.layers[0].digest).exists());
+    assert!(blob_path(&locked.data().join("store"), &image.layers[0].digest).exists());
 }
 
 #[tokio::test]
@@ -227,8 +218,8 @@ async fn an_encrypted_image_is_read_lazily_and_leaves_no_plain_text() {
     let rules = format!("[{{ repositories = 'secret/**', keys = ['{}'] }}]", key("keys/rsa.key"));
     let ([origin, reader], image) =
         (swarm(65, &[("DOCKLESS_DECRYPTION", &rules)]).await, image(Packing::Tar));
-    add_encrypted(&origin.process, "secret/app:1", &image).await;
-    let indexes = || fs::read_dir(origin.process.data().join("index")).into_iter().flatten().flatten();
+    add_encrypted(origin.process(), "secret/app:1", &image).await;
+    let indexes = || fs::read_dir(origin.data().join("index")).into_iter().flatten().flatten();
     let count = || {
         indexes()
             .flat_map(|shard| fs::read_dir(shard.path()).unwrap().flatten())
@@ -238,39 +229,33 @@ async fn an_encrypted_image_is_read_lazily_and_leaves_no_plain_text() {
         count().filter(|file| file.path().extension().is_none()).count() == 2
     })
     .await;
-    assert_eq!(run(&reader.process, "cat secret/app:1 link").expect(0).stdout, "hello\n");
-    assert_eq!(run(&reader.process, "cat decrypted/secret/app:1 link").expect(0).stdout, "hello\n");
-    assert!((1 << 19..FEW_BYTES).contains(&received(&reader.process, &image).await));
-    for data in find(&reader.process.data(), "data").into_iter().chain(count().map(|file| file.path())) {
+    assert_eq!(run(reader.process(), "cat secret/app:1 link").expect(0).stdout, "hello\n");
+    assert_eq!(run(reader.process(), "cat decrypted/secret/app:1 link").expect(0).stdout, "hello\n");
+    assert!((1 << 19..FEW_BYTES).contains(&received(reader.process(), &image).await));
+    for data in find(&reader.data(), "data").into_iter().chain(count().map(|file| file.path())) {
         let bytes = fs::read(&data).unwrap();
         assert!(
             !bytes.starts_with(b"dki1") && !bytes.windows(12).any(|window| window == b"etc/greeting"),
             "{data:?}"
         );
     }
-    let forwarded = reader.process.client();
+    let forwarded = reader.client();
     let forwarded =
         forwarded.get("/api/v1/repositories/secret/app/files/1").header("x-forwarded-for", "192.0.2.1");
     forwarded.send().await.expect(403);
 
-    let keyless = member(65, Some(origin.port), &[], &[]);
+    let keyless = member(65, Some(origin.port()), &[], &[]);
     keyless.knows(2).await;
-    run(&keyless.process, "files secret/app:1").expect(1).assert_stderr("has no key");
+    run(keyless.process(), "files secret/app:1").expect(1).assert_stderr("has no key");
 }
 
 #[tokio::test]
-#[ignore = "long: needs the binary of the previous release"]
-async fn an_older_member_sends_the_whole_layer_instead() {
-    let (port, image) = (dockless_testkit::process::free_port(), image(Packing::Gzip));
-    let environment = crate::swarm::environment(66, port, None, &[("DOCKLESS_SWARM_COPIES", "1")]);
-    let directory = std::sync::Arc::new(tempfile::tempdir().unwrap());
-    let old = Process::start_binary(
-        &dockless_testkit::process::old_binary(),
-        directory,
-        &Options { environment, ..Options::default() },
-    );
-    let new = member(66, Some(port), &[("DOCKLESS_SWARM_COPIES", "1")], &[]);
+#[ignore = "long: needs the binary of c11e55f"]
+async fn a_member_of_c11e55f_sends_the_whole_layer_instead() {
+    let (settings, image) = ([("DOCKLESS_SWARM_COPIES", "1")], image(Packing::Gzip));
+    let old = Machine { binary: old_binary(), ..machine(66, None, &settings) }.started();
+    let new = member(66, Some(old.port()), &settings, &[]);
     new.knows(1).await;
     old.client().push_image("app", Some("1"), &image).await;
-    assert_eq!(run(&new.process, "cat app:1 link").expect(0).stdout, "hello\n");
+    assert_eq!(run(new.process(), "cat app:1 link").expect(0).stdout, "hello\n");
 }

@@ -1,12 +1,12 @@
 //! `prefetch` and `tag` fetch all that was asked for, or name what is missing.
 
 use dockless_oci::{Algorithm, media_type};
+use dockless_testkit::command::on;
 use dockless_testkit::process::Options;
 use dockless_testkit::{Content, Image, ImageBuilder, Process};
 use serde_json::json;
 
 use super::{mirror_of, pull};
-use crate::cli::on;
 
 /// A registry with `team/app:1` for amd64 and arm64.
 async fn two_platforms() -> (Process, [Image; 2]) {

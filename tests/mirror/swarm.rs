@@ -1,12 +1,12 @@
 //! Mirrors in a swarm: who owns a name, and who may read a copy.
 
 use dockless_runtime::disk::{RealDisk, write_file_durable};
+use dockless_testkit::command::on;
+use dockless_testkit::machine::swarm::member;
 use dockless_testkit::process::Options;
 use dockless_testkit::{ImageBuilder, Process};
 
 use super::{USERS, config, pull};
-use crate::cli::on;
-use crate::swarm::member;
 
 const ONE_COPY: &[(&str, &str)] = &[("DOCKLESS_SWARM_COPIES", "1")];
 
@@ -20,27 +20,27 @@ async fn a_name_has_the_same_owner_on_all_members() {
     let plain = member(71, None, ONE_COPY, &[]);
     // No member mirrors docker.io yet.
     for tag in ["1", "2"] {
-        plain.process.client().push_image("docker.io/library/app", Some(tag), &pushed).await;
+        plain.client().push_image("docker.io/library/app", Some(tag), &pushed).await;
     }
-    plain.process.client().push_image("team/app", Some("own"), &pushed).await;
+    plain.client().push_image("team/app", Some("own"), &pushed).await;
     let upstream = format!("docker.io=http://{}", registry.address());
     let [first, second] =
-        [(); 2].map(|()| member(71, Some(plain.port), ONE_COPY, &["--upstream", &upstream]));
+        [(); 2].map(|()| member(71, Some(plain.port()), ONE_COPY, &["--upstream", &upstream]));
     for member in [&plain, &first, &second] {
         member.knows(2).await;
     }
-    let client = first.process.client();
+    let client = first.client();
     pull(&client, "library/app", "", &real).await;
     client.get("/v2/team/app/manifests/1").send().await.expect_error(404, "MANIFEST_UNKNOWN");
-    let begun = plain.process.client().post("/v2/docker.io/library/other/blobs/uploads/").send().await;
+    let begun = plain.client().post("/v2/docker.io/library/other/blobs/uploads/").send().await;
     begun.expect_error(403, "DENIED");
 
     // During an outage, the tags of other mirrors count, but not pushed ones.
     drop(registry);
-    crate::swarm::pull(&second.process.client(), "docker.io/library/app", "1", &real).await;
+    dockless_testkit::pull(&second.client(), "docker.io/library/app", "1", &real).await;
     client.get("/v2/docker.io/library/app/manifests/2").send().await.expect_error(503, "UNAVAILABLE");
-    on(&plain.process.data(), &["rm", "docker.io/library/app:1"]).expect(0);
-    crate::swarm::pull(&client, "docker.io/library/app", "1", &real).await;
+    on(&plain.data(), &["rm", "docker.io/library/app:1"]).expect(0);
+    dockless_testkit::pull(&client, "docker.io/library/app", "1", &real).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -70,9 +70,9 @@ async fn copies_that_needed_a_login_are_shared_only_if_configured() {
     write_file_durable(&RealDisk, &password, b"expired", true).unwrap();
     let mirror = member(72, None, &[], &["--config", &config(directory.path(), &text)]);
     write_file_durable(&RealDisk, &password, b"password", true).unwrap();
-    let other = member(72, Some(mirror.port), &[], &[]);
+    let other = member(72, Some(mirror.port()), &[], &[]);
     other.knows(1).await;
-    let (with_login, without) = (mirror.process.client(), other.process.client());
+    let (with_login, without) = (mirror.client(), other.client());
     pull(&with_login, "hub/private", "", &private).await;
     pull(&with_login, "hub/public", "", &public).await;
     pull(&without, "hub/public", "", &public).await;

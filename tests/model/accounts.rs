@@ -4,15 +4,14 @@
 //! The invariant: after healing all members agree, no revoked credential works, and no two identities were merged.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-use dockless_testkit::process::{Options, free_port};
-use dockless_testkit::{Process, tier};
+use dockless_testkit::machine::swarm::{machine, meet};
+use dockless_testkit::process::free_port;
+use dockless_testkit::wait::eventually;
+use dockless_testkit::{Machine, tier};
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
-use super::{Model, eventually};
-use crate::swarm::{Member, environment};
+use super::Model;
 
 const MEMBERS: usize = 3;
 const NAMES: [&str; 3] = ["ann", "bob", "cy"];
@@ -43,7 +42,7 @@ struct Accounts {
 }
 
 /// The user or organisation with a name, as the member lists it, and whether it is a user.
-fn account(member: &Member, name: &str) -> Option<(Value, bool)> {
+fn account(member: &Machine, name: &str) -> Option<(Value, bool)> {
     [("user ls", "users"), ("org ls", "organisations")].into_iter().find_map(|(command, list)| {
         let found =
             member.ok(command)[list].as_array().unwrap().iter().find(|one| one["name"] == name).cloned();
@@ -55,12 +54,12 @@ fn identity(name: &str, account: &Value) -> Identity {
     (name.to_owned(), account["created_ms"].as_u64().unwrap())
 }
 
-fn settings(member: &Member) -> String {
+fn settings(member: &Machine) -> String {
     member.run(&["settings", "show"]).expect(0).stdout
 }
 
 impl Accounts {
-    fn change(&mut self, model: &mut Model, member: &Member, side: usize) {
+    fn change(&mut self, model: &mut Model, member: &Machine, side: usize) {
         let (name, choice) = (*model.random.pick(&NAMES), model.random.below(8));
         let found = account(member, name);
         let mut run = |command: String| {
@@ -119,7 +118,7 @@ impl Accounts {
         }
     }
 
-    fn add_setting(&mut self, model: &mut Model, member: &Member) {
+    fn add_setting(&mut self, model: &mut Model, member: &Machine) {
         let repository = format!("fixed/n{}x", self.immutable.len());
         model.log(format!("make {repository} immutable"));
         let entry = format!("[[tags.immutable]]\nrepositories = '{repository}'\ntags = '*'");
@@ -127,10 +126,10 @@ impl Accounts {
         self.immutable.insert(repository);
     }
 
-    async fn check(&mut self, members: &[Member]) {
-        let state = |member: &Member| {
+    async fn check(&mut self, members: &[Machine]) {
+        let state = |member: &Machine| {
             let lists = ["user ls", "org ls", "token ls"].map(|command| member.ok(command));
-            json!([lists, settings(member), member.status()["name_conflicts"]])
+            json!([lists, settings(member), member.swarm().name_conflicts])
         };
         eventually(async || {
             let states: Vec<_> = members.iter().map(state).collect();
@@ -163,19 +162,13 @@ impl Accounts {
     }
 }
 
-fn start(directory: Arc<TempDir>, port: u16, first: u16) -> Member {
-    let environment = environment(91, port, Some(first), &[("DOCKLESS_ACCESS_ACCOUNTS", "true")]);
-    Member { process: Process::start_in(directory, &Options { environment, ..Options::default() }), port }
+fn resume(members: Vec<Machine>) -> Vec<Machine> {
+    members.into_iter().map(Machine::started).collect()
 }
 
-fn stop(members: Vec<Member>) -> Vec<(Arc<TempDir>, u16)> {
-    members.into_iter().map(|member| (member.process.kill(), member.port)).collect()
-}
-
-async fn meet(members: &[Member]) {
-    for member in members {
-        member.knows(members.len() - 1).await;
-    }
+fn stop(mut members: Vec<Machine>) -> Vec<Machine> {
+    members.iter_mut().for_each(Machine::kill);
+    members
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -184,10 +177,11 @@ async fn a_swarm_agrees_on_accounts_and_settings_after_partitions() {
     for seed in tier::seeds(1, 5) {
         let (mut model, mut accounts) = (Model::new(seed), Accounts::default());
         let ports = [(); MEMBERS].map(|()| free_port());
-        let resume = |disks: Vec<(Arc<TempDir>, u16)>| -> Vec<Member> {
-            disks.into_iter().map(|(directory, port)| start(directory, port, ports[0])).collect()
+        let on_port = |port| Machine {
+            address: format!("127.0.0.1:{port}"),
+            ..machine(91, Some(ports[0]), &[("DOCKLESS_ACCESS_ACCOUNTS", "true")])
         };
-        let mut members = resume(ports.map(|port| (Arc::new(tempfile::tempdir().unwrap()), port)).into());
+        let mut members = resume(ports.map(on_port).into());
         meet(&members).await;
         members[0].ok("org add acme");
         for round in 0..tier::count(1, 4) {
@@ -197,7 +191,7 @@ async fn a_swarm_agrees_on_accounts_and_settings_after_partitions() {
             }
             accounts.check(&members).await;
             members.rotate_left(model.random.below(MEMBERS));
-            model.back_up(&members[0].process, &format!("round{round}"));
+            model.back_up(members[0].process(), &format!("round{round}"));
             for member in &members {
                 member.remembers(MEMBERS - 1).await;
             }
@@ -216,8 +210,10 @@ async fn a_swarm_agrees_on_accounts_and_settings_after_partitions() {
             model.log("heal");
             members.splice(0..0, resume(waiting));
             accounts.check(&members).await;
-            let port = members.remove(0).port;
-            members.push(start(model.restore(&format!("round{round}")), port, ports[0]));
+            let mut restored = members.remove(0);
+            restored.kill();
+            restored.directory = model.restore(&format!("round{round}"));
+            members.push(restored.started());
             accounts.check(&members).await;
             meet(&members).await;
         }

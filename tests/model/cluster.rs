@@ -4,12 +4,14 @@ use std::path::Path;
 
 use dockless_runtime::simulation::Random;
 use dockless_store::blob_path;
-use dockless_testkit::{Content, Process, tier};
+use dockless_testkit::machine::cluster::settle;
+use dockless_testkit::machine::{Kind, form, free_address, start_all};
+use dockless_testkit::wait::eventually;
+use dockless_testkit::{Content, Machine, Process, tier};
 
-use super::{Mode, Model, eventually};
+use super::{Mode, Model};
 use crate::bucket::service::Bucket;
 use crate::bucket::{recover, saved};
-use crate::cluster::machine::{Machine, form, free_address, settle, start_all};
 
 #[derive(Clone, Copy, Debug)]
 enum Action {
@@ -64,7 +66,7 @@ impl Cluster {
     }
 
     fn machine(&self, model: &Model) -> Machine {
-        let mut machine = Machine::new();
+        let mut machine = Machine::new(Kind::Cluster);
         machine.options.arguments = model.arguments();
         if let Some(bucket) = &self.bucket {
             machine.options.environment =
@@ -116,7 +118,7 @@ impl Mode for Cluster {
         match action {
             Action::Join => self.grow_to(self.machines.len() + 1, model),
             Action::Leave => {
-                let id = self.machines[0].own("id");
+                let id = self.machines[0].own().id;
                 insist(model.random.pick(&self.machines), &["cluster", "remove", &id]).await;
                 self.machines.remove(0);
             }
@@ -181,16 +183,15 @@ impl Mode for Cluster {
             return settle(&self.machines).await;
         }
         let check_claims = || {
-            for status in
-                self.machines.iter().map(Machine::status).filter(|status| status["writable"] == true)
-            {
-                let members = status["members"].as_array().unwrap();
-                for member in members.iter().filter(|member| member["missing_blobs"] == 0) {
-                    let machine =
-                        self.machines.iter().find(|machine| member["addresses"][0] == *machine.address);
+            for status in self.machines.iter().map(Machine::cluster).filter(|status| status.writable) {
+                for member in status.members.iter().filter(|member| member.missing_blobs == Some(0)) {
+                    let machine = self
+                        .machines
+                        .iter()
+                        .find(|machine| member.addresses.first() == Some(&machine.address));
                     for image in &model.images {
                         let is_held = machine.is_none_or(|machine| image.is_on_disk(&machine.data()));
-                        assert!(is_held, "{image} is not on the disk of {member}");
+                        assert!(is_held, "{image} is not on the disk of {member:?}");
                     }
                 }
             }

@@ -1,10 +1,10 @@
 //! The model test of a single node: kills, restarts, repairs, backups and lost disks.
 
+use dockless_testkit::command::on;
 use dockless_testkit::process::Options;
 use dockless_testkit::{Process, tier};
 
 use super::{Mode, Model, ModelImage};
-use crate::cli::on;
 
 const BACKUP: &str = "nightly";
 

@@ -1,13 +1,10 @@
 //! The model test of a swarm: members join, leave, fail, are replaced and restored, and the secret is rotated.
 
-use std::sync::Arc;
+use dockless_testkit::machine::swarm::{machine, meet};
+use dockless_testkit::wait::eventually;
+use dockless_testkit::{Machine, Process, tier};
 
-use dockless_testkit::process::{Options, free_port};
-use dockless_testkit::{Process, tier};
-use tempfile::TempDir;
-
-use super::{Mode, Model, eventually};
-use crate::swarm::{Member, environment};
+use super::{Mode, Model};
 
 /// With two copies, the loss of one disk reveals a copy that was counted but not made.
 const COPIES: usize = 2;
@@ -35,51 +32,37 @@ const ACTIONS: [Action; 6] = [
 #[derive(Default)]
 struct Swarm {
     /// Each with the configuration of its first start, whose token may have been replaced since.
-    members: Vec<(Member, Options)>,
+    members: Vec<Machine>,
     /// The actions that are left until all have been performed once more.
     actions: Vec<Action>,
 }
 
 impl Swarm {
     fn join(&mut self, model: &Model) {
-        let (port, copies) = (free_port(), COPIES.to_string());
-        let token =
-            self.members.first().map(|(first, _)| format!("{}@127.0.0.1:{}", first.secret(), first.port));
-        let mut settings =
-            vec![("DOCKLESS_SWARM_COPIES", copies.as_str()), ("DOCKLESS_SWARM_ACKNOWLEDGE", &copies)];
-        settings.extend(token.as_deref().map(|token| ("DOCKLESS_SWARM_TOKEN", token)));
-        let options = Options {
-            arguments: model.arguments(),
-            environment: environment(90, port, None, &settings),
-            port: None,
-        };
-        self.start(Arc::new(tempfile::tempdir().unwrap()), port, options);
-    }
-
-    fn start(&mut self, directory: Arc<TempDir>, port: u16, options: Options) {
-        self.members.push((Member { process: Process::start_in(directory, &options), port }, options));
+        let copies = COPIES.to_string();
+        let mut member =
+            machine(90, None, &[("DOCKLESS_SWARM_COPIES", &copies), ("DOCKLESS_SWARM_ACKNOWLEDGE", &copies)]);
+        if let Some(first) = self.members.first() {
+            member.set("DOCKLESS_SWARM_TOKEN", &format!("{}@{}", first.secret(), first.address));
+        }
+        member.options.arguments = model.arguments();
+        self.members.push(member.started());
     }
 
     /// Switches a member off for good.
     async fn lose(&mut self, at: usize) {
-        let id = self.members.remove(at).0.id();
-        self.meet().await;
-        self.members[0].0.run(&["swarm", "forget", &id]).expect(0);
-    }
-
-    async fn meet(&self) {
-        for (member, _) in &self.members {
-            member.knows(self.members.len() - 1).await;
-        }
+        let id = self.members.remove(at).id();
+        meet(&self.members).await;
+        self.members[0].run(&["swarm", "forget", &id]).expect(0);
     }
 
     /// Waits, as an operator does, until no member reports missing copies.
     async fn settle(&self) {
-        self.meet().await;
+        meet(&self.members).await;
         eventually(async || {
-            let mut states = self.members.iter().map(|(member, _)| member.status());
-            let unsettled = states.find(|status| status["too_few_copies"] != 0 || status["copies_away"] != 0);
-            unsettled.map_or(Ok(()), |status| Err(format!("copies are missing: {status:#}")))
+            let mut states = self.members.iter().map(Machine::swarm);
+            let unsettled = states.find(|status| status.too_few_copies != 0 || status.copies_away != 0);
+            unsettled.map_or(Ok(()), |status| Err(format!("copies are missing: {status:#?}")))
         })
         .await;
     }
@@ -87,7 +70,7 @@ impl Swarm {
 
 impl Mode for Swarm {
     fn nodes(&self) -> Vec<&Process> {
-        self.members.iter().map(|(member, _)| &member.process).collect()
+        self.members.iter().map(Machine::process).collect()
     }
 
     async fn operate(&mut self, model: &mut Model) {
@@ -96,12 +79,12 @@ impl Mode for Swarm {
         }
         let action = self.actions.swap_remove(model.random.below(self.actions.len()));
         let at = model.random.below(MEMBERS);
-        model.log(format!("{action:?} at {}", self.members[at].0.process.address()));
+        model.log(format!("{action:?} at {}", self.members[at].process().address()));
         match action {
             Action::JoinAndLeave => {
                 self.join(model);
-                self.meet().await;
-                self.members.remove(at).0.run(&["swarm", "leave"]).expect(0);
+                meet(&self.members).await;
+                self.members.remove(at).run(&["swarm", "leave"]).expect(0);
             }
             Action::LoseDisk => {
                 self.lose(at).await;
@@ -115,31 +98,32 @@ impl Mode for Swarm {
                 }
             }
             Action::Rotate => {
-                self.members[at].0.run(&["swarm", "rotate"]).expect(0);
-                let secret = self.members[at].0.secret();
-                for (member, _) in &self.members {
+                self.members[at].run(&["swarm", "rotate"]).expect(0);
+                let secret = self.members[at].secret();
+                for member in &self.members {
                     member.wait_for("the new secret arrives", |_| member.secret() == secret).await;
                 }
             }
             Action::Restore => {
-                let name = self.members[at].0.id();
-                model.back_up(&self.members[at].0.process, &name);
+                let name = self.members[at].id();
+                model.back_up(self.members[at].process(), &name);
                 model.delete(self).await;
                 for _ in 0..MEMBERS {
                     model.push(self).await;
                 }
-                let (Member { process, port }, options) = self.members.remove(at);
-                drop(process);
-                self.start(model.restore(&name), port, options);
+                let mut member = self.members.remove(at);
+                member.kill();
+                member.directory = model.restore(&name);
+                self.members.push(member.started());
             }
             Action::Repair => {
-                let (Member { process, port }, options) = self.members.remove(at);
-                let (data, directory) = (process.data(), process.kill());
-                model.repair(&data);
-                self.start(directory, port, options);
+                let mut member = self.members.remove(at);
+                member.kill();
+                model.repair(&member.data());
+                self.members.push(member.started());
             }
         }
-        self.meet().await;
+        meet(&self.members).await;
     }
 
     async fn check_replicas(&self, model: &Model) {
@@ -156,7 +140,7 @@ async fn a_swarm_loses_no_image() {
     for seed in tier::seeds(1, 5) {
         let (mut model, mut swarm) = (Model::new(seed), Swarm::default());
         (0..MEMBERS).for_each(|_| swarm.join(&model));
-        swarm.meet().await;
+        meet(&swarm.members).await;
         model.run(&mut swarm, tier::count(1, 3) * ACTIONS.len()).await;
     }
 }

@@ -1,17 +1,23 @@
 //! Signed registrations, and the variables of `NDNts`. The keys and certificates were made with `NDNts`.
 
+use std::time::Duration;
+
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use dockless_ndn::protocol::tlv::Reader;
 use dockless_ndn::protocol::{
     Data, DataFields, Interest, InterestFields, LpPacket, Signer, Verifier, keychain,
 };
+use dockless_runtime::clock::real::RealClock;
 use dockless_runtime::disk::read_file;
 use dockless_runtime::timeout;
+use dockless_testkit::command::run_with;
 use tokio::net::UdpSocket;
 
 use super::*;
-use crate::cli::run_with;
+
+/// The time limit for a packet on a loaded machine.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../sources/ndn/fixtures");
 

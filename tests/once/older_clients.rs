@@ -2,12 +2,13 @@
 
 use dockless_legacy::formats::files::{fingerprint, verify};
 use dockless_oci::{Algorithm, Digest, media_type};
+use dockless_testkit::command::on;
+use dockless_testkit::machine::form;
 use dockless_testkit::{Client, Content, Response};
 use dockless_trust::openpgp::{Keyring, SigningKey, Verifier};
 use serde_json::json;
 
 use super::{Group, Kind, image, until};
-use crate::cli::on;
 
 fn text(response: Response) -> String {
     String::from_utf8(response.expect(200).body.to_vec()).unwrap()
@@ -133,7 +134,7 @@ async fn keys_from_before_a_swarm_keep_working_on_all_members() {
             text(client.get("/pubkeys").send().await),
         ));
     }
-    group.join().await;
+    form(&mut group.machines).await;
     push_runnable(&group.next()).await;
     for (node, (of_files, of_images)) in group.running().zip(&pinned) {
         let client = node.client();
@@ -147,7 +148,7 @@ async fn keys_from_before_a_swarm_keep_working_on_all_members() {
     let all = text(group.node(0).client().get("/pubkeys").send().await);
     assert!(is_signed(&group.node(1).client(), &all).await);
 
-    let _lost = group.kill(1);
+    group.machines[1].kill();
     let (client, query) = (group.next(), format!("?key={}", fingerprint(&pinned[1].0)));
     assert_eq!(text(client.get(&format!("/app/v1/team/pubkey{query}")).send().await), pinned[1].0);
     assert!(is_listed(&client, "one", &query, &pinned[1].0).await);

@@ -1,21 +1,21 @@
 //! One member runs a replication rule for all, and all take part in a move.
 
 use dockless_testkit::Process;
+use dockless_testkit::command::on;
 use dockless_testkit::process::Options;
 
 use super::{Group, Kind, image, until};
-use crate::cli::on;
 use crate::copy::{has, rule_status};
 
 /// The numbers of the members that have copied a tag since their start.
 fn runners(group: &Group) -> Vec<usize> {
-    let has_run = |node: &Process| node.stderr().contains("replicated a tag");
-    (0..group.nodes.len()).filter(|number| group.nodes[*number].as_ref().is_some_and(has_run)).collect()
+    group.have_logged("replicated a tag")
 }
 
 async fn one_member_replicates_until_it_is_lost(kind: Kind) {
     let (target, mut group) = (Process::start(&Options::default()), Group::start(kind, &["", "", ""]).await);
-    group.apply(&format!("[[replication]]\nname = 'r'\nto = 'http://{}'\n", target.address()));
+    group.machines[0]
+        .apply_settings(&format!("[[replication]]\nname = 'r'\nto = 'http://{}'\n", target.address()));
     on(&group.node(1).data(), &["replicate", "r"]).expect(0);
     for seed in 0..3 {
         group.next().push_image(&format!("app{seed}"), Some("1"), &image(seed)).await;
@@ -35,7 +35,7 @@ async fn one_member_replicates_until_it_is_lost(kind: Kind) {
         assert_eq!(listed["images"][1]["digest"], image(0).manifest.digest.as_str());
     }
 
-    let _lost = group.kill(first);
+    group.machines[first].kill();
     group.wait_until_ready().await;
     group.next().push_image("app1", Some("2"), &image(4)).await;
     until("another member takes over", async || has(&target.client(), "app1:2", &image(4)).await).await;

@@ -1,12 +1,13 @@
 //! One member scans an image for all.
+#![expect(clippy::disallowed_methods, reason = "reads the log of a real program")]
 
 use std::fs;
 use std::path::Path;
 
 use dockless_testkit::Process;
+use dockless_testkit::command::on;
 
 use super::{Group, Kind, image, until};
-use crate::cli::on;
 
 /// A scan that adds a line to `log` for each run, and passes except in `team/bad`.
 fn scan(name: &str, log: &Path, member: usize) -> String {
@@ -74,7 +75,7 @@ async fn another_member_of_a_swarm_takes_over_the_scans_of_a_lost_one() {
         has_results(node, "team/app:1", 1).await;
     }
     let [run] = &runs(&log)[..] else { panic!("{:?}", runs(&log)) };
-    let _lost = group.kill(run["a ".len()..].parse().unwrap());
+    group.machines[run["a ".len()..].parse::<usize>().unwrap()].kill();
     group.next().push_image("team/app", Some("2"), &image(2)).await;
     for node in group.running() {
         has_results(node, "team/app:2", 1).await;

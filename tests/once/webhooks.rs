@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex};
 
 use dockless_runtime::Runtime;
 use dockless_testkit::Process;
+use dockless_testkit::command::on;
 use dockless_testkit::process::Options;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{Group, Kind, image, until};
-use crate::cli::on;
 
 /// A program that records all events, also repeated ones.
 #[derive(Default)]
@@ -105,7 +105,7 @@ async fn a_swarm_with_the_webhook_in_every_file_sends_each_change_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_webhook_in_the_shared_settings_of_a_swarm_gets_each_change_once() {
     let ((receiver, hook), group) = (Receiver::start().await, Group::start(Kind::Swarm, &["", "", ""]).await);
-    group.apply(&hook);
+    group.machines[0].apply_settings(&hook);
     each_change_is_one_event(&group, &receiver).await;
 }
 
@@ -130,10 +130,10 @@ async fn an_event_outlives_the_member_that_took_the_push(kind: Kind) {
     receiver.is_down.store(true, Ordering::Relaxed);
     group.node(0).client().push_image("team/app", Some("v1"), &image(1)).await;
     until("the event is tried", async || receiver.ids() == 1).await;
-    let directory = group.kill(0);
+    group.machines[0].kill();
     receiver.is_down.store(false, Ordering::Relaxed);
     receiver.until("push v1").await;
-    group.restart(0, directory);
+    group.machines[0].start();
     group.wait_until_ready().await;
     group.node(0).client().push_image("team/app", Some("v2"), &image(2)).await;
     receiver.until("push v2").await;

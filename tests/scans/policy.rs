@@ -3,13 +3,13 @@
 use std::fs;
 
 use dockless_oci::Algorithm;
+use dockless_testkit::command::on;
 use dockless_testkit::image::index;
+use dockless_testkit::machine::swarm::member;
 use dockless_testkit::{ImageBuilder, Process};
 use serde_json::json;
 
 use super::{SCRIPTED, push, scan, scripted, start, trivy};
-use crate::cli::on;
-use crate::swarm::member;
 
 const RULES: &str = r#"
 [[trust.policy]]
@@ -122,11 +122,11 @@ async fn each_member_of_a_swarm_scans_what_it_serves() {
     fs::write(&path, format!("{SCRIPTED}{RULES}")).unwrap();
     let arguments = ["--config", path.to_str().unwrap()];
     let first = member(140, None, &[], &arguments);
-    let second = member(140, Some(first.port), &[], &arguments);
+    let second = member(140, Some(first.port()), &[], &arguments);
     second.knows(1).await;
     for (tag, findings, reason) in [("bad", &[("CVE-1", "HIGH", "2")][..], "CVE-1"), ("good", &[], "")] {
-        push(&first.process, &format!("app:{tag}"), scripted(&trivy(findings))).await;
-        for node in [&first.process, &second.process] {
+        push(first.process(), &format!("app:{tag}"), scripted(&trivy(findings))).await;
+        for node in [first.process(), second.process()] {
             scan(node, &format!("app:{tag}")).expect(i32::from(!reason.is_empty()));
             check(node, &format!("app/manifests/{tag}"), reason).await;
         }

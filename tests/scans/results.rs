@@ -3,13 +3,13 @@
 use std::fs;
 
 use dockless_oci::{Algorithm, media_type};
+use dockless_testkit::command::on;
 use dockless_testkit::image::index;
+use dockless_testkit::wait::until;
 use dockless_testkit::{Content, ImageBuilder, Process};
 use serde_json::{Value, json};
 
 use super::{SCRIPTED, push, scan, scripted, start, start_in, trivy};
-use crate::cli::on;
-use crate::cluster::until;
 
 const RESULT: &str = "application/vnd.dockless.scan.v1";
 

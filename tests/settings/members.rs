@@ -1,22 +1,24 @@
 //! The settings on the members of a cluster or swarm.
 
+use dockless_testkit::machine::cluster::settle;
+use dockless_testkit::machine::{Kind, form, free_address};
 use dockless_testkit::process::old_binary;
+use dockless_testkit::wait::until;
 use rustix::process::Signal;
 
 use super::*;
-use crate::cluster::machine::{form, free_address, settle};
-use crate::cluster::until;
 
 async fn warns(machine: &Machine, part: &str, expected: bool) {
     until(&format!("`{part}` is reported: {}", !expected), async || {
-        machine.run(&["status", "--json"]).expect(0).json()["warnings"].to_string().contains(part) == expected
+        machine.status().warnings.iter().any(|warning| warning.contains(part)) == expected
     })
     .await;
 }
 
 #[tokio::test]
 async fn the_next_request_at_another_member_meets_the_change() {
-    let mut machines = [Machine::new(), Machine::new(), Machine::new()];
+    let mut machines =
+        [Machine::new(Kind::Cluster), Machine::new(Kind::Cluster), Machine::new(Kind::Cluster)];
     form(&mut machines).await;
     push(&machines[0].client(), "app", "v1", 1).await;
     for round in 0..6 {
@@ -64,7 +66,7 @@ async fn the_status_names_members_whose_files_differ() {
         second.run(&[group, "join", token.as_str().unwrap()]).expect(0);
         warns(&first, "other settings of the registry", true).await;
         second.configure(&file(rule, &address));
-        second.process.as_ref().unwrap().signal(Signal::HUP);
+        second.process().signal(Signal::HUP);
         warns(&first, "other settings of the registry", false).await;
     }
 }
@@ -74,7 +76,7 @@ async fn a_swarm_member_leaves_out_an_upstream_that_would_take_its_pushed_images
     let file = |more: &str| format!("[swarm]\nmdns = false\nlisten = ['{}']\n{more}", free_address());
     // The first member does not see the repositories of the second, as if that one were away.
     let (first, mut second, hub) = (node(&file("")), node(&file("share = ['team/**']")), node(""));
-    let address = hub.process.as_ref().unwrap().address();
+    let address = hub.process().address();
     let upstream = |name: &str| format!("[[upstream]]\naddress = '{name}=http://{address}'\n");
     let both = format!("{}{}", upstream("hub.example"), upstream("other.example"));
     push(&hub.client(), "base", "1", 1).await;
@@ -96,11 +98,12 @@ async fn a_swarm_member_leaves_out_an_upstream_that_would_take_its_pushed_images
 
 #[tokio::test]
 #[ignore = "long: needs the binary of commit c11e55f"]
-async fn settings_are_refused_until_the_last_member_is_upgraded() {
-    let mut machines = [Machine { binary: old_binary(), ..Machine::new() }, Machine::new()];
+async fn settings_are_refused_until_the_last_member_of_c11e55f_is_upgraded() {
+    let mut machines =
+        [Machine { binary: old_binary(), ..Machine::new(Kind::Cluster) }, Machine::new(Kind::Cluster)];
     form(&mut machines).await;
     machines.reverse();
-    try_apply(&machines[0], IMMUTABLE).expect(1).assert_stderr(&machines[1].own("id"));
+    try_apply(&machines[0], IMMUTABLE).expect(1).assert_stderr(&machines[1].own().id);
     machines[1].stop();
     machines[1].binary = binary();
     machines[1].start();

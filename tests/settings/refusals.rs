@@ -56,7 +56,7 @@ async fn secrets_are_written_but_never_read_and_follow_no_other_address() {
     seen += &changed;
     seen += &String::from_utf8_lossy(&root.get("/api/v1/settings").send().await.expect(200).body);
     seen += &node.run(&["config"]).expect(0).stdout;
-    seen += &node.process.as_ref().unwrap().stderr();
+    seen += &node.process().stderr();
     node.stop();
     let audit = std::fs::read_to_string(node.directory.path().join("audit.log")).unwrap();
     assert!(

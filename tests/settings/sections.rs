@@ -1,11 +1,12 @@
 //! Each section takes effect without a restart, alone and beside the configuration file.
 
+use dockless_testkit::machine::Kind;
 use dockless_testkit::process::Options;
+use dockless_testkit::wait::until;
 use dockless_testkit::{ImageBuilder, Process};
 use rustix::process::Signal;
 
 use super::*;
-use crate::cluster::until;
 use crate::webhooks::Receiver;
 
 const KEYS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../core/trust/fixtures/keys");
@@ -123,7 +124,7 @@ async fn the_trust_policies_of_file_and_ledger_both_apply_and_no_verdict_outlive
     assert_eq!(statuses().await, [403; 2]);
 
     node.configure(&trusting("p256"));
-    let process = node.process.as_ref().unwrap();
+    let process = node.process();
     process.signal(Signal::HUP);
     let _ = process.stderr_line("read the configuration again");
     assert_eq!(statuses().await, [403; 2]);
@@ -151,7 +152,7 @@ async fn a_node_gets_its_first_upstream_and_syncs_from_it() {
         [pull(&client, "hub.example/app", "1").await, pull(&client, "hub.example/app", "2").await],
         [200, 404]
     );
-    let _ = node.process.as_ref().unwrap().stderr_line("fetched an image");
+    let _ = node.process().stderr_line("fetched an image");
     apply(&node, &upstream(&second));
     assert_eq!(pull(&client, "hub.example/app", "2").await, 200);
     apply(&node, "");
@@ -166,7 +167,7 @@ async fn a_new_upstream_does_not_turn_pushed_images_into_its_cache() {
     push(&node.client(), "hub.example/app", "1", 1).await;
     try_apply(&node, &upstream("hub.example")).expect(1).assert_stderr("hub.example/app");
     node.configure(&upstream("hub.example"));
-    let process = node.process.as_ref().unwrap();
+    let process = node.process();
     process.signal(Signal::HUP);
     let _ = process.stderr_line("hub.example/app into a cache");
     assert_eq!(pull(&node.client(), "hub.example/app", "1").await, 200);
@@ -196,7 +197,7 @@ async fn sighup_reloads_the_rules_of_the_file_but_never_opens_the_node() {
     push(&client, "app", "v1", 1).await;
     let mut reload = |text: &str, logged: &str| {
         node.configure(text);
-        let process = node.process.as_ref().unwrap();
+        let process = node.process();
         process.signal(Signal::HUP);
         let _ = process.stderr_line(logged);
     };
@@ -212,7 +213,7 @@ async fn sighup_reloads_the_rules_of_the_file_but_never_opens_the_node() {
 
 #[tokio::test]
 async fn a_restored_backup_has_the_settings() {
-    let (node, mut restored) = (node(""), Machine::new());
+    let (node, mut restored) = (node(""), Machine::new(Kind::Cluster));
     push(&node.client(), "app", "v1", 1).await;
     apply(&node, &format!("{ACCOUNTS}{IMMUTABLE}"));
     let password = add_user(&node, &["root", "--administrator"]);

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use dockless_oci::Algorithm;
-use dockless_runtime::clock::real::RealClock;
 use dockless_runtime::disk::{RealDisk, write_file_durable};
-use dockless_runtime::{Clock as _, Disk as _};
-use dockless_testkit::Process;
+use dockless_testkit::command::on;
 use dockless_testkit::image::index;
-use dockless_testkit::process::free_port;
+use dockless_testkit::machine::cluster::settle;
+use dockless_testkit::machine::{Kind, form, group_of};
+use dockless_testkit::wait::{let_pass, until};
+use dockless_testkit::{Machine, Process};
 use futures_util::future::join_all;
 use serde_json::json;
 
@@ -16,9 +17,6 @@ use super::{
     assert_refused, cosign_manifest, key, layer, manifest, pushed, rule, sign, sign_with, signature_tag,
     start, start_in, trust_of,
 };
-use crate::cli::on;
-use crate::cluster::machine::{Machine, form, settle};
-use crate::cluster::until;
 
 fn mirror_of(upstream: &Process, mode: &str) -> String {
     format!(
@@ -102,31 +100,14 @@ async fn a_mirror_follows_a_signature_that_is_deleted_upstream() {
         .await;
 }
 
-async fn swarm<const N: usize>(copies: usize) -> [(Process, String); N] {
-    let nodes = [(); N].map(|()| {
-        let listen = format!("listen = ['127.0.0.1:{}']", free_port());
-        let configuration =
-            format!("[swarm]\nmdns = false\ncopies = {copies}\n{listen}\n{}", rule("**", "enforce"));
-        (start(&configuration), configuration)
-    });
-    let created = on(&nodes[0].0.data(), &["swarm", "create", "--json"]).expect(0).json();
-    for (node, _) in &nodes[1..] {
-        on(&node.data(), &["swarm", "join", created["token"].as_str().unwrap()]).expect(0);
-    }
-    for (node, _) in &nodes {
-        until("the members are connected", async || {
-            let status = on(&node.data(), &["swarm", "status", "--json"]).expect(0).json();
-            let members = status["members"].as_array().into_iter().flatten();
-            members.filter(|member| member["connected"] == true).count() == N - 1
-        })
-        .await;
-    }
-    nodes
+async fn swarm<const N: usize>(copies: usize) -> [Machine; N] {
+    let configuration = format!("[swarm]\ncopies = {copies}\n{}", rule("**", "enforce"));
+    group_of(Kind::Swarm, [configuration.as_str(); N]).await
 }
 
 #[tokio::test]
 async fn a_member_finds_index_and_signature_on_others_and_keeps_them() {
-    let [(holder, _), (other, configuration)] = swarm(1).await;
+    let [holder, mut other] = swarm(1).await;
     let platform = pushed(&holder.client(), "app", None, 1).await;
     holder
         .client()
@@ -142,10 +123,10 @@ async fn a_member_finds_index_and_signature_on_others_and_keeps_them() {
     layer(&other.client(), "app", &platform).await.expect(200);
     assert_refused(manifest(&other.client(), "app", "unsigned").await, "no signature");
 
-    let members = other.data().join("swarm/members");
-    until("the holder is remembered", async || RealDisk.stat(&members).is_ok_and(|file| file.size > 0)).await;
-    let _gone = holder.kill();
-    let other = start_in(other.stop().1, &configuration);
+    other.remembers(1).await;
+    drop(holder);
+    other.stop();
+    other.start();
     manifest(&other.client(), "app", &platform.manifest.digest).await.expect(200);
     layer(&other.client(), "app", &platform).await.expect(200);
     manifest(&other.client(), "app", "unsigned").await.expect_error(503, "UNAVAILABLE");
@@ -154,7 +135,7 @@ async fn a_member_finds_index_and_signature_on_others_and_keeps_them() {
 #[tokio::test]
 async fn cosign_signers_on_different_members_keep_their_signatures() {
     let members = swarm::<3>(3).await;
-    let clients = members.each_ref().map(|(node, _)| node.client());
+    let clients = members.each_ref().map(Machine::client);
     let tag = signature_tag(&pushed(&clients[0], "app", Some("1"), 1).await.manifest);
     let signatures = [0, 1, 2].map(cosign_manifest);
     for (client, signature) in clients.iter().zip(&signatures) {
@@ -176,13 +157,13 @@ async fn cosign_signers_on_different_members_keep_their_signatures() {
     clients[0].delete(&format!("/v2/app/manifests/{tag}")).send().await.expect(202);
     let later = cosign_manifest(3);
     clients[0].push_image("app", Some(&tag), &later).await;
-    RealClock::new().sleep(Duration::from_secs(7)).await;
+    let_pass(Duration::from_secs(7)).await;
     assert_eq!(manifest(&clients[1], "app", &tag).await.body, later.manifest.bytes);
 }
 
 #[tokio::test]
 async fn a_swarm_replicates_an_image_before_it_is_signed() {
-    let [(first, _), (second, _)] = swarm(2).await;
+    let [first, second] = swarm(2).await;
     let image = pushed(&first.client(), "app", Some("1"), 1).await;
     until("the other member has a replica", async || {
         let details = second.client().get("/api/v1/repositories/app/inspect/1").send().await.json();
@@ -193,13 +174,13 @@ async fn a_swarm_replicates_an_image_before_it_is_signed() {
     sign(&second.data(), "app:1");
     until("the signature counts on both", async || manifest(&first.client(), "app", 1).await.status == 200)
         .await;
-    let _gone = first.kill();
+    drop(first);
     layer(&second.client(), "app", &image).await.expect(200);
 }
 
 #[tokio::test]
 async fn all_nodes_of_a_cluster_follow_signing_and_deletion() {
-    let mut machines = [(); 3].map(|()| Machine::new());
+    let mut machines = [(); 3].map(|()| Machine::new(Kind::Cluster));
     machines.iter_mut().for_each(|machine| machine.configure(&rule("**", "enforce")));
     form(&mut machines).await;
     let image = pushed(&machines[0].client(), "app", Some("1"), 1).await;

@@ -3,14 +3,14 @@
 use super::*;
 
 /// A member with object storage, and a client of that.
-pub(super) fn with_objects(secret: u8, knows: Option<u16>) -> (Member, Client) {
+pub(super) fn with_objects(secret: u8, knows: Option<u16>) -> (Machine, Client) {
     let port = free_port();
     let listen = format!("127.0.0.1:{port}");
     let settings = [("DOCKLESS_S3_LISTEN", listen.as_str()), ("DOCKLESS_SWARM_COPIES", "1")];
     (member(secret, knows, &settings, &[]), Client::new(([127, 0, 0, 1], port).into()))
 }
 
-async fn expect_for_all(status: u16, (member, objects): &(Member, Client), image: &Image) {
+async fn expect_for_all(status: u16, (member, objects): &(Machine, Client), image: &Image) {
     let (manifest, layer) = (&image.manifest.digest, &image.layers[0].digest);
     for path in ["manifests/v1", &format!("manifests/{manifest}"), &format!("blobs/{layer}"), "tags/list"] {
         assert_eq!(member.client().get(&format!("/v2/app/{path}")).send().await.status, status, "{path}");
@@ -30,7 +30,7 @@ async fn an_empty_node_that_has_not_joined_answers_503() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn content_of_a_lost_member_is_unavailable_until_it_is_forgotten() {
     let (holder, objects) = with_objects(61, None);
-    let asked = with_objects(61, Some(holder.port));
+    let asked = with_objects(61, Some(holder.port()));
     asked.0.knows(1).await;
     let (id, image) = (holder.id(), ImageBuilder::new(1).build());
     holder.client().push_image("app", Some("v1"), &image).await;
@@ -47,18 +47,16 @@ async fn content_of_a_lost_member_is_unavailable_until_it_is_forgotten() {
     asked.0.client().get(&format!("/v2/app/referrers/{}", image.manifest.digest)).send().await.expect(503);
 
     // This member has never met the holder.
-    let late = with_objects(61, Some(asked.0.port));
+    let late = with_objects(61, Some(asked.0.port()));
     late.0.knows(1).await;
     expect_for_all(503, &late, &image).await;
     asked.0.run(&["swarm", "forget", &id]).expect(0);
     // A departure spreads with the next heartbeat, and answers of other members are reused for a second.
-    for _ in 0..15 {
-        if late.0.client().head("/v2/app/manifests/v1").send().await.status == 404 {
-            break;
-        }
-        RealClock::new().sleep(Duration::from_secs(1)).await;
-    }
-    RealClock::new().sleep(Duration::from_secs(1)).await;
+    let is_absent = late.0.answers("/v2/app/manifests/v1", 404);
+    dockless_runtime::timeout(&RealClock::new(), Duration::from_secs(15), is_absent)
+        .await
+        .expect("it spreads");
+    outlast_reuse().await;
     expect_for_all(404, &late, &image).await;
 }
 
@@ -70,7 +68,7 @@ async fn one_lost_member_of_three_leaves_unknown_names_absent() {
     a.knows(1).await;
     a.client().head("/v2/app/manifests/v1").send().await.expect(404);
     a.run(&["swarm", "forget", &id[..10]]).expect(0);
-    b.wait_for("the other member forgets it too", |status| !status.to_string().contains(&id)).await;
+    b.wait_for("the other member forgets it too", |status| !format!("{status:?}").contains(&id)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -79,7 +77,7 @@ async fn a_multipart_upload_completes_while_the_other_member_is_away() {
     let node = member(63, None, &[("DOCKLESS_S3_LISTEN", &format!("127.0.0.1:{port}"))], &[]);
     let objects = Client::new(([127, 0, 0, 1], port).into());
     objects.put("/bucket").send().await.expect(200);
-    let other = member(63, Some(node.port), &[], &[]);
+    let other = member(63, Some(node.port()), &[], &[]);
     node.knows(1).await;
     drop(other);
     node.knows(0).await;

@@ -1,7 +1,6 @@
 //! Members share accounts and settings: logins anywhere, revocations, name conflicts, and merges of separate accounts.
 
 use dockless_meta::{AccountChange, Command, Ledger as _, LocalLedger};
-use dockless_runtime::disk::{RealDisk, write_file_durable};
 use dockless_testkit::process::{binary, old_binary};
 use serde_json::json;
 
@@ -9,59 +8,33 @@ use super::*;
 
 const ACCOUNTS: (&str, &str) = ("DOCKLESS_ACCESS_ACCOUNTS", "true");
 
-impl Member {
-    /// Runs a command that must succeed.
-    pub(crate) fn ok(&self, command: &str) -> Value {
-        self.run(&command.split(' ').chain(["--json"]).collect::<Vec<_>>()).expect(0).json()
-    }
+async fn status_of(member: &Machine, (user, password): (&str, &str), path: &str) -> u16 {
+    member.client().with_basic(user, password).get(path).send().await.status
+}
 
-    /// Adds a user, and returns the password.
-    pub(crate) fn add_user(&self, name: &str) -> String {
-        self.ok(&format!("user add {name}"))["password"].as_str().unwrap().to_owned()
-    }
+/// A registry token without scopes.
+async fn bearer_of(member: &Machine, user: &str, password: &str) -> String {
+    let answer = member.client().with_basic(user, password).get("/v2/token").send().await.expect(200).json();
+    format!("Bearer {}", answer["token"].as_str().unwrap())
+}
 
-    /// Makes these the settings of the registry.
-    pub(crate) fn apply_settings(&self, text: &str) {
-        let file = self.process.directory().path().join("settings.toml");
-        write_file_durable(&RealDisk, &file, text.as_bytes(), false).unwrap();
-        self.run(&["settings", "apply", file.to_str().unwrap()]).expect(0);
-    }
+async fn accepts(member: &Machine, bearer: &str) -> bool {
+    member.client().get("/v2/").header("authorization", bearer).send().await.status == 200
+}
 
-    pub(crate) async fn admits(&self, user: &str, password: &str) -> bool {
-        let response = self.client().with_basic(user, password).get("/v2/").send().await;
-        assert!([200, 401].contains(&response.status), "{response:?}\n{}", self.process.stderr());
-        response.status == 200
-    }
-
-    async fn status_of(&self, (user, password): (&str, &str), path: &str) -> u16 {
-        self.client().with_basic(user, password).get(path).send().await.status
-    }
-
-    /// A registry token without scopes.
-    async fn bearer(&self, user: &str, password: &str) -> String {
-        let answer =
-            self.client().with_basic(user, password).get("/v2/token").send().await.expect(200).json();
-        format!("Bearer {}", answer["token"].as_str().unwrap())
-    }
-
-    async fn accepts(&self, bearer: &str) -> bool {
-        self.client().get("/v2/").header("authorization", bearer).send().await.status == 200
-    }
-
-    async fn counter(&self, name: &str, label: &str) -> u64 {
-        let body = self.client().get("/metrics").send().await.expect(200).body;
-        let text = String::from_utf8_lossy(&body);
-        let lines = text.lines().filter(|line| line.starts_with(name) && line.contains(label));
-        lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
-    }
+async fn labelled(member: &Machine, name: &str, label: &str) -> u64 {
+    let body = member.client().get("/metrics").send().await.expect(200).body;
+    let text = String::from_utf8_lossy(&body);
+    let lines = text.lines().filter(|line| line.starts_with(name) && line.contains(label));
+    lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
 }
 
 /// A member with accounts, and members that join it without any setting.
-pub(super) async fn team<const N: usize>(secret: u8) -> [Member; N] {
+pub(super) async fn team<const N: usize>(secret: u8) -> [Machine; N] {
     let mut first = None;
     let members = [(); N].map(|()| {
         let member = member(secret, first, if first.is_none() { &[ACCOUNTS] } else { &[] }, &[]);
-        first.get_or_insert(member.port);
+        first.get_or_insert(member.port());
         member
     });
     for member in &members {
@@ -74,31 +47,16 @@ pub(super) async fn team<const N: usize>(secret: u8) -> [Member; N] {
 }
 
 /// A node in no swarm.
-fn single(binary: &std::path::Path, directory: Arc<TempDir>, port: u16, settings: &[(&str, &str)]) -> Member {
-    let mut environment = environment(0, port, None, settings);
-    environment.remove(0);
-    Member {
-        process: Process::start_binary(binary, directory, &Options { environment, ..Options::default() }),
-        port,
-    }
-}
-
-fn new_single(settings: &[(&str, &str)]) -> Member {
-    single(&binary(), Arc::new(tempfile::tempdir().unwrap()), free_port(), settings)
-}
-
-impl Member {
-    fn join(&self, other: &Self) {
-        self.ok(&format!("swarm join {}", other.ok("swarm token")["token"].as_str().unwrap()));
-    }
+fn new_single(settings: &[(&str, &str)]) -> Machine {
+    Machine::new(Kind::Swarm).with(settings).started()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_user_of_one_member_is_the_same_at_all_others() {
     let [a, b, c] = team(171).await;
     let (password, image) = (b.add_user("alice"), ImageBuilder::new(1).build());
-    let bearer = c.bearer("alice", &password).await;
-    assert!(a.accepts(&bearer).await && b.accepts(&bearer).await);
+    let bearer = bearer_of(&c, "alice", &password).await;
+    assert!(accepts(&a, &bearer).await && accepts(&b, &bearer).await);
 
     a.ok("org add acme --owner alice");
     assert!(b.run(&["user", "add", "acme"]).expect(1).stderr.contains("there is an organisation acme"));
@@ -114,105 +72,107 @@ async fn a_user_of_one_member_is_the_same_at_all_others() {
     assert!(format!("{moved:?}").contains("immutable"), "{moved:?}");
 
     a.ok("user set alice --disabled true");
-    assert!(!b.admits("alice", &password).await && !c.accepts(&bearer).await);
+    assert!(!b.admits("alice", &password).await && !accepts(&c, &bearer).await);
     c.ok("user set alice --disabled false");
-    assert!(a.admits("alice", &password).await && b.accepts(&bearer).await);
+    assert!(a.admits("alice", &password).await && accepts(&b, &bearer).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_was_stopped_suspended_or_restored_accepts_no_revoked_login() {
-    let [a, b] = team(172).await;
+    let [a, mut b] = team(172).await;
     let passwords = ["ann", "bob", "cy"].map(|name| a.add_user(name));
     b.remembers(1).await;
-    let (backup, port) = (convergence::copy_of(&b), b.port);
+    let backup = convergence::copy_of(&b);
 
-    b.process.signal(Signal::STOP);
+    b.process().signal(Signal::STOP);
     a.ok("user rm ann");
-    RealClock::new().sleep(Duration::from_secs(1)).await;
-    b.process.signal(Signal::CONT);
+    let_pass(Duration::from_secs(1)).await;
+    b.process().signal(Signal::CONT);
     assert!(!b.admits("ann", &passwords[0]).await);
 
-    let directory = b.process.kill();
+    b.kill();
     a.ok("user set bob --disabled true");
-    let b = again(directory, port, 172, &[]);
+    b.start_again(&[]);
     assert!(!b.admits("bob", &passwords[1]).await);
 
-    drop(b);
-    let b = again(backup, port, 172, &[]);
+    b.kill();
+    b.directory = backup;
+    b.start_again(&[]);
     for member in [&b, &a] {
         assert!(!member.admits("ann", &passwords[0]).await && !member.admits("bob", &passwords[1]).await);
     }
     drop(a);
-    assert!(again(b.process.kill(), port, 172, &[]).admits("cy", &passwords[2]).await, "alone, it goes on");
+    b.kill();
+    b.start_again(&[]);
+    assert!(b.admits("cy", &passwords[2]).await, "alone, it goes on");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_starts_without_its_configured_token_still_follows_revocations() {
-    let [a, b] = team(199).await;
+    let [a, mut b] = team(199).await;
     let password = a.add_user("alice");
     assert!(b.admits("alice", &password).await);
     b.remembers(1).await;
-    let (port, directory) = (b.port, b.process.kill());
+    b.kill();
     a.ok("user set alice --disabled true");
-    let mut environment = environment(199, port, None, &[]);
-    environment.retain(|(name, _)| name != "DOCKLESS_SWARM_TOKEN");
-    let b = Member {
-        process: Process::start_in(directory, &Options { environment, ..Options::default() }),
-        port,
-    };
+    b.options.environment.clear();
+    b.start();
     assert!(!b.admits("alice", &password).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[expect(clippy::disallowed_methods, reason = "a file of a real process")]
 async fn a_member_that_has_been_alone_for_a_month_refuses_logins_until_the_others_are_forgotten() {
-    let [a, b] = team(173).await;
+    let [mut a, b] = team(173).await;
     let (password, lost) = (a.add_user("alice"), b.id());
     a.remembers(1).await;
-    let (file, directory) = (a.process.data().join("swarm/members"), a.process.kill());
+    let file = a.data().join("swarm/members");
+    a.kill();
     drop(b);
     let mut remembered: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
     remembered["seen_ms"] = json!(RealClock::new().unix_ms() - 31 * 24 * 3_600_000);
     std::fs::write(file, remembered.to_string()).unwrap();
-    let a = again(directory, a.port, 173, &[]);
-    assert_eq!(a.status_of(("alice", &password), "/v2/").await, 503);
+    a.start_again(&[]);
+    assert_eq!(status_of(&a, ("alice", &password), "/v2/").await, 503);
     assert!(a.run(&["swarm", "status"]).expect(0).stdout.contains("for 30 days"));
     a.ok(&format!("swarm forget {lost}"));
-    a.wait_for("it goes on", |status| status["accounts_problem"].is_null()).await;
+    a.wait_for("it goes on", |status| status.accounts_problem.is_none()).await;
     assert!(a.admits("alice", &password).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_later_of_two_accounts_with_one_name_is_disabled_and_keeps_its_repositories_from_the_other() {
-    let [a, b] = team(174).await;
+    let [mut a, mut b] = team(174).await;
     a.remembers(1).await;
     let (ours, theirs) = (ImageBuilder::new(1).build(), ImageBuilder::new(2).build());
-    let of_b = b.process.kill();
+    b.kill();
     let password = a.add_user("alice");
     a.ok("org add acme --owner alice");
     a.ok("public add acme/**");
     a.client().with_login("alice", &password).push_image("acme/ours", Some("1"), &ours).await;
-    let of_a = a.process.kill();
-    let b = again(of_b, b.port, 174, &[]);
+    a.kill();
+    b.start_again(&[]);
     let other = b.add_user("acme");
     let token = b.ok("token add ci --for acme")["token"].as_str().unwrap().to_owned();
     b.client().with_login("acme", &other).push_image("acme/theirs", Some("1"), &theirs).await;
 
-    let a = again(of_a, a.port, 174, &[ACCOUNTS]);
+    a.start_again(&[ACCOUNTS]);
     for member in [&a, &b] {
         member
-            .wait_for("the conflict is reported", |status| status["name_conflicts"][0]["kind"] == "user")
+            .wait_for("the conflict is reported", |status| {
+                status.name_conflicts.first().is_some_and(|one| one.kind == "user")
+            })
             .await;
-        assert!(member.process.stderr_line("the user acme is disabled").contains("WARN"));
+        assert!(member.process().stderr_line("the user acme is disabled").contains("WARN"));
         assert!(!member.admits("acme", &other).await && !member.admits("acme", &token).await);
         pull(&member.client(), "acme/ours", "1", &ours).await;
         member.client().get("/v2/acme/theirs/manifests/1").send().await.expect(401);
-        assert_eq!(member.status_of(("alice", &password), "/v2/acme/theirs/manifests/1").await, 403);
+        assert_eq!(status_of(member, ("alice", &password), "/v2/acme/theirs/manifests/1").await, 403);
     }
     assert!(b.run(&["swarm", "status"]).expect(0).stdout.contains("its repositories: acme/theirs"));
     a.run(&["swarm", "resolve", "alice"]).expect(1).assert_stderr("no account has lost");
     a.ok("swarm resolve acme");
-    assert_eq!(b.status()["name_conflicts"], json!([]));
+    assert!(b.swarm().name_conflicts.is_empty());
     pull(&b.client().with_login("alice", &password), "acme/theirs", "1", &theirs).await;
     assert!(!b.admits("acme", &token).await);
 }
@@ -230,11 +190,11 @@ async fn a_node_with_its_own_accounts_keeps_them_separate_until_it_is_merged() {
 
     // A user of the same name neither reads nor replaces the private image, even with a public one.
     b.ok("public add alice/**");
-    assert_eq!(b.status_of(("alice", &of_b), "/v2/alice/app/manifests/1").await, 404);
+    assert_eq!(status_of(&b, ("alice", &of_b), "/v2/alice/app/manifests/1").await, 404);
     b.client().with_login("alice", &of_b).push_image("alice/app", Some("1"), &theirs).await;
     pull(&a.client().with_login("alice", &of_a), "alice/app", "1", &ours).await;
     b.client().with_login("alice", &of_b).push_image("alice/app", Some("2"), &theirs).await;
-    assert_eq!(a.status_of(("alice", &of_a), "/v2/alice/app/manifests/2").await, 404);
+    assert_eq!(status_of(&a, ("alice", &of_a), "/v2/alice/app/manifests/2").await, 404);
     assert!(!a.admits("bob", &bob).await && !a.stores(&theirs) && !b.stores(&ours));
     assert!(a.run(&["swarm", "status"]).expect(0).stdout.contains("these members have separate accounts"));
     assert!(b.run(&["swarm", "status"]).expect(0).stdout.contains("this node has separate accounts"));
@@ -246,10 +206,13 @@ async fn a_node_with_its_own_accounts_keeps_them_separate_until_it_is_merged() {
         shown.contains("conflict: the user alice is disabled") && shown.contains("adds the user bob"),
         "{shown}"
     );
-    assert!(b.admits("alice", &of_b).await && b.status()["shares_accounts"] == false);
+    assert!(b.admits("alice", &of_b).await && !b.swarm().shares_accounts);
 
     b.ok("swarm merge --yes");
-    a.wait_for("the accounts arrive", |status| status["name_conflicts"][0]["name"] == "alice").await;
+    a.wait_for("the accounts arrive", |status| {
+        status.name_conflicts.first().is_some_and(|one| one.name == "alice")
+    })
+    .await;
     for member in [&a, &b] {
         assert!(member.admits("alice", &of_a).await && !member.admits("alice", &of_b).await);
         pull(&member.client().with_login("bob", &bob), "bob/app", "1", &theirs).await;
@@ -278,7 +241,7 @@ async fn one_command_merges_all_members_that_trust_each_other() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_joins_by_command_needs_logins_at_once_and_after_it_leaves() {
-    let (a, b) = (new_single(&[ACCOUNTS]), new_single(&[]));
+    let (a, mut b) = (new_single(&[ACCOUNTS]), new_single(&[]));
     let (password, image) = (a.add_user("alice"), ImageBuilder::new(1).build());
     a.client().with_login("alice", &password).push_image("alice/app", Some("1"), &image).await;
     a.ok("swarm create");
@@ -286,7 +249,8 @@ async fn a_node_that_joins_by_command_needs_logins_at_once_and_after_it_leaves()
     b.client().get("/v2/alice/app/manifests/1").send().await.expect(401);
     pull(&b.client().with_login("alice", &password), "alice/app", "1", &image).await;
     b.ok("swarm leave");
-    let b = single(&binary(), b.process.kill(), b.port, &[]);
+    b.kill();
+    b.start();
     b.client().get("/v2/alice/app/manifests/1").send().await.expect(401);
 }
 
@@ -296,7 +260,7 @@ async fn a_manifest_of_an_upstream_gets_no_private_layer_from_a_member_in_a_zone
     let upstream = format!("hub.example=http://{}", registry.address());
     let holder = member(229, None, &[ACCOUNTS, ("DOCKLESS_SWARM_ZONE", "east")], &[]);
     let mirror =
-        member(229, Some(holder.port), &[("DOCKLESS_SWARM_ROLE", "cache")], &["--upstream", &upstream]);
+        member(229, Some(holder.port()), &[("DOCKLESS_SWARM_ROLE", "cache")], &["--upstream", &upstream]);
     for member in [&holder, &mirror] {
         member.client().get("/v2/").send().await.expect(401);
         member.knows(1).await;
@@ -324,17 +288,17 @@ async fn a_manifest_of_an_upstream_gets_no_private_layer_from_a_member_in_a_zone
 async fn only_a_rotation_that_shuts_a_member_out_ends_sessions() {
     let [a, b, stolen] = team(175).await;
     let password = a.add_user("alice");
-    let bearer = b.bearer("alice", &password).await;
+    let bearer = bearer_of(&b, "alice", &password).await;
     a.ok("swarm rotate");
     for member in [&a, &b, &stolen] {
         member.wait_for("the new secret arrives", |_| member.secret() == a.secret()).await;
         member.knows(2).await;
-        assert!(member.accepts(&bearer).await);
+        assert!(accepts(member, &bearer).await);
     }
     a.ok(&format!("swarm rotate --without {}", stolen.id()));
-    let forged = stolen.bearer("alice", &password).await;
-    crate::cluster::until("the key is replaced", async || !b.accepts(&forged).await).await;
-    assert!(!a.accepts(&forged).await && a.accepts(&b.bearer("alice", &password).await).await);
+    let forged = bearer_of(&stolen, "alice", &password).await;
+    until("the key is replaced", async || !accepts(&b, &forged).await).await;
+    assert!(!accepts(&a, &forged).await && accepts(&a, &bearer_of(&b, "alice", &password).await).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -343,30 +307,32 @@ async fn a_member_with_separate_accounts_that_shuts_another_out_ends_sessions_to
     separate.add_user("bob");
     separate.join(&a);
     separate.knows(2).await;
-    let forged = stolen.bearer("alice", &a.add_user("alice")).await;
-    assert!(a.accepts(&forged).await);
+    let forged = bearer_of(&stolen, "alice", &a.add_user("alice")).await;
+    assert!(accepts(&a, &forged).await);
     separate.ok(&format!("swarm rotate --without {}", stolen.id()));
     let status = async || a.client().get("/v2/").header("authorization", &forged).send().await.status;
-    crate::cluster::until("the key is replaced", async || status().await == 401).await;
+    until("the key is replaced", async || status().await == 401).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: starts five nodes"]
 async fn a_new_token_in_the_configuration_merges_only_with_the_same_swarm() {
-    let [a, b] = team(176).await;
-    let (password, port) = (a.add_user("alice"), b.port);
-    let (backup, directory) = (convergence::copy_of(&b), b.process.kill());
+    let [a, mut b] = team(176).await;
+    let (password, backup) = (a.add_user("alice"), convergence::copy_of(&b));
+    b.kill();
     a.ok("swarm rotate");
     a.ok("user set alice --disabled true");
-    let token = format!("{}@127.0.0.1:{}", a.secret(), a.port);
-    let b = again(directory, port, 176, &[("DOCKLESS_SWARM_TOKEN", &token)]);
-    assert!(!b.admits("alice", &password).await && b.status()["shares_accounts"] == true);
-    drop((a, b));
+    let token = format!("{}@127.0.0.1:{}", a.secret(), a.port());
+    b.start_again(&[("DOCKLESS_SWARM_TOKEN", &token)]);
+    assert!(!b.admits("alice", &password).await && b.swarm().shares_accounts);
+    drop(a);
+    b.kill();
 
     let [other] = team(177).await;
-    let token = format!("{}@127.0.0.1:{}", other.secret(), other.port);
-    let b = again(backup, port, 176, &[("DOCKLESS_SWARM_TOKEN", &token)]);
-    assert!(b.process.stderr_line("that of another swarm").contains("swarm merge"));
+    let token = format!("{}@127.0.0.1:{}", other.secret(), other.port());
+    b.directory = backup;
+    b.start_again(&[("DOCKLESS_SWARM_TOKEN", &token)]);
+    assert!(b.process().stderr_line("that of another swarm").contains("swarm merge"));
     assert!(b.admits("alice", &password).await && !other.admits("alice", &password).await);
 }
 
@@ -381,14 +347,9 @@ async fn a_change_of_accounts_is_acknowledged_like_a_push() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: needs the binary of c11e55f"]
-async fn a_member_of_an_earlier_release_keeps_its_accounts_until_it_is_upgraded_and_merged() {
+async fn a_member_of_c11e55f_keeps_its_accounts_until_it_is_upgraded_and_merged() {
     let [a] = team(179).await;
-    let start_old = |directory, port| {
-        let environment = environment(179, port, Some(a.port), &[ACCOUNTS]);
-        let options = Options { environment, ..Options::default() };
-        Member { process: Process::start_binary(&old_binary(), directory, &options), port }
-    };
-    let old = start_old(Arc::new(tempfile::tempdir().unwrap()), free_port());
+    let mut old = Machine { binary: old_binary(), ..machine(179, Some(a.port()), &[ACCOUNTS]) }.started();
     let (alice, bob) = (a.add_user("alice"), old.add_user("bob"));
     a.knows(1).await;
     let (public, private) = (ImageBuilder::new(1).build(), ImageBuilder::new(2).build());
@@ -400,18 +361,21 @@ async fn a_member_of_an_earlier_release_keeps_its_accounts_until_it_is_upgraded_
     assert!(!old.stores(&private) && !old.admits("alice", &alice).await && !a.admits("bob", &bob).await);
     assert!(a.ok("swarm merge --dry-run")["left_out"][0].as_str().unwrap().contains("earlier release"));
 
-    let upgraded = again(old.process.stop().1, old.port, 179, &[ACCOUNTS]);
-    assert_eq!(upgraded.status()["shares_accounts"], false);
+    old.stop();
+    let mut upgraded = Machine { binary: binary(), ..old };
+    upgraded.start_again(&[ACCOUNTS]);
+    assert!(!upgraded.swarm().shares_accounts);
     upgraded.knows(1).await;
     upgraded.ok("swarm merge --yes");
-    crate::cluster::until("the accounts arrive", async || a.admits("bob", &bob).await).await;
+    until("the accounts arrive", async || a.admits("bob", &bob).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: ten thousand accounts"]
 async fn ten_thousand_accounts_add_only_a_checksum_to_idle_traffic() {
-    let a = new_single(&[ACCOUNTS]);
-    let (port, ledger, directory) = (a.port, a.process.data().join("ledger"), a.process.stop().1);
+    let mut a = new_single(&[ACCOUNTS]);
+    a.stop();
+    let ledger = a.data().join("ledger");
     let ledger =
         LocalLedger::open(Runtime::real(), ledger, dockless_meta::Settings::default()).await.unwrap();
     for thousand in 0..10 {
@@ -425,25 +389,26 @@ async fn ten_thousand_accounts_add_only_a_checksum_to_idle_traffic() {
     }
     ledger.stop().await.unwrap();
     drop(ledger);
-    let (a, b) = (single(&binary(), directory, port, &[ACCOUNTS]), new_single(&[]));
+    a.start();
+    let b = new_single(&[]);
     a.ok("swarm create");
     b.join(&a);
-    b.wait_for("it has caught up", |status| status["catching_up"] == false).await;
+    b.wait_for("it has caught up", |status| !status.catching_up).await;
     let password = b.add_user("alice");
     assert!(a.admits("alice", &password).await);
     a.ok("user set u9-999 --disabled true");
 
     let counts = async || {
         let sent = async |kind| {
-            a.counter("dockless_swarm_requests", kind).await
-                + b.counter("dockless_swarm_requests", kind).await
+            labelled(&a, "dockless_swarm_requests", kind).await
+                + labelled(&b, "dockless_swarm_requests", kind).await
         };
-        let received = async |at: &Member| at.counter("dockless_http_received_bytes", "").await;
+        let received = async |at: &Machine| labelled(at, "dockless_http_received_bytes", "").await;
         [sent("accounts").await, sent("heartbeat").await, received(&a).await + received(&b).await]
     };
-    RealClock::new().sleep(Duration::from_secs(10)).await;
+    let_pass(Duration::from_secs(10)).await;
     let before = counts().await;
-    RealClock::new().sleep(Duration::from_secs(15)).await;
+    let_pass(Duration::from_secs(15)).await;
     let after = counts().await;
     let [repairs, heartbeats, bytes] = [0, 1, 2].map(|at| after[at] - before[at]);
     // A heartbeat takes 60 bytes without the checksum, and some 600 with its response and all headers.

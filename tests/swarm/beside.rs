@@ -7,12 +7,11 @@ use std::sync::{Arc, Mutex};
 use dockless_oci::Algorithm;
 use dockless_runtime::Runtime;
 use dockless_testkit::image::index;
-use dockless_testkit::{Content, Image, ImageBuilder};
+use dockless_testkit::machine::swarm::member;
+use dockless_testkit::{Content, Image, ImageBuilder, Machine, pull};
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
-
-use super::{Member, member, pull};
 
 /// The content of the repository `team/app`, by the rest of its path. Without any, each request gets the 404 of a
 /// gateway whose registry is down.
@@ -55,7 +54,7 @@ fn add(files: &Files, reference: &str, image: &Image) {
 }
 
 /// The digests of the referrers of an image, or the status of the error.
-async fn referrers(member: &Member, image: &Image) -> Result<Vec<String>, u16> {
+async fn referrers(member: &Machine, image: &Image) -> Result<Vec<String>, u16> {
     let path = format!("/v2/team/app/referrers/{}", image.manifest.digest);
     let response = member.client().get(&path).send().await;
     if response.status != 200 {
@@ -93,7 +92,7 @@ async fn signatures_under_the_fallback_tag_are_referrers_on_all_members() {
     assert_eq!(referrers(&first, &image).await, Ok(Vec::new()));
     files.lock().unwrap().insert(tag, list);
 
-    let second = member(141, Some(first.port), &[one_replica], &[]);
+    let second = member(141, Some(first.port()), &[one_replica], &[]);
     second.knows(1).await;
     pull(&second.client(), "team/app", "1", &image).await;
     pull(&second.client(), "team/app", "2", &unsigned).await;

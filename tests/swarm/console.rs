@@ -3,10 +3,10 @@
 use dockless_oci::Algorithm;
 use dockless_runtime::Runtime;
 use dockless_testkit::ImageBuilder;
+use dockless_testkit::machine::swarm::{member, swarm_of};
+use dockless_testkit::wait::until;
 use rustix::process::Signal;
 
-use super::{member, swarm_of};
-use crate::cluster::until;
 use crate::overview::page;
 
 /// The walk-through "Watch a rollout" of `docs/guides/console.md`.
@@ -21,7 +21,7 @@ async fn members_show_who_has_how_much_of_a_rollout() {
         member(57, knows, &settings, &[])
     };
     let source = start(None, "storage");
-    let [target, viewer] = [(); 2].map(|()| start(Some(source.port), "cache"));
+    let [target, viewer] = [(); 2].map(|()| start(Some(source.port()), "cache"));
     source.knows(2).await;
     let image = ImageBuilder::new(1).layers(1, 64 << 20).build();
     source.client().push_image("you/app", Some("v1"), &image).await;
@@ -79,7 +79,7 @@ async fn a_download_from_one_busy_sender_is_shown_on_all_members() {
         until("the download is not shown", async || is_whole(&page(&member.client(), "/nodes").await)).await;
     }
     // Like an answer that waits behind the layer.
-    sender.process.signal(Signal::STOP);
+    sender.process().signal(Signal::STOP);
     let shown = page(&third.client(), "/nodes").await;
     assert!(is_whole(&shown), "{shown}");
 }

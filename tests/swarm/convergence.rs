@@ -6,7 +6,7 @@ use serde_json::json;
 use super::*;
 
 /// A directory with the data and the key that a member has now.
-pub(super) fn copy_of(member: &Member) -> Arc<TempDir> {
+pub(super) fn copy_of(member: &Machine) -> Arc<TempDir> {
     let directory = tempfile::tempdir().unwrap();
     let backup = directory.path().join("backup");
     member.run(&["backup", backup.to_str().unwrap()]).expect(0);
@@ -30,15 +30,16 @@ async fn an_image_deleted_by_digest_can_be_pushed_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_member_learns_its_own_later_changes() {
     let settings = [("DOCKLESS_SWARM_COPIES", "2"), ("DOCKLESS_SWARM_ACKNOWLEDGE", "2")];
-    let [a, b] = swarm_of(71, &settings).await;
+    let [mut a, b] = swarm_of(71, &settings).await;
     let [old, bad, new] = [1, 2, 3].map(|seed| ImageBuilder::new(seed).build());
     a.client().push_image("app", Some("prod"), &old).await;
     a.client().push_image("app", Some("bad"), &bad).await;
     let backup = copy_of(&a);
     a.client().delete(&format!("/v2/app/manifests/{}", bad.manifest.digest)).send().await.expect(202);
     a.client().push_image("app", Some("prod"), &new).await;
-    drop(a.process);
-    let a = again(backup, a.port, 71, &settings);
+    a.kill();
+    a.directory = backup;
+    a.start_again(&settings);
     a.wait_for("it is a replica again", |_| a.stores(&new)).await;
     for node in [&a, &b] {
         pull(&node.client(), "app", "prod", &new).await;
@@ -52,16 +53,15 @@ async fn a_clone_gets_a_new_key_and_keeps_its_pushes() {
     let alone = member(73, None, &[], &[]);
     for (secret, original, known) in [(72, &original, &witness), (73, &alone, &alone)] {
         let id = original.id();
-        let bootstrap = format!("127.0.0.1:{}", known.port);
+        let bootstrap = format!("127.0.0.1:{}", known.port());
         let settings = [("DOCKLESS_SWARM_BOOTSTRAP", bootstrap.as_str()), ("DOCKLESS_SWARM_COPIES", "1")];
-        let clone = again(copy_of(original), free_port(), secret, &settings);
+        let clone = Machine { directory: copy_of(original), ..machine(secret, None, &settings) }.started();
         let image = ImageBuilder::new(1).build();
         clone.client().push_image("app", Some("v1"), &image).await;
         original
             .wait_for("the two are different members", |status| {
-                let other = clone.status();
-                let mut members = status["members"].as_array().into_iter().flatten();
-                members.any(|member| member["id"] == other["id"] && member["connected"] == true)
+                let other = clone.membership().map(|other| other.id);
+                status.members.iter().any(|member| Some(&member.id) == other.as_ref() && member.connected)
             })
             .await;
         assert!((original.id() == id) != (clone.id() == id));
@@ -84,7 +84,7 @@ async fn a_push_from_a_slow_clock_replaces_the_earlier_one() {
     let answers = move |_: &str, path: &str| {
         Some(if path.starts_with("/peer/v1/changes") { Reply::of(answer.clone()) } else { Reply::missing() })
     };
-    let _an_hour_ahead = MaliciousMember::start(74, slow.port, Arc::new(answers)).await;
+    let _an_hour_ahead = MaliciousMember::start(74, slow.port(), Arc::new(answers)).await;
     slow.knows(1).await;
     pull(&slow.client(), "app", "v1", &earlier).await;
     slow.client().push_image("app", Some("v1"), &later).await;
@@ -95,18 +95,21 @@ async fn a_push_from_a_slow_clock_replaces_the_earlier_one() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replaced_secret_never_returns() {
-    let [a, away] = swarm_of(75, &[]).await;
+    let [mut a, mut away] = swarm_of(75, &[]).await;
     away.remembers(1).await;
-    let directory = away.process.kill();
+    away.kill();
     for _ in 0..2 {
         a.run(&["swarm", "rotate"]).expect(0);
     }
     let secret = a.secret();
-    let a = again(a.process.kill(), a.port, 75, &[]);
+    a.kill();
+    a.start_again(&[]);
     assert_eq!(a.secret(), secret);
-    let away = again(directory, away.port, 75, &[]);
+    away.start_again(&[]);
     away.knows(1).await;
     assert_eq!(away.secret(), secret);
     a.run(&["swarm", "leave"]).expect(0);
-    assert_eq!(again(a.process.kill(), a.port, 75, &[]).status()["joined"], false);
+    a.kill();
+    a.start_again(&[]);
+    assert!(a.membership().is_none());
 }

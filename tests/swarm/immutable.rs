@@ -3,11 +3,10 @@
 use serde_json::json;
 
 use super::*;
-use crate::cluster::until;
 
 const RULE: (&str, &str) = ("DOCKLESS_TAGS_IMMUTABLE", "[{ repositories = '**', tags = 'v*' }]");
 
-async fn until_served(members: &[&Member], image: &Image) {
+async fn until_served(members: &[&Machine], image: &Image) {
     for member in members {
         until("the tag has another image", async || {
             member.client().get("/v2/app/manifests/v1").send().await.body == image.manifest.bytes
@@ -21,7 +20,7 @@ async fn until_served(members: &[&Member], image: &Image) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_without_the_rule_neither_moves_nor_deletes_an_immutable_tag() {
     let [a, b] = swarm_of(141, &[RULE]).await;
-    let careless = member(141, Some(a.port), &[], &[]);
+    let careless = member(141, Some(a.port()), &[], &[]);
     careless.knows(2).await;
     let [release, mistake] = [1, 2].map(|seed| ImageBuilder::new(seed).build());
     a.client().push_image("app", Some("v1"), &release).await;
@@ -36,49 +35,50 @@ async fn a_member_without_the_rule_neither_moves_nor_deletes_an_immutable_tag() 
         }
         until_served(&[&careless], &release).await;
     }
-    assert_eq!(a.status()["tag_conflicts"][0]["rejected"], json!([mistake.manifest.digest]));
+    assert_eq!(a.swarm().tag_conflicts[0].rejected, [mistake.manifest.digest]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_earlier_of_two_pushes_keeps_an_immutable_tag_after_a_partition() {
-    let [a, b] = swarm_of(142, &[RULE]).await;
+    let [mut a, mut b] = swarm_of(142, &[RULE]).await;
     a.remembers(1).await;
     b.remembers(1).await;
     let [earlier, later] = [1, 2].map(|seed| ImageBuilder::new(seed).build());
-    let directory_b = b.process.kill();
+    b.kill();
     a.client().push_image("app", Some("v1"), &earlier).await;
-    let directory_a = a.process.kill();
-    let b = again(directory_b, b.port, 142, &[RULE]);
+    a.kill();
+    b.start_again(&[RULE]);
     b.client().push_image("app", Some("v1"), &later).await;
-    let directory_b = b.process.kill();
-    let a = again(directory_a, a.port, 142, &[RULE]);
+    b.kill();
+    a.start_again(&[RULE]);
     // This does not make it the later push.
     a.client().push_image("app", Some("v1"), &earlier).await;
-    let b = again(directory_b, b.port, 142, &[RULE]);
+    b.start_again(&[RULE]);
     until_served(&[&a, &b], &earlier).await;
     let (kept, rejected) = (&earlier.manifest.digest, &later.manifest.digest);
     for member in [&a, &b] {
         pull(&member.client(), "app", rejected.as_str(), &later).await;
         let conflict = json!([{ "repository": "app", "tag": "v1", "kept": kept, "rejected": [rejected] }]);
-        member.wait_for("the conflict is reported", |status| status["tag_conflicts"] == conflict).await;
-        assert!(member.process.stderr_line("two images were pushed").contains(rejected.as_str()));
+        member.wait_for("the conflict is reported", |status| json!(status.tag_conflicts) == conflict).await;
+        assert!(member.process().stderr_line("two images were pushed").contains(rejected.as_str()));
     }
     assert!(a.run(&["swarm", "status"]).expect(0).stdout.contains(&format!("app@{rejected}")));
     a.client().delete(&format!("/v2/app/manifests/{rejected}")).send().await.expect(202);
-    assert_eq!(b.status()["tag_conflicts"], json!([]));
+    assert!(b.swarm().tag_conflicts.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_rule_does_not_bring_back_an_image_that_was_replaced_before() {
-    let [a, away] = swarm_of(143, &[]).await;
+    let [mut a, mut away] = swarm_of(143, &[]).await;
     let [old, new] = [1, 2].map(|seed| ImageBuilder::new(seed).build());
     a.client().push_image("app", Some("v1"), &old).await;
     pull(&away.client(), "app", "v1", &old).await;
     away.remembers(1).await;
-    let directory = away.process.kill();
+    away.kill();
     a.client().push_image("app", Some("v1"), &new).await;
-    let a = again(a.process.kill(), a.port, 143, &[RULE]);
-    let away = again(directory, away.port, 143, &[RULE]);
+    a.kill();
+    a.start_again(&[RULE]);
+    away.start_again(&[RULE]);
     until_served(&[&away, &a], &new).await;
-    assert_eq!(a.status()["tag_conflicts"], json!([]));
+    assert!(a.swarm().tag_conflicts.is_empty());
 }

@@ -4,7 +4,6 @@ use dockless_testkit::Response;
 
 use super::absence::with_objects;
 use super::*;
-use crate::cluster::until;
 use crate::overview::page;
 
 fn signature(seed: u64, image: &Image) -> Image {
@@ -12,7 +11,7 @@ fn signature(seed: u64, image: &Image) -> Image {
 }
 
 /// Pushes a signed image as `app:v1`. Returns the paths of the lists with it, each with the text of its entry.
-async fn push_signed(member: &Member) -> [(String, String); 5] {
+async fn push_signed(member: &Machine) -> [(String, String); 5] {
     let image = ImageBuilder::new(1).build();
     let signature = signature(2, &image);
     member.client().push_image("app", Some("v1"), &image).await;
@@ -44,22 +43,17 @@ fn text(answer: &Response) -> String {
     String::from_utf8_lossy(&answer.body).into_owned()
 }
 
-/// Until then, an earlier answer that was complete may be reused.
-async fn outlast_reuse() {
-    RealClock::new().sleep(Duration::from_millis(1_100)).await;
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lists_are_refused_until_the_only_holder_of_entries_is_forgotten() {
     let (a, objects) = with_objects(144, None);
-    let [b, c] = [(); 2].map(|()| member(144, Some(a.port), &[("DOCKLESS_SWARM_COPIES", "1")], &[]));
+    let [b, c] = [(); 2].map(|()| member(144, Some(a.port()), &[("DOCKLESS_SWARM_COPIES", "1")], &[]));
     for member in [&a, &b, &c] {
         member.knows(2).await;
     }
     let (lists, client, id) = (push_signed(&a).await, a.client(), b.id());
     objects.put("/bucket").send().await.expect(200);
     b.client().push_image("app", Some("v2"), &signature(3, &ImageBuilder::new(1).build())).await;
-    b.process.signal(Signal::STOP);
+    b.process().signal(Signal::STOP);
     for (path, _) in &lists {
         expect_refusal(&client, path, "dockless swarm forget").await;
     }
@@ -67,7 +61,7 @@ async fn lists_are_refused_until_the_only_holder_of_entries_is_forgotten() {
     a.knows(1).await;
     c.knows(1).await;
     // This member has never met the lost one.
-    let late = member(144, Some(a.port), &[("DOCKLESS_SWARM_COPIES", "1")], &[]);
+    let late = member(144, Some(a.port()), &[("DOCKLESS_SWARM_COPIES", "1")], &[]);
     late.knows(2).await;
     for (path, _) in &lists {
         expect_refusal(&client, path, "dockless swarm forget").await;
@@ -88,7 +82,7 @@ async fn lists_are_refused_until_the_only_holder_of_entries_is_forgotten() {
     }
 
     a.run(&["swarm", "forget", &id]).expect(0);
-    c.wait_for("the other member forgets it too", |status| !status.to_string().contains(&id)).await;
+    c.wait_for("the other member forgets it too", |status| !format!("{status:?}").contains(&id)).await;
     for list in &lists {
         until("the list is refused", async || client.get(&list.0).send().await.status == 200).await;
         assert_eq!(expect_entry(&client, list).await, None, "{list:?}");
@@ -101,15 +95,15 @@ async fn lists_stay_complete_while_one_holder_is_silent_or_away() {
     let [writer, silent, c, d] = swarm_of(146, &[]).await;
     let lists = push_signed(&writer).await;
     writer.has_enough_copies().await;
-    let expect_all = async |members: &[&Member]| {
+    let expect_all = async |members: &[&Machine]| {
         outlast_reuse().await;
         for (member, list) in members.iter().flat_map(|member| lists.iter().map(move |list| (member, list))) {
             assert_eq!(expect_entry(&member.client(), list).await, None, "{list:?}");
         }
     };
-    silent.process.signal(Signal::STOP);
+    silent.process().signal(Signal::STOP);
     expect_all(&[&c]).await;
-    silent.process.signal(Signal::CONT);
+    silent.process().signal(Signal::CONT);
     drop(writer);
     for member in [&silent, &c, &d] {
         member.knows(2).await;
@@ -119,8 +113,8 @@ async fn lists_stay_complete_while_one_holder_is_silent_or_away() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cut_off_a_holder_lists_its_replica_and_a_cache_refuses() {
-    let [holder, other] = swarm_of(147, &[]).await;
-    let cache = member(147, Some(other.port), &[("DOCKLESS_SWARM_ROLE", "cache")], &[]);
+    let [mut holder, other] = swarm_of(147, &[]).await;
+    let cache = member(147, Some(other.port()), &[("DOCKLESS_SWARM_ROLE", "cache")], &[]);
     cache.knows(2).await;
     let lists = push_signed(&other).await;
     let image = ImageBuilder::new(1).build();
@@ -130,7 +124,7 @@ async fn cut_off_a_holder_lists_its_replica_and_a_cache_refuses() {
     .await;
     pull(&cache.client(), "app", "v1", &image).await;
     expect_entry(&holder.client(), &lists[2]).await;
-    let (port, directory) = (holder.port, holder.process.kill());
+    holder.kill();
     drop(other);
     cache.knows(0).await;
     outlast_reuse().await;
@@ -138,7 +132,7 @@ async fn cut_off_a_holder_lists_its_replica_and_a_cache_refuses() {
         expect_refusal(&cache.client(), path, "dockless swarm status").await;
     }
     drop(cache);
-    let holder = again(directory, port, 147, &[]);
+    holder.start_again(&[]);
     for list in &lists {
         until("the list is refused", async || holder.client().get(&list.0).send().await.status == 200).await;
         assert_eq!(expect_entry(&holder.client(), list).await.unwrap(), "110", "{list:?}");
@@ -148,11 +142,11 @@ async fn cut_off_a_holder_lists_its_replica_and_a_cache_refuses() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_storage_member_has_complete_lists() {
     let storage = member(148, None, &[], &[]);
-    let cache = member(148, Some(storage.port), &[("DOCKLESS_SWARM_ROLE", "cache")], &[]);
+    let cache = member(148, Some(storage.port()), &[("DOCKLESS_SWARM_ROLE", "cache")], &[]);
     let lists = push_signed(&storage).await;
-    cache.wait_for("it has joined", |status| status["established"] == true).await;
+    cache.wait_for("it has joined", |status| status.established).await;
     // With its next heartbeat, the cache says that it need not be asked.
-    RealClock::new().sleep(Duration::from_secs(12)).await;
+    scale::becomes_cheap(&storage, "/v2/other/tags/list", 404, 0).await;
     for list in &lists {
         assert_eq!(expect_entry(&storage.client(), list).await, None, "{list:?}");
     }
@@ -199,7 +193,7 @@ async fn a_tag_list_of_several_pages_is_complete_or_refused() {
         client.push_manifest("app", &reference, &image.manifest).await;
     }
     let b =
-        member(187, Some(a.port), &[("DOCKLESS_SWARM_COPIES", "1"), ("DOCKLESS_SWARM_ROLE", "cache")], &[]);
+        member(187, Some(a.port()), &[("DOCKLESS_SWARM_COPIES", "1"), ("DOCKLESS_SWARM_ROLE", "cache")], &[]);
     b.knows(1).await;
     until("the tags are not listed", async || {
         let answer = b.client().get("/v2/app/tags/list").send().await;
@@ -214,12 +208,12 @@ async fn a_tag_list_of_several_pages_is_complete_or_refused() {
 async fn a_cache_refuses_a_tag_list_while_the_only_holder_is_silent() {
     let a = member(188, None, &[("DOCKLESS_SWARM_COPIES", "1")], &[]);
     let b =
-        member(188, Some(a.port), &[("DOCKLESS_SWARM_COPIES", "1"), ("DOCKLESS_SWARM_ROLE", "cache")], &[]);
+        member(188, Some(a.port()), &[("DOCKLESS_SWARM_COPIES", "1"), ("DOCKLESS_SWARM_ROLE", "cache")], &[]);
     b.knows(1).await;
     let image = ImageBuilder::new(1).build();
     a.client().push_image("app", Some("v1"), &image).await;
     a.client().push_manifest("app", "v2", &image.manifest).await;
     pull(&b.client(), "app", "v1", &image).await;
-    a.process.signal(Signal::STOP);
+    a.process().signal(Signal::STOP);
     b.client().get("/v2/app/tags/list").send().await.expect(503);
 }

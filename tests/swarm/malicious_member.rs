@@ -10,6 +10,7 @@ use dockless_pieces::{BLOCK_BYTES_MAX, HEADER_BYTES, Message, PieceSet, Status, 
 use dockless_runtime::Runtime;
 use dockless_store::{piece_bytes, piece_length};
 use dockless_testkit::process::free_port;
+use dockless_testkit::wait::let_pass;
 use dockless_transport::{Discovery, IncomingStream, LookupCounters, NodeKey, Secret, Settings};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -149,7 +150,7 @@ async fn answer(
             return std::future::pending().await;
         };
         let Reply { status, headers, length, body, delay } = reply;
-        Runtime::real().clock.sleep(delay).await;
+        let_pass(delay).await;
         let head = format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\n{headers}\r\n");
         connection.stream.write_all(head.as_bytes()).await?;
         if method != "HEAD" {

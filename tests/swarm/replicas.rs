@@ -11,6 +11,10 @@ const TWO_COPIES: (&str, &str) = ("DOCKLESS_SWARM_COPIES", "2");
 const ACKNOWLEDGE: (&str, &str) = ("DOCKLESS_SWARM_ACKNOWLEDGE", "2");
 const FULL: (&str, &str) = ("DOCKLESS_STORAGE_RESERVE", "900TiB");
 
+fn names_problem(status: &Membership, part: &str) -> bool {
+    status.repositories.iter().filter_map(|one| one.problem.as_ref()).any(|problem| problem.contains(part))
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaving_hands_over_untagged_images_platforms_and_signatures() {
     let a = member(
@@ -30,8 +34,8 @@ async fn leaving_hands_over_untagged_images_platforms_and_signatures() {
     }
     a.client().push_manifest("app", "v1", &top).await;
     // Untagged images outlive the grace period.
-    RealClock::new().sleep(Duration::from_secs(3)).await;
-    let b = member(50, Some(a.port), &[ONE_COPY], &[]);
+    let_pass(Duration::from_secs(3)).await;
+    let b = member(50, Some(a.port()), &[ONE_COPY], &[]);
     a.knows(1).await;
     a.run(&["swarm", "leave"]).expect(0);
     drop(a);
@@ -40,27 +44,27 @@ async fn leaving_hands_over_untagged_images_platforms_and_signatures() {
     }
     pull(&b.client(), "app", &signature_tag, &cosign).await;
     assert_eq!(b.client().get("/v2/app/manifests/v1").send().await.expect(200).body, top.bytes);
-    b.wait_for("the member that left is not listed", |status| status["members"] == json!([])).await;
+    b.wait_for("the member that left is not listed", |status| status.members.is_empty()).await;
     b.client().get("/v2/app/manifests/v2").send().await.expect(404);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_or_disconnected_member_is_no_replica() {
     let a = member(51, None, &[TWO_COPIES], &[]);
-    let full = member(51, Some(a.port), &[TWO_COPIES, FULL], &[]);
+    let full = member(51, Some(a.port()), &[TWO_COPIES, FULL], &[]);
     a.knows(1).await;
     let images = [1, 2, 3, 4, 5, 6].map(|seed| (format!("app{seed}"), ImageBuilder::new(seed).build()));
     for (repository, image) in &images {
         a.client().push_image(repository, Some("v1"), image).await;
     }
     a.run(&["swarm", "leave"]).expect(1).assert_stderr("is full");
-    assert_eq!(a.status()["too_few_copies"], images.len());
-    let b = member(51, Some(a.port), &[TWO_COPIES], &[]);
+    assert_eq!(a.swarm().too_few_copies, images.len());
+    let b = member(51, Some(a.port()), &[TWO_COPIES], &[]);
     a.has_enough_copies().await;
     assert!(images.iter().all(|(_, image)| b.stores(image)));
     drop((b, full));
     a.knows(0).await;
-    assert_eq!(a.status()["copies_away"], images.len());
+    assert_eq!(a.swarm().copies_away, images.len());
     a.run(&["swarm", "leave"]).expect(1).assert_stderr("no confirmed replica");
     a.run(&["swarm", "leave", "--force"]).expect(0);
 }
@@ -68,14 +72,14 @@ async fn a_full_or_disconnected_member_is_no_replica() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[expect(clippy::disallowed_methods, reason = "removes a file of a real process")]
 async fn a_replica_that_lost_a_layer_gets_it_again() {
-    let [a, b] = swarm_of(52, &[TWO_COPIES, ACKNOWLEDGE]).await;
+    let [a, mut b] = swarm_of(52, &[TWO_COPIES, ACKNOWLEDGE]).await;
     let image = ImageBuilder::new(1).build();
     a.client().push_image("app", Some("v1"), &image).await;
-    let file = blob_path(&b.process.data().join("store"), &image.layers[0].digest);
-    let directory = b.process.kill();
+    let file = blob_path(&b.data().join("store"), &image.layers[0].digest);
+    b.kill();
     std::fs::remove_file(file).unwrap();
     a.knows(0).await;
-    let b = again(directory, b.port, 52, &[TWO_COPIES]);
+    b.start_again(&[TWO_COPIES]);
     a.knows(1).await;
     a.has_enough_copies().await;
     assert!(b.stores(&image));
@@ -83,27 +87,28 @@ async fn a_replica_that_lost_a_layer_gets_it_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_manifest_left_by_a_deleted_image_is_no_missing_replica() {
-    let [a, b] = swarm_of(156, &[ONE_COPY]).await;
+    let [a, mut b] = swarm_of(156, &[ONE_COPY]).await;
     let (platform, kept) = (ImageBuilder::new(1).build(), ImageBuilder::new(2).build());
     a.client().push_image("app", None, &platform).await;
     a.client().push_manifest("app", "v1", &index(Algorithm::Sha256, &[&platform.manifest], &json!({}))).await;
     a.client().push_image("app", Some("v2"), &kept).await;
     // Without the index, b cannot learn that this manifest was deleted.
     b.client().get(&format!("/v2/app/manifests/{}", platform.manifest.digest)).send().await.expect(200);
-    let directory = b.process.stop().1;
+    b.stop();
     a.client().delete("/v2/app/manifests/v1").send().await.expect(202);
     a.run(&["gc", "--now"]).expect(0);
     assert!(!a.stores(&platform));
 
     // While a member is away, the layers may be there.
-    let away = member(156, Some(a.port), &[ONE_COPY], &[]);
-    let b = again(directory, b.port, 156, &[ONE_COPY]);
+    let away = member(156, Some(a.port()), &[ONE_COPY], &[]);
+    b.start_again(&[ONE_COPY]);
     b.knows(2).await;
     b.remembers(2).await;
-    let (id, directory) = (away.id(), b.process.stop().1);
+    let id = away.id();
+    b.stop();
     drop(away);
-    let b = again(directory, b.port, 156, &[TWO_COPIES]);
-    b.wait_for("the layers are reported", |status| status.to_string().contains("layers of")).await;
+    b.start_again(&[TWO_COPIES]);
+    b.wait_for("the layers are reported", |status| names_problem(status, "layers of")).await;
     b.run(&["swarm", "forget", &id]).expect(0);
     b.has_enough_copies().await;
     pull(&b.client(), "app", "v2", &kept).await;
@@ -112,17 +117,18 @@ async fn a_manifest_left_by_a_deleted_image_is_no_missing_replica() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[expect(clippy::disallowed_methods, reason = "removes files of real processes")]
 async fn a_layer_that_all_replicas_lost_is_reported() {
-    let [a, b] = swarm_of(157, &[TWO_COPIES, ACKNOWLEDGE]).await;
+    let [mut a, mut b] = swarm_of(157, &[TWO_COPIES, ACKNOWLEDGE]).await;
     let image = ImageBuilder::new(1).build();
     a.client().push_image("app", None, &image).await;
     a.remembers(1).await;
-    let files = [&a, &b].map(|one| blob_path(&one.process.data().join("store"), &image.layers[0].digest));
-    let directories = [a.process.kill(), b.process.kill()];
+    let files = [&a, &b].map(|one| blob_path(&one.data().join("store"), &image.layers[0].digest));
+    a.kill();
+    b.kill();
     files.iter().for_each(|file| std::fs::remove_file(file).unwrap());
-    let [first, second] = directories;
-    let (a, _b) = (again(first, a.port, 157, &[TWO_COPIES]), again(second, b.port, 157, &[TWO_COPIES]));
+    a.start_again(&[TWO_COPIES]);
+    b.start_again(&[TWO_COPIES]);
     let problem = format!("layers of {} are missing", image.manifest.digest);
-    a.wait_for("the loss is reported", |status| status.to_string().contains(&problem)).await;
+    a.wait_for("the loss is reported", |status| names_problem(status, &problem)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -166,11 +172,12 @@ async fn members_do_not_return_an_expired_image_to_each_other() {
     let a = member(55, None, &settings, &[]);
     let image = ImageBuilder::new(1).build();
     a.client().push_image("app", None, &image).await;
-    RealClock::new().sleep(Duration::from_secs(15)).await;
-    let b = member(55, Some(a.port), &settings, &[]);
+    let_pass(Duration::from_secs(15)).await;
+    let mut b = member(55, Some(a.port()), &settings, &[]);
     b.wait_for("the image is copied", |_| b.stores(&image)).await;
     a.wait_for("the original expires", |_| !a.stores(&image)).await;
-    let b = again(b.process.stop().1, b.port, 55, &settings);
+    b.stop();
+    b.start_again(&settings);
     b.wait_for("the copy expires", |_| !b.stores(&image)).await;
     assert!(!a.stores(&image));
 }
@@ -192,13 +199,11 @@ async fn a_used_image_keeps_its_signatures_when_surplus_is_removed() {
         keeper.client().push_image("app", Some(name), image).await;
         pull(&other.client(), "app", name, image).await;
     }
-    let clock = RealClock::new();
-    let until = clock.monotonic() + LIMIT;
-    while other.stores(&idle) {
-        assert!(clock.monotonic() < until, "the surplus copy stays");
+    until("the surplus copy stays", async || {
         pull(&other.client(), "app", "used", &used).await;
-        clock.sleep(Duration::from_millis(300)).await;
-    }
+        !other.stores(&idle)
+    })
+    .await;
     assert!(other.stores(&cosign) && other.stores(&referrer));
 }
 
@@ -208,7 +213,7 @@ async fn images_and_objects_are_replicated_among_forty_members() {
     let port = free_port();
     let writer = member(57, None, &[ACKNOWLEDGE, ("DOCKLESS_S3_LISTEN", &format!("127.0.0.1:{port}"))], &[]);
     let objects = Client::new(([127, 0, 0, 1], port).into());
-    let mut others: Vec<_> = (1..40).map(|_| member(57, Some(writer.port), &[], &[])).collect();
+    let mut others: Vec<_> = (1..40).map(|_| member(57, Some(writer.port()), &[], &[])).collect();
     writer.knows(39).await;
     let images = [1, 2, 3, 4, 5].map(|seed| (format!("app{seed}"), ImageBuilder::new(seed).build()));
     for (name, image) in &images {
@@ -220,7 +225,7 @@ async fn images_and_objects_are_replicated_among_forty_members() {
     writer.has_enough_copies().await;
     drop(writer);
     let reader =
-        member(57, Some(others[0].port), &[("DOCKLESS_S3_LISTEN", &format!("127.0.0.1:{port}"))], &[]);
+        member(57, Some(others[0].port()), &[("DOCKLESS_S3_LISTEN", &format!("127.0.0.1:{port}"))], &[]);
     reader.wait_for("it has joined", |status| connected(status) >= 20).await;
     let objects = Client::new(objects.address());
     for (name, image) in &images {
@@ -241,12 +246,12 @@ async fn leaving_hands_over_tags_from_before_the_swarm_had_users() {
     std::io::Write::write_all(&mut users.as_file(), USERS.as_bytes()).unwrap();
     let arguments = ["--htpasswd", users.path().to_str().unwrap()];
     let settings = [("DOCKLESS_SWARM_PRIVATE", "members")];
-    let (a, image) = (member(58, None, &[], &[]), ImageBuilder::new(1).build());
+    let (mut a, image) = (member(58, None, &[], &[]), ImageBuilder::new(1).build());
     a.client().push_image("app", Some("v1"), &image).await;
-    let environment = environment(58, a.port, None, &settings);
-    let options = Options { arguments: arguments.map(str::to_owned).to_vec(), environment, port: None };
-    let a = Member { process: Process::start_in(a.process.kill(), &options), port: a.port };
-    let b = member(58, Some(a.port), &settings, &arguments);
+    a.kill();
+    a.options.arguments = arguments.map(str::to_owned).to_vec();
+    let a = a.with(&settings).started();
+    let b = member(58, Some(a.port()), &settings, &arguments);
     b.wait_for("the image is copied", |_| b.stores(&image)).await;
     a.run(&["swarm", "leave"]).expect(0);
     drop(a);
@@ -262,7 +267,7 @@ async fn a_new_push_by_digest_renews_the_replicas() {
     a.client().push_image("app", None, &image).await;
     a.run(&["swarm", "leave"]).expect(0);
     drop(a);
-    RealClock::new().sleep(Duration::from_secs(4)).await;
+    let_pass(Duration::from_secs(4)).await;
     b.run(&["gc"]).expect(0);
     pull(&b.client(), "app", image.manifest.digest.as_str(), &image).await;
 }
@@ -310,7 +315,7 @@ async fn a_push_that_cannot_be_replicated_is_not_acknowledged() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_at_a_cache_names_the_tags_of_the_swarm() {
     let storage = member(159, None, &[], &[]);
-    let cache = member(159, Some(storage.port), &[("DOCKLESS_SWARM_ROLE", "cache")], &[]);
+    let cache = member(159, Some(storage.port()), &[("DOCKLESS_SWARM_ROLE", "cache")], &[]);
     cache.knows(1).await;
     storage.knows(1).await;
     let images = [1, 2, 3].map(|seed| ImageBuilder::new(seed).build());
@@ -321,7 +326,7 @@ async fn a_removal_at_a_cache_names_the_tags_of_the_swarm() {
     let removed = cache.run(&["rm", "app"]).expect(0);
     removed.assert_stderr("applies to the whole swarm, where app has 3 tags");
     removed.assert_stderr("it concerns a, b, c");
-    storage.lacks("/v2/app/manifests/c").await;
+    storage.answers("/v2/app/manifests/c", 404).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -333,8 +338,8 @@ async fn a_replica_fetches_layers_in_the_order_of_the_manifest() {
     let mut arrivals = Vec::new();
     for (position, layer) in image.layers.iter().enumerate() {
         let copied = format!("copied a blob from a source repository=app digest={}", layer.digest);
-        let line = replica.process.stderr_line(&copied);
-        arrivals.push((replica.process.stderr().find(&line).unwrap(), position));
+        let line = replica.process().stderr_line(&copied);
+        arrivals.push((replica.process().stderr().find(&line).unwrap(), position));
     }
     arrivals.sort_unstable();
     let is_in_turn = arrivals.iter().enumerate().all(|(turn, (_, position))| *position < turn + AT_ONCE);

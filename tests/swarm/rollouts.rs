@@ -12,7 +12,7 @@ const ONE_COPY: [(&str, &str); 1] = [("DOCKLESS_SWARM_COPIES", "1")];
 const STALLED: &str = "the piece exchange stalled";
 
 /// The short id, as in the labels of metrics.
-fn label(member: &Member) -> String {
+fn label(member: &Machine) -> String {
     member.id()[..8].to_owned()
 }
 
@@ -21,11 +21,11 @@ async fn small_layers_are_passed_on_and_spare_the_source() {
     // Of one piece, and of three.
     const LAYERS: [(usize, usize); 2] = [(12, 200_000), (4, 600_000)];
     let source = member(96, None, &[("DOCKLESS_SWARM_UPLOAD_LIMIT", "1MiB"), ONE_COPY[0]], &[]);
-    let pullers: Vec<Member> = (0..4).map(|_| member(96, Some(source.port), &ONE_COPY, &[])).collect();
+    let pullers: Vec<Machine> = (0..4).map(|_| member(96, Some(source.port()), &ONE_COPY, &[])).collect();
     for puller in &pullers {
         puller.knows(4).await;
     }
-    let (clients, source_label) = (pullers.iter().map(Member::client).collect::<Vec<_>>(), [label(&source)]);
+    let (clients, source_label) = (pullers.iter().map(Machine::client).collect::<Vec<_>>(), [label(&source)]);
     let mut before = 0;
     for (count, bytes) in LAYERS {
         let (image, tag) = (ImageBuilder::new(bytes as u64).layers(count, bytes).build(), bytes.to_string());
@@ -55,7 +55,7 @@ async fn later_layers_are_fetched_ahead_and_earlier_ones_are_not() {
         let answer = client.get(&format!("/v2/app/blobs/{}", layer.digest)).send().await.expect(200);
         assert!(answer.body == layer.bytes);
     }
-    let store = puller.process.data().join("store");
+    let store = puller.data().join("store");
     let stored =
         || image.layers.iter().map(|layer| blob_path(&store, &layer.digest).exists()).collect::<Vec<_>>();
     puller.wait_for("the last layers arrive", |_| stored()[3..] == [true; 4]).await;
@@ -76,10 +76,10 @@ async fn a_layer_whose_pieces_do_not_come_is_sent_whole_while_others_refuse() {
             Reply::missing()
         })
     };
-    let _holder = MaliciousMember::run((93, puller.port), [202; 32], Arc::new(answers), Some(pieces)).await;
+    let _holder = MaliciousMember::run((93, puller.port()), [202; 32], Arc::new(answers), Some(pieces)).await;
     puller.knows(2).await;
     let answer = puller.client().get(&format!("/v2/app/blobs/{}", image.layers[0].digest)).send().await;
-    assert!(answer.status == 200 && answer.body == image.layers[0].bytes, "{}", puller.process.stderr());
+    assert!(answer.status == 200 && answer.body == image.layers[0].bytes, "{}", puller.process().stderr());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -95,7 +95,7 @@ async fn a_member_waits_for_its_turn_as_long_as_it_shares_the_holder_with_anothe
     };
     // To its neighbours, it looks like a holder whose link is full with pieces for others.
     let pieces = (Pieces::Withheld, layer.bytes.len() as u64, Arc::default());
-    let holder = MaliciousMember::run((249, puller.port), [203; 32], Arc::new(answers), Some(pieces)).await;
+    let holder = MaliciousMember::run((249, puller.port()), [203; 32], Arc::new(answers), Some(pieces)).await;
     puller.knows(2).await;
     other.knows(2).await;
     let downloads = || {
@@ -104,23 +104,23 @@ async fn a_member_waits_for_its_turn_as_long_as_it_shares_the_holder_with_anothe
     };
     let waiting = async {
         // A member may try a download before it has met the other one.
-        RealClock::new().sleep(Duration::from_secs(6)).await;
+        let_pass(Duration::from_secs(6)).await;
         let before = downloads();
-        RealClock::new().sleep(Duration::from_secs(10)).await;
-        assert_eq!(downloads(), before, "{}", puller.process.stderr());
-        other.process.signal(Signal::KILL);
+        let_pass(Duration::from_secs(10)).await;
+        assert_eq!(downloads(), before, "{}", puller.process().stderr());
+        other.process().signal(Signal::KILL);
         is_idle.store(true, Ordering::Relaxed);
     };
     let (path, clients) = (format!("/v2/app/blobs/{}", layer.digest), [puller.client(), other.client()]);
     let killed = clients[1].get(&path).try_send();
     let (answer, _, ()) = futures_util::future::join3(clients[0].get(&path).send(), killed, waiting).await;
-    assert!(answer.status == 200 && answer.body == layer.bytes, "{}", puller.process.stderr());
+    assert!(answer.status == 200 && answer.body == layer.bytes, "{}", puller.process().stderr());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn layers_stay_in_the_exchange_while_they_wait_for_a_slow_link() {
     let source = member(188, None, &[("DOCKLESS_SWARM_UPLOAD_LIMIT", "1MiB"), ONE_COPY[0]], &[]);
-    let puller = member(188, Some(source.port), &ONE_COPY, &[]);
+    let puller = member(188, Some(source.port()), &ONE_COPY, &[]);
     puller.knows(1).await;
     // The last one begins after about 17 seconds.
     let image = ImageBuilder::new(6).layers(72, 250_000).build();
@@ -129,7 +129,7 @@ async fn layers_stay_in_the_exchange_while_they_wait_for_a_slow_link() {
     pull_manifest(&client, &image).await;
     let paths: Vec<_> = image.layers.iter().map(|layer| format!("/v2/app/blobs/{}", layer.digest)).collect();
     let answers = join_all(paths.iter().map(|path| client.get(path).send())).await;
-    let log = puller.process.stderr();
+    let log = puller.process().stderr();
     assert!(answers.iter().zip(&image.layers).all(|(answer, layer)| answer.body == layer.bytes), "{log}");
     assert!(!log.contains(STALLED), "{log}");
 }
@@ -141,14 +141,14 @@ async fn a_pull_waits_for_a_holder_that_is_too_busy_to_answer() {
     source.client().push_image("app", Some("v1"), &image).await;
     let client = puller.client();
     pull_manifest(&client, &image).await;
-    source.process.signal(Signal::STOP);
+    source.process().signal(Signal::STOP);
     let pulling = client.get(&format!("/v2/app/blobs/{}", image.layers[0].digest)).send();
     let resuming = async {
-        RealClock::new().sleep(Duration::from_secs(7)).await;
-        source.process.signal(Signal::CONT);
+        let_pass(Duration::from_secs(7)).await;
+        source.process().signal(Signal::CONT);
     };
     let (answer, ()) = futures_util::future::join(pulling, resuming).await;
-    assert!(answer.status == 200 && answer.body == image.layers[0].bytes, "{}", puller.process.stderr());
+    assert!(answer.status == 200 && answer.body == image.layers[0].bytes, "{}", puller.process().stderr());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -161,10 +161,10 @@ async fn a_pull_succeeds_although_the_holder_always_misses_the_first_time_limit(
         let has_it = path.contains(layer.digest.as_str());
         Some(if has_it { Reply { delay, ..Reply::of(layer.bytes.clone()) } } else { Reply::missing() })
     };
-    let _holder = MaliciousMember::start(184, puller.port, Arc::new(answers)).await;
+    let _holder = MaliciousMember::start(184, puller.port(), Arc::new(answers)).await;
     puller.knows(1).await;
     let answer = puller.client().get(&format!("/v2/app/blobs/{}", image.layers[0].digest)).send().await;
-    assert!(answer.status == 200 && answer.body == image.layers[0].bytes, "{}", puller.process.stderr());
+    assert!(answer.status == 200 && answer.body == image.layers[0].bytes, "{}", puller.process().stderr());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -175,7 +175,7 @@ async fn the_upstream_sends_the_rest_of_a_layer_whose_only_holder_dies() {
     let arguments = ["--upstream", &format!("hub.example=http://{}", registry.address())];
     let holder = member(186, None, &[("DOCKLESS_SWARM_UPLOAD_LIMIT", "1MiB"), ONE_COPY[0]], &arguments);
     pull(&holder.client(), "hub.example/app", "v1", &image).await;
-    let puller = member(186, Some(holder.port), &ONE_COPY, &arguments);
+    let puller = member(186, Some(holder.port()), &ONE_COPY, &arguments);
     puller.knows(1).await;
     let client = puller.client();
     client.get("/v2/hub.example/app/manifests/v1").send().await.expect(200);
@@ -184,12 +184,12 @@ async fn the_upstream_sends_the_rest_of_a_layer_whose_only_holder_dies() {
     let pulling = client.get(&format!("/v2/hub.example/app/blobs/{}", image.layers[0].digest)).send();
     let killing = async {
         let has_begun = async || counter(&client, "dockless_swarm_received_bytes_total").await > 1 << 20;
-        crate::cluster::until("no bytes come from the holder", has_begun).await;
+        until("no bytes come from the holder", has_begun).await;
         registry.signal(Signal::CONT);
         drop(holder);
     };
     let (answer, ()) = futures_util::future::join(pulling, killing).await;
-    let log = puller.process.stderr();
+    let log = puller.process().stderr();
     assert!(answer.status == 200 && answer.body == image.layers[0].bytes, "{log}");
     assert!(log.contains("resuming it from the next source"), "{log}");
     let from_upstream = counter(&client, "dockless_upstream_received_bytes_total").await;
@@ -198,26 +198,21 @@ async fn the_upstream_sends_the_rest_of_a_layer_whose_only_holder_dies() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: needs the binary of c11e55f"]
-async fn an_older_member_sends_and_receives_layers_of_all_sizes() {
+async fn a_member_of_c11e55f_sends_and_receives_layers_of_all_sizes() {
     let [first, second] = swarm_of(94, &ONE_COPY).await;
-    let port = free_port();
-    let options =
-        Options { environment: environment(94, port, Some(first.port), &ONE_COPY), ..Options::default() };
-    let process = Process::start_binary(&old_binary(), Arc::new(tempfile::tempdir().unwrap()), &options);
-    let members = [first, second, Member { process, port }];
-    for member in &members {
-        member.knows(2).await;
-    }
+    let old = Machine { binary: old_binary(), ..machine(94, Some(first.port()), &ONE_COPY) }.started();
+    let members = [first, second, old];
+    meet(&members).await;
     for (seed, writer) in (0..).step_by(10).zip(&members[1..]) {
         let sizes = [1_000, 100_000, 1 << 20, 9 << 20];
         let layers = (seed..).zip(sizes).map(|(seed, size)| dockless_testkit::Content::random(seed, size));
         let (image, name) =
             (ImageBuilder::new(seed).with_layers(layers.collect()).build(), format!("app{seed}"));
         writer.client().push_image(&name, Some("v1"), &image).await;
-        let clients = members.each_ref().map(Member::client);
+        let clients = members.each_ref().map(Machine::client);
         join_all(clients.iter().map(|client| pull(client, &name, "v1", &image))).await;
         for member in &members {
-            let log = member.process.stderr();
+            let log = member.process().stderr();
             let large = image.layers[3].digest.as_str();
             assert!(
                 !log.lines().any(|line| line.contains("sends the rest") && line.contains(large)),
@@ -244,11 +239,11 @@ async fn asking_for_many_layers_at_once_opens_no_connection_for_each() {
     for reader in [&other.client(), &client] {
         pull_manifest(reader, &image).await;
     }
-    let before = connections_to(other.port);
+    let before = connections_to(other.port());
     let paths: Vec<_> = image.layers.iter().map(|layer| format!("/v2/app/blobs/{}", layer.digest)).collect();
     for answer in join_all(paths.iter().map(|path| client.get(path).send())).await {
         answer.expect(200);
     }
-    let opened = connections_to(other.port).saturating_sub(before);
+    let opened = connections_to(other.port()).saturating_sub(before);
     assert!(opened < 8, "{opened} connections to a member that has no layer");
 }

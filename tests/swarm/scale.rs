@@ -7,12 +7,8 @@ use super::*;
 
 const CACHE: (&str, &str) = ("DOCKLESS_SWARM_ROLE", "cache");
 
-async fn pause(milliseconds: u64) {
-    RealClock::new().sleep(Duration::from_millis(milliseconds)).await;
-}
-
 /// The requests that members have sent to each other, without heartbeats.
-async fn requests(members: &[Member]) -> u64 {
+async fn requests(members: &[Machine]) -> u64 {
     let mut sum = 0;
     for member in members {
         let name = "dockless_swarm_requests_total";
@@ -25,15 +21,15 @@ async fn requests(members: &[Member]) -> u64 {
 }
 
 /// The requests that a member sends for a `GET` whose answer it cannot reuse.
-async fn cost(member: &Member, path: &str, status: u16) -> u64 {
-    pause(1_100).await;
+async fn cost(member: &Machine, path: &str, status: u16) -> u64 {
+    outlast_reuse().await;
     let before = requests(std::slice::from_ref(member)).await;
     member.client().get(path).send().await.expect(status);
     requests(std::slice::from_ref(member)).await - before
 }
 
 /// Waits until a `GET` costs no more than `limit` requests, which it does once the standing of the others is known.
-async fn becomes_cheap(member: &Member, path: &str, status: u16, limit: u64) {
+pub(super) async fn becomes_cheap(member: &Machine, path: &str, status: u16, limit: u64) {
     let mut costs = Vec::new();
     while costs.last().is_none_or(|cost| *cost > limit) {
         assert!(costs.len() < 40, "{path} costs {costs:?} requests");
@@ -41,19 +37,19 @@ async fn becomes_cheap(member: &Member, path: &str, status: u16, limit: u64) {
     }
 }
 
-async fn establish(members: &[Member]) {
+async fn establish(members: &[Machine]) {
     for member in members {
-        member.wait_for("it is established", |status| status["established"] == true).await;
+        member.wait_for("it is established", |status| status.established).await;
     }
     for member in members.iter().take(10) {
         becomes_cheap(member, "/v2/unknown/manifests/v1", 404, 4).await;
     }
 }
 
-fn start(secret: u8, count: usize, settings: &[(&str, &str)]) -> Vec<Member> {
+fn start(secret: u8, count: usize, settings: &[(&str, &str)]) -> Vec<Machine> {
     let mut members = vec![member(secret, None, settings, &[])];
     for number in 1..count {
-        members.push(member(secret, Some(members[number / 2].port), settings, &[]));
+        members.push(member(secret, Some(members[number / 2].port()), settings, &[]));
     }
     members
 }
@@ -94,7 +90,7 @@ async fn names_are_read_from_few_members_and_are_never_stale() {
     let path = format!("/v2/app/manifests/{}", images[0].manifest.digest);
     members[4].client().delete(&path).send().await.expect(202);
     for member in &members {
-        member.lacks(&path).await;
+        member.answers(&path, 404).await;
     }
 }
 
@@ -109,8 +105,9 @@ async fn a_single_copy_is_found_after_restarts_of_the_directory_members() {
     members[0].knows(5).await;
     for _ in 0..4 {
         members[1].remembers(5).await;
-        let Member { process, port } = members.remove(1);
-        members.push(again(process.kill(), port, 171, &settings));
+        members[1].kill();
+        members[1].start_again(&settings);
+        members[1..].rotate_left(1);
     }
     establish(&members).await;
     for (number, (repository, image)) in images.iter().enumerate() {
@@ -122,24 +119,29 @@ async fn a_single_copy_is_found_after_restarts_of_the_directory_members() {
 async fn a_cache_keeps_no_replicas_and_hands_over_what_is_pushed_to_it() {
     let settings = [("DOCKLESS_SWARM_COPIES", "2"), CACHE];
     let storage = member(172, None, &settings[..1], &[]);
-    let cache = member(172, Some(storage.port), &settings, &[]);
-    storage.wait_for("the role is shown", |status| status["members"][0]["role"] == "cache").await;
+    let cache = member(172, Some(storage.port()), &settings, &[]);
+    storage
+        .wait_for("the role is shown", |status| status.members.first().is_some_and(|one| one.role == "cache"))
+        .await;
     let [kept, pushed] = [1, 2].map(|seed| ImageBuilder::new(seed).build());
     storage.client().push_image("kept", Some("v1"), &kept).await;
     cache.client().push_image("pushed", Some("v1"), &pushed).await;
     assert!(storage.stores(&pushed) && !cache.stores(&kept));
 
     pull(&cache.client(), "kept", "v1", &kept).await;
-    cache.wait_for("it owes only its own push", |status| status["too_few_copies"] == 1).await;
-    assert_eq!(cache.status()["repositories"], json!([{ "name": "pushed", "copies": 1, "problem": null }]));
-    assert_eq!(storage.status()["too_few_copies"], 2, "the copies of a cache do not count");
+    cache.wait_for("it owes only its own push", |status| status.too_few_copies == 1).await;
+    assert_eq!(
+        json!(cache.swarm().repositories),
+        json!([{ "name": "pushed", "copies": 1, "problem": null }])
+    );
+    assert_eq!(storage.swarm().too_few_copies, 2, "the copies of a cache do not count");
     storage.run(&["swarm", "leave"]).expect(1).assert_stderr("no confirmed replica");
 
-    let second = member(172, Some(storage.port), &settings[..1], &[]);
+    let second = member(172, Some(storage.port()), &settings[..1], &[]);
     storage.has_enough_copies().await;
     drop(cache);
     storage.knows(1).await;
-    assert_eq!(storage.status()["copies_away"], 0);
+    assert_eq!(storage.swarm().copies_away, 0);
     pull(&second.client(), "pushed", "v1", &pushed).await;
     second.client().get("/v2/unknown/manifests/v1").send().await.expect(404);
 }
@@ -147,13 +149,14 @@ async fn a_cache_keeps_no_replicas_and_hands_over_what_is_pushed_to_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_storage_member_that_becomes_a_cache_hands_over_its_replicas() {
     let two = [("DOCKLESS_SWARM_COPIES", "2"), ("DOCKLESS_SWARM_ACKNOWLEDGE", "2")];
-    let [writer, keeper] = swarm_of(173, &two).await;
+    let [writer, mut keeper] = swarm_of(173, &two).await;
     let image = ImageBuilder::new(1).build();
     writer.client().push_image("app", Some("v1"), &image).await;
     keeper.remembers(1).await;
     drop(writer);
-    let cache = again(keeper.process.kill(), keeper.port, 173, &[CACHE]);
-    let heir = member(173, Some(cache.port), &[], &[]);
+    keeper.kill();
+    keeper.start_again(&[CACHE]);
+    let heir = member(173, Some(keeper.port()), &[], &[]);
     heir.wait_for("the only copy is handed over", |_| heir.stores(&image)).await;
 }
 
@@ -161,15 +164,15 @@ async fn a_storage_member_that_becomes_a_cache_hands_over_its_replicas() {
 async fn copies_go_to_another_zone_and_not_to_a_member_that_is_short_of_space() {
     let zone = |name| vec![("DOCKLESS_SWARM_ZONE", name), ("DOCKLESS_SWARM_COPIES", "2")];
     let writer = member(174, None, &zone("east"), &[]);
-    let [near, far] = ["east", "west"].map(|name| member(174, Some(writer.port), &zone(name), &[]));
+    let [near, far] = ["east", "west"].map(|name| member(174, Some(writer.port()), &zone(name), &[]));
     let reserve = free_bytes(&writer) * 3 / 4;
     let reserve = format!("{}MiB", reserve >> 20);
     let settings = [zone("north"), vec![("DOCKLESS_STORAGE_RESERVE", &reserve)]].concat();
-    let crowded = member(174, Some(writer.port), &settings, &[]);
+    let crowded = member(174, Some(writer.port()), &settings, &[]);
     for member in [&writer, &near, &far, &crowded] {
         member.knows(3).await;
     }
-    crowded.wait_for("it has looked at its disk", |status| status["crowded"] == true).await;
+    crowded.wait_for("it has looked at its disk", |status| status.crowded).await;
     let images = [1, 2, 3, 4, 5, 6].map(|seed| ImageBuilder::new(seed).build());
     for (number, image) in images.iter().enumerate() {
         writer.client().push_image(&format!("app{number}"), Some("v1"), image).await;
@@ -178,14 +181,14 @@ async fn copies_go_to_another_zone_and_not_to_a_member_that_is_short_of_space() 
     assert!(images.iter().all(|image| far.stores(image) && !near.stores(image) && !crowded.stores(image)));
 }
 
-fn free_bytes(member: &Member) -> u64 {
-    Runtime::real().disk.free_bytes(&member.process.data()).unwrap()
+fn free_bytes(member: &Machine) -> u64 {
+    Runtime::real().disk.free_bytes(&member.data()).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_keeper_that_returns_is_sent_only_the_differences() {
     let two = [("DOCKLESS_SWARM_COPIES", "2")];
-    let [a, b] = swarm_of(175, &two).await;
+    let [a, mut b] = swarm_of(175, &two).await;
     let images: Vec<_> =
         (0..tier::count(70, 700) as u64).map(|seed| ImageBuilder::new(seed).build()).collect();
     for (number, image) in images.iter().enumerate().skip(1) {
@@ -193,14 +196,14 @@ async fn a_keeper_that_returns_is_sent_only_the_differences() {
     }
     a.has_enough_copies().await;
     b.remembers(1).await;
-    let lost = blob_path(&b.process.data().join("store"), &images[7].layers[0].digest);
-    let directory = b.process.kill();
+    let lost = blob_path(&b.data().join("store"), &images[7].layers[0].digest);
+    b.kill();
     Runtime::real().disk.remove(&lost).unwrap();
     a.knows(0).await;
     a.client().push_image("app", Some("v0"), &images[0]).await;
     a.client().delete("/v2/app/manifests/v1").send().await.expect(202);
     let offered = counter(&a.client(), "dockless_swarm_offered_total").await;
-    let b = again(directory, b.port, 175, &two);
+    b.start_again(&two);
     a.knows(1).await;
     a.has_enough_copies().await;
     let offered = counter(&a.client(), "dockless_swarm_offered_total").await - offered;
@@ -225,7 +228,7 @@ async fn seventy_members_have_few_connections_and_keep_their_promises() {
     becomes_cheap(&members[69], "/v2/app/manifests/v1", 200, 4).await;
 
     // So many readers at once make the tag hot.
-    let clients: Vec<Client> = members.iter().map(Member::client).collect();
+    let clients: Vec<Client> = members.iter().map(Machine::client).collect();
     for (writer, image) in members.iter().zip(&images) {
         writer.client().push_image("hot", Some("v1"), image).await;
         for _ in 0..4 {

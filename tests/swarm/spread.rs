@@ -22,20 +22,20 @@ fn blobs(images: &[(String, Image)]) -> impl Iterator<Item = &Digest> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "the files of a real process")]
-fn has_file(member: &Member, blob: &Digest) -> bool {
-    blob_path(&member.process.data().join("store"), blob).exists()
+fn has_file(member: &Machine, blob: &Digest) -> bool {
+    blob_path(&member.data().join("store"), blob).exists()
 }
 
-fn copies(members: &[Member], blob: &Digest) -> usize {
+fn copies(members: &[Machine], blob: &Digest) -> usize {
     members.iter().filter(|member| has_file(member, blob)).count()
 }
 
 /// Waits until each blob has exactly `wanted` copies.
-async fn settle(members: &[Member], images: &[(String, Image)], wanted: usize) {
+async fn settle(members: &[Machine], images: &[(String, Image)], wanted: usize) {
     settle_blobs(members, &blobs(images).cloned().collect::<Vec<_>>(), wanted).await;
 }
 
-async fn settle_blobs(members: &[Member], blobs: &[Digest], wanted: usize) {
+async fn settle_blobs(members: &[Machine], blobs: &[Digest], wanted: usize) {
     members[0]
         .wait_for("each blob has the wanted copies", |_| {
             members.iter().for_each(|member| drop(member.run(&["gc", "--now"]).expect(0)));
@@ -65,12 +65,13 @@ async fn a_spread_repository_survives_deletions_restarts_and_departures() {
     settle(&members, deleted, 0).await;
 
     // The writer leaves after a restart, and another member dies.
-    let Member { process, port } = members.remove(0);
-    let writer = again(process.stop().1, port, 180, &SPREAD);
+    let mut writer = members.remove(0);
+    writer.stop();
+    writer.start_again(&SPREAD);
     writer.knows(4).await;
     writer.run(&["swarm", "leave"]).expect(0);
     drop((writer, members.pop()));
-    let cache = member(180, Some(members[0].port), &[("DOCKLESS_SWARM_ROLE", "cache")], &[]);
+    let cache = member(180, Some(members[0].port()), &[("DOCKLESS_SWARM_ROLE", "cache")], &[]);
     cache.knows(3).await;
     for (tag, image) in images {
         pull(&cache.client(), "big", tag, image).await;
@@ -85,7 +86,7 @@ async fn a_blob_whose_keepers_are_away_is_unavailable_and_is_reported() {
         members[0].client().push_image("big", Some(tag), image).await;
     }
     settle(&members, &images, 2).await;
-    let cache = member(181, Some(members[0].port), &[("DOCKLESS_SWARM_ROLE", "cache")], &[]);
+    let cache = member(181, Some(members[0].port()), &[("DOCKLESS_SWARM_ROLE", "cache")], &[]);
     cache.knows(5).await;
     let blob = blobs(&images).find(|blob| !has_file(&members[0], blob)).unwrap();
     members.retain(|member| !has_file(member, blob));
@@ -93,18 +94,18 @@ async fn a_blob_whose_keepers_are_away_is_unavailable_and_is_reported() {
         asked.knows(3).await;
         asked.client().get(&format!("/v2/big/blobs/{blob}")).send().await.expect(503);
     }
-    assert_eq!(members[0].status()["copies_away"], 1);
+    assert_eq!(members[0].swarm().copies_away, 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: waits twice for the grace period"]
 async fn a_spread_bucket_survives_deletions_and_the_loss_of_its_writer() {
     let ports: [u16; 5] = std::array::from_fn(|_| free_port());
-    let mut members: Vec<Member> = Vec::new();
+    let mut members: Vec<Machine> = Vec::new();
     for port in ports {
         let listen = format!("127.0.0.1:{port}");
         let settings = [&SPREAD[..], &[("DOCKLESS_S3_LISTEN", &listen)]].concat();
-        members.push(member(185, members.first().map(|first| first.port), &settings, &[]));
+        members.push(member(185, members.first().map(|first| first.port()), &settings, &[]));
     }
     members[0].knows(4).await;
     let clients = ports.map(|port| Client::new(([127, 0, 0, 1], port).into()));
@@ -133,10 +134,10 @@ async fn a_spread_bucket_survives_deletions_and_the_loss_of_its_writer() {
 async fn among_forty_members_sixteen_keep_a_spread_repository() {
     let mut members = vec![member(182, None, &SPREAD, &[])];
     for number in 1..40 {
-        members.push(member(182, Some(members[number / 2].port), &SPREAD, &[]));
+        members.push(member(182, Some(members[number / 2].port()), &SPREAD, &[]));
     }
     for member in &members {
-        member.wait_for("it is established", |status| status["established"] == true).await;
+        member.wait_for("it is established", |status| status.established).await;
     }
     let images = images(60);
     for (number, (tag, image)) in images.iter().enumerate() {

@@ -4,7 +4,7 @@
 //! and was killed. `team/app:own` was pushed to it, `team/app:copied` to a second member, and `team/app:gone` was deleted.
 
 use dockless_oci::Digest;
-use dockless_testkit::process::old_binary;
+use dockless_testkit::process::{binary, old_binary};
 use serde_json::json;
 
 use super::*;
@@ -25,9 +25,10 @@ async fn a_member_of_c11e55f_keeps_its_secret_members_and_images() {
             std::fs::write(file, &text).unwrap();
             text
         });
-    let old = again(Arc::new(directory), port, 7, &[]);
+    let (directory, address) = (Arc::new(directory), format!("127.0.0.1:{port}"));
+    let old = Machine { directory, address, ..machine(7, None, &[]) }.started();
     assert_eq!(Some(old.secret().as_str()), token.split('@').next());
-    assert_eq!(old.status()["members"].as_array().unwrap().len(), 1);
+    assert_eq!(old.swarm().members.len(), 1);
     let new = member(7, None, &[("DOCKLESS_SWARM_TOKEN", &token)], &[]);
     old.knows(1).await;
     old.run(&["swarm", "leave"]).expect(0);
@@ -46,32 +47,25 @@ async fn a_member_of_c11e55f_keeps_its_secret_members_and_images() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: needs the binary of c11e55f"]
-async fn a_swarm_is_upgraded_member_by_member() {
+async fn a_swarm_of_c11e55f_is_upgraded_member_by_member() {
     let settings = [("DOCKLESS_SWARM_ACKNOWLEDGE", "3")];
-    let ports = [free_port(), free_port(), free_port()];
-    let mut members = Vec::from(ports.map(|port| {
-        let options =
-            Options { environment: environment(80, port, Some(ports[0]), &settings), ..Options::default() };
-        Member {
-            process: Process::start_binary(&old_binary(), Arc::new(tempfile::tempdir().unwrap()), &options),
-            port,
-        }
-    }));
+    let mut first = None;
+    let mut members = [(); 3].map(|()| {
+        let member = Machine { binary: old_binary(), ..machine(80, first, &settings) }.started();
+        first.get_or_insert(member.port());
+        member
+    });
     let mut images = Vec::new();
     for upgraded in 0..=3 {
         if upgraded > 0 {
-            let Member { process, port } = members.remove(0);
-            members.push(again(process.stop().1, port, 80, &settings));
+            members.rotate_left(1);
+            members[2].stop();
+            members[2].binary = binary();
+            members[2].start_again(&settings);
             members[2]
                 .wait_for("the members announce their protocols", |status| {
-                    let with = |protocol: u32| {
-                        status["members"]
-                            .as_array()
-                            .unwrap()
-                            .iter()
-                            .filter(|one| one["protocol"] == protocol)
-                            .count()
-                    };
+                    let with =
+                        |protocol| status.members.iter().filter(|one| one.protocol == Some(protocol)).count();
                     (with(1), with(dockless_transport::PROTOCOL)) == (3 - upgraded, upgraded - 1)
                 })
                 .await;
@@ -90,7 +84,7 @@ async fn a_swarm_is_upgraded_member_by_member() {
             if number >= 3 - upgraded {
                 let path = format!("/v2/app/manifests/{}", image.manifest.digest);
                 writer.client().delete(&path).send().await.expect(202);
-                members[0].lacks(&path).await;
+                members[0].answers(&path, 404).await;
                 writer.client().push_image("app", Some(&tag), &image).await;
             }
             images.push((tag, image));

@@ -6,10 +6,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use dockless_oci::digest::Digest;
-use dockless_runtime::clock::real::RealClock;
-use dockless_runtime::{Clock as _, timeout};
 use dockless_store::conformance::content;
 use dockless_testkit::process::{Options, free_port};
+use dockless_testkit::wait::blocking::until;
+use dockless_testkit::wait::let_pass;
 
 use crate::inside::sandbox::tools;
 use crate::inside::{Daemon, Node, Sandbox};
@@ -67,7 +67,7 @@ fn an_outage_is_retried_and_not_taken_for_a_missing_blob() {
     }
     sandbox.write("outage", "503");
     let recovery = async {
-        RealClock::new().sleep(Duration::from_secs(7)).await;
+        let_pass(Duration::from_secs(7)).await;
         fs::remove_file(sandbox.path("outage")).unwrap();
     };
     let (pulled, ()) = node.block_on(async { tokio::join!(node.client().get(&blob).send(), recovery) });
@@ -104,13 +104,5 @@ fn a_session_token_that_is_renewed_on_disk_is_used() {
     sandbox.write("session", "second");
     assert!(node.get(&blob).status >= 500);
     sandbox.write("token", "second");
-    node.block_on(async {
-        let clock = RealClock::new();
-        let renewed = async {
-            while node.client().get(&blob).send().await.status != 200 {
-                clock.sleep(Duration::from_millis(250)).await;
-            }
-        };
-        timeout(&clock, Duration::from_secs(60), renewed).await.expect("the old token is still used");
-    });
+    until("the old token is still used", || node.get(&blob).status == 200);
 }

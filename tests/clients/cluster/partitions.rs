@@ -2,10 +2,12 @@
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
+use dockless_rest::nodes::ClusterStatus;
+use dockless_testkit::admin;
+use dockless_testkit::machine::cluster::is_settled;
 use dockless_testkit::process::binary;
-use serde_json::Value;
+use dockless_testkit::wait::blocking::{eventually, until};
 
 use crate::inside::ethernet::{Ethernet, inside};
 use crate::inside::tool::{Tool, ToolOutput};
@@ -15,9 +17,6 @@ use crate::inside::{Daemon, Flavour, Layout, Sandbox};
 const REGISTRY: &str = "127.0.0.1:5000";
 const TOKEN: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 const ADDRESSES: [&str; 3] = ["198.51.100.1", "198.51.100.2", "198.51.100.3"];
-
-/// Much more than the nodes need on an idle machine.
-const LIMIT: Duration = Duration::from_secs(120);
 
 struct Member<'a> {
     sandbox: &'a Sandbox,
@@ -40,43 +39,22 @@ impl<'a> Member<'a> {
         Self { sandbox, host, data, _daemon: daemon }
     }
 
-    fn status(&self) -> Value {
-        let status = Tool::new(binary()).words("cluster status --json --data").arg(&self.data).run();
-        match status.succeeded() {
-            true => serde_json::from_str(&status.ok()).unwrap(),
-            // It does not answer yet.
-            false => Value::Null,
-        }
-    }
-
-    #[track_caller]
-    fn until(&self, what: &str, holds: impl Fn(&Value) -> bool) {
-        let begun = Instant::now();
-        loop {
-            let status = self.status();
-            if holds(&status) {
-                return;
-            }
-            assert!(begun.elapsed() < LIMIT, "{what}: {status:#}");
-            std::thread::sleep(Duration::from_millis(200));
-        }
-    }
-
     /// Waits until all three nodes have everything.
     #[track_caller]
     fn is_complete(&self) {
-        self.until("the nodes are not complete", |status| {
-            let members = status["members"].as_array().map(Vec::as_slice).unwrap_or_default();
-            let is_complete =
-                |member: &Value| member["missing_blobs"] == 0 && member["applied"] == members[0]["applied"];
-            status["writable"] == true && members.len() == 3 && members.iter().all(is_complete)
+        eventually(|| match admin::try_get(&self.data, "cluster") {
+            Ok(status) if is_settled(&status, 3) => Ok(()),
+            // The node may not answer yet.
+            status => Err(format!("the nodes are not complete: {status:#?}")),
         });
     }
 
+    fn status(&self) -> ClusterStatus {
+        admin::get(&self.data, "cluster")
+    }
+
     fn leads(&self) -> bool {
-        let status = self.status();
-        let mut members = status["members"].as_array().into_iter().flatten();
-        members.any(|member| member["own"] == true && member["role"] == "leader")
+        self.status().members.iter().any(|member| member.own && member.role == "leader")
     }
 
     fn copy(&self, from: &str, to: &str) -> ToolOutput {
@@ -133,12 +111,10 @@ fn pushes_go_on_while_a_node_is_cut_off_and_it_catches_up() {
     let [one, other] = [&members[(leader + 1) % 3], &members[(leader + 2) % 3]];
     let leader = &members[leader];
     leader.block(&["input", "output"]);
-    one.until("the others have no leader", |status| {
-        status["writable"] == true && (one.leads() || other.leads())
-    });
+    until("the others have no leader", || one.status().writable && (one.leads() || other.leads()));
     one.push(&layout, "2").ok();
     other.has("2");
-    leader.until("a node alone takes changes", |status| status["writable"] == false);
+    until("a node alone takes changes", || !leader.status().writable);
     leader.has("1");
     leader.push(&layout, "3").fails();
     leader.heal();
@@ -147,9 +123,7 @@ fn pushes_go_on_while_a_node_is_cut_off_and_it_catches_up() {
 
     // Nobody hears one node, which still hears the others.
     one.block(&["output"]);
-    other.until("the others take no changes", |status| {
-        status["writable"] == true && (leader.leads() || other.leads())
-    });
+    until("the others take no changes", || other.status().writable && (leader.leads() || other.leads()));
     other.push(&layout, "4").ok();
     one.heal();
     one.is_complete();

@@ -7,15 +7,12 @@ use std::time::{Duration, Instant};
 
 use dockless_oci::Digest;
 use dockless_testkit::process::Options;
+use dockless_testkit::wait::blocking::eventually;
 use serde_json::Value;
 
 use crate::inside::layout::GREETING;
 use crate::inside::tool::Tool;
 use crate::inside::{Dockerd, DockerdOptions, Node, Sandbox};
-
-/// The maximum number of checks for an expected state, and the pause between them: half a minute in total.
-const LOOKS_MAX: usize = 300;
-const PAUSE: Duration = Duration::from_millis(100);
 
 /// A docker and its sandbox.
 pub(super) struct Machine {
@@ -123,13 +120,7 @@ impl ServedImage {
 #[track_caller]
 pub(crate) fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> (T, Duration) {
     let began = Instant::now();
-    for _ in 0..LOOKS_MAX {
-        if let Some(found) = look() {
-            return (found, began.elapsed());
-        }
-        std::thread::sleep(PAUSE);
-    }
-    panic!("{what}: not within {:?}", began.elapsed());
+    (eventually(|| look().ok_or_else(|| what.to_owned())), began.elapsed())
 }
 
 /// The tags of a repository in the node's list.

@@ -2,9 +2,10 @@
 //! environment and the host names that Kubernetes would give them.
 
 use std::process::Command;
-use std::time::Duration;
 
-use dockless_testkit::process;
+use dockless_rest::nodes::{ClusterMember, ClusterStatus};
+use dockless_testkit::wait::blocking::eventually;
+use dockless_testkit::{admin, process};
 use serde_json::Value;
 
 use crate::inside::sandbox::tools;
@@ -13,9 +14,6 @@ use crate::inside::{Daemon, Sandbox};
 
 const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/helm/dockless");
 const TOKEN: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
-
-/// Attempts of a second each until the pods are one cluster.
-const ATTEMPTS_MAX: usize = 60;
 
 fn template(sandbox: &Sandbox, settings: &[&str]) -> Tool {
     // Built from source, helm assumes a Kubernetes that is older than the chart allows.
@@ -100,27 +98,14 @@ fn the_chart_is_valid_and_its_pods_form_a_cluster() {
         Daemon::start(command, sandbox.path(&format!("{pod_name}.log")), || true)
     };
     let _pods: Vec<Daemon> = (0..3).map(start).collect();
-    let members = || {
-        let status = Tool::new(process::binary()).words("cluster status --json --data");
-        let status = status.arg(sandbox.path(&format!("{name}-2"))).run();
-        let status: Value = match status.succeeded() {
-            true => serde_json::from_str(&status.ok()).unwrap(),
-            // It does not answer yet.
-            false => Value::Null,
-        };
-        status["members"].as_array().map_or(0, |members| {
-            members
-                .iter()
-                .filter(|member| ["leader", "follower"].contains(&member["role"].as_str().unwrap()))
-                .count()
-        })
-    };
-    for _ in 0..ATTEMPTS_MAX {
-        if members() == 3 {
-            return;
+    let is_voter = |member: &&ClusterMember| ["leader", "follower"].contains(&member.role.as_str());
+    eventually(|| {
+        // The node may not answer yet.
+        let status = admin::try_get::<ClusterStatus>(&sandbox.path(&format!("{name}-2")), "cluster");
+        if status.is_ok_and(|status| status.members.iter().filter(is_voter).count() == 3) {
+            return Ok(());
         }
-        std::thread::sleep(Duration::from_secs(1));
-    }
-    let log = std::fs::read_to_string(sandbox.path(&format!("{name}-0.log"))).unwrap();
-    panic!("the pods are no cluster:\n{log}");
+        let log = std::fs::read_to_string(sandbox.path(&format!("{name}-0.log"))).unwrap();
+        Err(format!("the pods are no cluster:\n{log}"))
+    });
 }

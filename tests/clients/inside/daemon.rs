@@ -7,15 +7,16 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use dockless_testkit::wait::blocking::{eventually, let_pass};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::sandbox::Sandbox;
 use super::tool::Tool;
 
-/// The pause between two checks while a daemon starts or stops.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The pause between two checks while a daemon stops.
+const PAUSE: Duration = Duration::from_millis(20);
 /// The maximum number of checks: a minute, much more than the daemons need on a busy machine.
-const LOOKS_MAX: usize = 600;
+const LOOKS_MAX: usize = 3_000;
 
 /// A daemon as a child process.
 pub(crate) struct Daemon {
@@ -31,16 +32,16 @@ impl Daemon {
         command.stdin(Stdio::null()).stdout(file.try_clone().unwrap()).stderr(file);
         let child = command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
         let mut daemon = Self { child, log };
-        for _ in 0..LOOKS_MAX {
+        eventually(|| {
             if ready() {
-                return daemon;
+                return Ok(());
             }
             if let Some(status) = daemon.child.try_wait().unwrap() {
                 panic!("{command:?} ended with {status}:\n{}", daemon.printed());
             }
-            std::thread::sleep(PAUSE);
-        }
-        panic!("{command:?} is not ready after a minute:\n{}", daemon.printed());
+            Err(format!("{command:?} is not ready:\n{}", daemon.printed()))
+        });
+        daemon
     }
 
     fn printed(&self) -> String {
@@ -61,7 +62,7 @@ impl Drop for Daemon {
         let _ = Command::new("sh").args(["-c", &format!("kill -CONT {id}; kill {id}")]).status();
         for _ in 0..LOOKS_MAX {
             match self.child.try_wait() {
-                Ok(None) => std::thread::sleep(PAUSE),
+                Ok(None) => let_pass(PAUSE),
                 Ok(Some(_)) | Err(_) => return,
             }
         }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use dockless_testkit::wait::blocking::let_pass;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -92,7 +93,7 @@ impl Lab {
             if output.status.success() || began.elapsed() > STATE_MAX {
                 return succeeded(script, &output);
             }
-            std::thread::sleep(Duration::from_secs(1));
+            let_pass(Duration::from_secs(1));
         }
     }
 

@@ -2,9 +2,10 @@
 
 use std::fs;
 
+use dockless_testkit::wait::blocking::until;
 use serde_json::Value;
 
-use super::members::{Swarm, until};
+use super::members::Swarm;
 use crate::inside::tool::contains_all;
 use crate::inside::{Flavour, Layout, Sandbox};
 

@@ -6,9 +6,10 @@ use dockless_registry::{Principal, Source};
 use dockless_runtime::Runtime;
 use dockless_testkit::Content;
 use dockless_testkit::image::random_bytes;
+use dockless_testkit::wait::blocking::until;
 use dockless_upstream::Beside;
 
-use super::members::{Swarm, until};
+use super::members::Swarm;
 use crate::inside::layout::GREETING;
 use crate::inside::registry::DockerRegistry;
 use crate::inside::tool::contains_all;

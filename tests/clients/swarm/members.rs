@@ -1,18 +1,14 @@
 //! The nodes of a swarm.
 
 use std::ops::Deref;
-use std::time::Duration;
 
-use dockless_swarm::Token;
+use dockless_rest::nodes::SwarmStatus;
+use dockless_testkit::admin;
+use dockless_testkit::machine::swarm;
 use dockless_testkit::process::{Options, free_port};
-use dockless_transport::Secret;
-use serde_json::Value;
+use dockless_testkit::wait::blocking::until;
 
 use crate::inside::Node;
-
-/// The maximum number of checks for an expected state, and the pause between them: a minute in total.
-const LOOKS_MAX: usize = 600;
-const PAUSE: Duration = Duration::from_millis(100);
 
 /// Nodes that know each other.
 pub(super) struct Swarm(Vec<Node>);
@@ -58,7 +54,7 @@ impl Deref for Swarm {
 /// The settings of a member that listens on `port`, in the swarm whose first member listens on `first`.
 pub(crate) fn environment(port: u16, first: u16) -> Vec<(String, String)> {
     let secret = u8::try_from(first % 251).unwrap();
-    let token = Token::new(Secret([secret; 32]), vec![format!("127.0.0.1:{first}")]).to_string();
+    let token = swarm::token(secret, Some(first));
     let environment = [
         ("DOCKLESS_SWARM_TOKEN", token),
         ("DOCKLESS_SWARM_LISTEN", format!("127.0.0.1:{port}")),
@@ -70,21 +66,8 @@ pub(crate) fn environment(port: u16, first: u16) -> Vec<(String, String)> {
 
 /// The number of other members that a node is connected to.
 pub(crate) fn connected(node: &Node) -> usize {
-    let status: Value = serde_json::from_str(&node.command("swarm status --json").ok()).unwrap();
-    let members = status["members"].as_array().map(Vec::as_slice).unwrap_or_default();
-    members.iter().filter(|member| member["connected"] == true).count()
-}
-
-/// Waits until `holds` is true.
-#[track_caller]
-pub(crate) fn until(what: &str, holds: impl Fn() -> bool) {
-    for _ in 0..LOOKS_MAX {
-        if holds() {
-            return;
-        }
-        std::thread::sleep(PAUSE);
-    }
-    panic!("not within a minute: {what}");
+    let status: SwarmStatus = admin::get(&node.data(), "swarm");
+    status.membership.as_ref().map_or(0, swarm::connected)
 }
 
 /// The number of bytes of blobs that a node received from other members during `work`.

@@ -4,10 +4,12 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+use dockless_rest::nodes::{Membership, SwarmStatus};
 use dockless_swarm::Token;
+use dockless_testkit::admin;
 use dockless_testkit::process::binary;
+use dockless_testkit::wait::blocking::{eventually, let_pass};
 use dockless_transport::Secret;
-use serde_json::Value;
 
 use crate::inside::ethernet::{Ethernet, inside};
 use crate::inside::network::ip;
@@ -16,11 +18,6 @@ use crate::inside::{Daemon, Flavour, Layout, Sandbox};
 
 /// The address on which each node serves clients of its own host.
 const REGISTRY: &str = "127.0.0.1:5000";
-
-/// The pause between two checks of the state of a swarm, and their maximum number. Two minutes in total, because hole
-/// punching takes up to ten seconds and is tried three times.
-const PAUSE: Duration = Duration::from_millis(200);
-const LOOKS_MAX: usize = 600;
 
 /// The maximum number of bytes that nodes exchange in addition to the pulled image.
 const TALK_MAX: u64 = 500_000;
@@ -50,34 +47,33 @@ impl<'a> Member<'a> {
     }
 
     /// The state of the swarm, as seen by this node.
-    fn status(&self) -> Value {
-        let dockless = self.sandbox.tool(&binary().display().to_string());
-        serde_json::from_str(&dockless.words("swarm status --json --data").arg(&self.data).ok()).unwrap()
+    fn status(&self) -> Membership {
+        admin::get::<SwarmStatus>(&self.data, "swarm").membership.unwrap()
     }
 
     /// The id of this node in the swarm.
     fn id(&self) -> String {
-        self.status()["id"].as_str().unwrap().to_owned()
+        self.status().id
     }
 
     /// Waits until another member is connected, directly or through a relay.
     #[track_caller]
     fn reaches(&self, other: &str, relayed: bool) {
-        for _ in 0..LOOKS_MAX {
+        eventually(|| {
             let status = self.status();
-            let mut members = status["members"].as_array().into_iter().flatten();
-            let wanted = |member: &Value| member["connected"] == true && member["relayed"] == relayed;
-            if members.any(|member| member["id"] == *other && wanted(member)) {
-                return;
+            if status
+                .members
+                .iter()
+                .any(|member| member.id == other && member.connected && member.relayed == relayed)
+            {
+                return Ok(());
             }
-            std::thread::sleep(PAUSE);
-        }
-        let log = std::fs::read_to_string(self.sandbox.path(&format!("{}.log", self.namespace)));
-        panic!(
-            "no connection to {other}, relayed: {relayed}: {:#}\n{}",
-            self.status(),
-            log.unwrap_or_default()
-        );
+            let log = std::fs::read_to_string(self.sandbox.path(&format!("{}.log", self.namespace)));
+            Err(format!(
+                "no connection to {other}, relayed: {relayed}: {status:#?}\n{}",
+                log.unwrap_or_default()
+            ))
+        });
     }
 
     fn copy(&self, from: &str, to: &str) {
@@ -141,7 +137,7 @@ fn nodes_behind_common_nats_connect_directly() {
     a.reaches(&b.id(), false);
     b.reaches(&a.id(), false);
     // The relayed connection is closed after ten seconds without a request.
-    std::thread::sleep(Duration::from_secs(15));
+    let_pass(Duration::from_secs(15));
     let (relayed, size) = passes("app", &a, &b, &relay, Flavour::Oci);
     assert!(relayed < TALK_MAX, "{relayed} of {size} bytes were sent through the relay");
 }
@@ -168,8 +164,8 @@ fn nodes_on_one_lan_connect_after_a_firewall_is_removed() {
     hosts.iter().for_each(|host| nft(host, refuse));
     let [a, b] = hosts.clone().map(|host| Member::start(&sandbox, host, None));
     // The nodes search for others at once, and again after one, three and seven seconds.
-    std::thread::sleep(Duration::from_secs(8));
-    assert_eq!(a.status()["members"], Value::Array(Vec::new()));
+    let_pass(Duration::from_secs(8));
+    assert!(a.status().members.is_empty());
     hosts.iter().for_each(|host| nft(host, "delete table ip guard\n"));
     a.reaches(&b.id(), false);
     b.reaches(&a.id(), false);

@@ -4,8 +4,10 @@ use std::fs;
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
+use dockless_testkit::wait::blocking::until;
+
 use super::engines::{plugin, shell, stop};
-use super::host::{Host, until};
+use super::host::Host;
 use super::shared::{flock, hold_lock, write_during};
 use crate::inside::tool::contains_all;
 use crate::inside::{Dockerd, Sandbox};

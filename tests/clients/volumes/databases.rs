@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
-use super::host::{Host, until};
+use dockless_testkit::wait::blocking::{let_pass, until};
+
+use super::host::Host;
 use crate::inside::ethernet::Ethernet;
 use crate::inside::network::ip;
 use crate::inside::tool::Tool;
@@ -171,7 +173,7 @@ fn databases_lose_no_committed_row_when_hosts_die_or_are_cut_off() {
     for host in &mut hosts {
         writers.go_on();
         host.kill();
-        std::thread::sleep(std::time::Duration::from_secs(3));
+        let_pass(std::time::Duration::from_secs(3));
         host.start_again();
     }
     writers.go_on();

@@ -4,8 +4,9 @@ use std::fs;
 use std::path::Path;
 
 use dockless_testkit::process::free_port;
+use dockless_testkit::wait::blocking::until;
 
-use super::host::{Host, until};
+use super::host::Host;
 use crate::inside::tool::{Tool, contains_all};
 use crate::inside::{Dockerd, Sandbox};
 

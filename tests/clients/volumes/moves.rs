@@ -3,8 +3,9 @@
 use std::fs;
 
 use dockless_testkit::process::free_port;
+use dockless_testkit::wait::blocking::until;
 
-use super::host::{Host, until};
+use super::host::Host;
 use super::{noise, write_synced};
 use crate::inside::tool::{Tool, contains_all};
 

@@ -8,7 +8,9 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use super::host::{Host, until};
+use dockless_testkit::wait::blocking::until;
+
+use super::host::Host;
 use crate::inside::tool::Tool;
 
 /// Appends numbered lines, and renames a file back and forth, until its input ends. Prints the number of lines.
