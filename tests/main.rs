@@ -67,4 +67,6 @@ mod swarm;
 #[cfg(test)]
 mod telemetry;
 #[cfg(test)]
+mod upgrade;
+#[cfg(test)]
 mod webhooks;

@@ -1,0 +1,98 @@
+//! Rolling upgrades from an earlier release, by the steps of `docs/upgrade.md`, while clients push, pull and delete.
+
+mod load;
+
+use dockless_testkit::machine::cluster::settle;
+use dockless_testkit::machine::swarm::meet;
+use dockless_testkit::machine::{Kind, Machine, form};
+use dockless_testkit::process::{binary, free_port, old_binary};
+use dockless_testkit::{Client, pull};
+
+use load::{Load, image};
+
+const ACCOUNTS: (&str, &str) = ("DOCKLESS_ACCESS_ACCOUNTS", "true");
+
+/// A push is then available while any one member is stopped.
+const ACKNOWLEDGE: (&str, &str) = ("DOCKLESS_SWARM_ACKNOWLEDGE", "2");
+
+/// Three members of the earlier release, whose clients find them at the same port after a restart.
+async fn earlier(kind: Kind, settings: &[(&str, &str)]) -> [Machine; 3] {
+    let mut machines = [(); 3].map(|()| {
+        let mut machine = Machine { binary: old_binary(), ..Machine::new(kind) }.with(settings);
+        machine.options.port = Some(free_port());
+        machine
+    });
+    form(&mut machines).await;
+    machines
+}
+
+/// Clients with a token of a new user, which is faster to check than a password.
+fn logins(machines: &[Machine]) -> Vec<Client> {
+    machines[0].add_user("team");
+    let added = machines[0].ok("token add ci --for team");
+    machines
+        .iter()
+        .map(|machine| machine.client().with_basic("team", added["token"].as_str().unwrap()))
+        .collect()
+}
+
+async fn upgrade_under_load(machines: &mut [Machine], clients: Vec<Client>) {
+    let (kind, load) = (machines[0].kind, Load::start(clients.clone()));
+    for number in 0..machines.len() {
+        load.advance().await;
+        machines[number].stop();
+        load.advance().await;
+        machines[number].binary = binary();
+        machines[number].start();
+        machines[number].answers("/readyz", 200).await;
+        if kind == Kind::Swarm {
+            meet(machines).await;
+        }
+    }
+    load.advance().await;
+    let history = load.finish().await;
+
+    for machine in machines.iter() {
+        match kind {
+            Kind::Swarm => machine.has_enough_copies().await,
+            Kind::Cluster => settle(machines).await,
+        }
+    }
+    for client in &clients {
+        for number in &history.kept {
+            pull(client, load::REPOSITORY, &number.to_string(), &image(*number)).await;
+        }
+        for number in &history.deleted {
+            client.get(&load::manifest_path(*number)).send().await.expect(404);
+        }
+    }
+    machines.iter_mut().for_each(Machine::stop);
+    for machine in machines.iter() {
+        machine.run(&["fsck"]).expect(0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: needs the binary of an earlier release"]
+async fn an_open_swarm_is_upgraded_under_load() {
+    let mut machines = earlier(Kind::Swarm, &[ACKNOWLEDGE]).await;
+    let clients = machines.iter().map(Machine::client).collect();
+    upgrade_under_load(&mut machines, clients).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: needs the binary of an earlier release"]
+async fn a_swarm_with_shared_accounts_is_upgraded_under_load() {
+    let mut machines = earlier(Kind::Swarm, &[ACKNOWLEDGE, ACCOUNTS]).await;
+    let clients = logins(&machines);
+    upgrade_under_load(&mut machines, clients).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: needs the binary of an earlier release"]
+async fn a_cluster_is_upgraded_under_load() {
+    let mut machines = earlier(Kind::Cluster, &[ACCOUNTS]).await;
+    let clients = logins(&machines);
+    settle(&machines).await;
+    upgrade_under_load(&mut machines, clients).await;
+}
