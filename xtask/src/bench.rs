@@ -24,6 +24,7 @@ mod measure;
 mod mirror;
 mod ndn;
 mod objects;
+mod only;
 mod pieces;
 mod pushes;
 mod report;
@@ -39,6 +40,7 @@ mod volumes;
 
 use std::path::{Path, PathBuf};
 
+use only::Only;
 use results::Results;
 use table::Table;
 
@@ -47,7 +49,7 @@ type Measure = fn(&Path, &Plan, &mut Table) -> Result<(), String>;
 /// The groups of rows. Their titles are also the headings of `docs/benchmarks/methods.md`.
 const GROUPS: [(&str, Measure); 21] = [
     ("Pulls", rows::request_rows),
-    ("Pushes", rows::push_rows),
+    ("Pushes", pushes::rows),
     ("Container engines", engines::rows),
     ("Connections", connections::rows),
     ("Size and start", starts::rows),
@@ -69,6 +71,9 @@ const GROUPS: [(&str, Measure); 21] = [
     ("Named Data Networking", ndn::rows),
 ];
 
+/// The folder of the recorded results.
+const RECORDED: &str = "docs/benchmarks";
+
 /// The media type of the manifests. Some registries have them only for clients that accept it.
 const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 
@@ -88,30 +93,34 @@ pub(crate) struct Plan {
     pub(crate) mbit: u32,
     /// The hosts that pull in the rollouts of images over shaped links.
     pub(crate) hosts: usize,
-    /// Whether to build first. Otherwise the programs in `target/release` are measured as they are.
+    /// Whether to build first. Otherwise the programs of the profile are measured as they are.
     pub(crate) builds: bool,
+    /// The cargo profile. Only the figures of `release` are recorded.
+    profile: &'static str,
     /// The titles of the groups to measure.
     groups: Vec<&'static str>,
-    /// Only rows whose name contains this.
-    pub(crate) only: String,
+    /// The rows to measure.
+    pub(crate) only: Only,
 }
 
-/// `cargo xtask bench [group=TITLE,…] [rounds=3] [seconds=2] [large_mib=1024] [mbit=50] [hosts=16] [build=yes] [only=WORD]
-/// [output=DIR]`.
+/// `cargo xtask bench [group=TITLE,…] [rounds=3] [seconds=2] [large_mib=1024] [mbit=50] [hosts=16] [build=yes] [only=TEXT]
+/// [profile=release] [output=DIR]`.
 ///
-/// Each whole group replaces its earlier figures in `docs/benchmarks`. With `only`, the output goes to `target/bench`.
+/// Each whole group replaces its earlier figures in `docs/benchmarks`. With `only` or `profile=tune`, the output
+/// goes to `target/bench`.
 pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
     let plan = parse(root, words)?;
     let mut results = Results::read(&plan.output.join(report::RESULTS))?;
     if plan.groups.contains(&"Container engines") {
-        engines::wanted(&plan)?;
+        engines::require_programs()?;
     }
     if plan.groups.contains(&"Object storage") {
-        objects::wanted(&plan)?;
+        objects::require_peer()?;
     }
     if plan.builds {
-        driver::build(root)?;
+        driver::build(root, plan.profile)?;
     }
+    driver::select(root, plan.profile)?;
     let about_scratch = |error| format!("{}: {error}", plan.scratch.display());
     let mut failed = Vec::new();
     for (title, measure) in GROUPS.into_iter().filter(|(title, _)| plan.groups.contains(title)) {
@@ -153,7 +162,8 @@ fn parse(root: &Path, words: &[&str]) -> Result<Plan, String> {
         hosts: 16,
         builds: true,
         groups: titles(),
-        only: String::new(),
+        profile: "release",
+        only: Only::default(),
     };
     for word in words {
         let (key, value) = word.split_once('=').ok_or(format!("{word:?} is not key=value"))?;
@@ -167,17 +177,29 @@ fn parse(root: &Path, words: &[&str]) -> Result<Plan, String> {
             "build" if matches!(value, "yes" | "no") => plan.builds = value == "yes",
             "build" => return Err(format!("build={value} is neither yes nor no")),
             "group" => plan.groups = value.split(',').map(title_of).collect::<Result<_, _>>()?,
-            "only" => value.clone_into(&mut plan.only),
+            "only" => {
+                plan.only =
+                    Only::rows_with(value, &Results::read(&root.join(RECORDED).join(report::RESULTS))?)?
+            }
+            "profile" => {
+                let known = ["release", "tune"].into_iter().find(|name| *name == value);
+                plan.profile = known.ok_or(format!("profile={value} is neither release nor tune"))?;
+            }
             "output" => plan.output = root.join(value),
             _ => {
                 return Err(format!(
-                    "unknown word {key:?}; there are group, rounds, seconds, large_mib, mbit, hosts, build, only, output"
+                    "unknown word {key:?}; there are group, rounds, seconds, large_mib, mbit, hosts, build, only, profile, output"
                 ));
             }
         }
     }
+    plan.groups.retain(|title| plan.only.has_group(title));
+    if plan.groups.is_empty() {
+        return Err("the rows of only= are in other groups than those of group=".to_owned());
+    }
     if plan.output.as_os_str().is_empty() {
-        plan.output = root.join(if plan.only.is_empty() { "docs/benchmarks" } else { "target/bench" });
+        let is_recorded = plan.only.is_all() && plan.profile == "release";
+        plan.output = root.join(if is_recorded { RECORDED } else { "target/bench" });
     }
     Ok(plan)
 }

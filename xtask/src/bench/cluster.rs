@@ -11,9 +11,6 @@ use super::servers::{self, Server, free_address};
 use super::table::{Row, Rule, Table};
 use super::{Plan, driver};
 
-/// The words that `only=` may be part of.
-const NAMES: &str = "cluster: set a tag, manifest PUT, new leader";
-
 /// Changes of one client after the other, and of many clients.
 const ONE_BY_ONE: u64 = 1_000;
 const TOGETHER: u64 = 10_000;
@@ -25,9 +22,6 @@ const START_MAX: Duration = Duration::from_secs(60);
 const PEER: &str = "etcd, 3 nodes";
 
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
-    if !NAMES.contains(&plan.only) {
-        return Ok(());
-    }
     let folder = plan.scratch.join("cluster");
     std::fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
     let bar = ("<= 2 x etcd, 3 nodes", Rule::MostTimes(2.0, PEER));
@@ -79,7 +73,7 @@ fn changes(name: &str, to: SocketAddr, connections: u64, count: u64) -> Vec<Stri
 }
 
 pub(super) fn command(root: &Path, node: &Server, words: &[&str]) -> Result<String, String> {
-    let mut command = Command::new(root.join("target/release/dockless"));
+    let mut command = Command::new(driver::program(root, "dockless"));
     let output =
         command.args(words).arg("--data").arg(&node.data).output().map_err(|error| error.to_string())?;
     if output.status.success() {

@@ -7,9 +7,6 @@ use super::servers::{self, Server};
 use super::table::{Row, Table};
 use super::{Plan, driver, measure};
 
-/// The words that `only=` may be part of.
-const NAMES: &str = "collection: freed blobs, pulls meanwhile";
-
 /// Blobs that are freed.
 const BLOBS: u64 = 10_000;
 
@@ -23,9 +20,6 @@ const BLOB_BYTES: u64 = 4096;
 const PULL_SECONDS: u64 = 6;
 
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
-    if !NAMES.contains(&plan.only) {
-        return Ok(());
-    }
     let folder = plan.scratch.join("collecting");
     std::fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
     let mut one = Row::new("collection: a freed blob of one repository", "server CPU us/blob", None);

@@ -30,13 +30,16 @@ const QUIET: Duration = Duration::from_secs(10);
 /// Idle and slow clients of one node, many nodes, pulls among them.
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
     let parts: [(&str, Measure); 5] = [
-        ("connections idle", idle),
-        ("connections idle after a request", kept),
-        ("connections slow", slow),
-        ("connections over six nodes", six_nodes),
-        ("connections pulls", pulls),
+        ("connections: 1 idle,", idle),
+        ("connections: 1 idle after a request", kept),
+        ("connections: 1 slow", slow),
+        ("connections: 1 over 6 nodes", six_nodes),
+        ("connections: pulls", pulls),
     ];
-    for (_, measure) in parts.into_iter().filter(|(words, _)| words.contains(&plan.only)) {
+    let is_wanted = |start: &str| {
+        plan.only.has_like(start) || (start == parts[0].0 && plan.only.has("connections: accepted"))
+    };
+    for (_, measure) in parts.into_iter().filter(|(start, _)| is_wanted(start)) {
         (0..plan.rounds).try_for_each(|_| measure(root, plan, table))?;
     }
     Ok(())

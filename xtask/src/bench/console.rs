@@ -55,14 +55,11 @@ const OF_ADMINISTRATORS: [&str; 3] = ["nodes", "users", "API, pulls"];
 
 /// How long each page takes for an administrator, and for a user who sees one repository.
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
-    if !"console".contains(&plan.only) {
-        return Ok(());
-    }
     let data = plan.scratch.join("console");
     fill(root, &data)?;
     let node = servers::dockless_with(root, &data, &["--accounts"])?;
     for user in ["root", "user1"] {
-        let mut command = Command::new(root.join("target/release/dockless"));
+        let mut command = Command::new(driver::program(root, "dockless"));
         command.args(["user", "add", user, "--password-stdin", "--data"]).arg(&data);
         command.args((user == "root").then_some("--administrator"));
         with_input(&mut command, &PASSWORD.replace('+', " "))?;
@@ -88,6 +85,9 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
             }
             let who = if user == "root" { "administrator" } else { "user" };
             let mut row = Row::new(&format!("console: {name}, {who}"), "ms", None);
+            if !plan.only.has(&row.name) {
+                continue;
+            }
             let login = if path.starts_with("/api") || path.starts_with("/v1") {
                 ("authorization", basic(user))
             } else {

@@ -74,7 +74,7 @@ impl Way {
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
     let (count, mbit) = (plan.hosts.min(HOSTS_MAX), 2 * plan.mbit);
     let name = format!("containers: from the push until they print on {count} hosts at {mbit} Mbit/s");
-    if !name.contains(&plan.only) {
+    if !plan.only.has_like(&name) {
         return Ok(());
     }
     let folder = plan.scratch.join("containers");
@@ -86,7 +86,7 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
         std::os::unix::fs::symlink(debian_root(root).join("usr/bin").join(name), programs.join(name))
             .map_err(failed)?;
     }
-    std::os::unix::fs::symlink(root.join("target/release/dockless"), programs.join("dockless"))
+    std::os::unix::fs::symlink(super::driver::program(root, "dockless"), programs.join("dockless"))
         .map_err(failed)?;
 
     let mut time = Row::new(&name, "s", Some(("<= 0.1 x docker-registry 2.8", Rule::MostTimes(0.1, PLAIN))));

@@ -24,12 +24,9 @@ const LAYER_BYTES: [u64; 3] = [8 << 20, 2 << 20, 128 << 10];
 const DELAY: Duration = Duration::from_millis(15);
 
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
-    if !NAME.contains(&plan.only) {
-        return Ok(());
-    }
     let folder = plan.scratch.join("copy");
     let source = servers::docker_registry(&folder)?;
-    let dockless = root.join("target/release/dockless");
+    let dockless = driver::program(root, "dockless");
     let crane = servers::which("crane").unwrap_or_else(|| root.join("target/tools/crane"));
     seed(&folder, source.address).map_err(|error| format!("cannot push the images: {error}"))?;
     let distant = delayed(source.address).map_err(|error| error.to_string())?;

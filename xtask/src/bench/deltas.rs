@@ -10,9 +10,6 @@ use super::swarm::pull_at_once;
 use super::table::{Row, Rule, Table};
 use super::{OCI_MANIFEST, Plan, driver, measure, servers};
 
-/// The words that `only=` may be part of.
-const NAMES: &str = "deltas: rebuilt layers";
-
 /// The column of a member that lacks the earlier layer.
 const PLAIN: &str = "plain pull";
 
@@ -75,14 +72,14 @@ struct Pulled {
 }
 
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
-    if !NAMES.contains(&plan.only) {
-        return Ok(());
-    }
     servers::which("zstd")
         .and(servers::which("pip"))
         .ok_or("zstd or pip is missing: apt-get install zstd python3-pip")?;
     let folder = plan.scratch.join("deltas");
     for (number, (name, script)) in RELEASES.into_iter().enumerate() {
+        if !plan.only.has(&format!("deltas: {name}")) {
+            continue;
+        }
         let work = folder.join(format!("releases/{number}"));
         std::fs::create_dir_all(&work).map_err(|error| error.to_string())?;
         std::fs::write(work.join("main.go"), GO_PROGRAM).map_err(|error| error.to_string())?;
@@ -128,7 +125,7 @@ fn release_rows(root: &Path, plan: &Plan, table: &mut Table, name: &str, work: &
 pub(crate) fn huge_rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
     let (mib, folder) = (4 * plan.large_mib, &plan.scratch);
     let name = format!("deltas: {mib} MiB layer whose halves are swapped");
-    if !name.contains(&plan.only) {
+    if !plan.only.has_like(&name) {
         return Ok(());
     }
     random_file(&folder.join("old"), mib << 20)?;

@@ -6,12 +6,18 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
+use crate::program::Program;
+
+/// A link to the folder of the profile that is measured.
+const PROGRAMS: &str = "target/bench/programs";
+
 /// Builds this registry, the load generator and the peers that come as pinned Go modules.
-pub(crate) fn build(root: &Path) -> Result<(), String> {
-    // Together they would select other features of their dependencies than the build that users make.
-    for packages in [&["-p", "dockless"][..], &["-p", "dockless-load", "-p", "dockless-meta", "--examples"]] {
-        run(Command::new("cargo").current_dir(root).args(["build", "--release", "--locked"]).args(packages))?;
-    }
+pub(crate) fn build(root: &Path, profile: &str) -> Result<(), String> {
+    Program::cargo(root)
+        .arguments(["build", "--locked", "--profile", profile, "--package=dockless", "--bin=dockless"])
+        .arguments(["--package=dockless-load", "--example=dockless-load"])
+        .arguments(["--package=dockless-meta", "--example=million_tags"])
+        .run()?;
     let tools = tools(root);
     std::fs::create_dir_all(&tools).map_err(|error| error.to_string())?;
     if tools.join("registry").exists() && tools.join("olareg").exists() {
@@ -23,6 +29,21 @@ pub(crate) fn build(root: &Path) -> Result<(), String> {
         .arg("-o")
         .arg(&tools)
         .arg("tool"))
+}
+
+/// Makes [`program`] name the programs of this profile.
+pub(crate) fn select(root: &Path, profile: &str) -> Result<(), String> {
+    let (link, folder) = (root.join(PROGRAMS), crate::test::target(root)?.join(profile));
+    if !folder.join("dockless").is_file() {
+        return Err(format!("{} has no dockless: leave out build=no", folder.display()));
+    }
+    std::fs::create_dir_all(root.join("target/bench")).map_err(|error| error.to_string())?;
+    run(Command::new("ln").args(["-s", "-f", "-n"]).arg(folder).arg(link))
+}
+
+/// A program of this project, by its path in cargo's folder of a profile.
+pub(crate) fn program(root: &Path, name: &str) -> PathBuf {
+    root.join(PROGRAMS).join(name)
 }
 
 /// The folder of built Go peers.
@@ -65,7 +86,7 @@ pub(crate) fn load_all(root: &Path, all: &[Vec<String>]) -> Result<Vec<Value>, S
 
 /// The load generator, not started yet.
 pub(crate) fn generator(root: &Path, words: &[String]) -> Command {
-    let mut command = Command::new(root.join("target/release/examples/dockless-load"));
+    let mut command = Command::new(program(root, "examples/dockless-load"));
     command.args(words);
     command
 }

@@ -19,18 +19,12 @@ use super::servers::{self, Server};
 use super::table::{Row, Rule, Table};
 use super::{Plan, driver};
 
-/// The words that `only=` may be part of.
-const WORDS: &str = "engine image of MB time to image CPU written into files last layer changed";
 /// The way without a registry, as the table names it.
 const PIPE: &str = "docker save, load";
 
-/// Whether these rows are to be measured; an error names what they need and this machine lacks.
-pub(crate) fn wanted(plan: &Plan) -> Result<bool, String> {
-    let wanted = WORDS.contains(&plan.only);
-    if wanted {
-        docker::programs()?;
-    }
-    Ok(wanted)
+/// Fails before the first row if this machine lacks a program.
+pub(crate) fn require_programs() -> Result<(), String> {
+    docker::programs().map(drop)
 }
 
 /// The dockers, and what is brought from one to the other.
@@ -62,9 +56,6 @@ struct Taken {
 
 /// Time, CPU and bytes written, for the whole image and for a changed last layer.
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
-    if !wanted(plan)? {
-        return Ok(());
-    }
     let scene = Scene::make(plan.scratch.join("engines"))?;
     let [first, second] = &scene.images;
     let mut groups = [
@@ -215,7 +206,7 @@ impl Way {
 
 /// Which engine it is, and whether its layers are read where they lie: `dockless engines` tells when they are not.
 fn said_of_engine(root: &Path, data: &Path) -> Result<String, String> {
-    let mut command = Command::new(root.join("target/release/dockless"));
+    let mut command = Command::new(driver::program(root, "dockless"));
     command.arg("engines").arg("--json").arg("--data").arg(data);
     let output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
     let answer: serde_json::Value =

@@ -160,7 +160,7 @@ impl Node {
     /// A node that clients reach on `port`, and other nodes on the next one.
     pub(super) fn command(root: &Path, host: usize, port: u16, data: &Path) -> Command {
         let token = format!("{TOKEN}@{}", if host == 0 { "" } else { "10.78.0.1" });
-        let mut command = Hosts::within(host, &root.join("target/release/dockless").display().to_string());
+        let mut command = Hosts::within(host, &driver::program(root, "dockless").display().to_string());
         command
             .args(["serve", "--plain-http", "--listen"])
             .arg(format!("0.0.0.0:{port}"))

@@ -43,7 +43,7 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
     let (mbit, many) = (plan.mbit, plan.hosts);
     let distant = format!("images: 100 ms and 1 % loss, typical layers to {FEW} hosts at {mbit} Mbit/s");
     // A group that fails loses the rows that it has measured.
-    if distant.contains(&plan.only) {
+    if plan.only.has_like(&distant) {
         Hosts::can_be_distant()?;
     }
     let mixes = [
@@ -66,7 +66,7 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
 /// The rows of rollouts in which a quarter of the hosts fail, beside an undisturbed one. Only the other hosts count.
 fn disturbed(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
     let name = format!("images: bad peers among {} hosts at {} Mbit/s", plan.hosts, plan.mbit);
-    if !name.contains(&plan.only) {
+    if !plan.only.has_like(&name) {
         return Ok(());
     }
     let image = Image::make(&plan.scratch.join("images"), &TYPICAL)?;
@@ -108,7 +108,7 @@ fn over_links(
     sizes: &[f64],
     hosts: &dyn Fn() -> Result<Hosts, String>,
 ) -> Result<(), String> {
-    if !name.contains(&plan.only) {
+    if !plan.only.has_like(name) {
         return Ok(());
     }
     let image = Image::make(&plan.scratch.join("images"), sizes)?;
@@ -134,7 +134,7 @@ fn over_links(
 /// What the nodes compute where the links are no limit.
 fn unshaped(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
     let name = format!("images: unshaped, five times the typical layers to {FEW} hosts");
-    if !name.contains(&plan.only) {
+    if !plan.only.has_like(&name) {
         return Ok(());
     }
     let image = Image::make(&plan.scratch.join("images"), &TYPICAL.map(|size| size * 5.0))?;

@@ -13,8 +13,6 @@ use super::Plan;
 use super::hosts::{Hosts, Node};
 use super::table::{Row, Rule, Table};
 
-/// The words that `only=` may be part of.
-const NAMES: &str = "lazy start";
 /// The rate of the link between the registry and the machine.
 const MBIT: u32 = 100;
 const WAYS: [Way; 3] = [Way::Ordinary, Way::Soci, Way::Dockless];
@@ -29,16 +27,13 @@ const STARTS: [(&str, &str); 3] = [
 const SHARED_FILES: &str = "cat /usr/bin/podman /usr/sbin/dockerd /usr/bin/perl >/dev/null";
 
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
-    if !NAMES.contains(&plan.only) {
-        return Ok(());
-    }
     let (folder, debian) = (plan.scratch.join("lazy"), root.join("target/tools/trixie"));
     if !debian.join("usr/bin/soci").exists() {
         return Err("the Debian 13 root is missing: `cargo xtask test --clients` makes it".to_owned());
     }
     std::fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
     let _hosts = Hosts::make(2, MBIT)?;
-    let mut origin = Hosts::within(0, &root.join("target/release/dockless").display().to_string());
+    let mut origin = Hosts::within(0, &super::driver::program(root, "dockless").display().to_string());
     origin.args(["serve", "--tls-name=10.78.0.1", "--listen=0.0.0.0:5000", "--data"]);
     origin
         .arg(folder.join("origin"))

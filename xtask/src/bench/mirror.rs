@@ -10,9 +10,6 @@ use super::swarm::push_image;
 use super::table::{Row, Rule, Table};
 use super::{OCI_MANIFEST, Plan, driver, measure};
 
-/// The words that `only=` may be part of.
-const NAMES: &str = "mirror: first pull, second pull, simultaneous pulls";
-
 /// MiB of the layer that one client pulls.
 const LAYER_MIB: u64 = 256;
 
@@ -29,9 +26,6 @@ const STORED_WITHIN: Duration = Duration::from_secs(5);
 type Start = fn(&Path, &Path, &Server) -> Result<(Server, &'static str), String>;
 
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
-    if !NAMES.contains(&plan.only) {
-        return Ok(());
-    }
     let folder = plan.scratch.join("mirror");
     std::fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
     let upstream = servers::docker_registry(&folder)?;

@@ -12,9 +12,6 @@ use super::table::{Row, Rule, Table};
 use super::{Plan, driver, measure};
 use crate::test::{node_packages, target};
 
-/// The words that `only=` may be part of.
-const NAMES: &str = "ndn: blob over a unix socket, TCP, UDP, through the forwarder, first, from its store";
-
 /// MiB of the blob for `NDNts`, which needs many seconds for a larger one.
 const PEER_MIB: u64 = 32;
 
@@ -65,9 +62,6 @@ struct Scene<'a> {
 }
 
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
-    if !NAMES.contains(&plan.only) {
-        return Ok(());
-    }
     node_packages::install(root, &target(root)?)?;
     let folder = plan.scratch.join("ndn");
     std::fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
@@ -146,7 +140,7 @@ fn measured(
 
 impl Scene<'_> {
     fn dockless(&self, words: &[&str]) -> Result<Running, String> {
-        let mut command = Command::new(self.root.join("target/release/dockless"));
+        let mut command = Command::new(driver::program(self.root, "dockless"));
         Running::start(command.arg("ndn").args(words).args(["--log-level", "error"]))
     }
 

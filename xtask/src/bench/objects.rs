@@ -10,9 +10,6 @@ use super::servers::{self, Server, free_address, which};
 use super::table::{Row, Rule, Table};
 use super::{Plan, driver, measure};
 
-/// The words that `only=` may be part of.
-const NAMES: &str = "objects: 4 KiB PUT, 4 KiB GET, large PUT, large GET";
-
 /// Small objects that are written in one round, and the clients that do it.
 const SMALL: u64 = 10_000;
 const CLIENTS: u64 = 64;
@@ -28,8 +25,8 @@ const PARTS: [&str; 4] = ["master", "volume", "filer", "s3"];
 const START_MAX: Duration = Duration::from_secs(60);
 
 /// Fails before the first row if the peer is missing.
-pub(crate) fn wanted(plan: &Plan) -> Result<(), String> {
-    if !NAMES.contains(&plan.only) || which("weed").is_some() {
+pub(crate) fn require_peer() -> Result<(), String> {
+    if which("weed").is_some() {
         return Ok(());
     }
     let install = "micromamba create -y -p DIR -c conda-forge seaweedfs";
@@ -37,9 +34,6 @@ pub(crate) fn wanted(plan: &Plan) -> Result<(), String> {
 }
 
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
-    if !NAMES.contains(&plan.only) {
-        return Ok(());
-    }
     let folder = plan.scratch.join("objects");
     std::fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
     let large = folder.join("large");

@@ -14,9 +14,6 @@ use super::swarm::{pull_at_once, push_to_host};
 use super::table::{Row, Rule, Table};
 use super::{Plan, servers};
 
-/// The words that `only=` may be part of.
-const NAMES: &str = "pieces: layer to hosts, BitTorrent";
-
 /// The number of pieces of a layer.
 const PIECES: f64 = 128.0;
 
@@ -63,9 +60,6 @@ sys.stdin.read()
 ";
 
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
-    if !NAMES.contains(&plan.only) {
-        return Ok(());
-    }
     LAYERS.into_iter().try_for_each(|layer| rows_of(root, plan, table, layer))
 }
 
@@ -82,6 +76,9 @@ fn rows_of(
     let digest = digest_of(&file)?;
     for &(pullers, mbit) in networks {
         let name = format!("pieces: {mib} MiB layer to {pullers} hosts at {mbit} Mbit/s");
+        if !plan.only.has(&name) {
+            continue;
+        }
         let slowest = format!("{name}, the slowest");
         let mut time = Row::new(&slowest, "x least time", Some(("<= 1.3 x", Rule::Most(1.3))));
         let sent = format!("{name}, sent by the first");

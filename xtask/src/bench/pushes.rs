@@ -26,19 +26,32 @@ const IDLE_CPU_SECONDS: f64 = 0.1;
 const BUSY_MAX: usize = 150;
 
 /// Pushes of one large blob, of small blobs and of manifests; then deletes among many.
+///
+/// What is acknowledged must be durable, so the floor is receive + SHA-256 + write + fdatasync.
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
     let scratch = plan.scratch.join("pushes");
     std::fs::create_dir_all(&scratch).map_err(|error| error.to_string())?;
     let mut all = servers::peers(root, &scratch)?;
     all.insert(0, servers::dockless(root, &scratch.join("dockless"))?);
-    large(root, plan, &all, table)?;
-    small(root, plan, &all, table)?;
-    manifests(root, plan, &all, table)?;
-    drop(all);
-    for round in 0..plan.rounds {
-        deletes(root, plan, &servers::dockless(root, &scratch.join(format!("deletes{round}")))?, table)?;
+    if plan.only.has("push 1 GiB blob") {
+        large(root, plan, &all, table)?;
     }
-    image(root, plan, &scratch, table)
+    if plan.only.has("push 4 KiB blob") {
+        small(root, plan, &all, table)?;
+    }
+    if plan.only.has("manifest PUT") {
+        manifests(root, plan, &all, table)?;
+    }
+    drop(all);
+    if plan.only.has("delete one") || plan.only.has("tags/list?n=100 of") {
+        for round in 0..plan.rounds {
+            deletes(root, plan, &servers::dockless(root, &scratch.join(format!("deletes{round}")))?, table)?;
+        }
+    }
+    if plan.only.has("push an image") {
+        image(root, plan, &scratch, table)?;
+    }
+    Ok(())
 }
 
 /// All that the push of a real image costs, with the work that follows it. Each round has empty servers.

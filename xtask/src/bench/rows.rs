@@ -1,4 +1,4 @@
-//! The rows of requests; those of pushes are started from here.
+//! The rows of pulls.
 
 use std::path::Path;
 
@@ -11,10 +11,6 @@ use super::{Plan, driver, measure};
 const FEW: u64 = 8;
 const MANY: u64 = 64;
 
-/// The words that `only=` may be part of, for the rows of each group.
-const REQUESTS: &str = "GET /v2/ HEAD blob HEAD manifest by tag GET manifest by tag HEAD manifest by digest GET manifest by digest GET 4 KiB blob tags/list?n=100 \
-    manifest GET at concurrency 64 GET 1 GiB blob";
-
 /// One request loop: the row's name, and the words for the load generator.
 struct Loop {
     name: &'static str,
@@ -25,9 +21,6 @@ struct Loop {
 
 /// Answers per CPU second: reads of every kind, ours and the peers' and nginx's.
 pub(crate) fn request_rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
-    if !REQUESTS.contains(&plan.only) {
-        return Ok(());
-    }
     let ours = servers::dockless(root, &plan.scratch.join("dockless"))?;
     let mut all = servers::peers(root, &plan.scratch)?;
     all.insert(0, ours);
@@ -35,11 +28,11 @@ pub(crate) fn request_rows(root: &Path, plan: &Plan, table: &mut Table) -> Resul
     let (nginx, secure) =
         servers::nginx(&plan.scratch, seeded.keys.as_ref().map(|(a, b)| (a.as_path(), b.as_path())))?;
     all.push(nginx);
-    for one in loops(&seeded).into_iter().filter(|one| one.name.contains(&plan.only)) {
+    for one in loops(&seeded).into_iter().filter(|one| plan.only.has(one.name)) {
         table.push(request_row(root, plan, &all, one)?);
     }
     concurrent_manifests(root, plan, &all, table)?;
-    if "GET 1 GiB blob".contains(&plan.only) {
+    if plan.only.has("GET 1 GiB blob") {
         large_reads(root, plan, &all, &seeded, table)?;
         secure_reads(plan, &all, secure, &seeded, table)?;
     }
@@ -85,7 +78,7 @@ fn request_row(root: &Path, plan: &Plan, all: &[Server], one: Loop) -> Result<Ro
 }
 
 fn concurrent_manifests(root: &Path, plan: &Plan, all: &[Server], table: &mut Table) -> Result<(), String> {
-    if !"manifest GET at concurrency 64".contains(&plan.only) {
+    if !plan.only.has("manifest GET at concurrency 64") {
         return Ok(());
     }
     let bar = (">= 30 x docker-registry 2.8", Rule::LeastTimes(30.0, "docker-registry 2.8"));
@@ -176,12 +169,4 @@ fn secure_reads(
     }
     table.push(row);
     Ok(())
-}
-
-/// Writes: what is acknowledged must be durable, so the floor is receive + SHA-256 + write + fdatasync.
-pub(crate) fn push_rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
-    if !"push manifest PUT".contains(&plan.only) {
-        return Ok(());
-    }
-    super::pushes::rows(root, plan, table)
 }

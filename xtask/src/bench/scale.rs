@@ -11,9 +11,6 @@ use super::servers::{self, Server, free_address};
 use super::table::{Row, Rule, Table};
 use super::{Plan, driver, measure};
 
-/// The words that `only=` may be part of.
-const NAMES: &str = "scale: start, stop, backup, retention, gc, join";
-
 /// The columns, and the repositories of each.
 const TENTH: &str = "dockless, 100,000 images";
 const SIZES: [(&str, u64); 2] = [(TENTH, 100), ("dockless", 1_000)];
@@ -35,9 +32,6 @@ struct Cost {
 }
 
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
-    if !NAMES.contains(&plan.only) {
-        return Ok(());
-    }
     // Filling a registry takes minutes, so each round works on a copy.
     let filled = |repositories| plan.scratch.join(format!("scale-{repositories}"));
     for (_, repositories) in SIZES {

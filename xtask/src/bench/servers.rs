@@ -52,7 +52,7 @@ pub(crate) fn dockless(root: &Path, data: &Path) -> Result<Server, String> {
 /// The same with further arguments.
 pub(crate) fn dockless_with(root: &Path, data: &Path, further: &[&str]) -> Result<Server, String> {
     let address = free_address()?;
-    let mut command = Command::new(root.join("target/release/dockless"));
+    let mut command = Command::new(driver::program(root, "dockless"));
     command.arg("serve").arg("--listen").arg(address.to_string()).arg("--data").arg(data);
     command.args(["--log-level", "warn"]).args(further);
     start("dockless", address, data, command)
@@ -176,7 +176,7 @@ pub(crate) fn floor(root: &Path, file: &Path) -> Result<Server, String> {
         format!("path={}", file.display()),
         "count=2".to_owned(),
     ];
-    let mut command = Command::new(root.join("target/release/examples/dockless-load"));
+    let mut command = Command::new(driver::program(root, "examples/dockless-load"));
     command.args(words);
     start("floor", address, file, command)
 }

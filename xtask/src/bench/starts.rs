@@ -18,18 +18,17 @@ const CHECKPOINTED: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// Sizes and starts of this node.
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
-    if !"start idle size".contains(&plan.only) {
-        return Ok(());
+    if plan.only.has("binary") {
+        (0..plan.rounds).try_for_each(|_| size(root, table))?;
     }
-    (0..plan.rounds).try_for_each(|_| size(root, table))?;
-    idle(root, plan, table)?;
-    first_answer(root, plan, table)?;
-    after_a_kill(root, plan, table)
+    let parts: [(&str, super::Measure); 3] =
+        [("idle node", idle), ("start to first answer", first_answer), ("start after kill", after_a_kill)];
+    let mut wanted = parts.into_iter().filter(|(start, _)| plan.only.has(start));
+    wanted.try_for_each(|(_, measure)| measure(root, plan, table))
 }
 
 fn size(root: &Path, table: &mut Table) -> Result<(), String> {
-    let binary =
-        std::fs::metadata(root.join("target/release/dockless")).map_err(|error| error.to_string())?;
+    let binary = std::fs::metadata(driver::program(root, "dockless")).map_err(|error| error.to_string())?;
     let mut row = Row::new("binary, stripped", "MB", Some(("<= 55 MB", Rule::Most(55.0))));
     row.add("dockless", binary.len() as f64 / 1e6);
     table.push(row);
@@ -75,7 +74,7 @@ fn first_answer(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), Strin
 /// The ledger alone, with 1,000,000 tags: filled by a process that is killed while it writes on, opened again.
 fn after_a_kill(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
     let mut row = Row::new("start after kill -9 with 1,000,000 tags", "ms", None);
-    let program = root.join("target/release/examples/million_tags");
+    let program = driver::program(root, "examples/million_tags");
     for round in 0..plan.rounds {
         let folder = plan.scratch.join(format!("million-{round}"));
         let output =

@@ -10,9 +10,6 @@ use super::servers::Server;
 use super::table::{Row, Table};
 use super::{OCI_MANIFEST, Plan, driver, measure, servers};
 
-/// The words that `only=` may be part of.
-const NAMES: &str = "swarm: layer of another node, parallel GETs, idle with other nodes";
-
 /// MB of the one layer of the image.
 const LAYER_MIB: u64 = 477;
 
@@ -36,16 +33,20 @@ const SETTLE: Duration = Duration::from_secs(60);
 const WATCHED: Duration = Duration::from_secs(60);
 
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
-    if !NAMES.contains(&plan.only) {
-        return Ok(());
-    }
     let folder = plan.scratch.join("swarm");
     std::fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
-    let file = folder.join("layer");
-    random_file(&file, LAYER_MIB << 20)?;
-    let digest = digest_of(&file)?;
-    one_pair(root, plan, &folder, (&file, &digest), table)?;
-    (0..plan.rounds).try_for_each(|round| idle(root, &folder.join(format!("idle{round}")), table))
+    if plan.only.has_like("swarm: 1 MB layer")
+        || plan.only.has_like("swarm: 1 parallel")
+        || plan.only.has("swarm: the same")
+    {
+        let file = folder.join("layer");
+        random_file(&file, LAYER_MIB << 20)?;
+        one_pair(root, plan, &folder, (&file, &digest_of(&file)?), table)?;
+    }
+    if plan.only.has("swarm: idle") {
+        (0..plan.rounds).try_for_each(|round| idle(root, &folder.join(format!("idle{round}")), table))?;
+    }
+    Ok(())
 }
 
 /// What a node costs that does nothing but know others.
@@ -214,8 +215,7 @@ fn push_to_secure(port: u16, (file, digest): (&Path, &str)) -> Result<String, St
 
 /// Pushes an image of one layer to the registry on port 5000 of the first host.
 pub(super) fn push_to_host(root: &Path, (file, digest): (&Path, &str)) -> Result<(), String> {
-    let mut load =
-        Hosts::within(0, &root.join("target/release/examples/dockless-load").display().to_string());
+    let mut load = Hosts::within(0, &driver::program(root, "examples/dockless-load").display().to_string());
     load.args(["push-file", "to=127.0.0.1:5000", "way=mono"]);
     load.arg(format!("path={}", file.display())).arg(format!("digest={digest}")).stdout(Stdio::null());
     driver::run(&mut load)?;

@@ -13,9 +13,6 @@ use super::servers::{self, Server};
 use super::table::{Row, Rule, Table};
 use super::{Plan, cluster, driver, measure};
 
-/// The words that `only=` may be part of.
-const NAMES: &str = "volumes: fio, 4 KiB syncs, random 8 KiB writes, pgbench, files";
-
 const PLAIN: &str = "plain loop device";
 const THREE: &str = "dockless, 3 nodes";
 
@@ -97,9 +94,6 @@ impl Drop for Place<'_> {
 }
 
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
-    if !NAMES.contains(&plan.only) {
-        return Ok(());
-    }
     let folder = plan.scratch.join("volumes");
     for _ in 0..plan.rounds {
         std::fs::create_dir_all(&folder).map_err(|error| error.to_string())?;

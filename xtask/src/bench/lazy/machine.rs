@@ -79,7 +79,7 @@ impl Machine {
             for name in containerd containerd-shim-runc-v2 ctr soci soci-snapshotter-grpc; do
                 ln -s "$0/target/tools/trixie/usr/bin/$name" machine/bin
             done
-            ln -s "$0/target/release/dockless" machine/bin; sync"#;
+            ln -s "$0/target/bench/programs/dockless" machine/bin; sync"#;
         driver::run(Command::new("sh").args(["-ec", prepare]).arg(root).current_dir(folder))?;
         let folder = folder.join("machine");
         let path = format!("{}/bin:/usr/sbin:/usr/bin", folder.display());
