@@ -40,7 +40,7 @@ fn section_a_public_name() {
     let pebble = start_pebble(&machine, 90 * 86_400);
     let lines = commands(PAGE, "A public name");
     let [serve, add_user, status, of_client @ ..] = &lines[..] else { panic!("{lines:?}") };
-    let serve = format!("DOCKLESS_TLS_ACME_CA=pebble.crt {serve}");
+    let serve = format!("DOCKLESS_TLS_ACME_CA=pebble.crt DOCKLESS_TLS_ACME_CONTACT=ops@example.org {serve}");
     let node = machine.start("node", &serve, "dockless healthcheck");
     let password = machine.add_user(add_user);
     let engine = machine.docker();
@@ -53,6 +53,9 @@ fn section_a_public_name() {
     machine.shell("dockless inspect registry.example.org:443/alice/app:1").ok();
     contains_all(&machine.shell("curl --silent https://registry.example.org/v2/").ok(), &["UNAUTHORIZED"]);
     machine.shell("curl --silent --fail --cacert node/keys/authority.pem https://c.lan/healthz").ok();
+
+    let log = fs::read_to_string(machine.sandbox.path("node.log")).unwrap();
+    assert!(log.contains("ordering a certificate") && !log.contains("acme_contact"), "{log}");
 
     // A restart needs no authority.
     let before = machine.shell(&served_by("c.lan")).ok();

@@ -31,6 +31,11 @@ impl Settings {
         if !url.is_ok_and(|url| url.scheme_str() == Some("https")) {
             return refuse("`tls.acme_directory` must be a URL that begins with `https://`".to_owned());
         }
+        if let Some(contact) = tls.acme_contact.as_deref().filter(|contact| !is_email_address(contact)) {
+            return refuse(format!(
+                "`{contact}` in `tls.acme_contact` is not one email address such as `admin@example.org`"
+            ));
+        }
         let conflicts = [
             (tls.certificate.is_some(), "`tls.certificate` is set too; remove one of them"),
             (
@@ -46,6 +51,14 @@ impl Settings {
     }
 }
 
+/// RFC 8555 allows one address in a `mailto` URL, and no parameters.
+fn is_email_address(text: &str) -> bool {
+    let is_plain = |letter: char| letter.is_ascii_graphic() && !",:;<>?".contains(letter);
+    text.split_once('@').is_some_and(|(user, host)| {
+        !user.is_empty() && user.chars().all(is_plain) && dockless_tls::is_dns_name(host)
+    })
+}
+
 impl super::settings::Tls {
     /// The URL of the authority's directory.
     pub fn acme_directory(&self) -> &str {
@@ -55,5 +68,25 @@ impl super::settings::Tls {
     /// The content of `tls.acme_ca`.
     pub fn acme_ca(&self, disk: &dyn Disk) -> Result<Option<Vec<u8>>, ConfigError> {
         self.acme_ca.as_ref().map(|path| read_text(disk, path).map(String::into_bytes)).transpose()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_email_address;
+
+    #[test]
+    fn a_contact_is_one_plain_address() {
+        assert!(is_email_address("ops+registry@example.org"));
+        for text in [
+            "",
+            "ops",
+            "@example.org",
+            "mailto:ops@example.org",
+            "a@example.org,b@example.org",
+            "Ops <a@b.org>",
+        ] {
+            assert!(!is_email_address(text), "{text}");
+        }
     }
 }

@@ -227,6 +227,9 @@ pub struct Tls {
     pub acme_directory: Option<String>,
     /// A PEM file with the authority that signed the certificate of `tls.acme_directory`, if that is not a public one.
     pub acme_ca: Option<PathBuf>,
+    /// An email address for the ACME account of `tls.domains`, to which the authority may send notices. It gets the address
+    /// with the next order.
+    pub acme_contact: Option<String>,
 }
 
 /// Authentication and access rules.

@@ -47,7 +47,8 @@ pub(super) async fn connect(
     let (tls, disk, certificates) = (settings.tls.clone(), runtime.disk.clone(), certificates.clone());
     let add = move || -> Result<(), Failure> {
         let (directory, ca) = (tls.acme_directory().to_owned(), tls.acme_ca(&*disk)?);
-        let acme = Acme { domains: tls.domains, directory, ca, rows: Arc::new(LedgerAccounts(ledger)) };
+        let rows = Arc::new(LedgerAccounts(ledger));
+        let acme = Acme { domains: tls.domains, directory, ca, contact: tls.acme_contact, rows };
         certificates.add_domains(&acme).map_err(|error| Failure::usage(error.to_string()))
     };
     runtime.blocking("open domains", add).await.map_err(failed("cannot open the certificates"))?

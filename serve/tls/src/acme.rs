@@ -3,6 +3,7 @@
 //! Each name has one row in the ledger, with its certificate and its running order. Members that share the row serve one
 //! certificate, and each of them answers the challenge.
 
+mod account;
 mod domain;
 mod issued;
 mod order;
@@ -30,6 +31,8 @@ pub struct Acme {
     pub directory: String,
     /// Certificates in PEM that are trusted for that URL, beside the public authorities.
     pub ca: Option<Vec<u8>>,
+    /// The email address that the authority may write to.
+    pub contact: Option<String>,
     /// The rows of the ledger.
     pub rows: Arc<dyn AccountStore>,
 }

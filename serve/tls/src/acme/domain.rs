@@ -7,13 +7,13 @@ use std::time::Duration;
 use dockless_registry::access::RowError;
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::{Backoff, Runtime, timeout};
-use rcgen::KeyPair;
 use rustls::sign::CertifiedKey;
 
 use super::Acme;
+use super::account::SharedAccount;
 use super::issued::Issued;
-use super::order::{Client, ORDER_MAX, OrderError, PendingOrder, challenge_certificate};
-use super::row::{FailedOrders, Lease, Row, State};
+use super::order::{Client, LIMITED_MAX, ORDER_MAX, OrderError, PendingOrder, challenge_certificate};
+use super::row::{FailedOrders, Lease, RateLimit, Row, State};
 use crate::validity::day;
 use crate::{DomainCertificate, TlsError};
 
@@ -46,7 +46,9 @@ pub(crate) struct Domain {
     /// Identifies this node, also after a restart.
     member: String,
     runtime: Runtime,
-    client: Client,
+    http: reqwest::Client,
+    account: SharedAccount,
+    contact: Option<String>,
     row: Row,
     known: Mutex<Known>,
     /// Set at the start and by a reload: the operator may have fixed what made orders fail.
@@ -65,7 +67,7 @@ struct Known {
 /// The lease that this node holds.
 pub(super) struct Claim {
     id: String,
-    account_key: String,
+    pub(super) account_key: String,
 }
 
 impl std::fmt::Debug for Domain {
@@ -79,7 +81,7 @@ impl Domain {
     pub(crate) fn open_all(runtime: &Runtime, acme: &Acme, member: &str) -> Result<Vec<Self>, TlsError> {
         let options = dockless_http::ClientOptions { ca: acme.ca.as_deref(), ..Default::default() };
         let client = dockless_http::client(options).map_err(TlsError::AcmeClient)?;
-        let client = Client(client.build().map_err(crate::authority::crypto)?);
+        let http = client.build().map_err(crate::authority::crypto)?;
         let mut names: Vec<_> = acme.domains.iter().map(|name| name.to_ascii_lowercase()).collect();
         names.sort();
         names.dedup();
@@ -90,7 +92,9 @@ impl Domain {
                 directory: acme.directory.clone(),
                 member: member.to_owned(),
                 runtime: runtime.clone(),
-                client: client.clone(),
+                http: http.clone(),
+                account: SharedAccount::new(acme.rows.clone()),
+                contact: acme.contact.clone(),
                 known: Mutex::default(),
                 is_urgent: AtomicBool::new(false),
             };
@@ -170,8 +174,10 @@ impl Domain {
     async fn check(&self) -> Result<(), RowError> {
         let Some(claim) = self.claim().await? else { return Ok(()) };
         tracing::info!(domain = self.name, "ordering a certificate");
-        let ordered = timeout(&*self.runtime.clock, ORDER_MAX, Box::pin(self.order(&claim))).await;
-        self.conclude(&claim, ordered.unwrap_or(Err(OrderError::Timeout))).await
+        let client = Client::new(self.http.clone());
+        let ordered = timeout(&*self.runtime.clock, ORDER_MAX, Box::pin(self.order(&client, &claim))).await;
+        let ordered = ordered.unwrap_or(Err(OrderError::Timeout));
+        self.conclude(&claim, ordered.map_err(|error| client.with_wait(error, self.now_ms()))).await
     }
 
     /// Takes the lease if a certificate is due, no other member orders it, and the wait after a failure is over.
@@ -186,18 +192,23 @@ impl Domain {
         // A time beyond twice the longest wait was written by a member with a wrong clock.
         let lasts =
             |until_ms: u64, longest: Duration| (now_ms + 1..=later(now_ms, 2 * longest)).contains(&until_ms);
-        let seen = self.known().state.certificates.clone();
+        let State { certificates: seen, account_key, .. } = self.known().state.clone();
+        // A name keeps the account of its certificate, because a CAA record may allow only that one.
+        let own_key = account_key.filter(|_| !seen.is_empty());
+        let shared_key = self.account.key(own_key.as_deref()).await?;
+        let account_key = own_key.or(shared_key);
         let claim = self.row.update(|state| {
             let is_own = |lease: &Lease| is_urgent && lease.member == self.member;
             let is_leased =
                 state.lease.as_ref().is_some_and(|lease| lasts(lease.until_ms, LEASE) && !is_own(lease));
             let waits = state.failure.as_ref().is_some_and(|failure| lasts(failure.retry_ms, RETRY_MAX));
-            if is_leased || (waits && !is_urgent) || state.certificates != seen {
+            let limit = state.failure.as_ref().and_then(|failure| failure.limit.as_ref());
+            let is_limited = limit
+                .is_some_and(|limit| limit.directory == self.directory && lasts(limit.until_ms, LIMITED_MAX));
+            if is_leased || is_limited || (waits && !is_urgent) || state.certificates != seen {
                 return None;
             }
-            if state.account_key.is_none() {
-                state.account_key = KeyPair::generate().ok().map(|key| key.serialize_pem());
-            }
+            state.account_key.clone_from(&account_key);
             let (id, member) = (hex_id(&*self.runtime.entropy, 8), self.member.clone());
             state.lease =
                 Some(Lease { id: id.clone(), member, until_ms: later(now_ms, LEASE), challenge: None });
@@ -210,9 +221,10 @@ impl Domain {
         Ok(claim)
     }
 
-    async fn order(&self, claim: &Claim) -> Result<String, OrderError> {
+    async fn order(&self, client: &Client, claim: &Claim) -> Result<String, OrderError> {
+        let (key, contact) = (&claim.account_key, self.contact.as_deref());
         let mut order =
-            PendingOrder::begin(self.client.clone(), &self.directory, &claim.account_key, &self.name).await?;
+            PendingOrder::begin(client.clone(), &self.directory, key, contact, &self.name).await?;
         if let Some(digest) = order.challenge().await? {
             self.publish(claim, digest).await?;
             self.runtime.clock.sleep(CHALLENGE_DELAY).await;
@@ -264,6 +276,12 @@ impl Domain {
                 cause: error.to_string(),
                 at_ms: now_ms,
                 retry_ms: later(now_ms, RETRIES.delay(earlier).min(longest)),
+                limit: match error {
+                    OrderError::Limited { wait, .. } => {
+                        Some(RateLimit { directory: self.directory.clone(), until_ms: later(now_ms, *wait) })
+                    }
+                    _ => None,
+                },
             });
             (is_holder || issued.is_some()).then_some(())
         });

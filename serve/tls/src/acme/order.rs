@@ -1,12 +1,13 @@
 //! One order at the authority, with the challenge TLS-ALPN-01 (RFC 8737).
 
 use std::error::Error as StdError;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_registry::access::RowError;
 use dockless_runtime::BoxFuture;
+use http::{HeaderValue, StatusCode, header};
 use http_body_util::BodyExt as _;
 use instant_acme::{
     Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, Error, HttpClient, Identifier,
@@ -30,6 +31,9 @@ const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// How much of the authority's explanation is shown.
 const DETAIL_CHARS_MAX: usize = 500;
 
+/// The longest `Retry-After` that is obeyed. The limits of Let's Encrypt count a week at most.
+pub(super) const LIMITED_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.3).timeout(ORDER_MAX);
 
 /// Why an order gave no certificate.
@@ -42,6 +46,12 @@ pub(super) enum OrderError {
     Challenge(String),
     #[error("the authority refuses: {0}")]
     Refused(String),
+    #[error("{cause}; it is asked again in {} minutes, as it demands", wait.as_secs().div_ceil(60))]
+    Limited {
+        #[source]
+        cause: Box<Self>,
+        wait: Duration,
+    },
     #[error("the request to `tls.acme_directory` failed: {0}")]
     Request(#[source] Error),
     #[error("the authority did not finish the order within {} s", ORDER_MAX.as_secs())]
@@ -75,19 +85,50 @@ fn detail(problem: &Problem) -> String {
     text.replace(char::is_control, " ").chars().take(DETAIL_CHARS_MAX).collect()
 }
 
-/// The connection to an authority.
+/// The wait that a `Retry-After` demands, in seconds or as a date.
+pub(super) fn retry_after(value: &str, now_ms: u64) -> Option<Duration> {
+    let until_date = || {
+        let date = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(value).ok()?;
+        Some(Duration::from_millis(u64::try_from(date.as_millisecond()).ok()?.saturating_sub(now_ms)))
+    };
+    let wait = value.trim().parse().ok().map(Duration::from_secs).or_else(until_date)?;
+    Some(wait.min(LIMITED_MAX))
+}
+
+/// The connection to an authority, for one order.
 #[derive(Clone)]
-pub(crate) struct Client(pub(crate) reqwest::Client);
+pub(super) struct Client {
+    http: reqwest::Client,
+    /// The header of the response that refused a request for now. The library does not pass it on.
+    retry_after: Arc<OnceLock<HeaderValue>>,
+}
 
 impl Client {
+    pub(super) fn new(http: reqwest::Client) -> Self {
+        Self { http, retry_after: Arc::default() }
+    }
+
+    /// Adds the wait to the error of the order, if the authority has demanded one.
+    pub(super) fn with_wait(&self, error: OrderError, now_ms: u64) -> OrderError {
+        match self.retry_after.get().and_then(|value| retry_after(value.to_str().ok()?, now_ms)) {
+            Some(wait) => OrderError::Limited { cause: Box::new(error), wait },
+            None => error,
+        }
+    }
+
     async fn send(
         self,
         request: http::Request<BodyWrapper<Bytes>>,
     ) -> Result<BytesResponse, Box<dyn StdError + Send + Sync>> {
         let (parts, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
-        let request = self.0.request(parts.method, parts.uri.to_string()).headers(parts.headers);
+        let request = self.http.request(parts.method, parts.uri.to_string()).headers(parts.headers);
         let mut response = request.body(body).timeout(REQUEST_MAX).send().await?;
+        if [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE].contains(&response.status())
+            && let Some(value) = response.headers().get(header::RETRY_AFTER)
+        {
+            self.retry_after.get_or_init(|| value.clone());
+        }
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await? {
             if body.len() + chunk.len() > RESPONSE_BYTES_MAX {
@@ -125,6 +166,7 @@ impl PendingOrder {
         client: Client,
         directory: &str,
         account_key: &str,
+        contact: Option<&str>,
         name: &str,
     ) -> Result<Self, OrderError> {
         let der =
@@ -132,6 +174,12 @@ impl PendingOrder {
         let key = Key::from_pkcs8_der(der.clone_key()).map_err(|_| OrderError::AccountKey)?;
         let builder = Account::builder_with_http(Box::new(client));
         let (account, _) = builder.create_from_key((key, der.into()), directory.to_owned()).await?;
+        // A certificate matters more than the address.
+        if let Some(contact) = contact
+            && let Err(error) = account.update_contacts(&[&format!("mailto:{contact}")]).await
+        {
+            tracing::warn!(error = %OrderError::from(error), "cannot give `tls.acme_contact` to the authority; ordering without it");
+        }
         let names = [Identifier::Dns(name.to_owned())];
         Ok(Self(account.new_order(&NewOrder::new(&names)).await?))
     }

@@ -17,7 +17,7 @@ const TRIES_MAX: usize = 10;
 #[serde(default)]
 pub(super) struct State {
     version: u32,
-    /// The key of the ACME account, in PEM.
+    /// The key of the ACME account with which the name is ordered, in PEM.
     pub(super) account_key: Option<String>,
     /// Chain and key in PEM, by the URL of the directory. Members may use different ones while that setting is changed.
     pub(super) certificates: BTreeMap<String, String>,
@@ -44,6 +44,16 @@ pub(super) struct FailedOrders {
     pub(super) cause: String,
     pub(super) at_ms: u64,
     pub(super) retry_ms: u64,
+    /// Unlike `retry_ms`, it also holds after a reload or restart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) limit: Option<RateLimit>,
+}
+
+/// The `Retry-After` of an authority.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct RateLimit {
+    pub(super) directory: String,
+    pub(super) until_ms: u64,
 }
 
 pub(super) struct Row {

@@ -10,7 +10,7 @@ use dockless_runtime::{Clock as _, async_trait};
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
 use super::domain::Claim;
-use super::order::OrderError;
+use super::order::{OrderError, retry_after};
 use super::*;
 
 const NAME: &str = "registry.example.org";
@@ -57,8 +57,12 @@ impl Members {
     }
 
     fn start(&self, member: &str, directory: &str) -> Domain {
-        let domains = vec![NAME.to_uppercase(), NAME.to_owned()];
-        let acme = Acme { domains, directory: directory.to_owned(), ca: None, rows: self.ledger.clone() };
+        self.start_for(NAME, member, directory)
+    }
+
+    fn start_for(&self, name: &str, member: &str, directory: &str) -> Domain {
+        let (domains, directory) = (vec![name.to_uppercase(), name.to_owned()], directory.to_owned());
+        let acme = Acme { domains, directory, ca: None, contact: None, rows: self.ledger.clone() };
         let [domain] =
             Domain::open_all(&self.simulation.runtime(), &acme, member).unwrap().try_into().unwrap();
         domain
@@ -232,4 +236,56 @@ fn a_row_of_a_later_release_is_not_overwritten() {
         .insert(format!("key/acme/{NAME}"), r#"{"version":2}"#.to_owned());
     let claimed = members.simulation.block_on(members.start("a", DIRECTORY).claim());
     assert!(matches!(claimed, Err(RowError::LaterFormat { .. })));
+}
+
+#[test]
+fn all_names_and_members_order_with_one_account() {
+    let members = Members::new();
+    let key = |name, member| members.claim(&members.start_for(name, member, DIRECTORY)).unwrap().account_key;
+    let first = key("a.example.org", "a");
+    assert!(first.contains("PRIVATE KEY"));
+    assert_eq!([key("b.example.org", "a"), key("c.example.org", "b")], [first.clone(), first]);
+}
+
+#[test]
+fn names_with_a_certificate_keep_their_earlier_accounts_and_others_join_the_first() {
+    let members = Members::new();
+    let key = |name: &str, has_certificate: bool| {
+        let certificates =
+            has_certificate.then(|| serde_json::json!({ DIRECTORY: members.certificate(name, 70) }));
+        let row = serde_json::json!({
+            "version": 1, "account_key": format!("key of {name}"), "certificates": certificates.unwrap_or(serde_json::json!({})),
+        });
+        members.ledger.rows.lock().unwrap().rows.insert(format!("key/acme/{name}"), row.to_string());
+        members.claim(&members.start_for(name, "a", DIRECTORY)).unwrap().account_key
+    };
+    assert_eq!(key("a.example.org", true), "key of a.example.org");
+    assert_eq!(key("b.example.org", true), "key of b.example.org");
+    assert_eq!(key("refused.example.org", false), "key of a.example.org");
+}
+
+#[test]
+fn neither_a_reload_nor_a_restart_ends_the_wait_that_the_authority_demands() {
+    let members = Members::new();
+    let limited =
+        || OrderError::Limited { cause: Box::new(OrderError::Timeout), wait: Duration::from_secs(86_400) };
+    let a = members.start("a", DIRECTORY);
+    members.order(&a, Err(limited()));
+    assert!(a.problem().unwrap().contains("asked again in 1440 minutes"), "{:?}", a.problem());
+    members.pass(DAY_MS - 1);
+    a.retry_now();
+    assert!(members.claim(&a).is_none() && members.claim(&members.start("b", DIRECTORY)).is_none());
+    members.pass(1);
+    members.order(&a, Err(limited()));
+    assert!(members.claim(&members.start("a", "https://other.invalid/directory")).is_some());
+}
+
+#[test]
+fn retry_after_is_a_number_or_a_date_and_has_a_limit() {
+    let seconds = |value| retry_after(value, 1_445_412_480_000).map(|wait| wait.as_secs());
+    assert_eq!(seconds("90"), Some(90));
+    assert_eq!(seconds("Wed, 21 Oct 2015 07:30:00 GMT"), Some(120));
+    assert_eq!(seconds("Wed, 21 Oct 2015 07:00:00 GMT"), Some(0));
+    assert_eq!(seconds("99999999999"), Some(7 * 86_400));
+    assert_eq!([seconds("soon"), seconds("-1")], [None, None]);
 }
