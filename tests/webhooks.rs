@@ -5,6 +5,8 @@ use std::sync::{Arc, Mutex};
 
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::{RealDisk, write_file_durable};
+use dockless_testkit::Machine;
+use dockless_testkit::machine::{Kind, free_address};
 use dockless_testkit::process::Options;
 use dockless_testkit::wait::eventually;
 use dockless_testkit::{ImageBuilder, Process};
@@ -99,4 +101,13 @@ async fn a_webhook_is_told_every_change_once_and_in_order() {
     node.client().push_image("team/b", Some("v3"), &image).await;
     let expected = ["push team/app:v1", "push team/app:v2", "delete team/app:v1", "push team/b:v3"];
     assert_eq!(receiver.changes(4).await, expected);
+}
+
+#[tokio::test]
+async fn the_log_names_a_receiver_that_is_down_without_its_secret() {
+    let (node, receiver) = (Machine::new(Kind::Cluster).started(), free_address());
+    node.apply_settings(&format!("[[webhook]]\nurl = 'http://{receiver}/hooks/very-secret'\n"));
+    node.push("1", &ImageBuilder::new(1).build()).await;
+    assert!(node.process().stderr_line("cannot deliver an event").contains(&receiver));
+    assert!(!node.process().stderr().contains("very-secret"), "{}", node.process().stderr());
 }

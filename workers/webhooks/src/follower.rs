@@ -100,8 +100,9 @@ impl Follower {
         }
     }
 
-    fn name(&self) -> &str {
-        self.url.as_deref().unwrap_or(&self.job)
+    /// Its name in the log.
+    fn name(&self) -> String {
+        self.url.as_deref().map_or_else(|| self.job.clone(), crate::without_secret)
     }
 
     fn is_offered_by(&self, worker: &Worker) -> bool {

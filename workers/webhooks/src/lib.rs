@@ -12,5 +12,5 @@ mod notification;
 mod webhook;
 mod webhooks;
 
-pub use webhook::{Settings, SettingsError, Webhook};
+pub use webhook::{Settings, SettingsError, Webhook, without_secret};
 pub use webhooks::{IsMirrored, Webhooks};

@@ -48,13 +48,23 @@ impl Settings {
     /// [`SettingsError`] if the address or a certificate cannot be used.
     pub fn client(&self) -> Result<Client, SettingsError> {
         if !Url::parse(&self.url).is_ok_and(|url| matches!(url.scheme(), "http" | "https")) {
-            return Err(SettingsError::Url(self.url.clone()));
+            return Err(SettingsError::Url(without_secret(&self.url)));
         }
         if self.authorization.as_ref().is_some_and(|value| HeaderValue::from_str(&value.loaded()).is_err()) {
             return Err(SettingsError::Authorization);
         }
         Ok(dockless_http::client(ClientOptions { ca: self.ca.as_deref(), ..Default::default() })?.build()?)
     }
+}
+
+/// The address of a webhook for logs and messages: without its login, path and query, which are a secret for some
+/// receivers.
+#[must_use]
+pub fn without_secret(url: &str) -> String {
+    let (scheme, rest) = url.split_at(url.find("://").map_or(0, |at| at + 3));
+    let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    let host = authority.rsplit('@').next().unwrap_or_default();
+    format!("{scheme}{host}{}", if path.len() > 1 { "/..." } else { path })
 }
 
 /// Why the settings cannot be used.
@@ -167,5 +177,20 @@ impl Webhook {
 impl Drop for Webhook {
     fn drop(&mut self) {
         self.webhooks.remove(&self.receiver);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_the_host_of_an_address_is_shown() {
+        for (url, shown) in [
+            ("https://chat.example/hooks/secret", "https://chat.example/..."),
+            ("http://you:secret@ci.example:8080?token=secret", "http://ci.example:8080/..."),
+            ("chat.example/hooks/secret", "chat.example/..."),
+            ("https://ci.example/", "https://ci.example/"),
+        ] {
+            assert_eq!(super::without_secret(url), shown);
+        }
     }
 }

@@ -75,10 +75,8 @@ fn summary(key: &SharedKey, entry: &Value) -> String {
     }
     if key.name == "webhook"
         && let Some(Value::String(url)) = entry.get_mut("url")
-        && let Some(host) = url.find("://").map(|at| at + 3)
-        && let Some(end) = url[host..].find(['/', '?', '#']).filter(|end| host + end + 1 < url.len())
     {
-        *url = format!("{}/...", &url[..host + end]);
+        *url = dockless_webhooks::without_secret(url);
     }
     entry.to_string()
 }
