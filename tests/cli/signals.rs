@@ -119,3 +119,10 @@ fn no_exit_handler_runs_beside_the_threads_of_a_node() {
     ended.assert_stderr("calling init");
     assert!(!ended.stderr.contains("calling fini"), "{}", ended.stderr);
 }
+
+#[test]
+fn healthcheck_gives_up_on_a_node_that_does_not_answer() {
+    let node = Process::start(&Options::default());
+    node.signal(Signal::STOP);
+    on(&node.data(), &["healthcheck"]).expect(4).assert_stderr("has not answered within 10 s");
+}

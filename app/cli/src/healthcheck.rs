@@ -1,13 +1,20 @@
 //! `dockless healthcheck`: an exit code that says whether the node works, for container engines and scripts.
 
+use std::time::Duration;
+
 use clap::Args;
-use dockless_config::failure::Failure;
+use dockless_config::failure::{Exit, Failure};
+use dockless_runtime::clock::real::RealClock;
+use dockless_runtime::timeout;
 use http::StatusCode;
 use serde::Serialize;
 
 use super::NodeArgs;
 use super::admin_client::AdminClient;
 use crate::output;
+
+/// Less than the 30 s after which docker kills a health check and loses its message.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// `dockless healthcheck [--ready]`.
 #[derive(Args)]
@@ -30,9 +37,17 @@ struct Output {
 impl Healthcheck {
     /// Sends the request.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
-        let mut client = AdminClient::connect(&self.node.data()?).await?;
-        let path = if self.ready { "/readyz" } else { "/healthz" };
-        let (status, answer) = client.probe(path).await?;
+        let (data, path) = (self.node.data()?, if self.ready { "/readyz" } else { "/healthz" });
+        let asked = async { AdminClient::connect(&data).await?.probe(path).await };
+        let (status, answer) =
+            timeout(&RealClock::new(), ANSWER_TIME_MAX, asked).await.map_err(|_| Failure {
+                exit: Exit::Unreachable,
+                message: format!("the node has not answered within {} s", ANSWER_TIME_MAX.as_secs()),
+                hint: Some(
+                    "it may still be starting, or waiting for the other members of its cluster; see its log"
+                        .to_owned(),
+                ),
+            })??;
         let answer = answer.trim().to_owned();
         let healthy = status == StatusCode::OK;
         if self.node.json {
