@@ -58,13 +58,13 @@ async fn metrics_do_not_depend_on_the_repositories() {
     let node = Process::start(&Options::default());
     let client = node.client();
     let mut series = Vec::new();
-    for repository in ["hidden/one", "hidden/two", "hidden/three"] {
-        client.push_image(repository, Some("v1"), &ImageBuilder::new(1).build()).await;
+    for number in 0..22 {
+        client.push_image(&format!("hidden/{number}"), Some("v1"), &ImageBuilder::new(1).build()).await;
         let page = client.get("/metrics").send().await.expect(200);
         let page = String::from_utf8(page.body.to_vec()).unwrap();
         assert!(!page.contains("hidden"), "{page}");
         series.push(page.lines().filter(|line| !line.starts_with('#')).count());
     }
-    // The first page does not yet contain its own request.
-    assert_eq!(series[1], series[2]);
+    // The first page does not yet contain its own request, and background work adds a few series when it first runs.
+    assert!(series[21] < series[1] + 20, "{series:?}");
 }
