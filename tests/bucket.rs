@@ -3,6 +3,7 @@
 mod faults;
 mod jobs;
 pub(crate) mod service;
+mod snapshots;
 
 use std::path::Path;
 
@@ -118,6 +119,32 @@ async fn a_cluster_merges_its_prefixes_stores_blobs_once_and_is_recovered() {
     machines[0].pull("new", &new).await;
     delete(&machines[0], &new).await;
     collect(&machines[0], &bucket, 2).await;
+}
+
+#[tokio::test]
+async fn a_cluster_moves_to_another_bucket_by_its_disks() {
+    let ([old, new], [before, after]) = ([(); 2].map(|()| Bucket::start()), [1, 2].map(image));
+    let mut machines = [(); 3].map(|()| machine(&old, &[SHARED]));
+    form(&mut machines).await;
+    machines[0].push("before", &before).await;
+    for settings in [old.settings(&[SHARED, ("DRIVER", "filesystem")]), new.settings(&[SHARED])] {
+        for at in 0..3 {
+            machines[at].stop();
+            machines[at].options.environment.clone_from(&settings);
+            machines[at].start();
+            settle(&machines).await;
+        }
+        for machine in &machines {
+            until("the blobs do not move", async || machine.run(&["storage", "move"]).code == Some(0)).await;
+        }
+        old.state().objects.clear();
+    }
+    machines[1].push("after", &after).await;
+    for machine in &machines {
+        machine.pull("before", &before).await;
+        machine.pull("after", &after).await;
+    }
+    assert_eq!(new.keys("/blobs/").len(), 4);
 }
 
 #[tokio::test]

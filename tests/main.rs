@@ -49,6 +49,8 @@ mod overview;
 #[cfg(test)]
 mod pieces;
 #[cfg(test)]
+mod problems;
+#[cfg(test)]
 mod retention;
 #[cfg(test)]
 mod scans;

@@ -9,6 +9,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
 
+      - alert: DocklessNotReady
+        expr: dockless_problems{impact!="warning"} > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} is not ready: {{ $labels.code }}"
+          description: "`dockless status` says what is wrong, what follows and what to do."
+
+      - alert: DocklessProblem
+        expr: dockless_problems{impact="warning"} > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has a problem: {{ $labels.code }}"
+          description: "`dockless status` says what is wrong, what follows and what to do."
+
       - alert: DocklessServerErrors
         expr: |
           sum by (instance) (rate(dockless_http_requests_total{status=~"5.."}[5m]))

@@ -180,6 +180,12 @@ impl Process {
         Client::new(self.address)
     }
 
+    /// The places that show its problems.
+    #[must_use]
+    pub fn problems(&self) -> crate::ProblemViews {
+        crate::ProblemViews { data: self.data(), client: self.client() }
+    }
+
     /// The parent directory of `data`. Keep it to start another node with the same data.
     #[must_use]
     pub fn directory(&self) -> Arc<TempDir> {

@@ -1,4 +1,4 @@
-//! A bucket that loses objects, or refuses to delete them.
+//! A bucket that loses objects, damages responses, or refuses requests.
 
 use dockless_testkit::machine::cluster::settle;
 use dockless_testkit::machine::form;
@@ -70,4 +70,30 @@ async fn a_collection_fails_at_every_member_while_the_bucket_refuses_deletions()
     assert!(freed["bytes"].as_u64().unwrap() > 300_000, "{freed}");
     assert_eq!(bucket.keys("/sha256/"), Vec::<String>::new());
     assert!(!is_warned(&machines[1]));
+}
+
+#[tokio::test]
+async fn bad_responses_do_not_discard_an_intact_object() {
+    let (bucket, image) = (Bucket::start(), image(1));
+    let machines = members_with(&bucket, &image).await;
+    bucket.state().bad_reads = 2;
+    let target = format!("/v2/app/blobs/{}", image.layers[0].digest);
+    assert!(!machines[1].client().get(&target).try_send().await.is_ok_and(|response| response.status == 200));
+    bucket.state().bad_reads = 1;
+    for machine in &machines {
+        machine.pull("v1", &image).await;
+    }
+    assert_eq!(bucket.state().bad_reads, 0);
+}
+
+#[tokio::test]
+async fn a_key_for_the_shared_prefix_alone_is_enough() {
+    let (bucket, image) = (Bucket::start(), image(1));
+    bucket.state().refuses = Some("dockless/");
+    let mut node = machine(&bucket, &[SHARED]).started();
+    node.push("v1", &image).await;
+    node.stop();
+    super::run_configured(&node, &["fsck"], &node.data()).expect(0);
+    node.start();
+    node.pull("v1", &image).await;
 }

@@ -30,6 +30,10 @@ pub(crate) struct State {
     pub(crate) waiting_max: usize,
     /// As a policy without the right to delete.
     pub(crate) refuses_deletions: bool,
+    /// As a policy without rights for the keys that contain this.
+    pub(crate) refuses: Option<&'static str>,
+    /// So many of the next responses with a blob get a wrong byte, each in another place.
+    pub(crate) bad_reads: usize,
 }
 
 /// Serves the bucket `images` until it is dropped.
@@ -101,7 +105,7 @@ impl Bucket {
 
     /// The last command of the newest saved metadata.
     pub(crate) fn saved_index(&self) -> Option<u64> {
-        self.keys("/metadata/").pop()?.strip_suffix(".jsonl.zst")?.rsplit('-').next()?.parse().ok()
+        self.keys("/metadata/").pop()?.split_once(".jsonl.zst")?.0.rsplit('-').next()?.parse().ok()
     }
 }
 
@@ -162,7 +166,11 @@ fn read(input: &mut BufReader<&TcpStream>) -> io::Result<Option<Request>> {
 impl State {
     fn answer(&mut self, request: &Request) -> Response {
         let Request { method, key, query, headers, body } = request;
-        let response = match (method.as_str(), self.objects.get(key)) {
+        let name = query.get("prefix").unwrap_or(key);
+        let is_refused = (method == "DELETE" && self.refuses_deletions)
+            || self.refuses.is_some_and(|part| name.contains(part));
+        let mut response = match (method.as_str(), self.objects.get(key)) {
+            _ if is_refused => (403, String::new(), b"<Error><Code>AccessDenied</Code></Error>".to_vec()),
             ("GET", _) if query.contains_key("list-type") => (200, String::new(), self.list(query).into()),
             ("PUT", _) => {
                 assert!(!headers.contains_key("x-amz-copy-source") || !key.contains("quarantine"), "{key}");
@@ -171,9 +179,6 @@ impl State {
                     source.and_then(|source| self.objects.get(source.split_once("images/")?.1).cloned());
                 self.objects.insert(key.clone(), copied.unwrap_or_else(|| body.clone()));
                 (200, String::new(), Vec::new())
-            }
-            ("DELETE", _) if self.refuses_deletions => {
-                (403, String::new(), b"<Error><Code>AccessDenied</Code></Error>".to_vec())
             }
             ("DELETE", _) => {
                 self.objects.remove(key);
@@ -193,6 +198,10 @@ impl State {
                 }
             },
         };
+        if method == "GET" && key.contains("/blobs/") && response.2.len() > 1_000 && self.bad_reads > 0 {
+            response.2[self.bad_reads] ^= 1;
+            self.bad_reads -= 1;
+        }
         self.log.push((method.clone(), key.clone(), response.2.len()));
         response
     }

@@ -143,3 +143,19 @@ async fn a_remote_command_may_do_what_its_user_may() {
         }
     }
 }
+
+#[test]
+fn what_passes_to_the_next_owner_of_a_name_is_named() {
+    use dockless_testkit::machine::{Kind, Machine};
+    let node = Machine::new(Kind::Cluster)
+        .configured("access.accounts = true\naccess.administrators = ['sam']")
+        .started();
+    node.add_user("root");
+    node.add_user("sam");
+    node.ok("public add sam/**");
+    for command in ["rm", "add"] {
+        let changed = node.run(&["user", command, "sam"]).expect(0);
+        changed.assert_stderr("sam/** stays public");
+        changed.assert_stderr("`access.administrators` names sam");
+    }
+}

@@ -237,3 +237,23 @@ fn docker_and_containerd_follow_redirects_to_the_bucket() {
     let metrics = String::from_utf8_lossy(&node.get("/metrics").body).into_owned();
     assert!(metrics.contains("\"307\""), "{metrics}");
 }
+
+#[test]
+fn azure_accepts_a_redirect_that_has_no_start() {
+    let sandbox = Sandbox::new();
+    let cloud = azure::start(&sandbox);
+    let Service::Azure { login: dockless_store::AzureLogin::Key(key), .. } = &cloud.service else {
+        panic!("no key")
+    };
+    let section = cloud.section.split("sas_token_file").next().unwrap();
+    let text = format!("[storage]\ndriver = 'azure'\nredirect = true\n{section}account_key = '{key}'\n");
+    let config = sandbox.write("redirect.toml", &text).display().to_string();
+    let node = Node::with(&Options { arguments: vec!["--config".to_owned(), config], ..Options::default() });
+    let blob = dockless_testkit::Content::random(1, 300_000);
+    node.block_on(node.client().push_blob("app", &blob));
+    let redirect = node.get(&format!("/v2/app/blobs/{}", blob.digest)).expect(307);
+    let signed = redirect.header("location").unwrap();
+    assert!(!signed.contains("st="), "{signed}");
+    sandbox.tool("curl").words("--fail-with-body --silent --show-error --output blob").arg(signed).ok();
+    assert!(std::fs::read(sandbox.path("blob")).unwrap() == blob.bytes);
+}

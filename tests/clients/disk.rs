@@ -239,3 +239,15 @@ fn fill(disk: &SmallDisk, left: u64) -> PathBuf {
     assert!((0..5).any(attempt));
     path
 }
+
+#[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "fills the disk of a real process")]
+async fn a_full_disk_is_a_problem_until_it_has_room() {
+    let disk = SmallDisk::new("128m");
+    let environment = vec![("DOCKLESS_STORAGE_RESERVE".to_owned(), "64MiB".to_owned())];
+    let node = Process::start_in(disk.0.clone(), &Options { environment, ..Options::default() });
+    std::fs::write(disk.0.path().join("other"), vec![1; 64 << 20]).unwrap();
+    node.problems().show("disk", "changes", "free").await;
+    std::fs::remove_file(disk.0.path().join("other")).unwrap();
+    node.problems().clear("disk").await;
+}

@@ -3,11 +3,12 @@
 mod slapd;
 
 use std::net::TcpListener;
+use std::time::Duration;
 
 use dockless_testkit::Response;
 use dockless_testkit::client::basic;
 use dockless_testkit::process::{Options, free_port};
-use dockless_testkit::wait::blocking::until;
+use dockless_testkit::wait::blocking::{let_pass, until};
 use serde_json::Value;
 
 use self::slapd::{PASSWORD, Slapd, dn};
@@ -173,8 +174,14 @@ fn an_outage_is_503_and_revokes_nothing() {
     contains_all(&text(page(&node, "/account", &session).expect(503)), &["<html", "cannot be checked"]);
     page(&node, "/login", &session).expect(200);
     log_in(&node, "root", PASSWORD).expect(200);
-    contains_all(&node.command("status").ok(), &["`ldap.servers`"]);
+    node.block_on(node.problems().show("access", "warning", &server));
+    node.command("public add acme/**").ok();
+    let of_alice = ("authorization", &basic("alice", PASSWORD)[..]);
+    get(&node, "/v2/token?scope=repository:acme/app:pull", of_alice).expect(200);
+    get(&node, "/v2/acme/app/tags/list", of_alice).expect(404);
+    get(&node, "/v2/alice/app/tags/list", of_alice).expect(503);
     slapd.start();
+    node.block_on(node.problems().clear("access"));
     until("the directory is back", || log_in(&node, "alice", &token).status == 200);
     page(&node, "/account", &session).expect(200);
 
@@ -191,6 +198,42 @@ fn an_outage_is_503_and_revokes_nothing() {
     }
     connect(&node, &slapd, &[server], "");
     page(&node, "/account", &session).expect(200);
+}
+
+#[test]
+fn a_login_for_docker_hub_never_reaches_the_directory() {
+    let (slapd, hub) = (Slapd::new(), Node::start());
+    let node = Node::start();
+    let upstream = format!("[[upstream]]\naddress = 'docker.io=http://{}'", hub.host());
+    connect(&node, &slapd, &[format!("ldaps://127.0.0.1:{}", slapd.tls_port)], &upstream);
+    node.command("public add docker.io/**").ok();
+    for (password, scope, status) in [
+        ("of the hub", "library/alpine:pull", 200),
+        ("dckr_pat_1", "library/alpine:pull", 200),
+        ("dckr_pat_1", "alice/app:push", 401),
+    ] {
+        let client = node.client().with_basic("alice", password);
+        let request =
+            client.get(&format!("/v2/token?scope=repository:{scope}")).header("user-agent", "docker/28");
+        node.block_on(request.send()).expect(status);
+    }
+    assert!(!slapd.log().contains("BIND dn=\"cn=Alice"), "{}", slapd.log());
+}
+
+#[test]
+fn without_ids_a_token_does_not_pass_to_the_next_owner_of_the_name() {
+    let (slapd, node) = (Slapd::without_ids(), Node::start());
+    connect(&node, &slapd, &[format!("ldaps://127.0.0.1:{}", slapd.tls_port)], "check_every = '1s'");
+    log_in(&node, "carol", PASSWORD).expect(200);
+    let token = token(&node, "carol");
+    log_in(&node, "carol", &token).expect(200);
+    // The directory counts in seconds, and the last check expires.
+    let_pass(Duration::from_secs(2));
+    slapd.change(&format!("{}\n{}", removal("Carol"), slapd::person("carol", "Carol")));
+    log_in(&node, "carol", &token).expect(401);
+    contains_all(&text(log_in(&node, "carol", PASSWORD).expect(401)), &["dockless user link"]);
+    node.command("user link carol ldap:carol").ok();
+    log_in(&node, "carol", PASSWORD).expect(200);
 }
 
 /// Logs in at one node, and follows changes of the directory at the other one and through `front`.

@@ -414,3 +414,32 @@ async fn ten_thousand_accounts_add_only_a_checksum_to_idle_traffic() {
     // A heartbeat takes 60 bytes without the checksum, and some 600 with its response and all headers.
     assert!(repairs == 0 && heartbeats > 0 && bytes <= 120 * heartbeats, "{repairs} {heartbeats} {bytes}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pushes_before_the_first_contact_never_reach_a_swarm_with_logins() {
+    let [mut first] = team(175).await;
+    let (password, [hers, foreign]) =
+        (first.add_user("alice"), [1, 2].map(|seed| ImageBuilder::new(seed).build()));
+    first.client().with_login("alice", &password).push_image("alice/app", Some("1"), &hers).await;
+    first.stop();
+    let new = member(175, Some(first.port()), &[], &[]);
+    for tag in ["1", "latest"] {
+        new.client().push_image("alice/app", Some(tag), &foreign).await;
+    }
+    new.process().problems().show("members", "warning", "has not reached").await;
+    first.start();
+    new.answers("/v2/", 401).await;
+    new.process().problems().show("swarm", "warning", "withdrawn.local/alice/app").await;
+    for member in [&first, &new] {
+        member.knows(1).await;
+        let client = member.client().with_login("alice", &password);
+        pull(&client, "alice/app", "1", &hers).await;
+        for reference in ["latest", foreign.manifest.digest.as_str()] {
+            client.get(&format!("/v2/alice/app/manifests/{reference}")).send().await.expect(404);
+        }
+    }
+    new.ok("inspect withdrawn.local/alice/app:latest");
+    first.run(&["inspect", "withdrawn.local/alice/app:latest"]).expect(1);
+    new.ok("rm withdrawn.local/alice/app");
+    new.process().problems().clear("swarm").await;
+}

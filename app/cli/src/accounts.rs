@@ -15,11 +15,13 @@ pub(super) async fn change(
     done: &str,
 ) -> Result<(), Failure> {
     let answer: Changed = node.connect().await?.post(path, body).await?;
+    answer.notes.iter().for_each(|note| output::note(note));
     if node.json { output::json(&answer) } else { output::line(done) }
 }
 
 /// Removes an item of accounts, and prints the line `done` or the response.
 pub(super) async fn remove(node: &NodeArgs, path: &str, done: &str) -> Result<(), Failure> {
     let answer: RemovedAccount = node.connect().await?.delete(path).await?;
+    answer.notes.iter().for_each(|note| output::note(note));
     if node.json { output::json(&answer) } else { output::line(done) }
 }

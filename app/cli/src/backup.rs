@@ -8,6 +8,7 @@ use clap::Args;
 use dockless_backup::backup::{Copied, LeftOut, Origin, destination};
 use dockless_config::failure::Failure;
 use dockless_config::units::Period;
+use dockless_node::restore;
 use dockless_registry::BACKUP_JOB;
 use dockless_registry::gc::uses::mark_uses_unknown;
 use dockless_rest::storage::{BackupSnapshot, BackupVolumes, MissingBlobs};
@@ -76,6 +77,11 @@ pub(crate) struct Restore {
 
 fn not_written(place: &Path) -> impl Fn(io::Error) -> Failure {
     move |error| Failure::failed(format!("cannot copy to `{}`: {error}", place.display()))
+}
+
+fn in_use(data: &Path) -> Failure {
+    Failure::failed(format!("`{}` already contains the data of a node", data.display()))
+        .hint("name a new directory with --data, or move the old one away")
 }
 
 /// Prints the result. Fails with `hint` if something was left out.
@@ -188,10 +194,21 @@ impl Restore {
     fn open_target(&self) -> Result<DataDirectory, Failure> {
         let (disk, data) = (&RealDisk, self.node.data()?);
         if ["ledger", "raft"].iter().any(|name| disk.stat(&data.join(name)).is_ok()) {
-            return Err(Failure::failed(format!("`{}` already contains the data of a node", data.display()))
-                .hint("name a new directory with --data, or move the old one away"));
+            return Err(in_use(&data));
         }
         DataDirectory::open(disk, &data).map_err(|error| Failure::failed(error.to_string()))
+    }
+
+    /// As [`Restore::open_target`], but a node may have been started there, as a service manager does on a new disk.
+    async fn open_unused_target(&self, runtime: &Runtime) -> Result<DataDirectory, Failure> {
+        let (disk, data) = (&RealDisk, self.node.data()?);
+        let to = DataDirectory::open(disk, &data).map_err(|error| Failure::failed(error.to_string()))?;
+        let has_ledger = disk.stat(&to.ledger()).is_ok();
+        if disk.stat(&to.raft()).is_ok() || (has_ledger && !restore::is_unused(runtime, &to.ledger()).await?)
+        {
+            return Err(in_use(&data));
+        }
+        Ok(to)
     }
 
     /// Makes it from the metadata in the bucket.
@@ -202,13 +219,13 @@ impl Restore {
             return Err(Failure::usage("the configuration names no bucket in `storage.driver`")
                 .hint("give the configuration of the lost registry with --config"));
         };
-        let to = self.open_target()?;
+        let (key, to) = (settings.metadata_key(disk)?, self.open_unused_target(&runtime).await?);
         let (data, now_ms) = (to.path(), runtime.clock.unix_ms());
         let until_ms = self.older_than.map(|age| now_ms.saturating_sub(age.0.as_millis() as u64));
         // It becomes the ledger last, so that an interrupted recovery can be repeated.
         let unfinished = data.join("ledger.new");
         remove_tree(disk, &unfinished).map_err(not_written(data))?;
-        let recovered = Box::pin(dockless_store::recover(&runtime, &bucket, until_ms, &unfinished)).await;
+        let recovered = dockless_store::recover(&runtime, &bucket, key.as_ref(), until_ms, &unfinished).await;
         let recovered = recovered.map_err(|error| {
             let _left_behind = remove_tree(disk, &unfinished);
             Failure::failed(format!("cannot recover from the bucket: {error}")).hint(match error {
@@ -216,7 +233,9 @@ impl Restore {
                 _ => "the configuration must have the bucket and the prefix of the lost registry",
             })
         })?;
+        restore::finish(&runtime, &unfinished, &to.keys()).await?;
         mark_uses_unknown(disk, data).map_err(not_written(data))?;
+        remove_tree(disk, &to.ledger()).map_err(not_written(data))?;
         rename_durable(disk, &unfinished, &to.ledger()).map_err(not_written(data))?;
         if self.node.json {
             output::json(&recovered)?;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use dockless_config::failure::{Exit, Failure};
+use dockless_rest::node::{Problem, Readiness};
 use dockless_runtime::clock::real::RealClock;
 use dockless_runtime::timeout;
 use http::StatusCode;
@@ -15,6 +16,9 @@ use crate::output;
 
 /// Less than the 30 s after which docker kills a health check and loses its message.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// How long the problems of a node that runs are waited for.
+const PROBLEMS_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// `dockless healthcheck [--ready]`.
 #[derive(Args)]
@@ -32,6 +36,7 @@ pub(crate) struct Healthcheck {
 struct Output {
     healthy: bool,
     answer: String,
+    problems: Vec<Problem>,
 }
 
 impl Healthcheck {
@@ -50,8 +55,24 @@ impl Healthcheck {
             })??;
         let answer = answer.trim().to_owned();
         let healthy = status == StatusCode::OK;
+        let readiness = if self.ready {
+            Some(answer.clone())
+        } else {
+            let asked = async { AdminClient::connect(&data).await?.probe("/readyz").await };
+            timeout(&RealClock::new(), PROBLEMS_TIME_MAX, asked)
+                .await
+                .ok()
+                .and_then(Result::ok)
+                .map(|(_, body)| body)
+        };
+        let readiness = readiness.and_then(|body| serde_json::from_str::<Readiness>(&body).ok());
+        let problems = readiness.map(|all| [all.reasons, all.warnings].concat()).unwrap_or_default();
         if self.node.json {
-            output::json(&Output { healthy, answer: answer.clone() })?;
+            output::json(&Output { healthy, answer: answer.clone(), problems })?;
+        } else if healthy {
+            problems
+                .iter()
+                .for_each(|problem| output::note(&format!("{}: {}", problem.code, problem.message)));
         }
         match (healthy, self.node.json) {
             (true, true) => Ok(()),

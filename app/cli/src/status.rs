@@ -4,6 +4,8 @@ use clap::Args;
 use dockless_config::failure::Failure;
 use dockless_rest::guests::{GuestStatus, MemberOfGuest};
 use dockless_rest::node;
+use dockless_runtime::Clock as _;
+use dockless_runtime::clock::real::RealClock;
 use dockless_tls::Trust;
 use serde::Serialize;
 
@@ -55,8 +57,16 @@ fn shown(status: &node::Status, trust: Option<&Trust>) -> String {
         ("since", output::elapsed(status.uptime_ms / 1000)),
         ("ready", if status.ready { "yes" } else { "no" }.to_owned()),
     ];
-    lines.extend(status.reasons.iter().map(|reason| ("", reason.clone())));
-    lines.extend(status.warnings.iter().map(|warning| ("warning", warning.clone())));
+    let now_ms = RealClock::new().unix_ms();
+    let reasons = status.reasons.iter().map(|reason| ("", reason));
+    for (label, message) in reasons.chain(status.warnings.iter().map(|warning| ("warning", warning))) {
+        lines.push((label, message.clone()));
+        // Earlier releases send only the message.
+        if let Some(problem) = status.problems.iter().find(|problem| problem.message == *message) {
+            lines.push(("  since", output::elapsed(now_ms.saturating_sub(problem.since_ms) / 1000)));
+            lines.extend([("  effect", problem.effect.clone()), ("  remedy", problem.remedy.clone())]);
+        }
+    }
     lines.push(("login", if status.login { "needed" } else { "not needed" }.to_owned()));
     if status.read_only {
         lines.push(("read only", "yes".to_owned()));
@@ -69,7 +79,6 @@ fn shown(status: &node::Status, trust: Option<&Trust>) -> String {
         lines.push(("mirrors", format!("{}: {state}", upstream.name)));
     }
     for rule in &status.replication {
-        let now_ms = dockless_runtime::Runtime::real().clock.unix_ms();
         lines.push(("replication", super::replicate::summary(rule, now_ms)));
     }
     if let Some(node::DiskStatus { free, reserve }) = status.disk {

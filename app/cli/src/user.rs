@@ -187,7 +187,8 @@ impl User {
                     password: Some(password.text.clone()),
                     administrator: *administrator,
                 };
-                node.connect().await?.post::<Changed>("users", &body).await?;
+                let added: Changed = node.connect().await?.post("users", &body).await?;
+                added.notes.iter().for_each(|note| output::note(note));
                 tell(node, name, &password, &format!("added {name}"))
             }
             Action::Password(Password { name, password_stdin, node }) => {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dockless_runtime::disk::Disk;
-use dockless_store::BucketSettings;
+use dockless_store::{BucketSettings, MetadataKey};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -65,6 +65,11 @@ pub(super) fn check(storage: &Storage) -> Result<(), ConfigError> {
     if storage.redirect && storage.driver == Driver::Filesystem {
         return contradiction("`storage.redirect` needs a bucket; set `storage.driver`");
     }
+    if storage.metadata_key_file.is_some() && sections.iter().all(|(_, _, is_set)| !is_set) {
+        return contradiction(
+            "`storage.metadata_key_file` encrypts only the snapshots in a bucket; set `storage.driver`",
+        );
+    }
     if storage.save_metadata_every.0.is_some_and(|every| every < SAVED_EVERY_MIN) {
         return contradiction("`storage.save_metadata_every` must be at least `1s`, or `never`");
     }
@@ -91,6 +96,23 @@ impl Settings {
         }
         buckets.sort_by_key(|bucket| !bucket.leaving);
         Ok(buckets)
+    }
+
+    /// The key for the snapshots in the bucket.
+    ///
+    /// # Errors
+    /// Its file cannot be read, or is too short.
+    pub fn metadata_key(&self, disk: &dyn Disk) -> Result<Option<MetadataKey>, ConfigError> {
+        let Some(path) = &self.storage.metadata_key_file else { return Ok(None) };
+        match MetadataKey::new(text(disk, path)?) {
+            Some(key) => Ok(Some(key)),
+            None => contradiction(&format!(
+                "`storage.metadata_key_file` needs a random secret of at least {} characters; create one with: openssl \
+                 rand -hex 32 > {}",
+                MetadataKey::CHARS_MIN,
+                path.display()
+            )),
+        }
     }
 }
 

@@ -350,6 +350,9 @@ pub struct Storage {
     /// How often tags, manifests, accounts and settings are saved into the bucket, if they have changed, for `dockless restore
     /// --from-bucket`; `never` disables it.
     pub save_metadata_every: PeriodOrNever,
+    /// A file with a random secret of at least 32 characters, which encrypts what is saved. It has password hashes and
+    /// the secrets of the settings. `dockless restore --from-bucket` needs the same file, so keep a copy elsewhere.
+    pub(crate) metadata_key_file: Option<PathBuf>,
     /// Pushes leave this much of the data directory's disk free, caches twice as much, and volumes half of it. Pulls and
     /// deletes always work. If not set: `limits.disk_free_min`, its older name.
     pub reserve: Option<Size>,
@@ -545,6 +548,7 @@ impl Default for Storage {
             google: bucket::Google::default(),
             redirect: false,
             save_metadata_every: PeriodOrNever(Some(bucket::SAVED_EVERY)),
+            metadata_key_file: None,
             reserve: None,
             quotas: Vec::new(),
             scrub_every,

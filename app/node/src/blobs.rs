@@ -1,6 +1,7 @@
 //! Where the blobs of the node are: on its disk, or in a bucket.
 
 use std::io::{self, ErrorKind};
+use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use dockless_config::Settings;
 use dockless_config::failure::Failure;
 use dockless_meta::Ledger;
 use dockless_runtime::entropy::hex_id;
-use dockless_runtime::{Runtime, disk};
+use dockless_runtime::{ProblemKind, Runtime, disk};
 use dockless_store::{
     BlobStore, BucketSettings, BucketStore, DataDirectory, FilesystemStore, Service, StoreError,
 };
@@ -21,14 +22,24 @@ const RENEW_EVERY: Duration = Duration::from_secs(5);
 /// The file of a data directory with the id by which it owns a prefix.
 pub const BUCKET_ID_FILE: &str = "bucket.id";
 
+/// Exists while the node has no blobs below a prefix of its own, so that its key need not reach there.
+const ONLY_SHARED_FILE: &str = "bucket.shared";
+
+const OLD_KEY: ProblemKind = ProblemKind::warning(
+    "secret",
+    "cannot reload the key of a bucket",
+    "the previous one stays in use until the node restarts",
+    "put the key back into its file",
+);
+
 /// Random bytes in the id of the node.
 const ID_BYTES: usize = 16;
 
 /// The blobs of a node.
 pub(super) struct Blobs {
     pub(super) store: Arc<dyn BlobStore>,
-    /// The bucket of `storage.driver`, which is then `store`, too.
-    pub(super) bucket: Option<Arc<BucketStore>>,
+    /// The stores in buckets. The last one is `store`.
+    pub(super) buckets: Vec<Arc<BucketStore>>,
 }
 
 /// Opens the store on the disk.
@@ -55,9 +66,20 @@ pub(super) async fn open(
     disk: Arc<FilesystemStore>,
     ledger: Arc<dyn Ledger>,
 ) -> Result<Blobs, Failure> {
-    let mut blobs = Blobs { store: disk, bucket: None };
+    let mut blobs = Blobs { store: disk, buckets: Vec::new() };
     let mut opened = Vec::new();
-    for (position, bucket) in settings.buckets(&*runtime.disk)?.into_iter().enumerate() {
+    let (sections, marker) = (settings.buckets(&*runtime.disk)?, directory.path().join(ONLY_SHARED_FILE));
+    let exists = |path: &Path| runtime.disk.stat(path).is_ok();
+    let note_only_shared = |is_so: bool| match is_so {
+        true => disk::write_file_durable(&*runtime.disk, &marker, b"", false),
+        false => disk::remove_durable(&*runtime.disk, &marker),
+    };
+    let are_all_shared = sections.iter().all(|section| section.shared_prefix.is_some());
+    let has_none = are_all_shared && (exists(&marker) || !exists(&directory.path().join(BUCKET_ID_FILE)));
+    if !sections.is_empty() && has_none != exists(&marker) {
+        note_only_shared(has_none).map_err(failed("cannot use the file bucket.shared"))?;
+    }
+    for (position, bucket) in sections.into_iter().enumerate() {
         let section = match &bucket.service {
             Service::S3 { .. } => "storage.s3",
             Service::Azure { .. } => "storage.azure",
@@ -67,32 +89,42 @@ pub(super) async fn open(
             "`{section}` must name an existing bucket and a key that may read, write, delete and list it"
         );
         let id = node_id(runtime, directory).map_err(failed("cannot use the file bucket.id"))?;
-        let stores = Box::pin(open_section(runtime, blobs.store.clone(), &bucket, &id, ledger.clone())).await;
+        let stores =
+            Box::pin(open_section(runtime, blobs.store.clone(), &bucket, &id, has_none, ledger.clone()))
+                .await;
         for store in stores.map_err(|error| failed("cannot open the bucket for blobs")(error).hint(hint))? {
             opened.push((position, Arc::downgrade(&store)));
-            blobs = Blobs { bucket: (!bucket.leaving).then(|| store.clone()), store };
+            blobs.buckets.push(store.clone());
+            blobs.store = store;
         }
     }
     if !opened.is_empty() {
+        let has_none = blobs.buckets.iter().all(|store| store.is_shared());
+        if has_none != exists(&marker) {
+            // The next start finds it out again.
+            let _full_disk = note_only_shared(has_none);
+        }
         runtime
             .spawn("renew the keys of buckets", renew(runtime.clone(), Arc::new(settings.clone()), opened));
     }
     Ok(blobs)
 }
 
-/// The stores of one section of `storage`. Each is in front of the one before.
+/// The stores of one section of `storage`. Each is in front of the one before. `has_none` is as in
+/// [`BucketStore::has_blobs`].
 async fn open_section(
     runtime: &Runtime,
     mut behind: Arc<dyn BlobStore>,
     bucket: &BucketSettings,
     id: &str,
+    has_none: bool,
     ledger: Arc<dyn Ledger>,
 ) -> Result<Vec<Arc<BucketStore>>, StoreError> {
     let Some(prefix) = bucket.shared_prefix.clone() else {
         return Ok(vec![BucketStore::open(runtime.clone(), behind, bucket, id).await?]);
     };
     let mut stores = Vec::new();
-    if BucketStore::has_blobs(runtime.clone(), behind.clone(), bucket, id).await? {
+    if BucketStore::has_blobs(runtime.clone(), behind.clone(), bucket, id, has_none).await? {
         let own = BucketSettings { leaving: true, ..bucket.clone() };
         let own = BucketStore::open(runtime.clone(), behind, &own, id).await?;
         behind = own.clone();
@@ -117,7 +149,7 @@ fn node_id(runtime: &Runtime, directory: &DataDirectory) -> io::Result<String> {
 
 /// Passes keys that changed on disk to the stores, each with its position in [`Settings::buckets`].
 async fn renew(runtime: Runtime, settings: Arc<Settings>, stores: Vec<(usize, Weak<BucketStore>)>) {
-    let mut has_warned = false;
+    let reporter = runtime.reporter();
     loop {
         runtime.clock.sleep(RENEW_EVERY).await;
         let stores = stores.iter().map(|(position, store)| Some((*position, store.upgrade()?)));
@@ -130,9 +162,6 @@ async fn renew(runtime: Runtime, settings: Arc<Settings>, stores: Vec<(usize, We
             renewed.map_err(|error| error.to_string())
         };
         let Ok(renewed) = runtime.blocking("read the keys of buckets", work).await else { return };
-        if let (Err(error), false) = (&renewed, has_warned) {
-            tracing::warn!(error, "cannot reload the key of a bucket; the previous one stays in use");
-        }
-        has_warned = renewed.is_err();
+        reporter.record(&OLD_KEY, &renewed);
     }
 }

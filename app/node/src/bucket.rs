@@ -1,15 +1,19 @@
-//! The regular work on the bucket of a node: saving the metadata, answering a recovery, and looking after a shared
+//! The regular work on the bucket of a node: saving the metadata, checking the bucket, and looking after a shared
 //! prefix.
 
+use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dockless_cluster::Cluster;
+use dockless_config::failure::Failure;
 use dockless_meta::Ledger as _;
-use dockless_runtime::{Job, Runtime};
-use dockless_store::{BucketStore, PROBE_LOOK_EVERY};
+use dockless_registry::Access;
+use dockless_runtime::{Impact, Job, ProblemKind, Runtime};
+use dockless_store::{BucketFault, BucketStore, MetadataKey, PROBE_LOOK_EVERY, SnapshotOptions};
 
-use super::Context;
+use super::protection::Record;
+use super::{Context, restore};
 
 /// How soon a new cluster takes the shared prefix over from the node that created it.
 const FOLLOW_EVERY: Duration = Duration::from_secs(1);
@@ -26,6 +30,61 @@ const SAVING_SHARE: u32 = 10;
 
 /// So much of it does not count, because a slow bucket or a busy machine takes as long for small tables.
 const SAVING_SHORT: Duration = Duration::from_secs(20);
+
+/// How soon a check that failed is repeated. One failure alone is no problem.
+const RECHECK_AFTER: Duration = Duration::from_secs(1);
+
+/// All members may share it, and they still serve what they have in memory or on their disks.
+const UNUSABLE: ProblemKind = ProblemKind {
+    code: "bucket",
+    impact: Impact::Changes,
+    summary: Some("the bucket cannot be used"),
+    effect: "pushes fail, and so do pulls of blobs that cannot be read",
+    remedy: "repair the service or the way to it, or give the node a key that may read, write, delete and list",
+};
+
+const FOREIGN: ProblemKind = ProblemKind {
+    summary: Some("the prefix in the bucket is not this registry's"),
+    effect: "pushes get 503, and nothing is deleted",
+    remedy: "correct the prefix or its object `owner`, as the message says",
+    ..UNUSABLE
+};
+
+const WRONG_PREFIX: ProblemKind =
+    ProblemKind { impact: Impact::Pulls, effect: "this node finds no blobs, and pushes get 503", ..FOREIGN };
+
+const UNSAVED: ProblemKind = ProblemKind::warning(
+    "snapshots",
+    "cannot save the metadata into the bucket",
+    "a restore from the bucket would get an older state, or none",
+    "let the key write, delete and list below `metadata/` of the prefix; until then, use `dockless backup`",
+);
+
+const UNSWEPT: ProblemKind = ProblemKind::warning(
+    "gc",
+    "the sweep of the shared bucket failed",
+    "what interrupted work has left stays there",
+    "let the key list and delete; the sweep resumes by itself",
+);
+
+/// What the snapshots need besides the ledger.
+struct Snapshots {
+    every: Duration,
+    key: Option<MetadataKey>,
+    access: Arc<Access>,
+    keys: PathBuf,
+    scratch: PathBuf,
+}
+
+impl Snapshots {
+    async fn options(&self, runtime: &Runtime) -> Result<SnapshotOptions, String> {
+        let (disk, keys) = (runtime.disk.clone(), self.keys.clone());
+        let record = runtime.blocking("read the protection", move || Record::read(&*disk, &keys)).await;
+        let record = record.map_err(|lost| lost.to_string())?.map_err(|failure| failure.message)?;
+        let rows = restore::snapshot_rows(record.for_snapshot(self.access.required()));
+        Ok(SnapshotOptions { key: self.key.clone(), rows })
+    }
+}
 
 /// The parts of the node, which the loops do not keep alive.
 #[derive(Clone)]
@@ -45,20 +104,40 @@ impl Drop for CancelledAtStop {
 }
 
 /// Starts the work; it ends with the node.
-pub(super) fn start(context: &Context<'_>, bucket: &Arc<BucketStore>, cluster: &Arc<Cluster>) {
-    let Context { runtime, settings, data, .. } = context;
-    let upkeep =
-        Upkeep { runtime: runtime.clone(), bucket: Arc::downgrade(bucket), cluster: Arc::downgrade(cluster) };
-    runtime.spawn("answer a recovery", upkeep.clone().answer_probes());
-    if let Some(every) = settings.storage.save_metadata_every.0 {
-        runtime.spawn("save the metadata", upkeep.clone().save(every, data.join("saving")));
-    }
-    if bucket.is_shared() {
-        runtime.spawn("own the shared bucket", upkeep.clone().follow_membership());
-        if !settings.read_only {
-            runtime.spawn("sweep the shared bucket", upkeep.sweep(settings.gc.grace.0));
+pub(super) fn start(
+    context: &Context<'_>,
+    buckets: &[Arc<BucketStore>],
+    cluster: &Arc<Cluster>,
+    access: &Arc<Access>,
+) -> Result<(), Failure> {
+    let Context { runtime, settings, data, directory, .. } = context;
+    for bucket in buckets {
+        let upkeep = Upkeep {
+            runtime: runtime.clone(),
+            bucket: Arc::downgrade(bucket),
+            cluster: Arc::downgrade(cluster),
+        };
+        if bucket.is_leaving() {
+            runtime.spawn("leave the shared bucket", upkeep.leave());
+            continue;
+        }
+        runtime.spawn("check the bucket", upkeep.clone().check());
+        let key = settings.metadata_key(&*runtime.disk)?;
+        if let Some(every) = settings.storage.save_metadata_every.0 {
+            let (access, keys, scratch) = (access.clone(), directory.keys(), data.join("saving"));
+            runtime.spawn(
+                "save the metadata",
+                upkeep.clone().save(Snapshots { every, key, access, keys, scratch }),
+            );
+        }
+        if bucket.is_shared() {
+            runtime.spawn("own the shared bucket", upkeep.clone().follow_membership());
+            if !settings.read_only {
+                runtime.spawn("sweep the shared bucket", upkeep.sweep(settings.gc.grace.0));
+            }
         }
     }
+    Ok(())
 }
 
 impl Upkeep {
@@ -68,36 +147,62 @@ impl Upkeep {
         self.bucket.upgrade().zip(self.cluster.upgrade())
     }
 
-    async fn save(self, every: Duration, scratch: std::path::PathBuf) {
-        let (mut pause, mut saved) = (every, None);
+    async fn save(self, snapshots: Snapshots) {
+        let (every, reporter) = (snapshots.every, self.runtime.reporter());
+        let (mut pause, mut saved) = (every, None::<(u64, SnapshotOptions)>);
         while let Some((bucket, cluster)) = self.after(pause).await {
             let (ledger, began) = (cluster.ledger(), self.runtime.clock.monotonic());
             let index = *ledger.applied().borrow();
             pause = every;
-            if saved == Some(index) || (bucket.is_shared() && !cluster.delivers()) {
+            if bucket.is_shared() && !cluster.delivers() {
+                reporter.set(None);
                 continue;
             }
-            let job = CancelledAtStop(self.runtime.job("saving the metadata into the bucket"));
-            match Box::pin(bucket.save_metadata(&*ledger, &scratch, &job.0)).await {
-                Ok(index) => {
-                    let took = self.runtime.clock.monotonic().saturating_sub(began);
-                    saved = Some(index);
-                    pause = every.max(took.saturating_sub(SAVING_SHORT) * SAVING_SHARE);
+            let saving = async {
+                let options = snapshots.options(&self.runtime).await?;
+                let known = saved.as_ref().filter(|(_, before)| *before == options).map(|(index, _)| *index);
+                if known == Some(index) {
+                    return Ok((index, options));
                 }
-                Err(error) => {
-                    tracing::warn!(%error, "cannot save the metadata into the bucket; a recovery would get an older state");
-                    pause = every.min(RETRY_AFTER);
-                }
-            }
+                let job = CancelledAtStop(self.runtime.job("saving the metadata into the bucket"));
+                let index = bucket
+                    .save_metadata(&*ledger, &options, known.is_none(), &snapshots.scratch, &job.0)
+                    .await;
+                index.map(|index| (index, options)).map_err(|error| error.to_string())
+            };
+            let result = saving.await;
+            reporter.record(&UNSAVED, &result);
+            let took = self.runtime.clock.monotonic().saturating_sub(began);
+            pause = match result {
+                Ok(_) => every.max(took.saturating_sub(SAVING_SHORT) * SAVING_SHARE),
+                Err(_) => every.min(RETRY_AFTER),
+            };
+            saved = result.ok().or(saved);
         }
     }
 
-    async fn answer_probes(self) {
+    async fn check(self) {
         let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        while let Some((bucket, _)) = self.after(PROBE_LOOK_EVERY).await {
-            if let Err(error) = bucket.answer_probe(&name).await {
-                tracing::debug!(%error, "cannot look whether a recovery asks for running nodes");
-            }
+        let (mut has_failed, reporter) = (false, self.runtime.reporter());
+        while let Some((bucket, _)) =
+            self.after(if has_failed { RECHECK_AFTER } else { PROBE_LOOK_EVERY }).await
+        {
+            let fault = bucket.check(&name).await.err();
+            let is_repeated = std::mem::replace(&mut has_failed, fault.is_some());
+            reporter.set(fault.filter(|_| is_repeated).map(|fault| match fault {
+                BucketFault::Unusable(_) => UNUSABLE.with(fault),
+                BucketFault::Foreign(_) => FOREIGN.with(fault),
+                BucketFault::WrongPrefix(_) => WRONG_PREFIX.with(fault),
+            }));
+        }
+    }
+
+    async fn leave(self) {
+        let mut pause = FOLLOW_EVERY;
+        while let Some((bucket, _)) = self.after(pause).await
+            && bucket.note_leaving().await.is_err()
+        {
+            pause = RETRY_AFTER.min(2 * pause);
         }
     }
 
@@ -115,20 +220,14 @@ impl Upkeep {
     }
 
     async fn sweep(self, grace: Duration) {
+        let reporter = self.runtime.reporter();
         while let Some((bucket, cluster)) =
             self.after((grace / 4).clamp(SWEEP_LOOK_MIN, SWEEP_LOOK_MAX)).await
         {
-            if !cluster.delivers() {
-                continue;
-            }
-            match Box::pin(bucket.sweep(grace)).await {
-                Ok(0) => {}
-                Ok(deleted) => {
-                    tracing::info!(deleted, "deleted what interrupted work had left in the bucket")
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "the sweep of the shared bucket failed; it resumes later")
-                }
+            let swept = if cluster.delivers() { bucket.sweep(grace).await } else { Ok(0) };
+            reporter.record(&UNSWEPT, &swept);
+            if let Ok(deleted @ 1..) = swept {
+                tracing::info!(deleted, "deleted what interrupted work had left in the bucket");
             }
         }
     }

@@ -28,6 +28,7 @@ mod objects;
 pub mod port_holder;
 pub mod processes;
 mod protection;
+pub mod restore;
 mod server;
 mod settings;
 pub mod signals;
@@ -53,7 +54,7 @@ use dockless_runtime::budget::BudgetParts;
 use dockless_runtime::disk::CountedDisk;
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::metric::Counter;
-use dockless_runtime::{MetricRegistry, Runtime};
+use dockless_runtime::{MetricRegistry, ProblemKind, Reporter, Runtime};
 use dockless_store::DataDirectory;
 use dockless_store::shared_uploads::SharedUploads;
 use dockless_swarm::{Swarm, SwarmSource};
@@ -73,6 +74,13 @@ use server::{Server, Sockets};
 use settings::LiveSettings;
 use signals::{SignalAction, Signals};
 use stateful_set::StatefulSet;
+
+const NOT_RELOADED: ProblemKind = ProblemKind::warning(
+    "settings",
+    "cannot reload the configuration",
+    "the previous one stays in use, and the node may not start again",
+    "correct the file, and send SIGHUP",
+);
 
 /// Loads the configuration from the same sources as at the start.
 pub type LoadSettings<'a> = &'a dyn Fn() -> Result<Settings, Failure>;
@@ -147,7 +155,8 @@ async fn run_until_stopped(mut start: Start<'_>) -> Result<(), Failure> {
         }
         services.stop(&context, &server, stateful_set.as_deref()).await
     };
-    let reload = || start.reload(runtime, live, tls.as_ref());
+    let reloads = Arc::new(runtime.reporter());
+    let reload = || start.reload(runtime, live, tls.as_ref(), reloads.clone());
     let ended =
         until_stopped(&start.notifier, &mut signals, server.drain(&context), Box::pin(end), reload).await;
     server.remove_sockets(runtime);
@@ -317,9 +326,7 @@ async fn open_registry(
     let ledger = swarm.ledger(cluster.ledger());
     let opened = settings::Opened::new(context, &*ledger, access, unsaved_key, via).await?;
     let blobs = Box::pin(blobs::open(runtime, settings, directory, blobs?, cluster.ledger())).await?;
-    if let Some(bucket) = &blobs.bucket {
-        bucket::start(context, bucket, &cluster);
-    }
+    bucket::start(context, &blobs.buckets, &cluster, access)?;
     let own_blobs = blobs.store;
     swarm.share_uploads(own_blobs.clone());
     let blobs =
@@ -380,7 +387,13 @@ async fn open_registry(
 
 impl Start<'_> {
     /// Reloads the configuration, and applies the settings that can change at run time.
-    fn reload(&self, runtime: &Runtime, live: &Arc<LiveSettings>, tls: Option<&Arc<Certificates>>) {
+    fn reload(
+        &self,
+        runtime: &Runtime,
+        live: &Arc<LiveSettings>,
+        tls: Option<&Arc<Certificates>>,
+        reporter: Arc<Reporter>,
+    ) {
         self.notifier.tell(State::Reloading);
         match (self.load_settings)() {
             Ok(settings) => {
@@ -392,7 +405,10 @@ impl Start<'_> {
                 }
                 let live = live.clone();
                 runtime.spawn("settings reload", async move {
-                    match live.reload(settings).await {
+                    let reloaded = Box::pin(live.reload(settings)).await;
+                    reporter
+                        .replace(reloaded.as_ref().err().map(|failure| NOT_RELOADED.with(&failure.message)));
+                    match reloaded {
                         Ok(()) => tracing::info!("read the configuration again"),
                         Err(failure) => tracing::error!(
                             "cannot reload the configuration, so its rules stay as they were: {}",
@@ -402,7 +418,11 @@ impl Start<'_> {
                 });
             }
             Err(failure) => {
-                tracing::error!("cannot reload the configuration, so it stays as it was: {}", failure.message)
+                tracing::error!(
+                    "cannot reload the configuration, so it stays as it was: {}",
+                    failure.message
+                );
+                reporter.replace([NOT_RELOADED.with(failure.message)]);
             }
         }
         if let Some(tls) = tls.cloned() {

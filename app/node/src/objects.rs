@@ -9,7 +9,7 @@ use dockless_config::failure::Failure;
 use dockless_config::{ConfigError, Settings};
 use dockless_registry::access::Caller;
 use dockless_registry::{Access, Registry};
-use dockless_runtime::{Runtime, async_trait};
+use dockless_runtime::{ProblemKind, Reporter, Runtime, async_trait};
 use dockless_s3::{Answer, ChangedKeys, Data, Expired, Parts, S3Service};
 use http::{Request, Response};
 
@@ -20,6 +20,13 @@ const FIRST_EXPIRY: Duration = Duration::from_secs(60);
 
 /// The time between two runs. The rules count in days.
 const EXPIRE_EVERY: Duration = Duration::from_secs(60 * 60);
+
+const EXPIRY: ProblemKind = ProblemKind::warning(
+    "lifecycle",
+    "cannot apply the lifecycle rules of buckets",
+    "expired objects stay until the next attempt, in an hour",
+    "remove the cause",
+);
 
 /// Opens its sockets, if there are any.
 ///
@@ -58,10 +65,13 @@ pub(super) fn open(
     if !settings.s3.listen.is_empty() && !settings.read_only {
         let (runtime, objects) = (runtime.clone(), objects.clone());
         runtime.clone().spawn("apply lifecycle rules", async move {
+            let reporter = runtime.reporter();
             runtime.clock.sleep(FIRST_EXPIRY).await;
             loop {
                 if cluster.delivers() {
-                    objects.expire().await;
+                    objects.expire(&reporter).await;
+                } else {
+                    reporter.set(None);
                 }
                 runtime.clock.sleep(EXPIRE_EVERY).await;
             }
@@ -75,20 +85,18 @@ pub(super) fn open(
 struct Objects(S3Service);
 
 impl Objects {
-    async fn expire(&self) {
-        match self.0.expire().await {
-            Ok(Expired { objects: 0, versions: 0, uploads: 0 }) => {}
-            Ok(Expired { objects, versions, uploads }) => {
-                tracing::info!(
-                    objects,
-                    versions,
-                    uploads,
-                    "deleted expired objects and uploads by the lifecycle rules of buckets"
-                );
-            }
-            Err(error) => {
-                tracing::warn!(%error, "cannot apply the lifecycle rules of buckets; retrying in an hour")
-            }
+    async fn expire(&self, reporter: &Reporter) {
+        let expired = self.0.expire().await;
+        reporter.record(&EXPIRY, &expired);
+        if let Ok(Expired { objects, versions, uploads }) = expired
+            && objects + versions + uploads > 0
+        {
+            tracing::info!(
+                objects,
+                versions,
+                uploads,
+                "deleted expired objects and uploads by the lifecycle rules of buckets"
+            );
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Remembers which settings protect a data directory, so that a start without them is noticed.
 //!
-//! The record is the file `keys/protection`, with one setting on each line. Backups contain it, but not the
-//! configuration.
+//! The record is the file `keys/protection`, with one setting on each line. Backups and the snapshots in a
+//! bucket contain it, but not the configuration. Nothing else decides whether a node may run without logins.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use dockless_config::Settings;
@@ -22,6 +22,9 @@ const OPEN: &str = "access.open";
 
 /// The line that records that the settings in the ledger make clients log in.
 const LOGINS_IN_LEDGER: &str = "settings/access.accounts";
+
+/// The line of a registry that was restored from a snapshot without a record.
+const UNKNOWN: &str = "unknown";
 
 /// The line that records that the node is a guest.
 const GUEST: &str = "--swarm-token dlg1-…";
@@ -92,6 +95,20 @@ impl Record {
         Ok(Self { keys: keys.to_owned(), text, is_saved: true })
     }
 
+    /// Writes the record of a registry that was restored from a snapshot, which has `text` unless an earlier release
+    /// made it.
+    pub(super) fn restore(disk: &dyn Disk, keys: &Path, text: Option<String>) -> io::Result<()> {
+        let text = text.unwrap_or_else(|| format!("{UNKNOWN}\n"));
+        create_dir_durable(disk, keys)?;
+        write_file_durable(disk, &keys.join(FILE), text.as_bytes(), true)
+    }
+
+    /// The text for a snapshot. The file lags behind on a full disk, so the node says whether it `has_logins`.
+    pub(super) fn for_snapshot(self, has_logins: bool) -> String {
+        let kept = self.text.lines().filter(|line| !(has_logins && [OPEN, LOGINS_IN_LEDGER].contains(line)));
+        kept.chain(has_logins.then_some(LOGINS_IN_LEDGER)).flat_map(|line| [line, "\n"]).collect()
+    }
+
     /// Compares the protection with the recorded one, warns of what was lost, and takes note of the present one.
     ///
     /// # Errors
@@ -130,6 +147,9 @@ impl Record {
             }
             if was_set(LOGINS_IN_LEDGER) || disk.stat(&self.keys.join(TOKEN_KEY_FILE)).is_ok() {
                 return Err(refusal("was used with logins"));
+            }
+            if was_set(UNKNOWN) {
+                return Err(refusal("was restored from a snapshot that does not say whether it had logins"));
             }
         }
         if !lost.is_empty() {

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use dockless_api::{
     AuditLog, BoundListener, Handler, HandlerParts, ListenerSocket, MemberStream, NodeFacts, ObjectApi,
@@ -19,6 +20,8 @@ use super::address::Address;
 use super::bind::{self, Bound};
 use super::listening::Listening;
 use super::{Context, Services, admin_socket, audit, mounts, namespaces, objects, swarm, volume_service};
+
+const PROBLEMS_CHECKED_EVERY: Duration = Duration::from_secs(5);
 
 /// The bound sockets. Connections wait in the kernel until the server starts.
 pub(super) struct Sockets {
@@ -126,6 +129,7 @@ impl Server {
         let admin_path = sockets.admin_path.clone();
         let (stop, served) = serve(runtime, &handler, sockets.into_listeners(members, &objects, settings));
         let handler = Arc::downgrade(&handler);
+        runtime.spawn("check for problems", check_problems(runtime.clone(), handler.clone()));
         Ok((Self { listening, handler, stop, admin_path, volumes, audit, _daemon: daemon }, served))
     }
 
@@ -152,6 +156,15 @@ impl Server {
     /// Deletes the files of the Unix sockets.
     pub(super) fn remove_sockets(&self, runtime: &Runtime) {
         self.listening.remove_sockets(runtime, &self.admin_path);
+    }
+}
+
+/// Keeps the list of problems current until the server ends.
+async fn check_problems(runtime: Runtime, handler: Weak<Handler>) {
+    loop {
+        runtime.clock.sleep(PROBLEMS_CHECKED_EVERY).await;
+        let Some(handler) = handler.upgrade() else { return };
+        handler.check_problems().await;
     }
 }
 

@@ -13,7 +13,7 @@ use dockless_config::Settings;
 use dockless_config::failure::Failure;
 use dockless_rest::nodes::ClusterMember;
 use dockless_runtime::disk::{remove_durable, remove_tree, write_file_durable};
-use dockless_runtime::{Disk, Runtime};
+use dockless_runtime::{Disk, ProblemKind, Runtime};
 use rustix::process::{Signal, getpid, kill_process};
 
 use super::failed;
@@ -36,6 +36,13 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// How often a stopping node asks for `replicas`.
 const ATTEMPTS_MAX: usize = 3;
+
+const SURPLUS: ProblemKind = ProblemKind::warning(
+    "members",
+    "cannot remove an unreachable member beyond the replicas of the StatefulSet",
+    "it still counts for the quorum",
+    "let the pod read its StatefulSet, or remove the member with `dockless cluster remove`",
+);
 
 /// Why the members cannot follow `replicas`.
 #[derive(Debug, thiserror::Error)]
@@ -79,7 +86,7 @@ impl StatefulSet {
 
     /// Removes unreachable members beyond `replicas`, and restarts this node if it was removed before its start.
     pub(super) async fn keep_members(self: Arc<Self>, cluster: Arc<Cluster>) {
-        let (mut has_followed, mut reported) = (false, None);
+        let (mut has_followed, reporter) = (false, self.runtime.reporter());
         loop {
             if !has_followed && cluster.is_removed() {
                 if self.note_removal().await {
@@ -92,15 +99,9 @@ impl StatefulSet {
             if !has_followed || cluster.delivers() {
                 let status = cluster.status().await;
                 has_followed |= status.writable;
-                let problem =
-                    self.remove_surplus(&cluster, status.members).await.err().map(|error| error.to_string());
-                if let Some(problem) = problem.as_ref().filter(|_| problem != reported) {
-                    tracing::warn!(
-                        problem,
-                        "cannot remove an unreachable member beyond the replicas of the StatefulSet; retrying"
-                    );
-                }
-                reported = problem;
+                reporter.record(&SURPLUS, &self.remove_surplus(&cluster, status.members).await);
+            } else {
+                reporter.set(None);
             }
             self.runtime.clock.sleep(CHECK_EVERY).await;
         }

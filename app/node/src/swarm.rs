@@ -13,7 +13,7 @@ use dockless_registry::{
     Manifest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceStatus, SourceTraits,
 };
 use dockless_rest::nodes::JoinToken;
-use dockless_runtime::{MetricRegistry, Runtime, async_trait};
+use dockless_runtime::{MetricRegistry, Problem, Runtime, async_trait};
 use dockless_store::DataDirectory;
 use dockless_swarm::{Request, Response, Swarm};
 use dockless_transport::GuestStream;
@@ -198,6 +198,10 @@ impl SwarmApi for Api {
 
     async fn catch_up(&self) -> Result<(), dockless_registry::Error> {
         self.swarm.catch_up().await.map_err(|why| dockless_registry::Error::Unavailable(why.to_string()))
+    }
+
+    fn problems(&self) -> Vec<Problem> {
+        [self.swarm.problems(), self.cluster.problems()].concat()
     }
 
     async fn answer(&self, member: &NodeId, asked: SwarmRequest) -> SwarmAnswer {

@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use dockless_runtime::{Runtime, timeout};
+use dockless_runtime::{ProblemKind, Runtime, timeout};
 use tokio::sync::Mutex;
 
 use crate::Channel;
@@ -21,6 +21,20 @@ use crate::holder::{DONE, HOLD, RELEASE, REPLY_TIMEOUT, message, permanent_socke
 const START_POLL: Duration = Duration::from_millis(2);
 /// How often the daemon checks that the holder still runs.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+const NO_HOLDER: ProblemKind = ProblemKind::warning(
+    "holder",
+    "cannot start the process that holds mounts open",
+    "mounts will not survive a restart of the node",
+    "let the node start `dockless hold-mounts` in its data directory, and do not restart it meanwhile",
+);
+
+const NO_PERMANENT_HOLDER: ProblemKind = ProblemKind::warning(
+    "holder",
+    "the permanent holder has lost the mounts",
+    "they end if the container of the node is replaced",
+    "keep `dockless hold-mounts --stay` running, and restart the users of the mounts before the node",
+);
 
 /// The connections of a node. The holder runs only while there are some.
 pub struct Daemon {
@@ -36,6 +50,8 @@ struct State {
     connections: BTreeMap<String, Connection>,
     /// Holders that this process started, and has to reap.
     children: Vec<Child>,
+    /// Whether a permanent holder has ever answered.
+    had_permanent: bool,
 }
 
 /// A connection that the holder has a copy of. Dropping this keeps it open for the next server.
@@ -104,8 +120,9 @@ impl Daemon {
     }
 
     async fn connect(&self, state: &mut State) -> io::Result<()> {
-        let holder =
-            Channel::connect(&permanent_socket(&self.socket)).or_else(|_| Channel::connect(&self.socket))?;
+        let permanent = Channel::connect(&permanent_socket(&self.socket));
+        state.had_permanent |= permanent.is_ok();
+        let holder = permanent.or_else(|_| Channel::connect(&self.socket))?;
         while let (message, Some(descriptor)) = self.receive(&holder).await? {
             let name = String::from_utf8_lossy(&message[1..]).into_owned();
             state.connections.entry(name).or_insert_with(|| descriptor.into());
@@ -196,6 +213,7 @@ impl Held {
 
 /// Replaces a holder that was killed.
 async fn check(daemon: Weak<Daemon>, runtime: Runtime) {
+    let reporter = runtime.reporter();
     loop {
         runtime.clock.sleep(CHECK_INTERVAL).await;
         let Some(daemon) = daemon.upgrade() else { return };
@@ -208,9 +226,11 @@ async fn check(daemon: Weak<Daemon>, runtime: Runtime) {
             }
             None => !state.connections.is_empty(),
         };
-        if is_gone && let Err(error) = daemon.replace_holder(&mut state).await {
-            tracing::error!(%error, "cannot start the process that holds mounts open; mounts will not survive a restart of the node");
-        }
+        let replaced = if is_gone { daemon.replace_holder(&mut state).await } else { Ok(()) };
+        let is_substitute = state.had_permanent && state.holder.is_some() && !state.children.is_empty();
+        let lost =
+            is_substitute.then(|| NO_PERMANENT_HOLDER.with("a process of the node holds them instead"));
+        reporter.set(replaced.err().map(|error| NO_HOLDER.with(error)).or(lost));
     }
 }
 

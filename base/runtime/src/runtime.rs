@@ -1,4 +1,4 @@
-//! The four traits, the disk budget and the jobs in one handle.
+//! The four traits, the disk budget, the jobs and the problems in one handle.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use crate::clock::{Clock, real::RealClock};
 use crate::disk::{Disk, RealDisk};
 use crate::entropy::{Entropy, real::RealEntropy};
 use crate::job::RunningJobs;
+use crate::problems::Problems;
 use crate::spawn::{Spawn, real::RealSpawn};
 
 /// Access to the machine for all parts of the node.
@@ -28,6 +29,8 @@ pub struct Runtime {
     pub budget: Arc<DiskBudget>,
     /// The long work that is running.
     pub jobs: Arc<RunningJobs>,
+    /// What is wrong now.
+    pub problems: Arc<Problems>,
 }
 
 impl std::fmt::Debug for Runtime {
@@ -64,6 +67,7 @@ impl Runtime {
             disk: Arc::new(RealDisk),
             budget: Arc::default(),
             jobs: Arc::default(),
+            problems: Arc::default(),
         }
     }
 

@@ -70,6 +70,7 @@ impl Simulation {
             disk: self.disk.clone(),
             budget: Arc::default(),
             jobs: Arc::default(),
+            problems: Arc::default(),
         }
     }
 

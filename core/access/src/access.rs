@@ -20,6 +20,7 @@ use crate::guard::Guard;
 use crate::htpasswd::Htpasswd;
 use crate::issuer::{SharedClaims, TokenServer, TokenSigner};
 use crate::jwt::Audience;
+use crate::ldap::Ldap;
 use crate::login::Logins;
 use crate::logouts::{Logouts, SESSION_LIFETIME};
 use crate::openid::IdentityProvider;
@@ -267,12 +268,11 @@ impl Access {
         &self.service
     }
 
-    /// A problem that the operator should fix: a changed password file that is invalid, or an outage of the LDAP
-    /// directory.
+    /// Why a changed password file is not in use. During an outage of the LDAP directory, also looks for its end.
     pub fn problem(&self) -> Option<String> {
+        self.rules.load().ldap.iter().for_each(Ldap::recheck);
         let passwords = self.guard().and_then(|guard| guard.passwords.as_ref());
-        let of_file = passwords.and_then(|passwords| passwords.problem()).map(|problem| problem.to_string());
-        of_file.or_else(|| self.rules.load().ldap.as_ref()?.problem().map(str::to_owned))
+        passwords.and_then(|passwords| passwords.problem()).map(|problem| problem.to_string())
     }
 
     /// Authenticates a request. Without credentials, the caller is anonymous. Wrong credentials are refused even if

@@ -6,6 +6,7 @@ mod directory;
 mod groups;
 mod identity;
 mod ldap;
+mod leftovers;
 pub mod merge;
 mod name;
 mod public_key;
@@ -22,7 +23,7 @@ use std::sync::{Arc, LazyLock, OnceLock, PoisonError, RwLock};
 
 use dockless_oci::RepositoryName;
 use dockless_runtime::entropy::hex_id;
-use dockless_runtime::{BoxFuture, Runtime};
+use dockless_runtime::{BoxFuture, ProblemKind, Reporter, Runtime};
 
 use crate::caller::Caller;
 use crate::namespace::RuleKind;
@@ -36,7 +37,7 @@ pub(crate) use directory::{Directory, ReadToken, TOKEN};
 use directory::{LINEAGE_MAX, ORGANISATION, PUBLIC, USER};
 pub use groups::GroupRules;
 pub(crate) use ldap::LdapCache;
-pub use ldap::Namespaces;
+pub use ldap::{Namespaces, PasswordHistory};
 pub use public_key::PublicKey;
 pub use record::{Grant, Identity, Organisation, Permission, Role, Team, Token, User, Workload};
 pub(crate) use record::{decode, encode};
@@ -73,6 +74,13 @@ const DERIVED_DELETED_MAX: usize = 500;
 /// The most groups of a team, and the longest name of one in bytes.
 const TEAM_GROUPS_MAX: usize = 100;
 const GROUP_BYTES_MAX: usize = 512;
+
+const UNREADABLE: ProblemKind = ProblemKind::warning(
+    "access",
+    "the accounts cannot be read",
+    "the last known ones stay in use, so revocations have no effect here",
+    "upgrade this node if a later release wrote them, or else run `dockless fsck`",
+);
 
 /// Why accounts were not changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -147,11 +155,15 @@ pub struct Accounts {
     passwords: Option<Arc<Passwords>>,
     /// Set in a cluster, whose members would each derive another secret for object storage from a token.
     pub(crate) stores_signing_secrets: AtomicBool,
+    reporter: Reporter,
+    has_failed: AtomicBool,
 }
 
 impl Accounts {
     pub(crate) fn new(runtime: Runtime, rules: CurrentRules, passwords: Option<Arc<Passwords>>) -> Self {
         Self {
+            reporter: runtime.reporter(),
+            has_failed: false.into(),
             runtime,
             store: OnceLock::new(),
             loaded: RwLock::default(),
@@ -191,7 +203,8 @@ impl Accounts {
     }
 
     fn last_known(&self, problem: &dyn std::error::Error) -> Arc<Directory> {
-        tracing::error!(%problem, "the accounts cannot be read; the last known ones stay in use");
+        self.has_failed.store(true, Ordering::Relaxed);
+        self.reporter.set(Some(UNREADABLE.with(problem)));
         self.loaded()
     }
 
@@ -205,12 +218,16 @@ impl Accounts {
     fn changed_store(&self) -> std::result::Result<Option<Arc<dyn AccountStore>>, RowError> {
         let store = self.store.get().filter(|_| self.rules.load().settings.accounts);
         let Some(store) = store else { return Ok(None) };
-        Ok((store.accounts_revision()? != self.loaded().rows.revision).then(|| store.clone()))
+        let has_changed = store.accounts_revision()? != self.loaded().rows.revision;
+        // A read that failed is repeated even so, which ends its problem.
+        Ok((has_changed || self.has_failed.load(Ordering::Relaxed)).then(|| store.clone()))
     }
 
     /// If this replaces rows that another request read later, the next request notices the revision and reads again.
     fn keep(&self, directory: Directory) -> Arc<Directory> {
         let directory = Arc::new(directory);
+        self.has_failed.store(false, Ordering::Relaxed);
+        self.reporter.set(None);
         *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = directory.clone();
         directory
     }

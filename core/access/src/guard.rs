@@ -12,6 +12,7 @@ use super::accounts::{Accounts, Directory, Namespaces, ReadToken, User};
 use super::caller::{AccountRights, Caller, LoginToken, TokenGrant};
 use super::error::Refusal;
 use super::htpasswd::Htpasswd;
+use super::ldap::Ldap;
 use super::login::Logins;
 use super::logouts::Logouts;
 use super::passwords::Passwords;
@@ -83,18 +84,9 @@ impl Guard {
             return self.login_workload(user, password).await;
         }
         // A directory ignores the case of names.
-        let lower_case = user.to_lowercase();
-        let attempt = self.throttle.admit(address, &lower_case).await?;
+        let attempt = self.throttle.admit(address, &user.to_lowercase()).await?;
         let (file, directory) = (self.file().await, self.accounts.current().await);
-        // The directory never gets the password of a user of this node.
-        let has_own_password = [user, &lower_case].into_iter().any(|name| {
-            file.hash(name).is_some()
-                || directory
-                    .account(name)
-                    .is_some_and(|one| one.password.is_some() && one.ldap_subject().is_none())
-        });
-        let ldap = self.rules.load().ldap.clone();
-        if let Some(ldap) = ldap.filter(|_| !has_own_password) {
+        if let Some(ldap) = self.ldap_for(&file, &directory, user) {
             let answer = self.login_by_ldap(&ldap, user, password).await;
             match answer {
                 Ok(_) => attempt.succeed(),
@@ -114,6 +106,17 @@ impl Guard {
         let caller = self.user(&file, &directory, user).ok_or(Refusal::Invalid)?;
         attempt.succeed();
         Ok(caller)
+    }
+
+    /// The directory that checks the passwords of a name. It never gets that of a user of this node.
+    pub(super) fn ldap_for(&self, file: &Htpasswd, directory: &Directory, user: &str) -> Option<Arc<Ldap>> {
+        let has_own_password = [user, &user.to_lowercase()].into_iter().any(|name| {
+            file.hash(name).is_some()
+                || directory
+                    .account(name)
+                    .is_some_and(|one| one.password.is_some() && one.ldap_subject().is_none())
+        });
+        self.rules.load().ldap.clone().filter(|_| !has_own_password)
     }
 
     /// The caller with a personal token or a robot's token. `user` is the name in a login with a password.
@@ -155,7 +158,7 @@ impl Guard {
         let to_confirm = if is_of_file { Vec::new() } else { directory.ldap_users_behind(user, via) };
         if !to_confirm.is_empty() {
             for name in to_confirm {
-                self.confirm(name).await?;
+                self.confirm(name, via.is_some()).await?;
             }
             directory = self.accounts.current().await;
         }

@@ -12,20 +12,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dockless_http::TlsConfig;
-use dockless_runtime::{Runtime, timeout};
+use dockless_runtime::{Lru, ProblemKind, Reporter, Runtime, timeout};
 use futures_util::FutureExt as _;
 use tokio::sync::Semaphore;
 
 use self::connection::Server;
 use self::error::ServerError;
 pub use self::error::SettingsError;
-pub(crate) use self::person::Person;
+pub(crate) use self::person::{Continuity, Person, is_name, mark_after_absence};
 use crate::accounts::{GroupRules, LdapCache};
 use crate::error::Refusal;
 use crate::secret_file::SecretSource;
 
 /// The most connections at once. Each serves one request, and takes some milliseconds.
 const CONNECTIONS_MAX: usize = 16;
+
+/// The most of them for one person, whose entry may be slow, and the most people for whom that is tracked.
+const CONNECTIONS_PER_PERSON: usize = 2;
+const PEOPLE_MAX: usize = 4_096;
 
 /// How long a request waits for its turn, and goes on to further servers. docker gives up after 15 s.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -36,8 +40,18 @@ const OUTAGE_HOLDS: Duration = Duration::from_secs(2);
 /// The longest user name and password that are sent, in bytes. Active Directory allows 256 characters for each.
 const TEXT_BYTES_MAX: usize = 1024;
 
-/// What clients and operators are told. The log has the addresses and causes.
-const OUTAGE: &str = "no server of `ldap.servers` can be used now; the log of the node has the cause";
+/// What clients are told.
+const OUTAGE: &str = "no server of `ldap.servers` can be used now; `dockless status` has the cause";
+
+const UNUSABLE: ProblemKind = ProblemKind::warning(
+    "access",
+    "no server of `ldap.servers` can be used now",
+    "users of the directory get 503, except for public repositories",
+    "repair the directory or the way to it, or correct the section `ldap`",
+);
+
+/// How often the directory is asked during an outage, so that its end is noticed without a login.
+const RECHECK_EVERY: Duration = Duration::from_secs(5);
 
 /// Where the directory is, and how to read it.
 #[derive(Clone, Debug)]
@@ -75,6 +89,13 @@ pub(crate) enum Query<'a> {
     Subject(&'a str),
 }
 
+/// A [`Query`] that can be repeated.
+#[derive(Clone)]
+enum Question {
+    Name(String),
+    Subject(String),
+}
+
 /// What the directory says.
 pub(crate) enum Found {
     Person(Person),
@@ -90,10 +111,14 @@ pub struct Ldap {
     servers: Vec<Server>,
     tls: Arc<TlsConfig>,
     permits: Semaphore,
+    permits_by_person: Lru<String, Arc<Semaphore>>,
     /// The position of the server that is asked first: the one after the last that failed.
     preferred: AtomicUsize,
     /// When all servers last failed, by the monotonic clock; `None` if one has answered since.
     failed_at: Mutex<Option<Duration>>,
+    reporter: Reporter,
+    /// The latest question that failed, without its password, and when.
+    unanswered: Mutex<Option<(Question, Duration)>>,
     /// Its recent answers, which end with these settings.
     pub(crate) cache: LdapCache,
 }
@@ -124,6 +149,9 @@ impl Ldap {
             servers: settings.parse_servers()?,
             tls: Arc::new(dockless_http::also_trusting(settings.ca.as_deref(), None)?),
             permits: Semaphore::new(CONNECTIONS_MAX),
+            permits_by_person: Lru::new(PEOPLE_MAX),
+            reporter: runtime.reporter(),
+            unanswered: Mutex::default(),
             preferred: AtomicUsize::new(0),
             failed_at: Mutex::default(),
             cache: LdapCache::new(&*runtime.entropy),
@@ -143,25 +171,32 @@ impl Ldap {
         }
         let clock = &*self.runtime.clock;
         let until = clock.monotonic() + WAIT_MAX;
-        let permit = timeout(clock, WAIT_MAX, self.permits.acquire()).await;
-        let Ok(Ok(_permit)) = permit else {
+        let (Query::Login { name: who, .. } | Query::Name(who) | Query::Subject(who)) = query;
+        let new_permits = || Arc::new(Semaphore::new(CONNECTIONS_PER_PERSON));
+        let own = self.permits_by_person.get_or_insert_with(&who.to_lowercase(), 0, new_permits);
+        let permits = async { (own.acquire().await, self.permits.acquire().await) };
+        let Ok(_permits) = timeout(clock, WAIT_MAX, permits).await else {
             return Err(Refusal::Unavailable("too many requests are waiting for the LDAP directory"));
         };
         if self.failed_at().is_some_and(|at| clock.monotonic() < at + OUTAGE_HOLDS) {
             return Err(Refusal::Unavailable(OUTAGE));
         }
         let (first, count) = (self.preferred.load(Ordering::Relaxed), self.servers.len());
+        let (mut causes, mut is_outage) = (Vec::new(), true);
         for position in (first..first + count).map(|position| position % count) {
             let server = &self.servers[position];
             // The library panics on responses that break the protocol.
             let answer = AssertUnwindSafe(Box::pin(server.ask(self, query))).catch_unwind().await;
             match answer.unwrap_or(Err(ServerError::Unreadable)) {
                 Ok(found) => {
-                    *self.failed_at() = None;
+                    (*self.failed_at(), *self.unanswered()) = (None, None);
+                    self.reporter.set(None);
                     return Ok(found);
                 }
                 Err(error) => {
                     tracing::warn!(server = server.url, %error, "an LDAP server cannot be used; if no other can, its users get 503");
+                    is_outage &= !error.is_about_one_person();
+                    causes.push(format!("{}: {error}", server.url));
                     self.preferred.store((position + 1) % count, Ordering::Relaxed);
                 }
             }
@@ -169,13 +204,35 @@ impl Ldap {
                 break;
             }
         }
-        *self.failed_at() = Some(clock.monotonic());
+        if is_outage {
+            *self.failed_at() = Some(clock.monotonic());
+        }
+        let question = if let Query::Subject(_) = query { Question::Subject } else { Question::Name };
+        *self.unanswered() = Some((question(who.to_owned()), clock.monotonic()));
+        self.reporter.replace([UNUSABLE.with(causes.join("; "))]);
         Err(Refusal::Unavailable(OUTAGE))
     }
 
-    /// A problem for the operator, if no server answered the last request.
-    pub(crate) fn problem(&self) -> Option<&'static str> {
-        self.failed_at().is_some().then_some(OUTAGE)
+    /// Repeats the question that failed last in the background, if that is due.
+    pub(crate) fn recheck(self: &Arc<Self>) {
+        let now = self.runtime.clock.monotonic();
+        let Some((question, _)) = self.unanswered().take_if(|(_, at)| *at + RECHECK_EVERY <= now) else {
+            return;
+        };
+        let ldap = self.clone();
+        self.runtime.spawn("ask the LDAP directory again", async move {
+            let query = match &question {
+                Question::Name(name) => Query::Name(name),
+                Question::Subject(subject) => Query::Subject(subject),
+            };
+            if ldap.ask(query).await.is_err() {
+                ldap.unanswered().get_or_insert((question, now));
+            }
+        });
+    }
+
+    fn unanswered(&self) -> MutexGuard<'_, Option<(Question, Duration)>> {
+        self.unanswered.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn failed_at(&self) -> MutexGuard<'_, Option<Duration>> {

@@ -39,8 +39,9 @@ pub use access::{Access, Credentials, IssuedToken, LINK_LIFETIME};
 pub use accounts::merge;
 pub use accounts::{
     AccountError, AccountStore, Accounts, Audience, Grant, GroupRules, Identity, Namespaces, NewToken,
-    Organisation, PASSWORD_CHARS_MIN, PUBLIC_PATTERNS_MAX, Permission, PublicKey, Reader, Role, RowChange,
-    RowError, Rows, TOKENS_MAX, Team, Token, TokenRequest, USER_ROWS, User, Visibility, Workload,
+    Organisation, PASSWORD_CHARS_MIN, PUBLIC_PATTERNS_MAX, PasswordHistory, Permission, PublicKey, Reader,
+    Role, RowChange, RowError, Rows, TOKENS_MAX, Team, Token, TokenRequest, USER_ROWS, User, Visibility,
+    Workload,
 };
 pub use agent::TokenKey;
 pub use caller::{Caller, Principal};

@@ -6,13 +6,20 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dockless_runtime::disk::read_file;
-use dockless_runtime::{Disk, Runtime};
+use dockless_runtime::{Disk, ProblemKind, Reporter, Runtime};
 
 /// The largest file. A bundle of all public certificate authorities has about 200 KiB.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// A file is read again at most this often, because some secrets are needed for each request.
 const READ_EVERY: Duration = Duration::from_secs(1);
+
+const UNREADABLE: ProblemKind = ProblemKind::warning(
+    "secret",
+    "cannot reload a secret from its file",
+    "the previous one stays in use until the node restarts",
+    "put the secret back into the file",
+);
 
 /// The bytes are neither UTF-8 nor UTF-16 with a byte-order mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -76,8 +83,8 @@ struct State {
     value: String,
     /// By the monotonic clock.
     next_read: Duration,
-    /// Whether the last read failed, so that a problem is logged once.
-    failing: bool,
+    /// Created by the first reload.
+    reporter: Option<Reporter>,
 }
 
 impl SecretSource {
@@ -96,9 +103,9 @@ impl SecretSource {
         if let Some(path) = &self.path
             && self.is_due(runtime.clock.monotonic())
         {
-            let (this, disk, path) = (self.clone(), runtime.disk.clone(), path.clone());
+            let (this, within, path) = (self.clone(), runtime.clone(), path.clone());
             // Fails only while the node is stopping.
-            let _ = runtime.blocking("secret file", move || this.refresh(&*disk, &path)).await;
+            let _ = runtime.blocking("secret file", move || this.refresh(&within, &path)).await;
         }
         self.loaded()
     }
@@ -112,16 +119,12 @@ impl SecretSource {
         due
     }
 
-    fn refresh(&self, disk: &dyn Disk, path: &Path) {
-        let read = read_line(disk, path);
+    fn refresh(&self, runtime: &Runtime, path: &Path) {
+        let read = read_line(&*runtime.disk, path).map_err(|error| format!("{}: {error}", path.display()));
         let mut state = self.state();
-        let was_failing = std::mem::replace(&mut state.failing, read.is_err());
-        match read {
-            Ok(value) => state.value = value,
-            Err(_) if was_failing => {}
-            Err(error) => {
-                tracing::error!(path = %path.display(), %error, "cannot reload a secret from its file; the previous one stays in use");
-            }
+        state.reporter.get_or_insert_with(|| runtime.reporter()).record(&UNREADABLE, &read);
+        if let Ok(value) = read {
+            state.value = value;
         }
     }
 
@@ -132,7 +135,7 @@ impl SecretSource {
 
 impl From<&str> for SecretSource {
     fn from(value: &str) -> Self {
-        let state = State { value: value.to_owned(), next_read: Duration::ZERO, failing: false };
+        let state = State { value: value.to_owned(), next_read: Duration::ZERO, reporter: None };
         Self { path: None, state: Arc::new(Mutex::new(state)) }
     }
 }

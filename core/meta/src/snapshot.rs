@@ -87,7 +87,30 @@ pub fn list(disk: &dyn Disk, directory: &Path) -> Result<Vec<u64>, SnapshotError
 /// # Errors
 /// If the disk or the tables fail; other snapshots are not changed.
 pub fn write(disk: &Arc<dyn Disk>, directory: &Path, time_ms: u64, view: &View) -> Result<(), SnapshotError> {
-    write_file(disk, directory, time_ms, view, true)
+    write_file(disk, directory, time_ms, view, true, &RowEdits::default())
+}
+
+/// How the rows of accounts in a snapshot differ from those of the ledger.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RowEdits {
+    /// The prefixes of the keys that are left out.
+    pub left_out: &'static [&'static str],
+    /// Keys that the ledger does not have, with their values.
+    pub added: Vec<(String, String)>,
+}
+
+/// As [`write()`], for a snapshot that leaves the node.
+///
+/// # Errors
+/// As [`write()`].
+pub fn write_edited(
+    disk: &Arc<dyn Disk>,
+    directory: &Path,
+    time_ms: u64,
+    view: &View,
+    edits: &RowEdits,
+) -> Result<(), SnapshotError> {
+    write_file(disk, directory, time_ms, view, true, edits)
 }
 
 /// Writes what all nodes of a cluster have in common: everything but the files of this node.
@@ -100,7 +123,7 @@ pub fn write_common(
     time_ms: u64,
     view: &View,
 ) -> Result<(), SnapshotError> {
-    write_file(disk, directory, time_ms, view, false)
+    write_file(disk, directory, time_ms, view, false, &RowEdits::default())
 }
 
 fn write_file(
@@ -109,6 +132,7 @@ fn write_file(
     time_ms: u64,
     view: &View,
     with_orphans: bool,
+    edits: &RowEdits,
 ) -> Result<(), SnapshotError> {
     create_dir_durable(&**disk, directory).map_err(failed("make the directory of", directory))?;
     let path = path_of(directory, view.index());
@@ -121,7 +145,7 @@ fn write_file(
         zstd::Encoder::new(DiskWriter::new(file.clone()), COMPRESSION_LEVEL).map_err(io("compress"))?;
     encoder.include_checksum(true).map_err(io("compress"))?;
     let mut lines = LineWriter { path: &unfinished, output: encoder, count: 0 };
-    write_lines(&mut lines, view, time_ms, with_orphans)?;
+    write_lines(&mut lines, view, time_ms, with_orphans, edits)?;
     let writer = lines.output.finish().map_err(io("write"))?;
     writer.finish().map_err(io("write"))?;
     file.sync_data().map_err(io("sync"))?;
@@ -268,9 +292,11 @@ fn write_lines<W: Write>(
     view: &View,
     time_ms: u64,
     with_orphans: bool,
+    edits: &RowEdits,
 ) -> Result<(), SnapshotError> {
     let member = change::member(view.tables())?;
-    let has_accounts = !view.tables().range(Table::Accounts, &[], None, 1)?.is_empty();
+    let has_accounts =
+        !edits.added.is_empty() || !view.tables().range(Table::Accounts, &[], None, 1)?.is_empty();
     let version = if has_accounts { line::ACCOUNTS_VERSION } else { line::UNUSED_VERSION };
     lines.put(&Line::header(version, view.index(), time_ms))?;
     if let Some(Member { node, accounts }) = member {
@@ -319,9 +345,18 @@ fn write_lines<W: Write>(
         let (digest, time_ms) = (rows::decode_digest(digest)?, rows::decode_integer(&row.value)?);
         Ok(Line::Pulled(line::Pulled { repository, digest, time_ms }))
     })?;
-    write_table(lines, view, Table::Accounts, &|_, row| {
-        Ok(Line::Account(line::Account { key: rows::text(&row.key)?, value: rows::text(&row.value)? }))
+    let mut written = Ok(());
+    rows::each(view.tables(), Table::Accounts, &[], None, &mut |row| {
+        let (key, value) = (rows::text(&row.key)?, rows::text(&row.value)?);
+        if !edits.left_out.iter().any(|prefix| key.starts_with(prefix)) {
+            written = lines.put(&Line::Account(line::Account { key, value }));
+        }
+        Ok(if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
+    written?;
+    for (key, value) in edits.added.iter().cloned() {
+        lines.put(&Line::Account(line::Account { key, value }))?;
+    }
     let count = lines.count;
     lines.put(&Line::End(line::End { lines: count }))
 }

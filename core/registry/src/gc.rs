@@ -25,7 +25,7 @@ use dockless_meta::event::Event;
 use dockless_meta::{Command, OrphanBlob, Unused, UnusedCause, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_runtime::{Job, Runtime, Shutdown, timeout};
+use dockless_runtime::{Job, ProblemKind, Runtime, Shutdown, timeout};
 use futures_util::future::join_all;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
@@ -97,6 +97,13 @@ pub struct Collected {
     pub complete: bool,
 }
 
+const FAILED: ProblemKind = ProblemKind::warning(
+    "gc",
+    "garbage collection failed",
+    "no space is freed",
+    "remove the cause; the next run tries again",
+);
+
 /// Where a run has stopped, and the next one goes on. Every step checks its entries, so any cursor is safe.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -128,6 +135,7 @@ pub(crate) async fn run(
     // Pushes may continue after a restart, but it is no longer known what they rely on.
     let first = grace.clamp(INTERVAL_MIN, INTERVAL_MAX);
     let (mut interval, mut offset_ms) = (first, offset_ms(&runtime));
+    let reporter = runtime.reporter();
     loop {
         let pause = runtime.clock.sleep(interval);
         futures_util::future::select(pause, std::pin::pin!(stopping.requested())).await;
@@ -147,12 +155,20 @@ pub(crate) async fn run(
         if gc.local.settings.read_only {
             continue;
         }
-        match gc.run_once(&mirror, Wait::Full, None, &mut Cursor::default()).await {
+        let collected = gc.run_once(&mirror, Wait::Full, None, &mut Cursor::default()).await;
+        match collected.inspect(|_| reporter.set(None)) {
             Ok(Collected { tags: 0, manifests: 0, blobs: 0, files: 0, .. }) => {}
             Ok(Collected { tags, manifests, blobs, files, bytes, .. }) => {
                 tracing::info!(tags, manifests, blobs, files, bytes, "removed unused content");
             }
-            Err(error) => tracing::warn!(%error, "garbage collection failed; the next run tries again"),
+            // These are listed as problems already.
+            Err(error)
+                if gc.local.writable().is_err()
+                    || gc.deletion_problem.lock().is_ok_and(|why| why.is_some()) =>
+            {
+                tracing::warn!(%error, "garbage collection failed; the next run tries again");
+            }
+            Err(error) => reporter.set(Some(FAILED.with(error))),
         }
     }
 }
@@ -415,7 +431,7 @@ impl GarbageCollector {
         }
         drop(view);
         let bytes = self.local.blobs.delete(&loose).await.inspect_err(|error| {
-            let problem = format!("garbage collection cannot delete unused blobs: {error}");
+            let problem = error.to_string();
             *self.deletion_problem.lock().unwrap_or_else(PoisonError::into_inner) = Some(problem);
         })?;
         self.layers.forget(&loose).await?;

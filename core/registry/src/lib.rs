@@ -100,13 +100,14 @@ pub use pulled_images::PulledImage;
 pub use pulls::{ClientInfo, Delivery, PULLS_MAX, Pull, PulledContent};
 pub use push::{PutDone, PutRequest, TAGS_PER_PUT_MAX};
 pub use quota::QuotaUse;
-pub use readiness::{DiskSpace, Reason};
+pub use readiness::{DiskSpace, STOPPING};
 pub use referrers::{REFERRERS_PAGE_BYTES_MAX, ReferrersPage};
 pub use registry::{Parts, Registry};
 pub use replica::copies::Lifetime;
 pub use replica::immutable::conflicts::TagConflict;
 pub use replica::immutable::{Attestation, ReceivedChange, TagGuard};
 pub use replica::links::BlobLink;
+pub use replica::withdrawal::{WITHDRAWN_PREFIX, Withdrawal};
 pub use scrub::ScrubStatus;
 pub use settings::{
     DecryptionRule, ImmutableTags, PolicyMode, PolicyRule, Quota, ScanException, ScanPolicy, ScanScope,

@@ -45,7 +45,7 @@ impl Registry {
             if self.mirror.names.0.is_none() {
                 return Ok(Freshness::Current);
             }
-            let check = self.check_list(ListOf::Tags(repository.clone()));
+            let check = self.check_list(ListOf::Tags(repository.clone())).await;
             self.mirror.names.refresh_list(repository).await?;
             let freshness = check.finish()?;
             self.confirm_absent(repository, None).await?;

@@ -3,20 +3,49 @@
 use std::sync::Weak;
 
 use dockless_meta::LedgerError;
+use dockless_runtime::{Impact, Problem, ProblemKind};
 
 use crate::error::Error;
 use crate::local::Membership;
 use crate::quota::QuotaUse;
 use crate::registry::Registry;
 
-/// Why the registry is not ready.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reason {
-    /// A word for programs: `stopping`, `ledger`, `disk`.
-    pub code: &'static str,
-    /// A sentence for people.
-    pub message: String,
-}
+/// The problem of a node that is stopping.
+pub const STOPPING: ProblemKind = ProblemKind {
+    code: "stopping",
+    impact: Impact::Pulls,
+    summary: None,
+    effect: "it soon accepts no requests",
+    remedy: "use another node",
+};
+
+const NO_CHANGES: ProblemKind = ProblemKind {
+    code: "ledger",
+    impact: Impact::Changes,
+    summary: None,
+    effect: "pushes and other changes are refused, and pulls continue",
+    remedy: "free space on the disk, or start the members that `dockless cluster status` shows as away",
+};
+
+const LEFT_BEHIND: ProblemKind = ProblemKind {
+    impact: Impact::Pulls,
+    effect: "images that this node does not know get 503",
+    remedy: "see `dockless cluster status`",
+    ..NO_CHANGES
+};
+
+const FAILED: ProblemKind = ProblemKind {
+    impact: Impact::Restart,
+    effect: "all changes are refused",
+    remedy: "check the disk and restart the node; if that does not help, run `dockless fsck`",
+    ..NO_CHANGES
+};
+
+const FULL_DISK: ProblemKind = ProblemKind {
+    code: "disk",
+    remedy: "free space: `dockless du` shows what takes it, and `dockless gc --now` removes what was deleted",
+    ..NO_CHANGES
+};
 
 /// The disk of the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,27 +70,29 @@ impl Registry {
 
     /// Why the registry is not ready; empty if it is. Reads the free space of the disk, so do not call it for every
     /// request. A registry with the setting `read_only` counts as ready.
-    pub fn readiness(&self) -> Vec<Reason> {
-        let mut reasons = Vec::new();
-        if self.local.stopping().is_requested() {
-            reasons.push(Reason { code: "stopping", message: "the registry is stopping".to_owned() });
-        }
-        if let Err(error) = self.local.ledger.check().and_then(|()| self.local.ledger.view().map(drop)) {
-            reasons.push(Reason { code: "ledger", message: error.to_string() });
-        }
-        reasons.extend(self.disk_reason());
-        reasons
+    pub fn readiness(&self) -> Vec<Problem> {
+        let stopping =
+            self.local.stopping().is_requested().then(|| STOPPING.with("the registry is stopping"));
+        stopping.into_iter().chain(self.ledger_problem()).chain(self.disk_problem()).collect()
     }
 
     /// A problem that only a restart of the node can solve.
     pub fn failure(&self) -> Option<String> {
-        match self.local.ledger.check() {
-            Err(error @ (LedgerError::Failed(_) | LedgerError::Damaged(_))) => Some(error.to_string()),
-            _ => None,
-        }
+        self.ledger_problem()
+            .filter(|problem| problem.kind.impact == Impact::Restart)
+            .map(|problem| problem.message)
     }
 
-    fn disk_reason(&self) -> Option<Reason> {
+    fn ledger_problem(&self) -> Option<Problem> {
+        let ledger = &self.local.ledger;
+        if let Err(error @ (LedgerError::Failed(_) | LedgerError::Damaged(_))) = ledger.check() {
+            return Some(FAILED.with(error));
+        }
+        let error = ledger.check().and_then(|()| ledger.view().map(drop)).err()?;
+        Some(if self.serves_pulls() { NO_CHANGES.with(error) } else { LEFT_BEHIND.with(error) })
+    }
+
+    fn disk_problem(&self) -> Option<Problem> {
         let (directory, budget) = (self.local.settings.data_directory.as_ref()?, &self.local.runtime.budget);
         let limit = budget.reserve();
         let message = match budget.free_bytes()? {
@@ -71,7 +102,7 @@ impl Registry {
             }
             Err(error) => format!("reading the free space of {} failed: {error}", directory.display()),
         };
-        Some(Reason { code: "disk", message })
+        Some(FULL_DISK.with(message))
     }
 
     /// Connects the registry with its cluster. A second call has no effect.
@@ -96,7 +127,7 @@ impl Registry {
     }
 
     /// Whether a load balancer should send pulls here, even if the node takes no changes.
-    pub fn serves_pulls(&self) -> bool {
+    fn serves_pulls(&self) -> bool {
         self.local.ledger.view().is_ok()
             && !self.local.membership().is_some_and(|membership| membership.is_left_behind())
     }

@@ -30,7 +30,7 @@ use crate::pulls::{Pull, Pulls};
 use crate::quota::{Quotas, SpaceCollector};
 use crate::scrub::{self, Scrubber};
 use crate::settings::Settings;
-use crate::source::Source;
+use crate::source::{Source, SourceKind};
 use crate::statistics::{Statistics, TotalsCollector};
 use crate::sweep;
 use crate::tag_order::TagOrders;
@@ -226,13 +226,17 @@ impl Registry {
 
     /// The status of all sources. Asks them concurrently, with a timeout of ten seconds. The result is not cached.
     pub fn sources(&self) -> BoxFuture<'_, Vec<SourceReport>> {
-        Box::pin(async move { self.mirror.report(STATUS_MAX).await })
+        Box::pin(async move { self.mirror.report(STATUS_MAX, &|_| true).await })
     }
 
-    /// Like [`Registry::sources`], with the timeout `limit`. For a source that takes longer, the timeout is its
-    /// problem.
-    pub fn sources_within(&self, limit: Duration) -> BoxFuture<'_, Vec<SourceReport>> {
-        Box::pin(async move { self.mirror.report(limit).await })
+    /// Like [`Registry::sources`], for some kinds of them and with the timeout `limit`. For a source that takes longer,
+    /// the timeout is its problem.
+    pub fn sources_within<'a>(
+        &'a self,
+        limit: Duration,
+        is_asked: &'a (dyn Fn(SourceKind) -> bool + Sync),
+    ) -> BoxFuture<'a, Vec<SourceReport>> {
+        Box::pin(self.mirror.report(limit, is_asked))
     }
 
     /// The latest [`PULLS_MAX`](crate::PULLS_MAX) pulls, newest first. HEAD requests do not count.

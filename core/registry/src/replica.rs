@@ -3,6 +3,7 @@
 pub(crate) mod copies;
 pub(crate) mod immutable;
 pub(crate) mod links;
+pub(crate) mod withdrawal;
 
 use std::collections::BTreeSet;
 

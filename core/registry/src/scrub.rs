@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dockless_oci::Digest;
 use dockless_runtime::disk::{read_file, write_file_durable};
-use dockless_runtime::{Runtime, Shutdown};
+use dockless_runtime::{ProblemKind, Reporter, Runtime, Shutdown};
 use dockless_store::{Sharing, StoreError};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
@@ -69,6 +69,20 @@ impl ScrubStatus {
     }
 }
 
+const FAILED: ProblemKind = ProblemKind::warning(
+    "scrub",
+    "the scrub of stored blobs failed",
+    "damage may stay unnoticed",
+    "remove the cause; it resumes by itself",
+);
+
+const DAMAGED: ProblemKind = ProblemKind::warning(
+    "blobs",
+    "blobs are missing or damaged",
+    "their images cannot be pulled from this node",
+    "push these images again, or delete them",
+);
+
 /// Runs a pass whenever one is due, until the shutdown or until the registry is dropped.
 pub(crate) async fn run(
     scrubber: Weak<Scrubber>,
@@ -76,6 +90,7 @@ pub(crate) async fn run(
     runtime: Runtime,
     stopping: Shutdown,
 ) {
+    let reporter = runtime.reporter();
     loop {
         let pause = runtime.clock.sleep(LOOK_EVERY);
         futures_util::future::select(pause, std::pin::pin!(stopping.requested())).await;
@@ -86,8 +101,8 @@ pub(crate) async fn run(
         // Progress that is not stored yet is repeated after the next start.
         let stopped = std::pin::pin!(stopping.requested());
         let ended = futures_util::future::select(scrubbing, stopped).await;
-        if let futures_util::future::Either::Left((Err(error), _)) = ended {
-            tracing::warn!(%error, "the scrub of stored blobs failed; it resumes later");
+        if let futures_util::future::Either::Left((scrubbed, _)) = ended {
+            reporter.record(&FAILED, &scrubbed);
         }
     }
 }
@@ -99,11 +114,17 @@ pub(crate) struct Scrubber {
     progress: Mutex<ScrubStatus>,
     /// The blob at which the latest attempts failed, and their number.
     failing: Mutex<Option<(Digest, u32)>>,
+    reporter: Reporter,
 }
 
 impl Scrubber {
     pub(crate) fn new(local: Arc<LocalStorage>) -> Self {
-        Self { local, progress: Mutex::default(), failing: Mutex::default() }
+        Self {
+            reporter: local.runtime.reporter(),
+            local,
+            progress: Mutex::default(),
+            failing: Mutex::default(),
+        }
     }
 
     fn progress(&self) -> MutexGuard<'_, ScrubStatus> {
@@ -123,7 +144,11 @@ impl Scrubber {
             }
         }
         let checked: Vec<_> = stream::iter(checks).buffered(SMALL_AT_ONCE).collect().await;
-        Ok(ScrubStatus { damaged: checked.into_iter().flatten().collect(), ..status })
+        let damaged: Vec<_> = checked.into_iter().flatten().collect();
+        self.reporter.replace(
+            damaged.first().map(|first| DAMAGED.with(format_args!("{}, such as {first}", damaged.len()))),
+        );
+        Ok(ScrubStatus { damaged, ..status })
     }
 
     async fn scrub_if_due(&self, mirror: &Mirror, every: Duration) -> Result<(), Error> {

@@ -3,7 +3,7 @@
 use std::sync::Weak;
 use std::time::Duration;
 
-use dockless_runtime::{Runtime, Shutdown};
+use dockless_runtime::{ProblemKind, Runtime, Shutdown};
 use dockless_store::StoreError;
 
 use crate::error::Error;
@@ -17,6 +17,13 @@ const INTERVAL_MAX: Duration = Duration::from_secs(10 * 60);
 /// The minimum time between two runs.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
+const FAILED: ProblemKind = ProblemKind::warning(
+    "disk",
+    "deleting expired uploads failed",
+    "they keep their space until the next sweep",
+    "check the disk of the data directory",
+);
+
 /// Deletes expired uploads now and then regularly, until the shutdown or until the registry is dropped.
 pub(crate) async fn run(
     local: Weak<LocalStorage>,
@@ -24,15 +31,14 @@ pub(crate) async fn run(
     runtime: Runtime,
     stopping: Shutdown,
 ) {
+    let reporter = runtime.reporter();
     while !stopping.is_requested() {
         let Some((local, quotas)) = local.upgrade().zip(quotas.upgrade()) else { return };
         let interval = (local.settings.upload_expires_after / 4).clamp(INTERVAL_MIN, INTERVAL_MAX);
-        match sweep_uploads(&local, &quotas).await {
-            Ok(0) => {}
-            Ok(dropped) => tracing::info!(dropped, "deleted expired uploads"),
-            Err(error) => {
-                tracing::warn!(%error, "deleting expired uploads failed; retrying at the next sweep")
-            }
+        let swept = sweep_uploads(&local, &quotas).await;
+        reporter.record(&FAILED, &swept);
+        if let Ok(dropped @ 1..) = swept {
+            tracing::info!(dropped, "deleted expired uploads");
         }
         drop((local, quotas));
         let pause = runtime.clock.sleep(interval);

@@ -245,6 +245,9 @@ pub struct NewVisibility {
 pub struct Changed {
     /// Always true.
     pub changed: bool,
+    /// What belongs to the name of an added or removed account, and so passes from one account to the next.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// The confirmation of a removal from accounts.
@@ -252,4 +255,7 @@ pub struct Changed {
 pub struct RemovedAccount {
     /// Always true.
     pub removed: bool,
+    /// What belongs to the name of an added or removed account, and so passes from one account to the next.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }

@@ -37,14 +37,18 @@ pub struct Problem {
     pub code: String,
     /// A sentence for people.
     pub message: String,
-}
-
-impl Problem {
-    /// A problem with this code.
-    #[must_use]
-    pub fn new(code: &str, message: String) -> Self {
-        Self { code: code.to_owned(), message }
-    }
+    /// What the node cannot do: `warning` if it stays ready, `changes`, `pulls`, or `restart` if only that helps.
+    #[serde(default)]
+    pub impact: String,
+    /// When the node noticed it, in milliseconds since 1970.
+    #[serde(default)]
+    pub since_ms: u64,
+    /// What follows from it.
+    #[serde(default)]
+    pub effect: String,
+    /// What the operator should do.
+    #[serde(default)]
+    pub remedy: String,
 }
 
 /// The state of the node.
@@ -67,6 +71,9 @@ pub struct Status {
     pub reasons: Vec<String>,
     /// What the operator should fix in either case.
     pub warnings: Vec<String>,
+    /// The reasons and the warnings, each with its time, effect and remedy.
+    #[serde(default)]
+    pub problems: Vec<Problem>,
     /// Whether clients must log in.
     pub login: bool,
     /// Whether it refuses all changes.

@@ -13,13 +13,17 @@
 //! PREFIX/blobs/sha256/<first two digits>/<hex>     the blob
 //! PREFIX/chains/sha256/<first two digits>/<hex>    derived: its chain list (`crate::chain`), with a checksum
 //! PREFIX/quarantine/sha256-<hex>                   what failed its digest
+//! PREFIX/check                                     written and removed after a blob could not be stored (`health`)
 //! PREFIX/deleted/<id>                              deleted while it is read; removed with the last reader
 //! PREFIX/metadata/<number>-<time>-...              snapshots of the ledger (`metadata`)
 //! ```
 //!
 //! In a prefix that a cluster shares, the names of blobs and chain lists end in `.<generation>` (`shared`).
 
+mod azure;
 mod client;
+mod encryption;
+mod health;
 mod inventory;
 mod metadata;
 mod object;
@@ -35,6 +39,7 @@ mod tests;
 use std::collections::HashMap;
 use std::fmt;
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
@@ -48,7 +53,10 @@ use object_store::path::Path;
 use object_store::signer::{Method, Signer};
 use object_store::{GetOptions, ObjectStore, ObjectStoreExt as _};
 
+pub use self::encryption::MetadataKey;
+pub use self::health::BucketFault;
 pub use self::inventory::Inventory;
+pub use self::metadata::SnapshotOptions;
 pub use self::probe::PROBE_LOOK_EVERY;
 pub use self::recovery::{Recovered, recover};
 pub use self::settings::{AzureLogin, BucketSettings, S3Login, Service};
@@ -113,6 +121,8 @@ pub struct BucketStore {
     leaving: bool,
     /// Set if the members of a cluster share the prefix.
     shared: Option<Arc<Shared>>,
+    /// Whether a blob could not be stored since the last write of [`BucketStore::check`].
+    has_failed_write: AtomicBool,
     copying: tokio::sync::Semaphore,
     deleting: tokio::sync::Semaphore,
     locks: Vec<tokio::sync::Mutex<()>>,
@@ -168,7 +178,7 @@ impl BucketStore {
                 inside.check_owner().await
             };
             prepared.await.map_err(|error| settings.explain(error))?;
-            inside.redirect_if(settings.redirects, bucket).await?;
+            inside.redirect_if(settings.redirects, connector.signer(bucket)).await?;
             Ok(Arc::new(Self { connector: Some(connector), ..store }))
         })
     }
@@ -202,12 +212,13 @@ impl BucketStore {
                 }
             };
             prepared.await.map_err(|error| settings.explain(error))?;
-            store.inside.redirect_if(settings.redirects, bucket).await?;
+            store.inside.redirect_if(settings.redirects, connector.signer(bucket)).await?;
             Ok(Arc::new(Self { connector: Some(connector), shared: Some(shared), ..store }))
         })
     }
 
-    /// Whether `node` has blobs below the prefix of `settings`.
+    /// Whether `node` has blobs below the prefix of `settings`. If it `has_none` as far as it knows, the key need not
+    /// reach there.
     ///
     /// # Errors
     /// [`StoreError::Io`]: the bucket cannot be read.
@@ -216,16 +227,26 @@ impl BucketStore {
         disk: Arc<dyn BlobStore>,
         settings: &BucketSettings,
         node: &str,
+        has_none: bool,
     ) -> Result<bool, StoreError> {
         let probe = Connector::new(settings)?.connect(RETRIED_AT_START)?;
         let store = Self::new(runtime, disk, probe, &settings.prefix, true, None);
-        store.inside.has_blobs_of(node).await.map_err(|error| settings.explain(error))
+        match store.inside.has_blobs_of(node).await {
+            Err(error) if has_none && settings::is_refusal(&error) => Ok(false),
+            found => found.map_err(|error| settings.explain(error)),
+        }
     }
 
     /// Whether the members of a cluster share the prefix.
     #[must_use]
     pub fn is_shared(&self) -> bool {
         self.shared.is_some()
+    }
+
+    /// Whether new blobs are kept elsewhere.
+    #[must_use]
+    pub fn is_leaving(&self) -> bool {
+        self.leaving
     }
 
     /// Deletes what interrupted pushes and deletions have left in a shared prefix and is older than `grace`, at most once
@@ -242,7 +263,8 @@ impl BucketStore {
         })
     }
 
-    /// Passes a shared prefix on from a single node to the cluster that it has created. Otherwise asks only the ledger.
+    /// Passes a shared prefix on from a single node to the cluster that it has created, and takes a new one for a
+    /// cluster that has left its last. Otherwise asks only the ledger.
     ///
     /// # Errors
     /// [`StoreError::Io`].
@@ -250,6 +272,19 @@ impl BucketStore {
         Box::pin(async move {
             match &self.shared {
                 Some(shared) if !self.leaving => shared.follow_membership().await,
+                _ => Ok(()),
+            }
+        })
+    }
+
+    /// If this member is leaving a shared prefix, lets its cluster take another one once no member uses this one.
+    ///
+    /// # Errors
+    /// [`StoreError::Io`]; [`StoreError::Unavailable`] without a quorum.
+    pub fn note_leaving(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move {
+            match &self.shared {
+                Some(shared) if self.leaving => shared.note_leaving().await,
                 _ => Ok(()),
             }
         })
@@ -278,7 +313,8 @@ impl BucketStore {
             Arc::new(Inside { runtime, disk, bucket, prefix, owner, signer, generation, read_ahead, opened });
         let locks = (0..LOCKS).map(|_| tokio::sync::Mutex::default()).collect();
         let [copying, deleting] = [BLOBS_AT_ONCE, DELETED_AT_ONCE].map(tokio::sync::Semaphore::new);
-        Self { inside, connector: None, leaving, shared: None, copying, deleting, locks }
+        let has_failed_write = AtomicBool::new(false);
+        Self { inside, connector: None, leaving, shared: None, has_failed_write, copying, deleting, locks }
     }
 
     /// The way to the object of a blob; `None` if the ledger says that a shared prefix has none.
@@ -313,14 +349,19 @@ impl BucketStore {
         // Never closed.
         let _permit = self.copying.acquire().await;
         blob.will_read(0..blob.size);
-        if let Some(shared) = &self.shared {
-            shared.store(digest, &blob, is_pushed).await?;
-        } else {
-            let (owned, list) = tokio::join!(self.inside.check_owner(), self.inside.send(digest, &blob));
-            if let Some(list) = owned.and(list)? {
-                self.inside.put(&self.inside.chain(digest), encode_list(&list)).await?;
+        let stored = async {
+            if let Some(shared) = &self.shared {
+                return shared.store(digest, &blob, is_pushed).await;
             }
-        }
+            let (owned, list) = tokio::join!(self.inside.check_owner(), self.inside.send(digest, &blob));
+            match owned.and(list)? {
+                Some(list) => self.inside.put(&self.inside.chain(digest), encode_list(&list)).await,
+                None => Ok(()),
+            }
+        };
+        stored.await.inspect_err(|error| {
+            self.has_failed_write.fetch_or(matches!(error, StoreError::Io(_)), Ordering::Relaxed);
+        })?;
         let size = blob.size;
         drop(blob);
         self.inside.disk.delete(std::slice::from_ref(digest)).await?;
@@ -588,8 +629,25 @@ impl Inside {
         Ok(list)
     }
 
-    /// Reads and hashes a whole blob of the bucket, at most at `rate` bytes per second. A damaged one is put aside.
+    /// Reads and hashes a whole blob of the bucket, at most at `rate` bytes per second. It is put aside if two reads
+    /// give the same wrong bytes.
     async fn hash(&self, digest: &Digest, rate: Option<u64>) -> Result<Option<Progress>, StoreError> {
+        let mut wrong = Vec::new();
+        for _ in 0..2 {
+            let Some(progress) = self.hash_once(digest, rate).await? else { return Ok(None) };
+            match progress.digest(Algorithm::Sha256) {
+                Some(found) if found == *digest => return Ok(Some(progress)),
+                found => wrong.push(found),
+            }
+        }
+        if wrong[0] != wrong[1] {
+            return Err(unsteady(digest));
+        }
+        self.put_aside(digest).await;
+        Err(StoreError::Damaged(digest.clone()))
+    }
+
+    async fn hash_once(&self, digest: &Digest, rate: Option<u64>) -> Result<Option<Progress>, StoreError> {
         let place = self.blob(digest);
         let Some(size) = self.size(digest).await? else { return Ok(None) };
         let mut progress = Progress::new(None);
@@ -607,11 +665,7 @@ impl Inside {
                 self.runtime.clock.sleep(pause).await;
             }
         }
-        if progress.digest(Algorithm::Sha256).as_ref() == Some(digest) {
-            return Ok(Some(progress));
-        }
-        self.put_aside(digest).await;
-        Err(StoreError::Damaged(digest.clone()))
+        Ok(Some(progress))
     }
 
     /// Moves a damaged blob away, so that it counts as missing and can be pushed again.
@@ -709,6 +763,11 @@ fn failed(error: object_store::Error) -> StoreError {
     // Only the innermost error names a refused connection or an unknown certificate.
     let (text, cause) = (format!("the bucket: {error}"), dockless_http::root_cause(&error).to_string());
     StoreError::Io(if text.contains(&cause) { text } else { format!("{text}: {cause}") })
+}
+
+/// The error for reads that are wrong in different ways. The object itself may be intact.
+fn unsteady(digest: &Digest) -> StoreError {
+    StoreError::Io(format!("the bucket: two reads of {digest} gave different bytes"))
 }
 
 fn of_ledger(error: LedgerError) -> StoreError {
@@ -845,6 +904,7 @@ impl BlobStore for BucketStore {
         if !self.leaving {
             return self.to_bucket(digest, false).await;
         }
+        self.note_leaving().await?;
         match self.to_disk(digest).await? {
             None => self.inside.disk.settle(digest).await,
             moved => Ok(moved),

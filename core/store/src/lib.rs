@@ -22,8 +22,8 @@ mod upload;
 pub use blob::{Blob, BlobRead, READ_BYTES_FIRST, READ_BYTES_MAX, Sent};
 pub use blob_store::{BlobStore, Sharing, VerifiedFile};
 pub use bucket::{
-    AzureLogin, BucketSettings, BucketStore, Inventory, PROBE_LOOK_EVERY, Recovered, S3Login, Service,
-    forget_cluster, recover,
+    AzureLogin, BucketFault, BucketSettings, BucketStore, Inventory, MetadataKey, PROBE_LOOK_EVERY,
+    Recovered, S3Login, Service, SnapshotOptions, forget_cluster, recover,
 };
 pub use chain::{ChainList, PIECE_BYTES_MAX, PIECE_BYTES_MIN, piece_bytes, piece_length};
 pub use data_directory::{DataDirectory, DataDirectoryError, FORMAT};

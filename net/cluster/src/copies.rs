@@ -70,6 +70,8 @@ pub(crate) async fn run(member: Arc<Member>) {
         missing.extend(member.content.get().into_iter().flat_map(|content| content.registry.damaged_blobs()));
         member.missing.store(missing.len() as u64, Ordering::Relaxed);
         missing = member.copy_all(missing, None).await;
+        let damaged = member.content.get().into_iter().flat_map(|content| content.registry.damaged_blobs());
+        member.filling.lacks_only_lost_blobs.store(missing.is_subset(&damaged.collect()), Ordering::Relaxed);
         member.missing.store(missing.len() as u64, Ordering::Relaxed);
         if check.is_none() {
             member.compared.store(until, Ordering::Relaxed);

@@ -22,7 +22,7 @@ impl FailedSurveys {
     }
 
     /// A member that was never surveyed is not lost: it would choose itself for a job beside this node.
-    fn is_lost(&self, id: u64) -> bool {
+    pub(crate) fn is_lost(&self, id: u64) -> bool {
         self.0.get(&id).is_some_and(|failures| *failures >= LOST_AFTER)
     }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use dockless_meta::{LedgerError, Replica, record};
+use dockless_meta::{LedgerError, Replica};
 use dockless_registry::InternalRegistry;
 use dockless_runtime::{Runtime, Shutdown, ShutdownTrigger, shutdown};
 use dockless_store::BlobStore;
@@ -23,6 +23,8 @@ use crate::batches::Batches;
 use crate::confirmation::Confirmations;
 use crate::copies;
 use crate::entry::{LeaderId, Members, Node, Progress, Proposal, from_json};
+use crate::expected_files::ExpectedFiles;
+use crate::filling::Filling;
 use crate::jobs::FailedSurveys;
 use crate::keyring::Keyring;
 use crate::log::RaftLog;
@@ -149,6 +151,7 @@ pub(crate) struct Member {
     pub(crate) missing: AtomicU64,
     /// The number of the last entry whose blobs are counted in `missing`.
     pub(crate) compared: AtomicU64,
+    pub(crate) filling: Filling,
     pub(crate) visible: Visible,
     pub(crate) volumes: MemberVolumes,
     proposed: Mutex<ProposedTickets>,
@@ -222,15 +225,12 @@ impl Member {
         let open = move || {
             let durable = tables.clone();
             let checkpoint = move || durable.checkpoint().map_err(io::Error::other);
-            let mut again = |bytes: &[u8]| {
-                // A later release wrote a record that cannot be read. At worst, an unneeded file stays.
-                if let Ok(entry) = record::decode(0, bytes)
-                    && let Err(error) = tables.apply_local(entry.time_ms, &entry.command)
-                {
-                    tracing::warn!(%error, "the list of this node's files is incomplete");
-                }
-            };
-            RaftLog::open(&within, &place, &mut again, checkpoint)
+            let mut files = ExpectedFiles::default();
+            let log = RaftLog::open(&within, &place, &mut |record| files.replay(record), checkpoint);
+            if let Err(error) = files.restore(&tables) {
+                tracing::warn!(%error, "the list of this node's files is incomplete");
+            }
+            log
         };
         let log = runtime.blocking("raft-open", open).await.map_err(io::Error::other)?;
         let log = log.map_err(io::Error::other)?;
@@ -267,6 +267,7 @@ impl Member {
             installing: tokio::sync::Mutex::default(),
             missing: AtomicU64::new(0),
             compared: AtomicU64::new(0),
+            filling: Filling::default(),
             visible: Visible::default(),
             volumes: MemberVolumes::new(directory.join(crate::volumes::DIRECTORY)),
             proposed: Mutex::default(),
@@ -292,6 +293,9 @@ impl Member {
             stop,
             stopping,
         });
+        if !member.is_admitted() {
+            member.roster.update(|roster| roster.is_filling = true);
+        }
         let runtime = &member.runtime;
         runtime.spawn("cluster majority", member.clone().watch_majority());
         runtime.spawn("cluster survey", member.clone().keep_surveying());

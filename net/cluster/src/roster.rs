@@ -50,6 +50,8 @@ pub enum Exclusion {
 pub(crate) struct Roster {
     /// Whether this node has ever applied a membership that contains it.
     pub(crate) admitted: bool,
+    /// Whether it has joined, and not had all files of the cluster since.
+    pub(crate) is_filling: bool,
     pub(crate) exclusion: Option<Exclusion>,
     /// The last announcement of each other member. It stays in force while the member is away.
     pub(crate) profiles: BTreeMap<u64, Profile>,

@@ -57,6 +57,9 @@ impl Member {
         let writable = answers.iter().map(|seen| seen.as_ref().is_some_and(|seen| seen.writable));
         let survey = others.keys().copied().zip(writable);
         self.failed_surveys.lock().unwrap_or_else(PoisonError::into_inner).record(survey);
+        self.filling.on_survey(&answers);
+        // Records the end of the filling.
+        self.is_filling();
         let (mut committed, mut of_volumes, mut is_duplicate, mut silent) = (0, 0, false, Vec::new());
         for ((id, node), seen) in others.iter().zip(answers) {
             let Some(seen) = seen else {

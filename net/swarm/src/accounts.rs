@@ -18,6 +18,7 @@ use tokio::sync::{Notify, RwLock};
 pub(crate) use self::exchange::{Exchange, ExchangeError};
 pub(crate) use self::freshness::Freshness;
 pub use self::freshness::NotCaughtUp;
+pub use self::store::LOGIN_KEY_ROWS;
 pub(crate) use self::store::Store;
 use crate::lock;
 

@@ -50,7 +50,7 @@ mod uploads;
 mod uses;
 mod wire;
 
-pub use accounts::NotCaughtUp;
+pub use accounts::{LOGIN_KEY_ROWS, NotCaughtUp};
 pub use dockless_transport::{SwarmToken as Token, TokenError, with_port as address};
 pub use error::HandOverError;
 pub use guest::{Guest, Host};

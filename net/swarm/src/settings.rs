@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use dockless_meta::NodeId;
 use dockless_registry::access::Pattern;
 
 /// Who may read private repositories.
@@ -67,4 +68,12 @@ pub struct Settings {
     pub is_agent: bool,
     /// Whether the operator has chosen the key that signs tokens.
     pub has_token_key: bool,
+}
+
+impl Settings {
+    /// Whether the changes of a node count although it needs no logins.
+    pub(crate) fn is_writer(&self, node: &NodeId) -> bool {
+        let id = node.to_string();
+        self.writers.iter().any(|writer| id.starts_with(writer.as_str()))
+    }
 }

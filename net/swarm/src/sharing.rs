@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use dockless_meta::{NameChange, NodeId};
+use dockless_meta::NameChange;
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_registry::{Access, Error, Principal, Registry};
+use dockless_registry::{Access, Error, Principal, Registry, WITHDRAWN_PREFIX};
 use dockless_transport::Member;
 
 use crate::settings::{Private, Settings};
@@ -35,7 +35,7 @@ impl Sharing {
     /// ones with those that have the same accounts, or as the settings say.
     pub(crate) fn may_read(&self, member: Option<&Member>, repository: &RepositoryName) -> bool {
         let name = repository.as_str();
-        if !self.settings.share.iter().any(|pattern| pattern.matches(name)) {
+        if !self.is_offered(repository) {
             return false;
         }
         (self.access.may_pull(&Principal::Anonymous, name) && !self.registry.is_private_upstream(repository))
@@ -61,12 +61,14 @@ impl Sharing {
 
     /// Whether a member has no say in a repository, because a user of its own may have the name of the owner.
     pub(crate) fn excludes(&self, member: &Member, repository: &RepositoryName) -> bool {
-        !member.shares_accounts && !self.is_writer(&member.node) && self.is_for_same_accounts(repository)
+        !member.shares_accounts
+            && !self.settings.is_writer(&member.node)
+            && self.is_for_same_accounts(repository)
     }
 
     /// Whether this node exchanges anything about a repository with other members.
     pub(crate) fn is_shared(&self, repository: &RepositoryName) -> bool {
-        self.settings.share.iter().any(|pattern| pattern.matches(repository.as_str()))
+        self.is_offered(repository)
             && (self.settings.private == Private::Members
                 || self.access.may_pull(&Principal::Anonymous, repository.as_str())
                 || self.is_for_same_accounts(repository))
@@ -74,19 +76,18 @@ impl Sharing {
 
     /// Whether a repository stays on this node only because it needs a login, and not by `swarm.share`.
     pub(crate) fn is_withheld_as_private(&self, repository: &RepositoryName) -> bool {
-        self.settings.share.iter().any(|pattern| pattern.matches(repository.as_str()))
-            && !self.is_shared(repository)
+        self.is_offered(repository) && !self.is_shared(repository)
     }
 
     /// Whether this node accepts a change of a tag. A node with access control only accepts changes of such nodes:
     /// otherwise, everybody could overwrite its protected tags through an open node.
     pub(crate) fn accepts(&self, change: &NameChange) -> bool {
-        !self.has_accounts() || change.accounts || self.is_writer(&change.stamp.node)
+        !self.has_accounts() || change.accounts || self.settings.is_writer(&change.stamp.node)
     }
 
     /// Whether content without a known digest may come from a member.
     pub(crate) fn trusts_names_of(&self, member: &Member) -> bool {
-        !self.has_accounts() || member.accounts || self.is_writer(&member.node)
+        !self.has_accounts() || member.accounts || self.settings.is_writer(&member.node)
     }
 
     /// Whether a member's accounts make it distrust no node that this one trusts.
@@ -137,8 +138,9 @@ impl Sharing {
         Ok(holders.iter().any(|repository| self.may_read(member, repository)))
     }
 
-    fn is_writer(&self, node: &NodeId) -> bool {
-        let id = node.to_string();
-        self.settings.writers.iter().any(|writer| id.starts_with(writer.as_str()))
+    /// Whether a repository may leave this node at all.
+    fn is_offered(&self, repository: &RepositoryName) -> bool {
+        let name = repository.as_str();
+        !name.starts_with(WITHDRAWN_PREFIX) && self.settings.share.iter().any(|pattern| pattern.matches(name))
     }
 }

@@ -105,7 +105,7 @@ impl Swarm {
             }
             "repositories" if reading => {
                 let running = self.running().ok_or(SwarmError::Alone)?;
-                let check = running.peers.registry.check_list(ListOf::Repositories);
+                let check = running.peers.registry.check_list(ListOf::Repositories).await;
                 let Page { items: mut names, next } =
                     running.peers.page_of_repositories(None, LISTED_MAX).await;
                 if let Err(error) = check.finish() {

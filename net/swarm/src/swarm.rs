@@ -4,7 +4,9 @@ mod accounts;
 mod guests;
 mod merge;
 mod names;
+mod problems;
 mod rules;
+mod withdrawal;
 
 use std::io;
 use std::path::PathBuf;
@@ -433,6 +435,9 @@ impl Swarm {
         let was_member = !remembered.is_empty() || registry.snapshot()?.member()?.is_some();
         self.enter_accounts(&token, &entry, was_member).await?;
         let announced = self.to_announce();
+        if announced.has_logins {
+            self.withdraw_open_pushes(&registry, &remembered).await?;
+        }
         let sharing = Sharing {
             shares_accounts: announced.shares_accounts,
             settings: self.settings.clone(),

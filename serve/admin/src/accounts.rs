@@ -162,6 +162,10 @@ async fn remove(
     call: &Call<'_>,
     place: AccountPlace,
 ) -> Result<Response<ResponseBody>, ApiError> {
+    let notes = match &place {
+        AccountPlace::User(name) | AccountPlace::Organisation(name) => accounts.leftovers(name).await,
+        _ => Vec::new(),
+    };
     match place {
         AccountPlace::User(name) => accounts.remove_user(caller, &name).await?,
         AccountPlace::Organisation(name) => accounts.remove_organisation(caller, &name).await?,
@@ -170,12 +174,12 @@ async fn remove(
         AccountPlace::Identity(name) => call.access.link(caller, &name, None).await?,
         AccountPlace::Token(id) => {
             let token = accounts.remove_token(caller, &id).await?;
-            let response = json(&RemovedAccount { removed: true })?;
+            let response = json(&RemovedAccount { removed: true, notes })?;
             return Ok(Details::attach(response, &[("user", &token.user()), ("name", &token.name)]));
         }
         _ => return Err(ApiError::wrong_method("GET, HEAD, POST")),
     }
-    json(&RemovedAccount { removed: true })
+    json(&RemovedAccount { removed: true, notes })
 }
 
 async fn change(
@@ -188,6 +192,7 @@ async fn change(
         AccountPlace::Users => {
             let NewUser { name, password, administrator } = read(call).await?;
             accounts.add_user(caller, &name, password.as_deref(), administrator).await?;
+            return json(&Changed { changed: true, notes: accounts.leftovers(&name).await });
         }
         AccountPlace::User(name) => {
             let ChangedUser { password, administrator, disabled } = read(call).await?;
@@ -212,6 +217,7 @@ async fn change(
         AccountPlace::Organisations => {
             let NewOrganisation { name, owner } = read(call).await?;
             accounts.add_organisation(caller, &name, owner.as_deref()).await?;
+            return json(&Changed { changed: true, notes: accounts.leftovers(&name).await });
         }
         AccountPlace::Member(name, member) => {
             let NewMember { role } = read(call).await?;
@@ -251,7 +257,7 @@ async fn change(
         }
         _ => return Err(ApiError::wrong_method("DELETE")),
     }
-    json(&Changed { changed: true })
+    json(&Changed { changed: true, notes: Vec::new() })
 }
 
 #[cfg(test)]

@@ -45,7 +45,9 @@ pub(super) async fn collect(
     let wait = if run.now { Wait::None } else { Wait::Full };
     let collected = registry.collect_from(cursor, wait, RUN_MAX).await;
     let (done, cursor) = collected.map_err(|error| match (error, registry.deletion_problem()) {
-        (Error::Internal(_), Some(problem)) => Error::Unavailable(problem),
+        (Error::Internal(_), Some(problem)) => {
+            Error::Unavailable(format!("garbage collection cannot delete unused blobs: {problem}"))
+        }
         (error, _) => error,
     })?;
     let after = serde_json::to_string(&cursor).ok().filter(|_| !done.complete);

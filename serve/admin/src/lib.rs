@@ -18,6 +18,7 @@ mod openapi;
 mod operation;
 pub mod overview;
 mod prefetch;
+pub mod problems;
 mod pulls;
 pub mod repositories;
 pub mod scans;
@@ -87,6 +88,8 @@ pub struct Node<'a> {
     pub runtime: &'a Runtime,
     /// `None` if the node does not use TLS.
     pub tls: Option<&'a Certificates>,
+    /// Adds to the list of problems.
+    pub monitor: &'a problems::Monitor,
     /// Version, data directory and listeners.
     pub facts: &'a NodeFacts,
     /// The time since the start.

@@ -44,7 +44,7 @@ fn tag_row(view: &View, repository: &RepositoryName, tag: Tag, hides: bool) -> R
 pub(super) async fn list(call: &Call<'_>) -> Result<Response<ResponseBody>, ApiError> {
     let (n, after) = page(&call.query)?;
     let terms = SearchTerms::new(call.query.get("q").unwrap_or_default());
-    let check = call.registry.check_catalog(&call.caller);
+    let check = call.registry.check_catalog(&call.caller).await;
     let found = match call.query.get("sort") {
         None | Some("" | "name") => call.registry.search(&call.caller, &terms, Some(n), after).await?,
         Some("size") => call.registry.largest(&call.caller, &terms, n, after).await?,
@@ -77,8 +77,8 @@ pub(super) async fn tags(
             ));
         }
     };
-    let check = call.registry.check_list(ListOf::Tags(repository.clone()));
-    let (tags, next) = tag_rows(call, repository, order, n, after).await?;
+    let check = call.registry.check_list(ListOf::Tags(repository.clone())).await;
+    let (tags, next) = tag_rows(call, repository, &check, order, n, after).await?;
     checked(json(&Tags { repository: repository.clone(), tags, next })?, check, !filter.is_empty())
 }
 
@@ -112,15 +112,17 @@ pub enum TagOrder<'a> {
 pub async fn tag_rows(
     call: &Call<'_>,
     repository: &RepositoryName,
+    check: &ListCheck,
     order: TagOrder<'_>,
     n: usize,
     after: Option<&str>,
 ) -> Result<(Vec<TagRow>, Option<String>), ApiError> {
     let context = call.context(repository);
     let page = match order {
-        TagOrder::Name => call.registry.tags(&context, Some(n), after).await?,
-        TagOrder::Newest { filter } => call.registry.newest_tags(&context, filter, n, after).await?,
+        TagOrder::Name => call.registry.tags(&context, Some(n), after).await,
+        TagOrder::Newest { filter } => call.registry.newest_tags(&context, filter, n, after).await,
     };
+    let page = check.unless_behind(page)?;
     let elsewhere: BTreeSet<_> = call.registry.tags_of_engines(&context).await.into_iter().collect();
     let (view, name) = (call.registry.snapshot()?, repository.clone());
     let rows = move || {

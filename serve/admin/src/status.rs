@@ -8,25 +8,26 @@ use dockless_registry::FrozenVolumes;
 use dockless_registry::{QuotaUse, ScrubStatus, SourceKind};
 use dockless_rest::node::{DiskStatus, QuotaStatus, ScrubProgress, Status, UpstreamStatus};
 use dockless_rest::storage::{BackupSnapshot, BackupVolumes, MissingBlobs};
+use dockless_runtime::Impact;
 use dockless_tls::Certificates;
 use http::{Response, StatusCode};
 
-use super::health::{self, SOURCES_MAX};
+use super::problems::{self, Engines, SOURCES_MAX, described};
 use super::{Node, json, nodes};
 
 /// `GET status`
 pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, ApiError> {
-    let reasons = health::reasons(node.registry, node.runtime, node.draining).await?;
-    let reasons: Vec<String> = reasons.into_iter().map(|reason| reason.message).collect();
-    let warnings = health::warnings(node.registry, health::problems(node.access, node.tls)).await;
-    let mut warnings: Vec<String> = warnings.into_iter().map(|warning| warning.message).collect();
-    warnings.extend(node.registry.deletion_problem());
-    if let Some(settings) = node.settings {
-        warnings.extend(settings.problems().await);
-    }
-    let upstreams = node.registry.sources_within(SOURCES_MAX).await;
-    let upstreams = upstreams.into_iter().filter(|report| report.traits.kind == SourceKind::Upstream);
+    let ScrubStatus { began_ms, finished_ms, blobs, bytes, damaged, .. } =
+        node.registry.scrub_status().await?;
+    let problems = problems::check(node, Engines::Asked).await?;
+    let messages = |is_warning: bool| -> Vec<String> {
+        let some = problems.iter().filter(|problem| (problem.kind.impact == Impact::Warning) == is_warning);
+        some.map(|problem| problem.message.clone()).collect()
+    };
+    let (reasons, warnings) = (messages(false), messages(true));
+    let upstreams = node.registry.sources_within(SOURCES_MAX, &|kind| kind == SourceKind::Upstream).await;
     let upstreams = upstreams
+        .into_iter()
         .map(|report| UpstreamStatus {
             name: report.traits.label,
             description: report.status.description,
@@ -49,8 +50,6 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
         used,
     };
     let quotas = quotas?.into_iter().map(quota).collect();
-    let ScrubStatus { began_ms, finished_ms, blobs, bytes, damaged, .. } =
-        node.registry.scrub_status().await?;
     json(&Status {
         version: node.facts.version.clone(),
         data: node.facts.data.clone(),
@@ -60,6 +59,7 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
         ready: reasons.is_empty(),
         reasons,
         warnings,
+        problems: problems.iter().map(|problem| described(problem, true)).collect(),
         login: match node.agent {
             Some(agent) => agent.needs_login().await,
             None => node.access.required(),

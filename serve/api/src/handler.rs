@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_admin::NodeFacts;
+use dockless_admin::problems::Monitor;
 use dockless_admin::settings::SettingsApi;
 use dockless_common::body::BoxError;
 use dockless_common::body::request::RequestBody;
@@ -101,6 +102,7 @@ pub struct Handler {
     pub(crate) swarm: Option<SwarmParts>,
     legacy: Legacy,
     facts: NodeFacts,
+    monitor: Monitor,
     began: Duration,
     pub(crate) draining: AtomicBool,
     /// Whether the log already has a warning about proxies.
@@ -144,6 +146,7 @@ impl Handler {
             // A random prefix keeps ids of different nodes and runs apart.
             request_prefix: hex_id(&*parts.runtime.entropy, 6),
             request_count: AtomicU64::new(0),
+            monitor: Monitor::new(&parts.runtime, &parts.metrics),
             runtime: parts.runtime,
             settings: parts.settings,
             registered: parts.metrics,

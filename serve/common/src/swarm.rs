@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, ErrorCode, RepositoryName};
 use dockless_registry::MemberRegistry;
-use dockless_runtime::async_trait;
+use dockless_runtime::{Problem, async_trait};
 use http::{Method, StatusCode};
 
 use crate::body::request::{RequestBody, RequestBodyError};
@@ -73,6 +73,9 @@ pub trait SwarmApi: Send + Sync {
 
     /// Waits until it has them. The error says why clients cannot be answered.
     async fn catch_up(&self) -> Result<(), dockless_registry::Error>;
+
+    /// What is wrong with the node's place in its swarm or cluster.
+    fn problems(&self) -> Vec<Problem>;
 
     /// Answers a member's request below `/peer/v1/`.
     async fn answer(&self, member: &NodeId, request: SwarmRequest) -> SwarmAnswer;

@@ -68,7 +68,7 @@ pub(super) fn page(visit: &Visit<'_>, title: &str, content: &Markup) -> Markup {
                     (account(visit))
                 }
                 (places(visit))
-                main id="content" { (content) }
+                main id="content" { (super::problems::banner(visit)) (content) }
                 script { (PreEscaped(PAGE_SCRIPT)) }
             }
         }

@@ -17,6 +17,7 @@ mod openid;
 mod organisations;
 mod overview;
 mod prefix;
+mod problems;
 mod replication;
 mod repositories;
 mod repository;

@@ -108,12 +108,13 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
             cluster.filter(|cluster| cluster.joined).map_or_else(alone, |cluster| of_cluster(&cluster))
         }
     };
+    let problems = super::problems::section(visit).await?;
     let content = html! {
         div class="row center apart" {
             h1 { "Nodes" }
             span id="refresh" { a class="button" href="/nodes" { "Refresh" } }
         }
-        div id="live" { (live) }
+        div id="live" { (problems) (live) }
         (live_script())
     };
     let mut response = respond(StatusCode::OK, page(visit, "Nodes", &content));

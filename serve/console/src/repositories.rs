@@ -48,7 +48,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     let filters = Filters::read(visit)?;
     let after = call.query.get("after").filter(|after| !after.is_empty());
     let limit = if filters.needs_checks() { CHECKED_MAX } else { ROWS_MAX };
-    let check = call.registry.check_catalog(&call.caller);
+    let check = call.registry.check_catalog(&call.caller).await;
     let found = call.registry.list(&call.caller, &filters.list, limit, after).await?;
     let gap = list_gap(check);
     // A list must not wait for sources, nor download from them.

@@ -55,8 +55,9 @@ pub(super) async fn section(
     let call = &visit.call;
     let after = call.query.get("after").filter(|after| !after.is_empty());
     let filter = call.query.get("q").unwrap_or_default().trim();
-    let check = call.registry.check_list(ListOf::Tags(name.clone()));
-    let tags = call.registry.newest_tags(&call.context(name), filter, READ_MAX, after).await?;
+    let check = call.registry.check_list(ListOf::Tags(name.clone())).await;
+    let tags =
+        check.unless_behind(call.registry.newest_tags(&call.context(name), filter, READ_MAX, after).await)?;
     let gap = list_gap(check);
     let is_whole = after.is_none() && filter.is_empty() && tags.next.is_none();
     let total =

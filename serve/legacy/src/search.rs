@@ -45,7 +45,7 @@ pub fn answer<'a>(call: &'a Call<'_>) -> BoxFuture<'a, Result<Response<ResponseB
         }
         let query = call.query.get("q").unwrap_or_default();
         let n = call.query.page_size()?.map_or(RESULTS_MAX, |n| n.min(RESULTS_MAX));
-        let check = call.registry.check_catalog(&call.caller);
+        let check = call.registry.check_catalog(&call.caller).await;
         let found = if call.caller.may_list() {
             call.registry.search(&call.caller, &SearchTerms::new(query), Some(n), None).await?.items
         } else {

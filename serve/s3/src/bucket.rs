@@ -156,7 +156,7 @@ impl ObjectStore {
             None => Some(BUCKETS_MAX),
         };
         let most = most.ok_or_else(|| s3_error!(InvalidArgument, "max-buckets must be at least 1"))?;
-        let check = self.registry.check_list(ListOf::Repositories);
+        let check = self.registry.check_list(ListOf::Repositories).await;
         let mut buckets = self.buckets(&caller).await?;
         let freshness = check.finish().map_err(of_registry)?;
         buckets.retain(|(name, _)| name.starts_with(prefix) && *name > after);

@@ -42,8 +42,8 @@ pub(super) async fn read_tags(
     n: Option<usize>,
     last: Option<&str>,
 ) -> Result<(Page<Tag>, Freshness), Error> {
-    let check = registry.check_list(ListOf::Tags(context.repository.clone()));
-    let page = registry.all_tags(context, n, last).await;
+    let check = registry.check_list(ListOf::Tags(context.repository.clone())).await;
+    let page = check.unless_behind(registry.all_tags(context, n, last).await);
     let freshness = check.finish()?;
     Ok((page?, freshness))
 }
@@ -63,7 +63,7 @@ pub(super) fn tag_page(
 /// `GET /v2/_catalog`
 pub(super) async fn catalog(call: &Call<'_>) -> Answer {
     call.require_list()?;
-    let check = call.registry.check_catalog(&call.caller);
+    let check = call.registry.check_catalog(&call.caller).await;
     let mut page =
         call.registry.catalog(&call.caller, call.query.page_size()?, call.query.get("last")).await?;
     if call.query.get("stored") == Some("true") {

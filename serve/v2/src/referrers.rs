@@ -21,7 +21,7 @@ pub(super) async fn list(call: &Call<'_>, repository: &RepositoryName, digest: &
     let artifact_types: Vec<String> = artifact_types.map(|value| value.replace(' ', "+")).collect();
     let after = call.query.get("last").map(super::digest).transpose()?;
     let after: Option<&Digest> = after.as_ref();
-    let check = call.registry.check_list(ListOf::Referrers(repository.clone(), subject.clone()));
+    let check = call.registry.check_list(ListOf::Referrers(repository.clone(), subject.clone())).await;
     let gathered = call.registry.gather_referrers(repository, &subject).await;
     let mut freshness = check.finish()?;
     let page = call.registry.referrers(repository, &subject, &artifact_types, after)?;

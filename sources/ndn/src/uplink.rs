@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::protocol::command::{self, Command, Scope};
 use crate::protocol::{Data, Identity, Interest, InterestFields, LpPacket, Name};
-use dockless_runtime::{Backoff, Runtime, Shutdown};
+use dockless_runtime::{Backoff, ProblemKind, Runtime, Shutdown};
 
 use crate::address::FaceAddress;
 use crate::face::{Batch, Face, FaceSender, connect};
@@ -28,6 +28,13 @@ const UNANSWERED_MAX: u32 = 3;
 
 /// The delays between attempts to connect.
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+
+const DISCONNECTED: ProblemKind = ProblemKind::warning(
+    "ndn",
+    "not connected to the NDN forwarder",
+    "nobody can fetch from this node over NDN",
+    "start the forwarder, or correct its address",
+);
 
 /// The error of each address of the forwarder.
 #[derive(Debug, thiserror::Error)]
@@ -74,21 +81,18 @@ impl Uplink {
     }
 
     async fn keep_connected(&self) {
-        let (mut backoff, mut complained) = (RECONNECT, false);
+        let (mut backoff, reporter) = (RECONNECT, self.runtime.reporter());
         loop {
             match self.connect().await {
                 Ok((face, address)) => {
                     tracing::info!(%address, prefix = %self.producer.prefix(), "connected to the NDN forwarder");
-                    (backoff, complained) = (RECONNECT, false);
+                    backoff = RECONNECT;
+                    reporter.set(None);
                     let is_udp = matches!(address, FaceAddress::Udp(_));
                     self.serve(face, if is_udp { RENEWAL_OVER_UDP } else { RENEWAL }).await;
                     tracing::warn!(%address, "the connection to the NDN forwarder ended; reconnecting");
                 }
-                Err(error) if !complained => {
-                    tracing::warn!("{error}; trying again until it works");
-                    complained = true;
-                }
-                Err(_) => {}
+                Err(error) => reporter.set(Some(DISCONNECTED.with(error))),
             }
             self.runtime.clock.sleep(backoff.next_delay(&*self.runtime.entropy)).await;
         }

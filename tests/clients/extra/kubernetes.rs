@@ -42,7 +42,7 @@ fn the_chart_is_valid_and_its_pods_form_a_cluster() {
         "tls.secretName=a,ingress.enabled=true,ingress.tlsSecretName=b,config=read_only=true,networkPolicy.enabled=true",
         "accounts.enabled=true,accounts.anonymous={pull},agents.upstreams[0].address=docker.io,agents.config=#",
         "agents.containerd.share=true,snapshotter.enabled=true,csi.enabled=true,csi.machines={a,b.lan,c}",
-        "bucket.name=images,bucket.endpoint=https://s3.example.org,bucket.existingSecret=s3,bucket.redirect=true",
+        "bucket.name=images,bucket.endpoint=https://s3.example.org,bucket.existingSecret=s3,bucket.keySecret=s3,bucket.redirect=true",
     ];
     // Values with a token mean servers alone.
     let servers = template(&sandbox, &[&token]).ok();

@@ -129,7 +129,7 @@ fn shared_bucket_and_restore() {
     ];
     let settings = fill(&blocks(PAGE, "Set it up", "toml")[0], &values);
     for server in servers {
-        server.run("mkdir /run/secrets; echo key >/run/secrets/s3");
+        server.run("mkdir /run/secrets; echo key >/run/secrets/s3; seq -s '' 40 >/run/secrets/metadata");
         server.serve_with(&settings);
         settle(&lan);
     }

@@ -53,7 +53,9 @@ fn the_blobs_of_a_node_move_to_a_bucket() {
     );
     machine.serve("dockless serve");
     let image = push(&machine, "you/app:1", 1);
-    machine.run("mkdir /run/secrets; printf REGISTRY > /run/secrets/s3");
+    machine.run(
+        "mkdir /run/secrets; printf REGISTRY > /run/secrets/s3; openssl rand -hex 32 > /run/secrets/metadata",
+    );
     let settings = blocks(page, "Move to a bucket", "toml").concat();
     machine
         .serve_with(&fill(&settings, &[("https://s3.eu-central-1.amazonaws.com", "http://127.0.0.1:5003")]));

@@ -121,6 +121,10 @@ impl Node {
         self.runtime.block_on(work)
     }
 
+    pub(crate) fn problems(&self) -> dockless_testkit::ProblemViews {
+        self.process.problems()
+    }
+
     pub(crate) fn client(&self) -> &Client {
         &self.client
     }

@@ -88,8 +88,19 @@ pub(super) struct Slapd {
 
 impl Slapd {
     pub(super) fn new() -> Self {
+        Self::with_rule("")
+    }
+
+    /// As a directory that shows no id of its entries.
+    pub(super) fn without_ids() -> Self {
+        Self::with_rule("access to attrs=entryUUID by * none\n")
+    }
+
+    fn with_rule(rule: &str) -> Self {
         let sandbox = Sandbox::new();
         let (command, plain_port, tls_port) = (prepare(&sandbox), free_port(), free_port());
+        let config = std::fs::read_to_string(sandbox.path("slapd.conf")).unwrap();
+        sandbox.write("slapd.conf", &config.replace("access to *", &format!("{rule}access to *")));
         let mut slapd = Self { daemon: None, command, plain_port, tls_port, sandbox };
         slapd.start();
         slapd

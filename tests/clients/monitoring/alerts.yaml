@@ -11,7 +11,24 @@ tests:
       - { series: 'dockless_disk_free_bytes{instance="b"}', values: "1073741824x30" }
       - { series: 'dockless_disk_free_bytes{instance="c"}', values: "107374182400x30" }
       - { series: 'dockless_cluster_writable{instance="c"}', values: "1x5 0x20" }
+      - { series: 'dockless_problems{instance="b", code="bucket", impact="changes"}', values: "1x30" }
+      - { series: 'dockless_problems{instance="c", code="disk", impact="changes"}', values: "0x30" }
+      - { series: 'dockless_problems{instance="c", code="snapshots", impact="warning"}', values: "1x30" }
     alert_rule_test:
+      - eval_time: 20m
+        alertname: DocklessNotReady
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: b, code: bucket, impact: changes }
+            exp_annotations:
+              summary: "b is not ready: bucket"
+              description: "`dockless status` says what is wrong, what follows and what to do."
+      - eval_time: 20m
+        alertname: DocklessProblem
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: c, code: snapshots, impact: warning }
+            exp_annotations:
+              summary: "c has a problem: snapshots"
+              description: "`dockless status` says what is wrong, what follows and what to do."
       - { eval_time: 1m, alertname: DocklessDown, exp_alerts: [] }
       - eval_time: 10m
         alertname: DocklessDown

@@ -10,6 +10,7 @@ mod program;
 mod queue;
 mod report;
 
+use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,7 @@ use dockless_registry::scans::{
     ImageScans, NewResult, OfferedScan, REQUEST_TYPE, RESULT_TYPE, ScanState, replacement_key_id,
 };
 use dockless_registry::{Error, InternalRegistry, Manifest, RequestContext};
-use dockless_runtime::{BoxFuture, Lru, Runtime};
+use dockless_runtime::{BoxFuture, Lru, ProblemKind, Reporter, Runtime};
 
 use crate::plan::{Duty, Plan};
 use crate::queue::{Asked, Queue};
@@ -48,6 +49,13 @@ const USERS_MAX: usize = 100;
 
 /// How the problem of an incomplete image begins.
 const UNREADABLE: &str = "the image cannot be read";
+
+const FAILED: ProblemKind = ProblemKind::warning(
+    "scanner",
+    "a scanner failed",
+    "images lack results, so a policy that needs them refuses their pulls",
+    "repair the program of that `scan`, and run `dockless scan` for an image",
+);
 
 /// A program that examines images.
 #[derive(Clone, Debug)]
@@ -75,6 +83,8 @@ pub struct Scanner {
     /// The results that this scanner stored, until their events arrive. Another one with its seal is an old one that somebody pushed again.
     stored: Lru<Digest, ()>,
     queue: Arc<Queue>,
+    /// Lists the failure of the latest run of each program, by the name of its scan.
+    reporters: HashMap<String, Reporter>,
     _offers: Vec<Offer>,
 }
 
@@ -111,7 +121,8 @@ impl Scanner {
         let (_offers, queue) = (scans.iter().map(offer).collect(), Arc::new(Queue::default()));
         let handler: Arc<dyn JobHandler> = queue.clone();
         registry.jobs().handle(queue::KIND, Arc::downgrade(&handler));
-        Self { runtime, registry, scans, directory, stored: Lru::default(), queue, _offers }
+        let reporters = scans.iter().map(|scan| (scan.name.clone(), runtime.reporter())).collect();
+        Self { runtime, registry, scans, directory, stored: Lru::default(), queue, reporters, _offers }
     }
 
     fn plan(&self) -> Plan {
@@ -419,8 +430,20 @@ impl Scanner {
                     let before = self.registry.image_scans(repository, &image.digest)?;
                     let had_report =
                         before.completed(&scan.name).is_some_and(|result| result.table.is_some());
-                    program::run(&self.runtime, scan, &self.directory, repository, &image.digest, had_report)
-                        .await
+                    let result = program::run(
+                        &self.runtime,
+                        scan,
+                        &self.directory,
+                        repository,
+                        &image.digest,
+                        had_report,
+                    )
+                    .await;
+                    let failed = |why| {
+                        FAILED.with(format_args!("{} on {repository}@{}: {why}", scan.name, image.digest))
+                    };
+                    self.reporters[&scan.name].replace(result.problem.as_ref().map(failed));
+                    result
                 }
                 Err(error) => unexamined(format!("{UNREADABLE}: {error}")),
             };

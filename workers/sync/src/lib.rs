@@ -10,7 +10,7 @@ use std::time::Duration;
 use dockless_oci::{Digest, Reference};
 use dockless_registry::jobs::{Rank, Worker, Workers};
 use dockless_registry::{Error, ImagePattern, Matches, Registry, Selection};
-use dockless_runtime::{BoxFuture, Runtime};
+use dockless_runtime::{BoxFuture, Problem, ProblemKind, Runtime};
 
 pub use self::copy::{
     Copied, Copier, Holders, IMAGES_AT_ONCE, ImageSet, Listed, Listing, Options, Progress, Route,
@@ -37,16 +37,25 @@ pub fn run(
         if registry.jobs().workers().own.shares_state {
             runtime.clock.sleep(ANNOUNCED_WITHIN).await;
         }
+        let reporter = runtime.reporter();
         loop {
             if is_chosen(&registry.jobs().workers(), &job) {
-                fetch(&registry, &images, &selection).await;
+                reporter.replace(fetch(&registry, &images, &selection).await);
                 runtime.clock.sleep(pause).await;
             } else {
+                reporter.replace(None);
                 runtime.clock.sleep(CHECK_EVERY).await;
             }
         }
     })
 }
+
+const INCOMPLETE: ProblemKind = ProblemKind::warning(
+    "sync",
+    "the last run of `sync` could not fetch all images",
+    "they are missing or outdated in an outage of their registry",
+    "repair that registry or the login; the next run tries again",
+);
 
 /// The same on all members that have this rule.
 fn job_name(images: &[ImagePattern], selection: &Selection, pause: Duration) -> String {
@@ -70,13 +79,15 @@ fn is_chosen(workers: &Workers, job: &str) -> bool {
     workers.is_settled && (!is_shared || is_first())
 }
 
-/// Fetches the images once. Errors are logged, and the images are tried again next time.
-async fn fetch(registry: &Registry, patterns: &[ImagePattern], selection: &Selection) {
+/// Fetches the images once. Errors are logged, and the images are tried again next time. Returns the last of them.
+async fn fetch(registry: &Registry, patterns: &[ImagePattern], selection: &Selection) -> Option<Problem> {
+    let mut problem = None;
     for pattern in patterns {
         let Matches { images, unlisted } = match registry.matching_images(pattern).await {
             Ok(found) => found,
             Err(error) => {
                 tracing::warn!(images = pattern.repositories.as_str(), %error, "cannot list the images to fetch");
+                problem = Some(INCOMPLETE.with(format_args!("{}: {error}", pattern.repositories)));
                 continue;
             }
         };
@@ -86,6 +97,7 @@ async fn fetch(registry: &Registry, patterns: &[ImagePattern], selection: &Selec
         }
         for error in unlisted {
             tracing::warn!(images = pattern.repositories.as_str(), error, "cannot list the images to fetch");
+            problem = Some(INCOMPLETE.with(error));
         }
         for (repository, tag) in images {
             match registry.prefetch(&repository, &Reference::Tag(tag.clone()), selection).await {
@@ -95,9 +107,11 @@ async fn fetch(registry: &Registry, patterns: &[ImagePattern], selection: &Selec
                     tracing::warn!(%repository, %tag, "the image to fetch does not exist")
                 }
                 Err(error) => {
-                    tracing::warn!(%repository, %tag, %error, "cannot fetch an image completely; the next sync tries again")
+                    tracing::warn!(%repository, %tag, %error, "cannot fetch an image completely; the next sync tries again");
+                    problem = Some(INCOMPLETE.with(format_args!("{repository}:{tag}: {error}")));
                 }
             }
         }
     }
+    problem
 }

@@ -105,12 +105,12 @@ impl CopyEndpoint for LocalRegistry {
 
     async fn repositories(&self) -> Result<Vec<RepositoryName>, SourceError> {
         let (mut all, mut last) = (Vec::new(), None::<String>);
-        let check = self.registry.check_list(ListOf::Repositories);
+        let check = self.registry.check_list(ListOf::Repositories).await;
         loop {
             let page = self.registry.repositories(PAGE_ITEMS_MAX, last.as_deref()).await.map_err(failed)?;
             all.extend(page.items.into_iter().filter(|one| self.registry.holds_own_images(one)));
             let Some(next) = page.next else {
-                self.note_list(check.finish().is_ok());
+                self.note_list(check.finish() == Ok(Freshness::Current));
                 return Ok(all);
             };
             last = Some(next);
@@ -119,9 +119,11 @@ impl CopyEndpoint for LocalRegistry {
 
     async fn tags(&self, repository: &RepositoryName) -> Result<Option<Vec<Tag>>, SourceError> {
         let (context, mut all, mut last) = (RequestContext::by_owner(repository), Vec::new(), None::<String>);
-        let check = self.registry.check_list(ListOf::Tags(repository.clone()));
+        let check = self.registry.check_list(ListOf::Tags(repository.clone())).await;
         loop {
-            let Some(page) = found(self.registry.tags(&context, None, last.as_deref()).await)? else {
+            let Some(page) =
+                found(check.unless_behind(self.registry.tags(&context, None, last.as_deref()).await))?
+            else {
                 return Ok(None);
             };
             all.extend(page.items);

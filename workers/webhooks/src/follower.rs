@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dockless_meta::{CommandChanges, LedgerError, NodeId, Origin, View, WebhookCursor};
 use dockless_registry::jobs::{JobError, Topology, Worker, Workers};
-use dockless_runtime::{Backoff, timeout};
+use dockless_runtime::{Backoff, ProblemKind, timeout};
 use serde::Deserialize as _;
 
 use crate::notification::Change;
@@ -37,6 +37,13 @@ const FORGET_AFTER: Duration = Duration::from_secs(10);
 
 /// The delay with which the cursor moves past changes that other members delivered.
 const SAVE_AFTER: Duration = Duration::from_secs(2);
+
+const UNDELIVERED: ProblemKind = ProblemKind::warning(
+    "webhook",
+    "cannot deliver an event to a webhook",
+    "its later events wait, and the oldest are dropped in the end",
+    "repair the receiver, or correct or remove the webhook",
+);
 
 /// The position of a follower that has not read its cursor.
 pub(crate) const NO_POSITION: u64 = u64::MAX;
@@ -239,7 +246,7 @@ impl Follower {
     /// first, which therefore can drop repetitions.
     async fn deliver(&self, change: &Change) -> Result<bool, Ended> {
         let (webhooks, mut backoff, mut failures) = (&self.webhooks, RETRY, 0);
-        let mut refusing: Vec<String> = Vec::new();
+        let (mut refusing, reporter) = (Vec::<String>::new(), webhooks.runtime.reporter());
         loop {
             let workers = self.workers()?;
             let wants = |one: &Worker| self.wants(&workers, one, change) && !refusing.contains(&one.id);
@@ -265,6 +272,7 @@ impl Follower {
             failures += 1;
             let pause = backoff.next_delay(&*webhooks.runtime.entropy);
             tracing::warn!(webhook = self.name(), problem = %error, again_in = ?pause, "cannot deliver an event to a webhook; retrying");
+            reporter.replace([UNDELIVERED.with(format_args!("{}: {error}", self.name()))]);
             webhooks.runtime.clock.sleep(pause).await;
         }
     }

@@ -97,6 +97,8 @@ fn upgrades(root: &Path, runner: &mut Runner<'_>, commits: &[&str]) -> Result<()
         let mut filter = vec!["--ignored", UPGRADES];
         if *commit != RELEASES[0] {
             filter.extend(["--skip", SHARED_ACCOUNTS]);
+        } else {
+            filter.push(SHARED_ACCOUNTS);
         }
         if *commit == OLDEST {
             filter.push(OLDEST);

@@ -204,7 +204,7 @@ impl Access {
                 "the subject is the claim `sub` of the provider: 1 to 255 characters, without blanks around them",
             ));
         }
-        Ok(Identity { issuer, subject: subject.to_owned() })
+        Ok(Identity { issuer, subject: subject.to_owned(), entry: None })
     }
 
     /// The account with this identity, or else with this subject at a former address of the provider.

@@ -14,18 +14,22 @@ use tokio::sync::Mutex;
 use super::directory::{Directory, USER};
 use super::identity::{account_name, is_promised, is_reserved};
 use super::record::{Identity, User, encode};
-use super::{AccountError, check_free};
+use super::{AccountError, check_free, delete_tokens};
 use crate::access::Access;
 use crate::caller::Caller;
 use crate::error::Refusal;
 use crate::guard::Guard;
-use crate::ldap::{Found, Ldap, Person, Query};
+use crate::ldap::{Continuity, Found, Ldap, Person, Query, is_name, mark_after_absence};
+use crate::secret;
 
 /// The issuer in the identities of the directory. That of an OpenID provider is an address.
 const ISSUER: &str = "ldap";
 
 /// Begins a subject of `dockless user link` that is a name in the directory.
 pub(super) const LINK_PREFIX: &str = "ldap:";
+
+/// Begins the access tokens of Docker Hub, which docker sends to its mirrors.
+const HUB_TOKEN_PREFIX: &str = "dckr_";
 
 /// The most remembered passwords and checks, at about 300 bytes each.
 const REMEMBERED_MAX: usize = 16_384;
@@ -35,6 +39,17 @@ const REMEMBERED_MAX: usize = 16_384;
 pub trait Namespaces: Send + Sync {
     /// Whether clients get repositories below `name`; `None` if that cannot be found out now.
     async fn has_repositories(&self, name: &str) -> Option<bool>;
+}
+
+/// What is known about a name and password without asking anybody.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PasswordHistory {
+    /// The node checks it itself, or the LDAP directory accepted it last time.
+    Harmless,
+    /// It would go to the directory for the first time.
+    Untried,
+    /// The directory refused it last time, or it is that of another registry.
+    Refused,
 }
 
 /// The recent answers of a directory, each with the monotonic time at which it was asked.
@@ -65,6 +80,10 @@ impl LdapCache {
         }
     }
 
+    fn key_of(&self, user: &str, password: &str) -> Digest {
+        Digest::sha256(format!("{} {user:?} {password:?}", self.salt).as_bytes())
+    }
+
     fn check_of(&self, subject: &str) -> Arc<Mutex<Option<Check>>> {
         self.checks.get_or_insert_with(&subject.to_owned(), 0, Arc::default)
     }
@@ -86,6 +105,13 @@ impl User {
             .map(|identity| identity.subject.as_str())
     }
 
+    /// Compares the person of this account with one that has its subject.
+    fn continuity(&self, person: &Person) -> Continuity {
+        self.identity.as_ref().map_or(Continuity::Same, |Identity { subject, entry, .. }| {
+            person.continuity(subject, entry.as_deref(), self.created_ms, self.groups_ms)
+        })
+    }
+
     /// The account after the directory has confirmed its person. Sessions end if the password has changed there.
     fn confirmed(&self, person: &Person, now_ms: u64) -> Self {
         let with_password = |time: &String| {
@@ -93,7 +119,8 @@ impl User {
             format!("{own}:{:.16}", Digest::sha256(time.as_bytes()).hex())
         };
         Self {
-            identity: Some(identity_of(person)),
+            // A subject stays as it is, because members of earlier releases may not read the id.
+            identity: Some(identity_of(person, self.ldap_subject().unwrap_or(&person.subject))),
             link_id: person.password_time.as_ref().map(with_password).or_else(|| self.link_id.clone()),
             groups: person.groups.clone(),
             groups_ms: self.groups_ms.filter(|_| self.groups == person.groups).or(Some(now_ms)),
@@ -115,8 +142,8 @@ impl User {
     }
 }
 
-fn identity_of(person: &Person) -> Identity {
-    Identity { issuer: ISSUER.to_owned(), subject: person.subject.clone() }
+fn identity_of(person: &Person, subject: &str) -> Identity {
+    Identity { issuer: ISSUER.to_owned(), subject: subject.to_owned(), entry: person.mark_for(subject) }
 }
 
 impl Directory {
@@ -132,7 +159,10 @@ impl Directory {
     }
 
     fn account_of(&self, person: &Person) -> Option<(&String, &User)> {
-        self.users.iter().find(|(_, account)| account.ldap_subject() == Some(person.subject.as_str()))
+        self.users.iter().find(|(_, account)| {
+            account.ldap_subject().is_some_and(|subject| person.has_subject(subject))
+                && account.continuity(person) != Continuity::Other
+        })
     }
 }
 
@@ -143,12 +173,29 @@ impl Access {
             let _already_connected = guard.namespaces.set(namespaces);
         }
     }
+
+    /// Whether checking a password could count as a failed login in the LDAP directory.
+    pub async fn password_history(&self, user: &str, password: &str) -> PasswordHistory {
+        if password.starts_with(HUB_TOKEN_PREFIX) {
+            return PasswordHistory::Refused;
+        }
+        let Some(guard) = self.guard().filter(|_| secret::id(password).is_none()) else {
+            return PasswordHistory::Harmless;
+        };
+        let (file, directory) = (guard.file().await, guard.accounts.current().await);
+        let Some(ldap) = guard.ldap_for(&file, &directory, user) else { return PasswordHistory::Harmless };
+        match ldap.cache.passwords.get(&ldap.cache.key_of(user, password)) {
+            Some((Some(_), _)) => PasswordHistory::Harmless,
+            Some((None, _)) => PasswordHistory::Refused,
+            None => PasswordHistory::Untried,
+        }
+    }
 }
 
 /// The identity of the person with this name.
 pub(super) async fn identity_by_name(ldap: &Ldap, name: &str) -> Result<Identity, AccountError> {
     match ldap.ask(Query::Name(name)).await {
-        Ok(Found::Person(person)) => Ok(identity_of(&person)),
+        Ok(Found::Person(person)) => Ok(identity_of(&person, &person.subject)),
         Ok(_) => Err(AccountError::Unknown(format!("the LDAP directory has no enabled user {name:?}"))),
         Err(refusal) => Err(AccountError::Unavailable(refusal.to_string())),
     }
@@ -164,7 +211,10 @@ impl Guard {
     ) -> BoxFuture<'a, Result<Caller, Refusal>> {
         Box::pin(async move {
             let (cache, now) = (&ldap.cache, self.runtime.clock.monotonic());
-            let key = Digest::sha256(format!("{} {user:?} {password:?}", cache.salt).as_bytes());
+            if password.starts_with(HUB_TOKEN_PREFIX) {
+                return Err(Refusal::Invalid);
+            }
+            let key = cache.key_of(user, password);
             let remembered = cache
                 .passwords
                 .get(&key)
@@ -186,7 +236,8 @@ impl Guard {
                 }
             };
             let (name, account) = self.store_login(ldap, &person).await.map_err(refusal)?;
-            *cache.check_of(&person.subject).lock().await = Some(Check { is_present: true, at: now });
+            let subject = account.ldap_subject().unwrap_or_default();
+            *cache.check_of(subject).lock().await = Some(Check { is_present: true, at: now });
             if !ldap.settings.groups.admit(&person.groups) {
                 return Err(refusal(excluded(&person)));
             }
@@ -226,8 +277,11 @@ impl Guard {
             if account.disabled {
                 return Err(AccountError::Denied(format!("{name} is disabled")));
             }
+            let is_unproven = account.continuity(person) == Continuity::Unproven;
+            let mut rows = delete_tokens(directory, |token| is_unproven && token.owner == name);
             let account = account.confirmed(person, now_ms);
-            Ok((vec![(format!("{USER}{name}"), Some(encode(&account)))], (name, account)))
+            rows.push((format!("{USER}{name}"), Some(encode(&account))));
+            Ok((rows, (name, account)))
         };
         self.accounts.update(decide).await
     }
@@ -268,8 +322,9 @@ impl Guard {
         Ok(User { created_ms: self.accounts.now_ms(), ..User::default() })
     }
 
-    /// Checks that the person of an account is still in the directory, and updates the groups.
-    pub(crate) fn confirm<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), Refusal>> {
+    /// Checks that the person of an account is still in the directory, and updates the groups. A login
+    /// `by_token` may be of any age, so it needs more proof than the name.
+    pub(crate) fn confirm<'a>(&'a self, name: &'a str, by_token: bool) -> BoxFuture<'a, Result<(), Refusal>> {
         Box::pin(async move {
             let ldap = self.rules.load().ldap.clone().ok_or(Refusal::Invalid)?;
             let directory = self.accounts.current().await;
@@ -290,7 +345,21 @@ impl Guard {
                     is_present
                 }
             };
-            if is_present { Ok(()) } else { Err(Refusal::Invalid) }
+            if !is_present {
+                return Err(Refusal::Invalid);
+            }
+            let has_no_mark =
+                |account: &User| account.identity.as_ref().is_some_and(|one| one.entry.is_none());
+            if by_token
+                && is_name(subject)
+                && self.accounts.current().await.account(name).is_some_and(has_no_mark)
+            {
+                return Err(Refusal::Account(format!(
+                    "the LDAP directory shows no id of {name}, so a token could be that of an earlier user of this name: \
+                     log in with the password, or let `ldap.bind_dn` read `entryUUID` or `createTimestamp`"
+                )));
+            }
+            Ok(())
         })
     }
 
@@ -306,21 +375,32 @@ impl Guard {
             let account =
                 account.ok_or_else(|| AccountError::Denied(format!("{name} has changed meanwhile")))?;
             let changed = match &person {
-                Some(person) => account.confirmed(person, now_ms),
-                None => account.unconfirmed(&link_id),
+                Some(person) if account.continuity(person) == Continuity::Same => {
+                    account.confirmed(person, now_ms)
+                }
+                Some(_) => account.unconfirmed(&link_id),
+                None => {
+                    let gone =
+                        |one: Identity| Identity { entry: mark_after_absence(subject, one.entry), ..one };
+                    User { identity: account.identity.clone().map(gone), ..account.unconfirmed(&link_id) }
+                }
             };
             let is_changed = changed != *account;
             Ok((vec![(format!("{USER}{name}"), Some(encode(changed)))], is_changed))
         };
+        let directory = self.accounts.current().await;
+        let is_same = |person: &Person| {
+            directory.account(name).is_some_and(|account| account.continuity(person) == Continuity::Same)
+        };
         let stored = self.accounts.update(decide).await;
-        if person.is_some() {
+        if person.as_ref().is_some_and(is_same) {
             return stored.map(|_| true).map_err(refusal);
         }
         // The refusal does not depend on the ledger.
         if stored != Ok(false) {
             tracing::info!(
                 user = name,
-                "a user is removed or disabled in the LDAP directory; sessions and tokens are refused"
+                "a user is removed, disabled or replaced in the LDAP directory; sessions and tokens are refused"
             );
         }
         Ok(false)

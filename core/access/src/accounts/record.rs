@@ -116,6 +116,9 @@ pub struct Identity {
     pub issuer: String,
     /// The user there; never given to another one.
     pub subject: String,
+    /// If the subject is only the name of an LDAP entry: what tells that entry from a later one of the same name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub entry: Option<String>,
 }
 
 /// The place of a user in an organisation.

@@ -317,7 +317,7 @@ fn rules_of_the_configuration_count_for_accounts_too() {
 #[test]
 fn a_user_of_a_provider_gets_an_account_of_the_same_name() {
     let proven = |subject: &str, name: &str| ProvenUser {
-        identity: Identity { issuer: "https://login.example".into(), subject: subject.into() },
+        identity: Identity { issuer: "https://login.example".into(), subject: subject.into(), entry: None },
         name: name.into(),
         proof: NameProof::Verified,
         groups: Default::default(),

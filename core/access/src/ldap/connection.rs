@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::future::pending;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dockless_runtime::timeout;
@@ -60,7 +61,8 @@ impl Server {
             timeout(&*runtime.clock, CONNECT_MAX, LdapConnAsync::with_settings(options, &self.url));
         let connected = connected.await.map_err(|_| ServerError::Timeout(CONNECT_MAX))?;
         let (driver, client) = connected.map_err(|error| ServerError::Connect(Box::new(error)))?;
-        let mut connection = Connection { client, settings };
+        let has_entry = AtomicBool::new(false);
+        let mut connection = Connection { client, settings, has_entry: &has_entry };
         let exchange = async {
             if let Some((dn, password)) = &settings.login {
                 let result = connection.client.simple_bind(dn, &password.current(runtime).await).await?;
@@ -80,18 +82,22 @@ impl Server {
         };
         let both = futures_util::future::select(Box::pin(exchange), Box::pin(drive));
         let ended = timeout(&*runtime.clock, ANSWER_MAX, both).await;
-        ended.map_err(|_| ServerError::Timeout(ANSWER_MAX))?.factor_first().0
+        let late =
+            if has_entry.load(Ordering::Relaxed) { ServerError::SlowPerson } else { ServerError::Timeout };
+        ended.map_err(|_| late(ANSWER_MAX))?.factor_first().0
     }
 }
 
 struct Connection<'a> {
     client: ldap3::Ldap,
     settings: &'a Settings,
+    has_entry: &'a AtomicBool,
 }
 
 impl Connection<'_> {
     async fn answer(&mut self, query: Query<'_>, now_ms: u64) -> Result<Found, ServerError> {
         let Some(entry) = self.entry(query).await? else { return Ok(Found::Nobody) };
+        self.has_entry.store(true, Ordering::Relaxed);
         if person::is_disabled(&entry, now_ms) {
             return Ok(Found::Nobody);
         }
@@ -115,8 +121,7 @@ impl Connection<'_> {
         {
             return Ok(Found::WrongPassword);
         }
-        let (subject, password_time) = (person::subject(&entry), person::password_time(&entry));
-        Ok(Found::Person(Person { subject, name: name.clone(), groups, password_time }))
+        Ok(Found::Person(Person::new(&entry, name.clone(), groups)))
     }
 
     /// The entry that a query means, if there is exactly one.

@@ -48,6 +48,8 @@ pub(super) enum ServerError {
     Connection(#[source] Box<LdapError>),
     #[error("no answer within {0:?}")]
     Timeout(Duration),
+    #[error("it found the entry, but did not tell its groups or check its password within {0:?}")]
+    SlowPerson(Duration),
     #[error("it refuses `ldap.bind_dn` with its password: {0}")]
     OwnLogin(Box<LdapResult>),
     #[error("the search below `{base}` failed: {result}")]
@@ -58,6 +60,13 @@ pub(super) enum ServerError {
     HiddenName { dn: String, attribute: String },
     #[error("its response is not valid LDAP")]
     Unreadable,
+}
+
+impl ServerError {
+    /// Whether the server may still answer about other people.
+    pub(super) fn is_about_one_person(&self) -> bool {
+        matches!(self, Self::SlowPerson(_) | Self::Bind(_) | Self::HiddenName { .. })
+    }
 }
 
 impl From<LdapError> for ServerError {

@@ -9,16 +9,34 @@ use ldap3::SearchEntry;
 const GUID: &str = "objectGUID";
 
 /// The attributes with an id that survives a renaming, and that a new entry of the same name does not get.
-const IDS: [&str; 3] = [GUID, "entryUUID", "nsUniqueId"];
+const IDS: [&str; 4] = [GUID, "entryUUID", "nsUniqueId", "ipaUniqueID"];
 
-/// Identifies a person in a directory without ids.
+/// Names a person in a directory without ids.
 const DN: &str = "dn";
+
+/// When the entry was added.
+const CREATED: &str = "createTimestamp";
+
+/// Begins a mark that changes with the password.
+const PASSWORD_MARK: &str = "password=";
+
+/// The mark of an entry that was removed or replaced. No entry has it.
+const GONE: &str = "gone";
+
+/// How far the clock of the directory may be ahead.
+const CLOCK_SKEW_MS: u64 = 5 * 60_000;
 
 /// The attributes that change with the password: in Active Directory, with OpenLDAP's ppolicy, and in FreeIPA.
 const PASSWORD_TIMES: [&str; 3] = ["pwdLastSet", "pwdChangedTime", "krbLastPwdChange"];
 
 /// The attributes that [`is_disabled`] reads.
-const STATES: [&str; 4] = ["userAccountControl", "accountExpires", "nsAccountLock", "pwdAccountLockedTime"];
+const STATES: [&str; 5] = [
+    "userAccountControl",
+    "accountExpires",
+    "nsAccountLock",
+    "pwdAccountLockedTime",
+    "krbPrincipalExpiration",
+];
 
 /// `ACCOUNTDISABLE` in `userAccountControl`.
 const DISABLED: u64 = 2;
@@ -37,6 +55,81 @@ pub(crate) struct Person {
     pub(crate) groups: BTreeSet<String>,
     /// Changes with the password, in directories that tell.
     pub(crate) password_time: Option<String>,
+    /// The subject that the entry has without its id.
+    by_name: String,
+    /// What a later entry of the same name would not have, the most lasting first.
+    marks: Vec<String>,
+    created_ms: Option<u64>,
+}
+
+/// Whether a person is the one to whom an account belongs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Continuity {
+    Same,
+    /// The name is the same, and the directory cannot tell. The password counts, but earlier tokens do not.
+    Unproven,
+    Other,
+}
+
+impl Person {
+    pub(super) fn new(entry: &SearchEntry, name: String, groups: BTreeSet<String>) -> Self {
+        let (subject, by_name) = (subject(entry), format!("{DN}={}", entry.dn));
+        let (created, password_time) = (text(entry, CREATED), password_time(entry));
+        let id = Some(subject.clone()).filter(|subject| *subject != by_name);
+        let of_password = password_time.as_ref().map(|time| format!("{PASSWORD_MARK}{time}"));
+        let marks = [id, created.map(|time| format!("{CREATED}={time}")), of_password].into_iter().flatten();
+        let created_ms = created.and_then(unix_ms);
+        Self { marks: marks.collect(), subject, name, groups, password_time, by_name, created_ms }
+    }
+
+    /// Whether this is the id or the name of the entry.
+    pub(crate) fn has_subject(&self, subject: &str) -> bool {
+        subject == self.subject || subject == self.by_name
+    }
+
+    /// The mark that an account with `subject` must keep; `None` for an id, or if the directory shows none.
+    pub(crate) fn mark_for(&self, subject: &str) -> Option<String> {
+        self.marks.first().filter(|_| is_name(subject)).cloned()
+    }
+
+    /// Compares with an account that has a subject of this person and `mark`. The directory last confirmed it at
+    /// `confirmed_ms`, unless its person has been away since.
+    pub(crate) fn continuity(
+        &self,
+        subject: &str,
+        mark: Option<&str>,
+        created_ms: u64,
+        confirmed_ms: Option<u64>,
+    ) -> Continuity {
+        match (mark, self.created_ms) {
+            _ if !is_name(subject) => Continuity::Same,
+            (Some(mark), _) if self.marks.iter().any(|own| own == mark) => Continuity::Same,
+            (Some(mark), _) if mark.starts_with(PASSWORD_MARK) => Continuity::Unproven,
+            (Some(_), _) => Continuity::Other,
+            (None, Some(added_ms)) if added_ms > confirmed_ms.unwrap_or(created_ms) + CLOCK_SKEW_MS => {
+                Continuity::Other
+            }
+            (None, None) if confirmed_ms.is_none() => Continuity::Unproven,
+            (None, _) => Continuity::Same,
+        }
+    }
+}
+
+/// Whether a subject is only the name of an entry, which a later one can have too.
+pub(crate) fn is_name(subject: &str) -> bool {
+    matches!(Address::of(subject), Some(Address::Dn(_)))
+}
+
+/// The mark of an account after its entry was missing. Only one that no later entry can have stays.
+pub(crate) fn mark_after_absence(subject: &str, mark: Option<String>) -> Option<String> {
+    let lasting = mark.filter(|mark| !mark.starts_with(PASSWORD_MARK));
+    is_name(subject).then(|| lasting.unwrap_or_else(|| GONE.to_owned()))
+}
+
+/// Reads a generalised time (RFC 4517, section 3.3.13). Servers write it in UTC.
+fn unix_ms(time: &str) -> Option<u64> {
+    let time = jiff::civil::DateTime::strptime("%Y%m%d%H%M%S", time.get(..14)?).ok()?;
+    jiff::tz::Offset::UTC.to_timestamp(time).ok()?.as_millisecond().try_into().ok()
 }
 
 /// Where the person with a subject is found.
@@ -60,7 +153,13 @@ impl<'a> Address<'a> {
 
 /// The attributes to request.
 pub(super) fn attributes(name_attribute: &str) -> Vec<String> {
-    [name_attribute].into_iter().chain(IDS).chain(PASSWORD_TIMES).chain(STATES).map(str::to_owned).collect()
+    [name_attribute, CREATED]
+        .into_iter()
+        .chain(IDS)
+        .chain(PASSWORD_TIMES)
+        .chain(STATES)
+        .map(str::to_owned)
+        .collect()
 }
 
 /// The values of an attribute that are text. Servers spell the names of attributes in their own way.
@@ -73,7 +172,7 @@ fn text<'a>(entry: &'a SearchEntry, attribute: &str) -> Option<&'a str> {
     texts(entry, attribute).first().map(String::as_str)
 }
 
-pub(super) fn subject(entry: &SearchEntry) -> String {
+fn subject(entry: &SearchEntry) -> String {
     // The library files a binary value as text if it happens to be UTF-8.
     let binary = entry.bin_attrs.iter().find(|(name, _)| name.eq_ignore_ascii_case(GUID));
     let guid = binary.and_then(|(_, values)| values.first()).map(Vec::as_slice);
@@ -85,14 +184,15 @@ pub(super) fn subject(entry: &SearchEntry) -> String {
     format!("{attribute}={value}")
 }
 
-pub(super) fn password_time(entry: &SearchEntry) -> Option<String> {
+fn password_time(entry: &SearchEntry) -> Option<String> {
     PASSWORD_TIMES.into_iter().find_map(|attribute| text(entry, attribute)).map(str::to_owned)
 }
 
 /// Whether an administrator has disabled the entry, or it has expired. A lock after wrong passwords does not count, or
 /// anybody could end the sessions of others.
 pub(super) fn is_disabled(entry: &SearchEntry, now_ms: u64) -> bool {
-    let [control, expires, lock, locked_since] = STATES.map(|attribute| text(entry, attribute));
+    let [control, expires, lock, locked_since, principal_expires] =
+        STATES.map(|attribute| text(entry, attribute));
     let number = |text: Option<&str>| text.and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
     // In units of 100 ns; 0 means never.
     let expires_ms = number(expires) / 10_000;
@@ -100,6 +200,7 @@ pub(super) fn is_disabled(entry: &SearchEntry, now_ms: u64) -> bool {
         || (1..=now_ms + WINDOWS_EPOCH_MS).contains(&expires_ms)
         || lock.is_some_and(|lock| lock.eq_ignore_ascii_case("true"))
         || locked_since == Some("000001010000Z")
+        || principal_expires.and_then(unix_ms).is_some_and(|end_ms| (1..=now_ms).contains(&end_ms))
 }
 
 #[cfg(test)]
@@ -120,9 +221,36 @@ mod tests {
             (binary, "objectGUID=ff00", id(GUID, &[0xff, 0])),
             (entry(&[("objectguid", "ab")]), "objectGUID=6162", id(GUID, b"ab")),
             (entry(&[("entryuuid", "1-2")]), "entryUUID=1-2", id("entryUUID", b"1-2")),
+            (entry(&[("ipaUniqueID", "3")]), "ipaUniqueID=3", id("ipaUniqueID", b"3")),
             (entry(&[]), "dn=uid=a,dc=b", Address::Dn("uid=a,dc=b")),
         ] {
             assert_eq!((subject(&entry).as_str(), Address::of(expected)), (expected, Some(address)));
+        }
+    }
+
+    #[test]
+    fn a_name_alone_proves_no_person() {
+        use Continuity::{Other, Same, Unproven};
+        // 2020-09-13
+        const THEN: u64 = 1_600_000_000_000;
+        let (old, new) = ((CREATED, "20200101000000Z"), (CREATED, "20250101000000Z"));
+        for (attribute, mark, confirmed_ms, expected) in [
+            (("ipaUniqueID", "1"), Some("ipaUniqueID=1"), None, Same),
+            (("ipaUniqueID", "2"), Some("ipaUniqueID=1"), Some(THEN), Other),
+            (old, Some("createTimestamp=20200101000000Z"), None, Same),
+            (new, Some("createTimestamp=20200101000000Z"), Some(THEN), Other),
+            (("pwdChangedTime", "2"), Some("password=2"), Some(THEN), Same),
+            (("pwdChangedTime", "2"), Some("password=1"), Some(THEN), Unproven),
+            (("pwdChangedTime", "2"), Some(GONE), None, Other),
+            // Accounts of earlier releases have no mark.
+            (old, None, None, Same),
+            (new, None, Some(THEN), Other),
+            (("ipaUniqueID", "1"), None, Some(THEN), Same),
+            (("ipaUniqueID", "1"), None, None, Unproven),
+        ] {
+            let person = Person::new(&entry(&[attribute]), "a".to_owned(), BTreeSet::new());
+            let found = person.continuity("dn=uid=a,dc=b", mark, THEN, confirmed_ms);
+            assert_eq!(found, expected, "{attribute:?} {mark:?} {confirmed_ms:?}");
         }
     }
 
@@ -134,6 +262,7 @@ mod tests {
             ("accountExpires", "132223104000000000", "135379296000000000"),
             ("accountExpires", "132223104000000000", "9223372036854775807"),
             ("accountExpires", "132223104000000000", "0"),
+            ("krbPrincipalExpiration", "20240101000000Z", "20300101000000Z"),
             ("nsAccountLock", "TRUE", "false"),
             ("pwdAccountLockedTime", "000001010000Z", "20250101000000Z"),
         ] {

@@ -297,7 +297,7 @@ impl IdentityProvider for OpenIdProvider {
         let (name, proof) = name_of(&claims, name_claim, domains);
         Ok(ProvenUser {
             groups: claims.list(groups_claim).into_iter().flatten().collect(),
-            identity: Identity { issuer: endpoints.issuer.clone(), subject: claims.sub },
+            identity: Identity { issuer: endpoints.issuer.clone(), subject: claims.sub, entry: None },
             name,
             proof,
         })

@@ -9,7 +9,7 @@ use aws_lc_rs::signature::{
 };
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use dockless_runtime::Runtime;
+use dockless_runtime::{ProblemKind, Reporter, Runtime};
 use serde::Deserialize;
 
 use super::{Header, IssuerKeys, IssuerSettings};
@@ -24,6 +24,13 @@ const USABLE_FOR: Duration = Duration::from_secs(24 * 3600);
 
 /// The shortest time between two requests. Anybody can send a token that names an unknown key.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
+
+const NO_KEYS: ProblemKind = ProblemKind::warning(
+    "access",
+    "cannot fetch the keys of an issuer",
+    "its workloads can log in only with keys that were fetched in the last 24 hours",
+    "repair the issuer or the way to it, or correct `access.issuers`",
+);
 
 #[derive(Deserialize)]
 struct KeySet {
@@ -78,6 +85,7 @@ impl Key {
 pub(super) struct KeyCache {
     runtime: Runtime,
     http: reqwest::Client,
+    reporter: Reporter,
     /// With the time at which they were fetched.
     known: Mutex<Option<(Arc<[Key]>, Duration)>>,
     /// When the last request ended. Held during a request, so that concurrent logins share it.
@@ -96,6 +104,7 @@ impl KeyCache {
         Ok(Self {
             runtime: runtime.clone(),
             http,
+            reporter: runtime.reporter(),
             known: Mutex::default(),
             asked: tokio::sync::Mutex::default(),
         })
@@ -112,14 +121,11 @@ impl KeyCache {
         if asked.is_none_or(|at| at + PAUSE_MIN <= clock.monotonic()) {
             // Also noted before, because a client that disconnects cancels the request.
             *asked = Some(clock.monotonic());
-            match self.fetch(settings).await {
-                Ok(set) => {
-                    let fetched = (set.keys.into(), clock.monotonic());
-                    *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Some(fetched);
-                }
-                Err(cause) => {
-                    tracing::warn!(issuer = settings.name, %cause, "cannot fetch the keys of an issuer; those fetched in the last 24 hours stay in use")
-                }
+            let fetched = self.fetch(settings).await.map_err(|cause| format!("{}: {cause}", settings.name));
+            self.reporter.record(&NO_KEYS, &fetched);
+            if let Ok(set) = fetched {
+                *self.known.lock().unwrap_or_else(PoisonError::into_inner) =
+                    Some((set.keys.into(), clock.monotonic()));
             }
             *asked = Some(clock.monotonic());
         }

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use super::Mirror;
 use super::health::Availability;
 use super::tracked_source::TrackedSource;
-use crate::source::{SourceStatus, SourceTraits};
+use crate::source::{SourceKind, SourceStatus, SourceTraits};
 
 /// How long to wait for the status of a source.
 pub(crate) const STATUS_MAX: Duration = Duration::from_secs(10);
@@ -31,10 +31,14 @@ pub struct SourceReport {
 }
 
 impl Mirror {
-    /// The status of all sources, in the configured order.
-    pub(crate) async fn report(&self, limit: Duration) -> Vec<SourceReport> {
+    /// The status of these sources, in the configured order.
+    pub(crate) async fn report(
+        &self,
+        limit: Duration,
+        is_asked: &(dyn Fn(SourceKind) -> bool + Sync),
+    ) -> Vec<SourceReport> {
         let sources = self.sources();
-        let in_use = sources.iter().filter(|tracked| !tracked.is_removed());
+        let in_use = sources.iter().filter(|tracked| !tracked.is_removed() && is_asked(tracked.traits.kind));
         join_all(in_use.map(|tracked| self.of_one(tracked, limit))).await
     }
 

@@ -61,7 +61,7 @@ fn requests_to_a_stopped_registry_fail() {
         assert_eq!(machine.registry.readiness(), []);
         machine.run(machine.registry.stop()).unwrap();
         machine.run(machine.registry.stop()).expect("a second stop succeeds");
-        assert_eq!(machine.registry.readiness()[0].code, "stopping");
+        assert_eq!(machine.registry.readiness()[0].kind.code, "stopping");
         assert!(matches!(machine.put("a", "v1", &image_of("x")), Err(Error::Unavailable(_))));
     }
 }
@@ -77,7 +77,7 @@ fn a_failed_ledger_is_reported_by_readiness() {
     );
     let reasons = machine.registry.readiness();
     assert_eq!(reasons.len(), 1);
-    assert_eq!(reasons[0].code, "ledger");
+    assert_eq!(reasons[0].kind.code, "ledger");
     assert!(reasons[0].message.contains("sync: EIO"));
 }
 
@@ -88,7 +88,7 @@ fn a_nearly_full_disk_is_reported_by_readiness() {
     assert_eq!(machine.registry.readiness(), []);
     machine.simulation.disk().set_capacity(1 << 20);
     let reasons = machine.registry.readiness();
-    assert_eq!(reasons[0].code, "disk");
+    assert_eq!(reasons[0].kind.code, "disk");
     assert!(reasons[0].message.contains("less than 1048576"), "{}", reasons[0].message);
 }
 

@@ -11,8 +11,9 @@ use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::signer::Signer;
 use object_store::{BackoffConfig, ClientOptions, CredentialProvider, ObjectStore, RetryConfig};
 
+use super::azure::AzureSigner;
 use super::failed;
-use super::settings::{BucketSettings, S3Login, Service};
+use super::settings::{AzureLogin, BucketSettings, S3Login, Service};
 use crate::error::StoreError;
 
 /// How long the service may be silent, including the time to send a request: a part of 120 MB, the largest, at 1 MB/s.
@@ -35,6 +36,7 @@ pub(super) struct Connector {
     http: Http,
     amazon: Arc<Renewable<AwsCredential>>,
     azure: Arc<Renewable<AzureCredential>>,
+    azure_key: Arc<Renewable<String>>,
 }
 
 impl Connector {
@@ -48,6 +50,7 @@ impl Connector {
             http: Http(HttpClient::new(client.map_err(|error| StoreError::Io(error.to_string()))?)),
             amazon: Arc::new(Renewable(Mutex::default())),
             azure: Arc::new(Renewable(Mutex::default())),
+            azure_key: Arc::new(Renewable(Mutex::default())),
         };
         connector.renew(&settings.service)?;
         Ok(connector)
@@ -59,10 +62,22 @@ impl Connector {
             Service::S3 { login: S3Login::Key { id, secret, session_token }, .. } => {
                 self.amazon.set(AwsCredential { key_id: id, secret_key: secret, token: session_token });
             }
-            Service::Azure { login, .. } => self.azure.set(login.credential()?),
+            Service::Azure { login, .. } => {
+                self.azure.set(login.credential()?);
+                if let AzureLogin::Key(key) = login {
+                    self.azure_key.set(key);
+                }
+            }
             Service::S3 { .. } | Service::Google { .. } => {}
         }
         Ok(())
+    }
+
+    /// What signs addresses for the bucket of `client`.
+    pub(super) fn signer(&self, client: Arc<dyn Client>) -> Arc<dyn Signer> {
+        let Service::Azure { account, .. } = &self.settings.service else { return client };
+        let container = format!("/blob/{account}/{}", self.settings.bucket);
+        Arc::new(AzureSigner { library: client, container, key: self.azure_key.clone() })
     }
 
     /// A client that retries for `retry_timeout`. It always gets its credentials here: without any, the library would ask

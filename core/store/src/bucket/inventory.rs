@@ -11,6 +11,7 @@ use object_store::path::Path;
 
 use super::client::Connector;
 use super::owner::marker_in;
+use super::settings::is_refusal;
 use super::shared::{is_foreign, parse_name};
 use super::{BucketSettings, RETRIED_AT_START, RETRIED_MAX, failed, read_text};
 use crate::error::StoreError;
@@ -75,8 +76,13 @@ impl Inventory {
             let shared = settings.shared_prefix.iter().map(|path| (path, true));
             for (path, is_shared) in shared.chain([(&settings.prefix, false)]) {
                 let path = Path::from(path.as_str());
-                let marker =
-                    read_text(&*probe, &marker_in(&path)).await.map_err(|error| settings.explain(error))?;
+                let marker = match read_text(&*probe, &marker_in(&path)).await {
+                    // The key may be limited to the shared prefix. Blobs in the other one then count as missing.
+                    Err(error) if is_refusal(&error) && !is_shared && settings.shared_prefix.is_some() => {
+                        continue;
+                    }
+                    marker => marker.map_err(|error| settings.explain(error))?,
+                };
                 let marker = marker.unwrap_or_default().trim().to_owned();
                 let is_current = !settings.leaving && is_shared == settings.shared_prefix.is_some();
                 prefixes.push(Prefix { bucket: bucket.clone(), path, marker, is_shared, is_current });

@@ -5,13 +5,15 @@ use std::path::Path as FilePath;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_meta::{Ledger, snapshot};
+use dockless_meta::Ledger;
+use dockless_meta::snapshot::{self, RowEdits};
 use dockless_runtime::disk::remove_tree;
 use dockless_runtime::{BoxFuture, Job, OpenMode, Priority};
 use futures_util::TryStreamExt as _;
 use object_store::ObjectStore;
 use object_store::path::Path;
 
+use super::encryption::MetadataKey;
 use super::owner::Owner;
 use super::{BucketStore, Inside, failed, of_ledger};
 use crate::blob::Blob;
@@ -25,8 +27,18 @@ const DAYS_KEPT: usize = 7;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 const SUFFIX: &str = ".jsonl.zst";
+const ENCRYPTED: &str = ".encrypted";
 
-/// A snapshot in the bucket, named `NUMBER-TIME-WRITER-INDEX.jsonl.zst`.
+/// How a snapshot is saved.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SnapshotOptions {
+    /// Encrypts it.
+    pub key: Option<MetadataKey>,
+    /// How it differs from the ledger.
+    pub rows: RowEdits,
+}
+
+/// A snapshot in the bucket, named `NUMBER-TIME-WRITER-INDEX.jsonl.zst`, and possibly [`ENCRYPTED`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Saved {
     /// One more than that of the snapshot before. Clocks differ, and a restored ledger repeats indexes.
@@ -42,10 +54,14 @@ pub(super) struct Saved {
 
 impl Saved {
     fn parse(place: Path, size: u64) -> Option<Self> {
-        let name = place.filename()?.strip_suffix(SUFFIX)?.to_owned();
+        let name = place.filename()?.trim_end_matches(ENCRYPTED).strip_suffix(SUFFIX)?.to_owned();
         let [number, time_ms, writer, index] = name.split('-').collect::<Vec<_>>()[..] else { return None };
         let (number, time_ms, index) = (number.parse().ok()?, time_ms.parse().ok()?, index.parse().ok()?);
         Some(Self { number, index, time_ms, writer: writer.to_owned(), size, place })
+    }
+
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.place.as_ref().ends_with(ENCRYPTED)
     }
 }
 
@@ -72,14 +88,17 @@ fn expired(saved: Vec<Saved>) -> Vec<Saved> {
 }
 
 impl BucketStore {
-    /// Saves a snapshot of `ledger` into the bucket unless that has it, and deletes old ones. It is written into the
-    /// directory `scratch` first, which is removed. Returns the number of the last command that was looked at.
+    /// Saves a snapshot of `ledger` into the bucket, and deletes old ones. It is written into the directory `scratch`
+    /// first, which is removed. Unless the `options` `are_new`, a snapshot that the bucket has is not saved again.
+    /// Returns the number of the last command that was looked at.
     ///
     /// # Errors
     /// [`StoreError::DiskFull`], [`StoreError::Io`]: also if the prefix belongs to another registry.
     pub fn save_metadata<'a>(
         &'a self,
         ledger: &'a dyn Ledger,
+        options: &'a SnapshotOptions,
+        are_new: bool,
         scratch: &'a FilePath,
         job: &'a Job,
     ) -> BoxFuture<'a, Result<u64, StoreError>> {
@@ -94,19 +113,26 @@ impl BucketStore {
             }
             let (writer, newest) = (self.writer().await?, saved.last().cloned());
             let is_needless = match &newest {
-                Some(newest) if newest.writer == writer => newest.index >= index,
+                Some(newest) if newest.writer == writer => newest.index >= index + u64::from(are_new),
                 // A node that was started on a new disk must not hide the snapshots of the lost one.
                 _ => is_empty,
             };
             if is_needless {
                 return Ok(index);
             }
+            if options.key.is_none() && newest.as_ref().is_some_and(Saved::is_encrypted) {
+                return Err(StoreError::Io(format!(
+                    "the snapshots are encrypted, but `storage.metadata_key_file` is not set: set it on every member, \
+                     or delete those in `{}/metadata/` to go on without encryption",
+                    inside.prefix
+                )));
+            }
             let (runtime, time_ms) = (&inside.runtime, inside.runtime.clock.unix_ms());
             let room =
                 runtime.budget.allocate(Priority::Push, newest.as_ref().map_or(0, |last| last.size)).await?;
-            let (disk, scratch) = (runtime.disk.clone(), scratch.to_owned());
+            let (disk, scratch, rows) = (runtime.disk.clone(), scratch.to_owned(), options.rows.clone());
             let write = move || -> Result<_, StoreError> {
-                let written = snapshot::write(&disk, &scratch, time_ms, &view);
+                let written = snapshot::write_edited(&disk, &scratch, time_ms, &view, &rows);
                 let file = disk.open(&snapshot::path_of(&scratch, index), OpenMode::Read);
                 // The open file stays readable, and a crash from here on leaves nothing.
                 remove_tree(&*disk, &scratch)?;
@@ -118,15 +144,21 @@ impl BucketStore {
             drop(room);
             let number = newest.map_or(1, |newest| newest.number + 1);
             let place = Path::from(format!(
-                "{}/metadata/{number:010}-{time_ms}-{writer}-{index}{SUFFIX}",
-                inside.prefix
+                "{}/metadata/{number:010}-{time_ms}-{writer}-{index}{SUFFIX}{}",
+                inside.prefix,
+                if options.key.is_some() { ENCRYPTED } else { "" }
             ));
             // Writing can take minutes, in which another node may have taken over.
             self.writer().await?;
-            let content = Blob::new(size, Arc::new(UploadReader { runtime: runtime.clone(), file }));
+            let mut content = Blob::new(size, Arc::new(UploadReader { runtime: runtime.clone(), file }));
+            if let Some(key) = &options.key {
+                content = key.encrypt(&*runtime.entropy, content);
+            }
             inside.upload(&place, &content, &mut None).await?;
             let new = Saved { number, index, time_ms, writer, size, place };
-            for old in expired(saved.into_iter().chain([new]).collect()) {
+            let (exposed, kept): (Vec<_>, Vec<_>) =
+                saved.into_iter().partition(|old| options.key.is_some() && !old.is_encrypted());
+            for old in expired(kept.into_iter().chain([new]).collect()).into_iter().chain(exposed) {
                 inside.remove(&old.place).await?;
             }
             Ok(index)

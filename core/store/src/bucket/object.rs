@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dockless_oci::digest::Digest;
 use object_store::path::Path;
 
-use super::Inside;
+use super::{Inside, unsteady};
 use crate::chain::{ChainList, piece_bytes};
 use crate::error::StoreError;
 
@@ -26,15 +26,33 @@ pub(super) struct Object {
 }
 
 impl Object {
-    /// Fetches whole pieces with one request.
+    /// Fetches whole pieces with one request. A piece counts as damaged only if a second response has the same bytes,
+    /// because the service or a proxy may have changed one.
     pub(super) async fn fetch(self: Arc<Self>, range: Range<u64>) -> Result<Pieces, StoreError> {
+        let (first_bytes, first) = self.fetch_once(range.clone()).await?;
+        if first.iter().all(Option::is_some) {
+            return Ok(first);
+        }
+        let (second_bytes, second) = self.fetch_once(range).await?;
+        let length = piece_bytes(self.size) as usize;
+        let responses = first_bytes.chunks(length).zip(second_bytes.chunks(length));
+        let pieces =
+            first.iter().zip(second.iter()).map(|(one, other)| one.clone().or_else(|| other.clone()));
+        let confirmed = pieces.zip(responses).map(|(piece, (one, other))| {
+            if piece.is_none() && one != other { Err(unsteady(&self.digest)) } else { Ok(piece) }
+        });
+        confirmed.collect()
+    }
+
+    async fn fetch_once(self: &Arc<Self>, range: Range<u64>) -> Result<(Bytes, Pieces), StoreError> {
         let place = self.copy.get().cloned().unwrap_or_else(|| self.inside.blob(&self.digest));
         let bytes = match (self.inside.range(&place, range.clone()).await, self.copy.get()) {
             (Err(_), Some(copy)) if *copy != place => self.inside.range(copy, range.clone()).await,
             (fetched, _) => fetched,
         }?;
-        let object = self.clone();
-        Ok(self.inside.runtime.blocking("verify pieces", move || object.verify(range.start, &bytes)).await?)
+        let (object, response) = (self.clone(), bytes.clone());
+        let verify = move || object.verify(range.start, &response);
+        Ok((bytes, self.inside.runtime.blocking("verify pieces", verify).await?))
     }
 
     fn verify(&self, offset: u64, bytes: &Bytes) -> Pieces {

@@ -75,13 +75,17 @@ impl Inside {
         if text.split_whitespace().next() == Some(&owner.node) {
             return Ok(Some(text));
         }
-        Err(refused(format!(
+        Err(refused(self.taken()))
+    }
+
+    fn taken(&self) -> String {
+        format!(
             "another node keeps its blobs below `{}/`: give each node its own `prefix`, or the members of a cluster one \
              `shared_prefix`. If that node is gone for good, run `dockless restore --from-bucket`, or delete the object \
              `{}`",
             self.prefix,
             self.marker()
-        )))
+        )
     }
 
     /// Claims the prefix. Not every service has conditional writes, so the loser of a race is stopped by
@@ -97,15 +101,23 @@ impl Inside {
 
     /// Fails if the prefix is no longer this node's. Every stored and every deleted blob depends on it.
     pub(super) async fn check_owner(&self) -> Result<(), StoreError> {
-        let Some(owner) = &self.owner else { return Ok(()) };
-        if self.read_marker(owner).await? == owner.marker || owner.marker.is_none() {
-            return Ok(());
+        self.other_owner().await?.map_or(Ok(()), |why| Err(refused(why)))
+    }
+
+    /// Why the prefix is no longer this node's.
+    pub(super) async fn other_owner(&self) -> Result<Option<String>, StoreError> {
+        let Some(owner) = &self.owner else { return Ok(None) };
+        let marker = self.marker_text().await?;
+        if marker.as_ref().is_some_and(|text| text.split_whitespace().next() != Some(&owner.node)) {
+            return Ok(Some(self.taken()));
         }
-        Err(refused(format!(
-            "the object `{}` was deleted, or replaced by a copy of this node: give each node its own `prefix`, then \
-             restart this one",
-            self.marker()
-        )))
+        Ok((owner.marker.is_some() && marker != owner.marker).then(|| {
+            format!(
+                "the object `{}` was deleted, or replaced by a copy of this node: give each node its own `prefix`, \
+                 then restart this one",
+                self.marker()
+            )
+        }))
     }
 
     /// Gives up the prefix of a bucket that is being left, once it has no blobs.

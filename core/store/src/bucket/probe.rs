@@ -10,7 +10,7 @@ use object_store::{ObjectStore, ObjectStoreExt as _};
 use super::{BucketStore, failed, read_text};
 use crate::error::StoreError;
 
-/// How often a node must call [`BucketStore::answer_probe`].
+/// How often a node must call [`BucketStore::check`].
 pub const PROBE_LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// How long a recovery waits for an answer, and how often it looks.
@@ -26,10 +26,7 @@ fn place_in(prefix: &Path) -> Path {
 impl BucketStore {
     /// Tells a recovery that waits that the node on the machine `name` runs. A node that only reads in the shared
     /// prefix of another registry, such as a removed member, stays silent.
-    ///
-    /// # Errors
-    /// [`StoreError::Io`].
-    pub async fn answer_probe(&self, name: &str) -> Result<(), StoreError> {
+    pub(super) async fn answer_probe(&self, name: &str) -> Result<(), StoreError> {
         let place = place_in(&self.inside.prefix);
         if self.inside.text(&place).await?.as_deref() != Some(REQUEST) {
             return Ok(());

@@ -8,12 +8,13 @@ use dockless_oci::digest::{Algorithm, Digest};
 use dockless_runtime::disk::{create_dir_durable, write_all_at};
 use dockless_runtime::{BoxFuture, OpenMode, Runtime};
 use futures_util::future::try_join_all;
-use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 use serde::Serialize;
 
 use super::client::Connector;
+use super::encryption::{MetadataKey, SALT_BYTES, SEALED_BYTES};
 use super::inventory;
 use super::metadata::{self, Saved};
 use super::owner::marker_in;
@@ -58,6 +59,7 @@ pub struct Recovered {
 pub fn recover<'a>(
     runtime: &'a Runtime,
     settings: &'a BucketSettings,
+    key: Option<&'a MetadataKey>,
     until_ms: Option<u64>,
     directory: &'a FilePath,
 ) -> BoxFuture<'a, Result<Recovered, StoreError>> {
@@ -72,10 +74,19 @@ pub fn recover<'a>(
             let which = if count == 0 { "no metadata" } else { "only newer metadata" };
             StoreError::Io(format!("`{}` has {which} below `{prefix}/`", settings.bucket))
         })?;
+        if saved.is_encrypted() != key.is_some() {
+            let why = if key.is_some() {
+                "is not encrypted, so anybody who can write to the bucket may have made it: to use it, leave out \
+                 `storage.metadata_key_file` for this command"
+            } else {
+                "is encrypted: set `storage.metadata_key_file` to the key of the lost registry"
+            };
+            return Err(StoreError::Io(format!("`{}` {why}", saved.place)));
+        }
         let running = Probe { bucket: &*bucket, prefix: &prefix };
         let recovering = async {
             running.ask(&*runtime.clock).await?;
-            download(runtime, &*bucket, &saved, directory).await?;
+            download(runtime, &*bucket, &saved, key, directory).await?;
             let ledger =
                 LocalLedger::open(runtime.clone(), directory.to_owned(), dockless_meta::Settings::default())
                     .await;
@@ -101,6 +112,7 @@ async fn download(
     runtime: &Runtime,
     bucket: &dyn ObjectStore,
     saved: &Saved,
+    key: Option<&MetadataKey>,
     directory: &FilePath,
 ) -> Result<(), StoreError> {
     let (disk, snapshots, index) = (runtime.disk.clone(), directory.join("snapshots"), saved.index);
@@ -110,11 +122,28 @@ async fn download(
         disk.sync_dir(&snapshots).map(|()| file)
     };
     let file = runtime.blocking("create a snapshot", create).await??;
-    for at in (0..saved.size).step_by(SPAN_BYTES as usize) {
-        let bytes =
-            bucket.get_range(&saved.place, at..saved.size.min(at + SPAN_BYTES)).await.map_err(failed)?;
-        let file = file.clone();
-        runtime.blocking("write a snapshot", move || write_all_at(&*file, &bytes, at)).await??;
+    let read = |range| bucket.get_range(&saved.place, range).map_err(failed);
+    let cipher = match key {
+        Some(key) => Some(key.cipher(&read(0..SALT_BYTES).await?, saved.size)),
+        None => None,
+    };
+    let (first, span) =
+        (if key.is_some() { SALT_BYTES } else { 0 }, SPAN_BYTES.next_multiple_of(SEALED_BYTES));
+    let wrong_key = || {
+        StoreError::Io(format!(
+            "`{}` was encrypted with another key than that in `storage.metadata_key_file`, or is damaged",
+            saved.place
+        ))
+    };
+    let mut written = 0;
+    for at in (first..saved.size).step_by(span as usize) {
+        let mut bytes = read(at..saved.size.min(at + span)).await?;
+        if let Some(cipher) = &cipher {
+            bytes = cipher.decrypt(at, &bytes).ok_or_else(wrong_key)?.into();
+        }
+        let (file, offset) = (file.clone(), written);
+        written += bytes.len() as u64;
+        runtime.blocking("write a snapshot", move || write_all_at(&*file, &bytes, offset)).await??;
     }
     Ok(runtime.blocking("sync a snapshot", move || file.sync_data()).await??)
 }

@@ -101,6 +101,11 @@ impl fmt::Debug for Service {
     }
 }
 
+/// Whether the service has refused the key.
+pub(super) fn is_refusal(error: &StoreError) -> bool {
+    matches!(error, StoreError::Io(text) if REFUSED.iter().any(|status| text.contains(status)))
+}
+
 impl BucketSettings {
     /// Names the cause of an error that the service reports at the start.
     pub(super) fn explain(&self, error: StoreError) -> StoreError {
@@ -109,7 +114,7 @@ impl BucketSettings {
         let Self { endpoint, bucket, .. } = self;
         if has(&MISSING) {
             StoreError::Io(format!("`{bucket}` does not exist at {endpoint}"))
-        } else if has(&REFUSED) {
+        } else if is_refusal(&error) {
             let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>"));
             let code = code.map_or("no reason given", |(code, _)| code);
             StoreError::Io(format!("{endpoint} refuses the key for `{bucket}`: {code}"))

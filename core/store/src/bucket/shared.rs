@@ -3,6 +3,7 @@
 //! The ledger says which generation of a blob is current. An object is written only after its generation has entered the
 //! ledger, and deleted only after it has left it. It never returns, so a delete request may arrive arbitrarily late.
 
+mod moving;
 mod ownership;
 mod sweep;
 #[cfg(test)]

@@ -88,6 +88,9 @@ spec:
             - { name: DOCKLESS_STORAGE_S3_ENDPOINT, value: {{ .endpoint | quote }} }
             - { name: DOCKLESS_STORAGE_S3_REGION, value: {{ .region | quote }} }
             - { name: DOCKLESS_STORAGE_S3_SHARED_PREFIX, value: {{ .sharedPrefix | quote }} }
+            {{- if .keySecret }}
+            - { name: DOCKLESS_STORAGE_METADATA_KEY_FILE, value: /etc/dockless/bucket/metadataKey }
+            {{- end }}
             {{- with .existingSecret }}
             - name: DOCKLESS_STORAGE_S3_ACCESS_KEY_ID
               valueFrom: { secretKeyRef: { name: {{ . | quote }}, key: accessKeyId } }
@@ -127,6 +130,9 @@ spec:
             {{- if .Values.tls.secretName }}
             - { name: tls, mountPath: /etc/dockless/tls, readOnly: true }
             {{- end }}
+            {{- if .Values.bucket.keySecret }}
+            - { name: dockless-bucket, mountPath: /etc/dockless/bucket, readOnly: true }
+            {{- end }}
             {{- if .Values.config }}
             - { name: settings, mountPath: /etc/dockless/settings, readOnly: true }
             {{- end }}
@@ -137,6 +143,9 @@ spec:
         - { name: dockless-tmp, emptyDir: {} }
         {{- if .Values.tls.secretName }}
         - { name: tls, secret: { secretName: {{ .Values.tls.secretName }} } }
+        {{- end }}
+        {{- with .Values.bucket.keySecret }}
+        - { name: dockless-bucket, secret: { secretName: {{ . | quote }} } }
         {{- end }}
         {{- if .Values.config }}
         - { name: settings, configMap: { name: {{ $name }} } }

@@ -29,7 +29,7 @@
 {{- if and .name (not (regexMatch "^https?://" .endpoint)) }}
 {{- fail "bucket.name needs bucket.endpoint: the address of the service, such as https://s3.eu-central-1.amazonaws.com" }}
 {{- end }}
-{{- if and (not .name) (or .endpoint .existingSecret .redirect) }}
+{{- if and (not .name) (or .endpoint .existingSecret .keySecret .redirect) }}
 {{- fail "the values below bucket need bucket.name" }}
 {{- end }}
 {{- end }}

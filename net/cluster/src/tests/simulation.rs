@@ -241,6 +241,7 @@ impl World {
             disk: self.disks[&id].clone(),
             budget: Arc::default(),
             jobs: Arc::default(),
+            problems: Arc::default(),
         };
         let port = Port {
             from: id,

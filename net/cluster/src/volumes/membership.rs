@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_meta::{AccountChange, Command, Ledger, LedgerError, View};
-use dockless_runtime::timeout;
+use dockless_runtime::{ProblemKind, timeout};
 use futures_util::FutureExt as _;
 use futures_util::future::select_ok;
 use openraft::ChangeMembers;
@@ -33,6 +33,13 @@ const CHANGE_MAX: Duration = Duration::from_secs(5);
 
 /// How long a removal waits for a leader of the group.
 const REMOVED_WITHIN: Duration = Duration::from_secs(10);
+
+const UNAVAILABLE: ProblemKind = ProblemKind::warning(
+    "volumes",
+    "this node cannot serve volumes",
+    "they cannot be mounted here",
+    "check the disk of the data directory",
+);
 
 fn row(view: &View) -> Result<Option<String>, LedgerError> {
     Ok(view.accounts(FOUNDERS, None, 1)?.pop().filter(|(key, _)| key == FOUNDERS).map(|(_, value)| value))
@@ -97,18 +104,17 @@ impl Member {
     }
 
     pub(super) async fn keep_volume_group(self: Arc<Self>) {
-        let mut applied = self.replica.applied();
+        let (mut applied, reporter) = (self.replica.applied(), self.runtime.reporter());
         while !self.stopping.is_requested() {
-            match self.enter_volume_group().await {
+            let entered = self.enter_volume_group().await;
+            reporter.record(&UNAVAILABLE, &entered);
+            match entered {
                 Ok(true) => break,
                 Ok(false) => tokio::select! {
                     () = self.stopping.requested() => {}
                     changed = applied.changed() => if changed.is_err() { return },
                 },
-                Err(error) => {
-                    tracing::error!(%error, "this node cannot serve volumes");
-                    self.pause(30 * COMPARE_EVERY).await;
-                }
+                Err(_) => self.pause(30 * COMPARE_EVERY).await,
             }
         }
         while !self.stopping.is_requested() {

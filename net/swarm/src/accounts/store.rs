@@ -25,6 +25,9 @@ use crate::lock;
 const MARKER: &str = "~shared";
 const RECORDS: &str = "~merge/";
 
+/// The prefixes of the rows of a ledger that have the keys which sign logins.
+pub const LOGIN_KEY_ROWS: [&str; 2] = [TOKEN_KEY_ROWS, "~merge/key/token/"];
+
 /// The format of [`Marker`] and [`Stored`].
 const VERSION: u32 = 1;
 

@@ -160,7 +160,10 @@ impl Swarm {
             }
             Some(_) => self.is_unconfirmed.store(true, SeqCst),
             None if was_member || store.has_own_state()? => {}
-            None => store.begin(Table::default(), swarm, |_| true).await?,
+            None => {
+                self.note_joining().await;
+                store.begin(Table::default(), swarm, |_| true).await?;
+            }
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ use dockless_meta::NodeId;
 use dockless_oci::ErrorCode;
 use dockless_oci::endpoint::Endpoint;
 use dockless_registry::access::{Access, Caller};
+use dockless_runtime::Impact;
 use dockless_v2 as v2;
 use http::request::Parts;
 use http::{Method, StatusCode};
@@ -36,7 +37,9 @@ impl Handler {
         if is_of_node || matches!(connection.peer, Peer::Member(_)) {
             return Ok(());
         }
+        let is_listed = || swarm.api.problems().iter().any(|problem| problem.kind.impact >= Impact::Pulls);
         match swarm.api.catch_up().await {
+            Err(_) if connection.objects.is_none() && path == "/readyz" && is_listed() => Ok(()),
             // The operator must be able to repair the node.
             Err(error) if !connection.admin => Err(error.into()),
             _ => Ok(()),

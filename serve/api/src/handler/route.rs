@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use dockless_admin as admin;
 use dockless_admin::health;
+use dockless_admin::problems::{self, Engines};
 use dockless_common::auth::challenge::{self, RequiredScope, TOKEN_PATH};
 use dockless_common::auth::credentials::credentials;
 use dockless_common::auth::token::{self, TokenRequest};
@@ -19,7 +20,7 @@ use dockless_legacy as legacy;
 use dockless_legacy::search;
 use dockless_oci::ErrorCode;
 use dockless_oci::endpoint::Endpoint;
-use dockless_registry::access::{Caller, Credentials};
+use dockless_registry::access::{Action, Caller, Credentials, Refusal};
 use dockless_v2 as v2;
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode, header};
@@ -286,6 +287,17 @@ impl Handler {
         } else {
             self.access.authenticate_from(shown, origin.client).await
         };
+        // A public pull does not depend on a login that cannot be checked, as during an outage of the LDAP directory.
+        if let Err(Refusal::Unavailable(_)) = caller
+            && !wanted.is_empty()
+            && let Ok(nobody) = self.access.authenticate(Credentials::None).await
+            && wanted.iter().all(|scope| {
+                scope.actions == [Action::Pull]
+                    && scope.repository.as_ref().is_some_and(|name| nobody.may(name, Action::Pull))
+            })
+        {
+            return Ok(nobody);
+        }
         caller.map_err(|refusal| token::refused(refusal, realm, service, wanted))
     }
 
@@ -313,7 +325,7 @@ impl Handler {
     }
 
     async fn answer_health(&self, path: &str, query: &Query, request: Incoming<'_>) -> Answer {
-        let Incoming { parts, origin, record, .. } = request;
+        let Incoming { parts, connection, origin, record, .. } = request;
         record.route = if path == "/metrics" { "metrics" } else { "health" };
         if parts.method != Method::GET && parts.method != Method::HEAD {
             return Err(ApiError::wrong_method("GET, HEAD"));
@@ -329,15 +341,19 @@ impl Handler {
                     // The credentials of a scraper may be meant for a proxy.
                     Err(error) => self.access.authenticate(Credentials::None).await.map_err(|_| error)?,
                 };
+                problems::check(&self.node(), Engines::NotAsked).await?;
                 Ok(health::metrics(&self.registered, &self.access, &caller))
             }
-            _ => {
-                let draining = self.draining.load(Ordering::Relaxed);
-                let problems = health::problems(&self.access, self.tls.as_deref());
-                let for_pulls = query.get("for") == Some("pulls");
-                health::readyz(&self.registry, &self.runtime, draining, for_pulls, problems).await
-            }
+            _ => health::readyz(&self.node(), query.get("for") == Some("pulls"), connection.admin).await,
         }
+    }
+
+    /// Updates the list of problems, so that it has their times also while nobody asks for it.
+    pub async fn check_problems(&self) {
+        // Fails only while the node is stopping.
+        let _stopping = problems::check(&self.node(), Engines::NotAsked).await;
+        // It lists the damaged blobs, for which it may wait for the store.
+        let _unreadable = self.registry.scrub_status().await;
     }
 
     /// What the admin API can report.
@@ -347,6 +363,7 @@ impl Handler {
             access: &self.access,
             runtime: &self.runtime,
             tls: self.tls.as_deref(),
+            monitor: &self.monitor,
             facts: &self.facts,
             uptime: self.runtime.clock.monotonic().saturating_sub(self.began),
             draining: self.draining.load(Ordering::Relaxed),

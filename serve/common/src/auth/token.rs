@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use dockless_oci::{ErrorCode, RepositoryName};
-use dockless_registry::access::{Access, Action, Actions, Caller, Refusal, Resource, Scope};
+use dockless_registry::access::{Access, Action, Actions, Caller, PasswordHistory, Refusal, Resource, Scope};
 use dockless_registry::{Credentials, Registry, RequestContext};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use serde::Serialize;
@@ -20,9 +20,6 @@ use crate::telemetry::record::RequestRecord;
 
 /// A form holds a refresh token (up to 8 KiB), a password and scopes.
 const FORM_BYTES_MAX: usize = 64 << 10;
-
-/// Begins the access tokens of Docker Hub.
-const HUB_TOKEN_PREFIX: &str = "dckr_";
 
 /// The response of both variants. `token` is Docker's name for OAuth2's `access_token`; clients read either.
 #[derive(Serialize)]
@@ -87,7 +84,7 @@ impl TokenRequest<'_> {
         if matches!(shown, Credentials::Bearer(_)) {
             return Err(self.refused(Refusal::Invalid));
         }
-        let caller = self.authenticate(shown).await.map_err(|refusal| self.refused(refusal))?;
+        let caller = self.authenticate(shown, &self.query).await.map_err(|refusal| self.refused(refusal))?;
         record.identify(&caller);
         // `docker login` always asks for a refresh token.
         let offline = self.access.replaces_passwords()
@@ -96,40 +93,67 @@ impl TokenRequest<'_> {
     }
 
     /// docker sends its login for Docker Hub to a mirror too, and silently goes to the Hub if that is refused. It gets
-    /// what everybody may pull instead.
-    async fn authenticate(&self, shown: Credentials) -> Result<Caller, Refusal> {
-        let is_of_hub =
-            matches!(&shown, Credentials::Basic { password, .. } if password.starts_with(HUB_TOKEN_PREFIX));
-        if is_of_hub && let Some(nobody) = self.reader_of_public_mirror().await {
-            return Ok(nobody);
+    /// what everybody may pull instead, and must not lock a user of that name out of the LDAP directory. Nor do public
+    /// pulls fail because a login cannot be checked.
+    async fn authenticate(&self, shown: Credentials, asked: &Query) -> Result<Caller, Refusal> {
+        let pulled = pulled_repositories(asked);
+        let may_be_for_hub = self.may_be_for_hub(&pulled).await;
+        if let (true, Credentials::Basic { user, password }) = (may_be_for_hub, &shown) {
+            let history = self.access.password_history(user, password).await;
+            // The user may mean a repository of this registry that has the name of a public one.
+            let is_stored =
+                |name| self.registry.snapshot().is_ok_and(|view| view.repository_exists(name) != Ok(false));
+            let is_tried = history == PasswordHistory::Untried && pulled.iter().any(is_stored);
+            if history != PasswordHistory::Harmless
+                && !is_tried
+                && let Some(nobody) = self.reader_of_public(&pulled, true).await
+            {
+                return Ok(nobody);
+            }
+            if history == PasswordHistory::Refused {
+                return Err(Refusal::Invalid);
+            }
         }
-        match self.access.authenticate_from(shown, self.address).await {
-            Err(Refusal::Invalid) => self.reader_of_public_mirror().await.ok_or(Refusal::Invalid),
-            known => known,
+        let refusal = match self.access.authenticate_from(shown, self.address).await {
+            Ok(caller) => return Ok(caller),
+            Err(refusal) => refusal,
+        };
+        let is_optional =
+            matches!(refusal, Refusal::Unavailable(_)) || (may_be_for_hub && refusal == Refusal::Invalid);
+        // A guest must see the refusal, to forget the login.
+        if is_optional && !self.headers.contains_key(reply::AGENT) {
+            return self.reader_of_public(&pulled, may_be_for_hub).await.ok_or(refusal);
         }
+        Err(refusal)
     }
 
-    /// The anonymous caller, if docker only wants to pull what may be public images of Docker Hub.
-    async fn reader_of_public_mirror(&self) -> Option<Caller> {
-        let program = self.headers.get(header::USER_AGENT)?.as_bytes();
-        let scopes = Scope::parse_all(self.query.all("scope")).ok()?;
-        // A guest must see the refusal, to forget the login.
-        if !program.starts_with(b"docker/") || scopes.is_empty() || self.headers.contains_key(reply::AGENT) {
-            return None;
+    /// Whether docker only wants to pull what may be images of Docker Hub.
+    async fn may_be_for_hub(&self, pulled: &[RepositoryName]) -> bool {
+        let is_docker =
+            self.headers.get(header::USER_AGENT).is_some_and(|name| name.as_bytes().starts_with(b"docker/"));
+        if !is_docker || pulled.is_empty() || self.headers.contains_key(reply::AGENT) {
+            return false;
         }
-        let nobody = self.access.authenticate(Credentials::None).await.ok()?;
-        for scope in &scopes {
-            let Resource::Repository(name) = &scope.resource else { return None };
+        for name in pulled {
             let has_owner = match self.access.accounts() {
                 Some(accounts) => accounts.has_owner(name).await,
                 None => false,
             };
-            let is_public = self.full_name(name).is_some_and(|full| nobody.may(&full, Action::Pull));
-            if has_owner || !is_public || scope.actions.iter().any(|action| action != Action::Pull) {
-                return None;
+            if has_owner || self.full_name(name).is_none() {
+                return false;
             }
         }
-        Some(nobody)
+        true
+    }
+
+    /// The anonymous caller, if that may pull these repositories. Only `of_mirror` may names stand for mirrored ones.
+    async fn reader_of_public(&self, pulled: &[RepositoryName], of_mirror: bool) -> Option<Caller> {
+        let nobody = self.access.authenticate(Credentials::None).await.ok()?;
+        let is_public = |name: &RepositoryName| {
+            let full = self.full_name(name).filter(|_| of_mirror);
+            nobody.may(full.as_ref().unwrap_or(name), Action::Pull)
+        };
+        (!pulled.is_empty() && pulled.iter().all(is_public)).then_some(nobody)
     }
 
     /// The mirrored repository for which a short name such as `library/alpine` may stand.
@@ -147,7 +171,7 @@ impl TokenRequest<'_> {
                 let user = form.get("username").unwrap_or_default().to_owned();
                 let password = form.get("password").unwrap_or_default().to_owned();
                 record.claimed = Some(audit::shown(&user));
-                self.access.authenticate_from(Credentials::Basic { user, password }, self.address).await
+                self.authenticate(Credentials::Basic { user, password }, &form).await
             }
             Some("refresh_token") => self.access.redeem(form.get("refresh_token").unwrap_or_default()).await,
             _ => {
@@ -232,6 +256,16 @@ impl TokenRequest<'_> {
             error.with(header::WWW_AUTHENTICATE, format!("Basic realm=\"{}\"", self.realm))
         })
     }
+}
+
+/// The repositories of a request for a token; none unless it only asks to pull.
+fn pulled_repositories(asked: &Query) -> Vec<RepositoryName> {
+    let pulled = |scope: Scope| match scope.resource {
+        Resource::Repository(name) if scope.actions.iter().all(|action| action == Action::Pull) => Some(name),
+        _ => None,
+    };
+    let scopes = Scope::parse_all(asked.all("scope")).unwrap_or_default();
+    scopes.into_iter().map(pulled).collect::<Option<_>>().unwrap_or_default()
 }
 
 /// The error for refused credentials, except at the token endpoint.

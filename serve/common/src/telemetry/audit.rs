@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use dockless_registry::Caller;
 use dockless_runtime::disk::{self, DiskFile, OpenMode};
-use dockless_runtime::{Disk, Lru, Runtime};
+use dockless_runtime::{Disk, Lru, ProblemKind, Runtime};
 use http::{HeaderMap, Method, Response, StatusCode, header};
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
@@ -176,6 +176,13 @@ impl AuditLog {
     }
 }
 
+const UNWRITTEN: ProblemKind = ProblemKind::warning(
+    "audit",
+    "cannot write to the audit log",
+    "its entries go to the normal log",
+    "make `audit.file` writable, or free space there",
+);
+
 /// Writes entries until the last sender is gone.
 async fn run(
     runtime: Runtime,
@@ -183,7 +190,7 @@ async fn run(
     mut file: Option<Arc<dyn DiskFile>>,
     mut receiver: mpsc::Receiver<Message>,
 ) {
-    let mut messages = Vec::new();
+    let (mut messages, reporter) = (Vec::new(), runtime.reporter());
     while receiver.recv_many(&mut messages, QUEUE_MAX).await > 0 {
         let (mut lines, mut flushed) = (Vec::new(), Vec::new());
         for message in messages.drain(..) {
@@ -202,11 +209,15 @@ async fn run(
                 written.map_err(|error| (error, lines))
             };
             match runtime.blocking("write audit log", write).await {
-                Ok(Ok(opened)) => file = opened,
+                Ok(Ok(opened)) => {
+                    file = opened;
+                    reporter.set(None);
+                }
                 // The next entries try again. These are at least in the other log.
                 Ok(Err((error, lines))) => {
                     let entries = String::from_utf8_lossy(&lines);
                     tracing::error!(%error, %entries, "cannot write to the audit log");
+                    reporter.replace([UNWRITTEN.with(error)]);
                 }
                 Err(_) => return,
             }

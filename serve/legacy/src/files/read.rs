@@ -26,7 +26,7 @@ pub(super) async fn search(call: &Call<'_>, kind: Kind) -> Answer {
     let wanted = |name: &str| call.query.get(name).unwrap_or_default().to_owned();
     let (namespace, repository) = (wanted("namespace"), wanted("repository"));
     let terms = SearchTerms::new(&format!("{namespace} {repository}"));
-    let check = call.registry.check_catalog(&call.caller);
+    let check = call.registry.check_catalog(&call.caller).await;
     let found = call.registry.search(&call.caller, &terms, Some(REPOSITORIES_MAX), None).await?;
     let mut names: Vec<String> = Vec::new();
     for name in found.items.iter().filter(|name| call.caller.may(name, Action::Pull)) {

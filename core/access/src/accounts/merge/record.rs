@@ -77,6 +77,11 @@ pub struct Record {
 }
 
 impl Record {
+    /// When its oldest present value was written, in milliseconds since 1970.
+    pub fn written_ms(&self) -> Option<u64> {
+        self.fields.values().flatten().map(|version| version.stamp.time_ms).min()
+    }
+
     /// Combines two records. A version stays unless the other record has seen it and no longer has it.
     #[must_use]
     pub fn merge(&self, other: &Self) -> Self {

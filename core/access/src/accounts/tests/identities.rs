@@ -31,7 +31,7 @@ fn fixture() -> Fixture {
 
 impl Fixture {
     fn arrive_from(&self, issuer: &str, subject: &str, name: &str, proof: NameProof) -> Result<Caller> {
-        let identity = Identity { issuer: issuer.into(), subject: subject.into() };
+        let identity = Identity { issuer: issuer.into(), subject: subject.into(), entry: None };
         self.simulation.block_on(self.access.log_in_proven(
             &ProvenUser { identity, name: name.into(), proof, groups: Default::default() },
             async { false },

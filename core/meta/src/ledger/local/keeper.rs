@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
-use dockless_runtime::{Job, Shutdown};
+use dockless_runtime::{Job, ProblemKind, Shutdown};
 
 use super::recovery;
 use super::shared::{SNAPSHOTS, Shared};
@@ -15,6 +15,13 @@ use crate::tables::{RANGE_ROWS_MAX, Tables};
 
 /// The name of the job that writes a snapshot.
 const JOB: &str = "snapshot of the ledger";
+
+const NO_SNAPSHOT: ProblemKind = ProblemKind::warning(
+    "disk",
+    "cannot write a snapshot of the ledger",
+    "the journal is kept for longer, and grows",
+    "check the disk of the data directory",
+);
 
 /// A stop writes a snapshot only of tables with at most so many manifests, tags and blobs, which takes about a second.
 const STOP_SNAPSHOT_ITEMS_MAX: u64 = 200_000;
@@ -48,6 +55,7 @@ pub(super) async fn checkpoints(shared: Arc<Shared>, ending: Shutdown) {
 /// Writes a snapshot at regular intervals if there were changes, until the ledger ends; the first one immediately if
 /// `due`.
 pub(super) async fn snapshots(shared: Arc<Shared>, ending: Shutdown, mut due: bool) {
+    let reporter = shared.runtime.reporter();
     loop {
         if !due {
             tokio::select! {
@@ -64,13 +72,9 @@ pub(super) async fn snapshots(shared: Arc<Shared>, ending: Shutdown, mut due: bo
             written = shared.runtime.blocking("ledger-snapshot", move || snapshot_for(&worker, &own)) => written,
             () = ending.requested() => return job.cancel(),
         };
-        match written {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => {
-                tracing::warn!(%error, "cannot write a snapshot of the ledger; the journal is kept for longer")
-            }
-            Err(error) => tracing::warn!(%error, "cannot write a snapshot of the ledger"),
-        }
+        let written = written.map_err(|lost| lost.to_string());
+        reporter
+            .record(&NO_SNAPSHOT, &written.and_then(|written| written.map_err(|error| error.to_string())));
     }
 }
 

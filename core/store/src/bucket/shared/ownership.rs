@@ -4,7 +4,7 @@
 //! The marker in the bucket and a row of the ledger have the same random id. The id changes when a single node starts and
 //! when it creates a cluster, which leaves all copies of the ledger behind.
 
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use dockless_meta::{AccountChange, Command, Ledger, LedgerError, View};
@@ -15,13 +15,16 @@ use serde::{Deserialize, Serialize};
 
 use super::{Shared, parse_name};
 use crate::bucket::owner::refused;
-use crate::bucket::{failed, metadata, of_ledger};
+use crate::bucket::{BucketFault, failed, metadata, of_ledger};
 use crate::error::StoreError;
 
 const ROW: &str = "~bucket/owner";
 
 /// A new id takes three steps, and other members may interfere with each.
 const STEPS_MAX: usize = 10;
+
+/// The blobs among which one is looked for that must be in the prefix.
+const SAMPLE_BLOBS: usize = 100;
 
 /// How often a member catches up with the log before it believes that the marker is that of another registry.
 const CATCH_UPS_MAX: usize = 2;
@@ -33,6 +36,11 @@ struct Ownership {
     node: Option<String>,
     /// What the marker had, until it is known to have `id`. Empty if there was none.
     previous: Option<String>,
+}
+
+/// The id under which the registry of a ledger owns its prefix.
+pub(super) fn owner_id(view: &View) -> Result<Option<String>, LedgerError> {
+    Ok(Ownership::read(view)?.map(|row| row.id))
 }
 
 impl Ownership {
@@ -94,6 +102,38 @@ impl Shared {
         Ok(())
     }
 
+    /// Fails if [`Shared::own`] would, as far as that can be known without a change.
+    pub(in crate::bucket) async fn check(self: &Arc<Self>) -> Result<(), BucketFault> {
+        let marker = self.marker().await?;
+        // A member that is behind may not know the present id.
+        if self.ledger.check().is_err() {
+            return Ok(());
+        }
+        let row = self.ownership()?;
+        let is_unmarked = marker.is_empty() && row.as_ref().is_some_and(|row| !row.fits(""));
+        if !is_unmarked && !is_foreign(&self.view()?, &marker, self.holder().as_deref())? {
+            return Ok(());
+        }
+        let why = self.refusal(row.as_ref());
+        let blobs = self.view()?.blobs(None, SAMPLE_BLOBS).map_err(of_ledger)?;
+        let stored = blobs.iter().find_map(|(digest, _)| Some((digest, self.stored(digest).ok()??)));
+        Err(match stored {
+            Some((digest, inside)) if inside.size(digest).await?.is_none() => BucketFault::WrongPrefix(why),
+            _ => BucketFault::Foreign(why),
+        })
+    }
+
+    /// Records that this member of a cluster no longer uses the prefix.
+    pub(in crate::bucket) async fn note_leaving(&self) -> Result<(), StoreError> {
+        let Some(row) = self.ownership()?.filter(|row| row.node.is_none() && self.holder().is_none()) else {
+            return Ok(());
+        };
+        if self.left_id()?.as_ref() != Some(&row.id) && self.marker().await? == row.id {
+            self.set_left_id(Some(row.id)).await?;
+        }
+        Ok(())
+    }
+
     fn ownership(&self) -> Result<Option<Ownership>, StoreError> {
         Ownership::read(&self.view()?).map_err(of_ledger)
     }
@@ -139,12 +179,17 @@ impl Shared {
         Ok(())
     }
 
-    /// Passes the prefix on to the cluster that its node has created, before that node can leave again.
+    /// Passes the prefix on to the cluster that its node has created, before that node can leave again. Also takes a
+    /// new prefix after the cluster has left one, or else records that this one is still in use.
     pub(in crate::bucket) async fn follow_membership(&self) -> Result<(), StoreError> {
         let is_due =
             |row: Ownership| row != Ownership::of_nothing() && (row.node.is_some() || row.previous.is_some());
-        if self.holder().is_none() && self.ledger.check().is_ok() && self.ownership()?.is_some_and(is_due) {
+        if self.holder().is_none()
+            && self.ledger.check().is_ok()
+            && (self.ownership()?.is_some_and(is_due) || self.left_id()?.is_some())
+        {
             self.own(Duration::ZERO).await?;
+            self.set_left_id(None).await?;
         }
         Ok(())
     }
@@ -183,6 +228,15 @@ impl Shared {
                         Err(LedgerError::Full) => return Ok(done.id),
                         replaced => replaced.map_err(of_ledger)?,
                     }
+                }
+                Some(row)
+                    if marker.is_empty()
+                        && holder.is_none()
+                        && self.left_id()?.as_ref() == Some(&row.id)
+                        && self.is_unused().await? =>
+                {
+                    self.forget_objects(&row.id).await?;
+                    self.renew_id(Some(row), marker).await?;
                 }
                 _ if catch_ups < CATCH_UPS_MAX => {
                     catch_ups += 1;

@@ -1,0 +1,81 @@
+//! What the snapshots in a bucket leave out and add, and what a restore makes of that.
+
+use std::path::Path;
+
+use dockless_config::failure::Failure;
+use dockless_meta::snapshot::RowEdits;
+use dockless_meta::{AccountChange, Command, Ledger, LedgerError, LocalLedger, View};
+use dockless_registry::access::merge::{SHARED_ROWS, is_own_state};
+use dockless_runtime::{BoxFuture, Runtime};
+use dockless_swarm::LOGIN_KEY_ROWS;
+
+use super::failed;
+use super::protection::Record;
+
+/// The row of a snapshot with the record of the protection, which the ledger itself does not have.
+const PROTECTION_ROW: &str = "~protection";
+
+/// More than a swarm has keys.
+const KEY_ROWS_MAX: usize = 500;
+
+/// Whoever reads the bucket must not be able to sign logins, and a restored node must know whether it had any.
+pub(super) fn snapshot_rows(protection: String) -> RowEdits {
+    RowEdits { left_out: &LOGIN_KEY_ROWS, added: vec![(PROTECTION_ROW.to_owned(), protection)] }
+}
+
+/// Records in `keys` how the registry was protected whose snapshot became the ledger in `directory`. Deletes the keys for
+/// logins, which snapshots of earlier releases have.
+///
+/// # Errors
+/// If the ledger or the disk fails.
+pub fn finish<'a>(
+    runtime: &'a Runtime,
+    directory: &'a Path,
+    keys: &'a Path,
+) -> BoxFuture<'a, Result<(), Failure>> {
+    Box::pin(async move {
+        let ledger = open(runtime, directory).await?;
+        let cleaned = async {
+            let view = ledger.view()?;
+            let mut rows = view.accounts(PROTECTION_ROW, None, 1)?;
+            let protection = rows.first().map(|(_, text)| text.clone());
+            for prefix in LOGIN_KEY_ROWS {
+                rows.extend(view.accounts(prefix, None, KEY_ROWS_MAX / LOGIN_KEY_ROWS.len())?);
+            }
+            let deletion = |(key, value)| AccountChange { key, before: Some(value), after: None };
+            let changes = rows.into_iter().map(deletion).collect();
+            drop(view);
+            let deleted = ledger.submit(Command::ChangeAccounts { changes }).await?.outcome;
+            deleted.map_err(|rejection| LedgerError::Failed(rejection.to_string()))?;
+            ledger.stop().await.map(|()| protection)
+        };
+        let protection = cleaned.await.map_err(failed("cannot change the restored ledger"))?;
+        Record::restore(&*runtime.disk, keys, protection).map_err(failed("cannot record the protection"))
+    })
+}
+
+/// Whether the ledger in `directory` has no images, accounts, settings or swarm, as after a start on a new disk.
+///
+/// # Errors
+/// If it cannot be read.
+pub fn is_unused<'a>(runtime: &'a Runtime, directory: &'a Path) -> BoxFuture<'a, Result<bool, Failure>> {
+    Box::pin(async move {
+        let ledger = open(runtime, directory).await?;
+        let is_empty = ledger.view().and_then(|view| is_empty(&view));
+        ledger.stop().await.and(is_empty).map_err(failed("cannot read the ledger"))
+    })
+}
+
+fn is_empty(view: &View) -> Result<bool, LedgerError> {
+    for prefix in SHARED_ROWS {
+        if view.accounts(prefix, None, 2)?.iter().any(|(key, _)| is_own_state(key)) {
+            return Ok(false);
+        }
+    }
+    Ok(view.repositories(None, 1)?.is_empty() && view.blobs(None, 1)?.is_empty() && view.member()?.is_none())
+}
+
+async fn open(runtime: &Runtime, directory: &Path) -> Result<std::sync::Arc<LocalLedger>, Failure> {
+    let opened = LocalLedger::open(runtime.clone(), directory.to_owned(), dockless_meta::Settings::default());
+    opened.await.map_err(failed("cannot open the ledger"))
+}

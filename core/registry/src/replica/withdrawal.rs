@@ -1,0 +1,132 @@
+//! Takes back what a new member of a swarm accepted without a login, before it knew that the swarm needs one.
+
+use dockless_meta::{Command, NameChange, PutManifest, View};
+use dockless_oci::manifest::ReferenceKind;
+use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_runtime::BoxFuture;
+
+use crate::error::Error;
+use crate::internal::InternalRegistry;
+use crate::page::scan;
+
+/// Begins the names under which such images are kept. No user can have this name, and no member gets them.
+pub const WITHDRAWN_PREFIX: &str = "withdrawn.local/";
+
+/// Withdraws pushes. The node must not be connected to its swarm meanwhile.
+pub struct Withdrawal<'a> {
+    /// The registry of the node.
+    pub registry: &'a InternalRegistry,
+    /// Whether a push or deletion is taken back.
+    pub applies_to: &'a (dyn Fn(&NameChange) -> bool + Sync),
+}
+
+impl Withdrawal<'_> {
+    /// Moves the images below [`WITHDRAWN_PREFIX`], and returns their number. No record of a change stays, because it
+    /// would replace the real image of that name. It can be repeated after an interruption.
+    pub fn run(&self) -> BoxFuture<'_, Result<u64, Error>> {
+        Box::pin(async move {
+            let (view, mut count) = (self.registry.local.view()?, 0);
+            let names = |after: Option<&RepositoryName>, limit| {
+                view.repositories(after.map(|name| name.as_str()), limit)
+            };
+            let repositories: Vec<_> = scan(names).collect::<Result<_, _>>()?;
+            for repository in repositories.iter().filter(|name| !name.as_str().starts_with(WITHDRAWN_PREFIX))
+            {
+                count += self.withdraw_from(&view, repository).await?;
+            }
+            // Also those of other members, which send them again.
+            self.registry.forget_deletions(u64::MAX).await?;
+            Ok(count)
+        })
+    }
+
+    async fn withdraw_from(&self, view: &View, repository: &RepositoryName) -> Result<u64, Error> {
+        let (mut tags, mut after) = (Vec::new(), None);
+        loop {
+            let (changes, next) = view.changes(repository, after.as_ref(), usize::MAX)?;
+            for change in changes.into_iter().filter(self.applies_to) {
+                if let (Reference::Tag(tag), Some(digest)) = (change.name, change.target) {
+                    tags.push((tag, digest));
+                }
+            }
+            after = next;
+            if after.is_none() {
+                break;
+            }
+        }
+        let stored: Vec<_> =
+            scan(|after, limit| view.manifests(repository, after, limit)).collect::<Result<_, _>>()?;
+        let mut manifests = Vec::new();
+        for digest in stored {
+            let change = view.change(repository, &Reference::Digest(digest.clone()))?;
+            // A manifest without a change is a copy from another member.
+            let is_tagged = tags.iter().any(|(_, target)| *target == digest);
+            if change.as_ref().map_or(is_tagged, self.applies_to) {
+                manifests.push(digest);
+            }
+        }
+        let local = &self.registry.local;
+        // A name that has become too long loses its images.
+        if let Ok(aside) = RepositoryName::parse(&format!("{WITHDRAWN_PREFIX}{repository}")) {
+            for digest in &manifests {
+                self.copy(view, repository, &aside, digest).await?;
+            }
+            for (tag, digest) in tags.iter().cloned() {
+                // Refused if only another member has the manifest.
+                let _ = local
+                    .submit(Command::SetTag { repository: aside.clone(), tag, digest, immutable: false })
+                    .await?;
+            }
+        }
+        for (tag, _) in tags {
+            local.submit(Command::DeleteTag { repository: repository.clone(), tag, only_if: None }).await??;
+        }
+        let count = manifests.len() as u64;
+        // The platforms of an index can go only after it.
+        loop {
+            let (before, mut refused) = (manifests.len(), Vec::new());
+            for digest in manifests {
+                let delete =
+                    Command::DeleteManifest { repository: repository.clone(), digest: digest.clone() };
+                refused.extend(local.submit(delete).await?.is_err().then_some(digest));
+            }
+            if refused.len() == before {
+                return Ok(count);
+            }
+            manifests = refused;
+        }
+    }
+
+    async fn copy(
+        &self,
+        view: &View,
+        from: &RepositoryName,
+        to: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<(), Error> {
+        let local = &self.registry.local;
+        let Some(record) = view.manifest_record(from, digest)? else { return Ok(()) };
+        for blob in record.facts.references.iter().filter(|one| one.kind == ReferenceKind::Blob) {
+            let mount = Command::MountBlob {
+                from: from.clone(),
+                repository: to.clone(),
+                digest: blob.digest.clone(),
+            };
+            // Refused if this node does not have it.
+            let _ = local.submit(mount).await?;
+        }
+        let put = PutManifest {
+            repository: to.clone(),
+            digest: record.digest,
+            media_type: record.media_type,
+            bytes: record.bytes,
+            facts: record.facts,
+            tags: Vec::new(),
+            only_if: None,
+            immutable_tags: false,
+            require_references: false,
+        };
+        local.submit(Command::PutManifest(put)).await??;
+        Ok(())
+    }
+}

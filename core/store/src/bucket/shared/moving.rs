@@ -1,0 +1,67 @@
+//! Lets a cluster that has left its shared prefix begin in another one.
+//!
+//! An empty prefix may also be a mistyped one, and taking it would shut the other members out of theirs. So a member
+//! that leaves says so in a row of the ledger, and every member that still uses the prefix deletes that row.
+
+use dockless_meta::{AccountChange, Command, SharedChange};
+use futures_util::future::try_join_all;
+
+use super::Shared;
+use super::ownership::owner_id;
+use crate::bucket::of_ledger;
+use crate::bucket::owner::refused;
+use crate::error::StoreError;
+
+/// Its value is the id under which the cluster owned the prefix.
+const ROW: &str = "~bucket/left";
+
+/// Blobs that are read from the ledger, or submitted to it, at once.
+const PAGE: usize = 256;
+
+impl Shared {
+    /// The id of the prefix that the cluster has left.
+    pub(super) fn left_id(&self) -> Result<Option<String>, StoreError> {
+        let row = self.view()?.accounts(ROW, None, 1).map_err(of_ledger)?.pop();
+        Ok(row.filter(|(key, _)| key == ROW).map(|(_, id)| id))
+    }
+
+    pub(super) async fn set_left_id(&self, after: Option<String>) -> Result<(), StoreError> {
+        let before = self.left_id()?;
+        if before != after {
+            let changes = vec![AccountChange { key: ROW.to_owned(), before, after }];
+            // Refused only if another member came first.
+            self.ledger.submit(Command::ChangeAccounts { changes }).await.map_err(of_ledger)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the objects of the prefix with this `id` from the ledger, so that their blobs count as stored on the disks.
+    pub(super) async fn forget_objects(&self, id: &str) -> Result<(), StoreError> {
+        // One view, because another member may finish first and store new generations.
+        let view = self.view()?;
+        if owner_id(&view).map_err(of_ledger)?.as_deref() != Some(id) {
+            return Ok(());
+        }
+        for is_checked in [false, true] {
+            let mut page = view.blobs(None, PAGE).map_err(of_ledger)?;
+            while let Some((last, _)) = page.last().cloned() {
+                let mut discarding = Vec::new();
+                for (digest, _) in page {
+                    let Some(row) = view.shared_blob(&digest).map_err(of_ledger)? else { continue };
+                    if is_checked {
+                        discarding
+                            .push(self.change(SharedChange::Discard { digest, generation: row.generation }));
+                    } else if self.inside.disk.open(&digest).await?.is_none() {
+                        return Err(refused(format!(
+                            "{digest} is still only in the former bucket: configure that one again, and run `dockless \
+                             storage move` with `storage.driver = \"filesystem\"` on every member"
+                        )));
+                    }
+                }
+                try_join_all(discarding).await?;
+                page = view.blobs(Some(&last), PAGE).map_err(of_ledger)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,51 @@
+//! The problems of a member of a cluster. The ledger itself reports a missing quorum.
+
+use std::sync::PoisonError;
+
+use dockless_runtime::{Impact, Problem, ProblemKind};
+
+use crate::cluster::Cluster;
+
+const FILLING: ProblemKind = ProblemKind {
+    code: "copies",
+    impact: Impact::Pulls,
+    summary: None,
+    effect: "other members may have the only copies of some images and volumes",
+    remedy: "keep their disks until this node is ready; `dockless cluster status` shows what is left to copy",
+};
+
+const LOST: ProblemKind = ProblemKind::warning(
+    "members",
+    "members of the cluster are away or behind",
+    "the cluster survives fewer further failures",
+    "start them again, or run `dockless cluster remove` for those that are gone for good",
+);
+
+const DISAGREEMENT: ProblemKind = ProblemKind::warning(
+    "cluster",
+    "this member differs from its cluster",
+    "it does not do all that a member does",
+    "see `dockless cluster status`",
+);
+
+impl Cluster {
+    /// What is wrong now.
+    #[must_use]
+    pub fn problems(&self) -> Vec<Problem> {
+        let Some(member) = self.member() else { return Vec::new() };
+        if member.exclusion().is_some() {
+            return Vec::new();
+        }
+        let mut problems: Vec<_> = member.problems().into_iter().map(|why| DISAGREEMENT.with(why)).collect();
+        if member.is_filling() && member.is_admitted() {
+            problems
+                .push(FILLING.with("this new member is still copying the blobs and volumes of its cluster"));
+        }
+        let failed = member.failed_surveys.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let others = member.others();
+        let lost: Vec<_> =
+            others.iter().filter(|(id, _)| failed.is_lost(**id)).map(|(id, node)| node.label(*id)).collect();
+        problems.extend((!lost.is_empty()).then(|| LOST.with(lost.join(", "))));
+        problems
+    }
+}

@@ -1,0 +1,89 @@
+//! Reads the problems of a node from every place that shows them.
+
+use std::path::PathBuf;
+
+use dockless_rest::node::{Problem, Readiness, Status};
+
+use crate::command::on;
+use crate::wait::eventually;
+use crate::{Client, admin};
+
+/// The places in which a node shows its problems.
+pub struct ProblemViews {
+    /// The data directory.
+    pub data: PathBuf,
+    /// A client without a login.
+    pub client: Client,
+}
+
+impl ProblemViews {
+    /// Waits until all of them show a problem with this code and impact, and `part` in its message.
+    ///
+    /// # Panics
+    /// If readiness does not follow from the impact.
+    pub async fn show(&self, code: &str, impact: &str, part: &str) {
+        let problem = eventually(async || {
+            let Status { problems, .. } = admin::get(&self.data, "status");
+            let found = problems.iter().find(|one| one.code == code && one.message.contains(part));
+            found.cloned().ok_or_else(|| format!("no problem `{code}` with `{part}` in {problems:#?}"))
+        })
+        .await;
+        assert_eq!(problem.impact, impact, "{problem:?}");
+        assert!(
+            problem.since_ms > 0 && !problem.effect.is_empty() && !problem.remedy.is_empty(),
+            "{problem:?}"
+        );
+        self.agree_on(code, true).await;
+        let printed = on(&self.data, &["status"]).stdout;
+        assert!(printed.contains(&problem.effect) && printed.contains(&problem.remedy), "{printed}");
+        let page = admin::page(&self.data, "/nodes");
+        assert!(page.contains(&problem.effect) && page.contains(part), "{page}");
+        assert!(admin::page(&self.data, "/").contains("This node has "));
+
+        let (takes_changes, serves_pulls) = (impact == "warning", impact != "pulls");
+        for (target, is_ready) in [("/readyz", takes_changes), ("/readyz?for=pulls", serves_pulls)] {
+            self.client.get(target).send().await.expect(if is_ready { 200 } else { 503 });
+        }
+        on(&self.data, &["healthcheck", "--ready"]).expect(i32::from(!takes_changes));
+    }
+
+    /// Waits until none of them shows a problem with this code, and the node is ready.
+    pub async fn clear(&self, code: &str) {
+        self.agree_on(code, false).await;
+        eventually(async || {
+            let (page, ready) = (admin::page(&self.data, "/nodes"), self.client.get("/readyz").send().await);
+            let is_clear = ready.status == 200 && !page.contains("Problems of this node");
+            if is_clear { Ok(()) } else { Err(format!("{ready:?}")) }
+        })
+        .await;
+    }
+
+    async fn agree_on(&self, code: &str, is_shown: bool) {
+        let has = |problems: Vec<Problem>| problems.iter().any(|problem| problem.code == code);
+        let series = format!("dockless_problems{{code=\"{code}\",");
+        eventually(async || {
+            // First, so that it does not depend on the other requests.
+            let metrics = self.client.get("/metrics").send().await.expect(200).body;
+            let is_counted = |line: &str| line.starts_with(&series) && !line.ends_with(" 0");
+            let ready: Readiness = serde_json::from_value(self.client.get("/readyz").send().await.json())
+                .expect("the node sends its problems");
+            let mut health = on(&self.data, &["healthcheck", "--json"]).expect(0).json();
+            let shown = [
+                ("the metric", String::from_utf8_lossy(&metrics).lines().any(is_counted)),
+                ("/readyz", has([ready.reasons, ready.warnings].concat())),
+                (
+                    "healthcheck",
+                    has(serde_json::from_value(health["problems"].take())
+                        .expect("the node sends its problems")),
+                ),
+                ("status", has(admin::get::<Status>(&self.data, "status").problems)),
+            ];
+            if shown.iter().all(|(_, shows)| *shows == is_shown) {
+                Ok(())
+            } else {
+                Err(format!("`{code}`: {shown:?}"))
+            }
+        })
+        .await;
+    }
+}

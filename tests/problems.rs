@@ -1,0 +1,117 @@
+//! Each outside dependency of a node breaks in turn: every place shows the problem until it is repaired. The disk and the
+//! LDAP directory are in the tests with clients.
+
+use dockless_testkit::machine::swarm::swarm_of;
+use dockless_testkit::machine::{Kind, free_address, group_of};
+use dockless_testkit::process::free_port;
+use dockless_testkit::wait::until;
+use dockless_testkit::{ImageBuilder, Machine};
+
+use crate::bucket::service::Bucket;
+use crate::webhooks::Receiver;
+
+fn with_bucket(bucket: &Bucket, settings: &[(&str, &str)]) -> Machine {
+    let mut machine = Machine::new(Kind::Cluster);
+    machine.options.environment = bucket.settings(settings);
+    machine.started()
+}
+
+#[tokio::test]
+async fn a_bucket_that_refuses_requests() {
+    for (refused, code, impact) in [("", "bucket", "changes"), ("/metadata", "snapshots", "warning")] {
+        let bucket = Bucket::start();
+        let node = with_bucket(&bucket, &[("SAVE_METADATA_EVERY", "1s")]);
+        bucket.state().refuses = Some("/metadata");
+        node.push("1", &ImageBuilder::new(1).build()).await;
+        bucket.state().refuses = Some(refused);
+        let views = node.process().problems();
+        views.show(code, impact, "AccessDenied").await;
+        let public = node.client().get("/readyz").send().await.json().to_string();
+        assert!(!public.contains(&bucket.address.to_string()), "{public}");
+        bucket.state().refuses = None;
+        views.clear(code).await;
+    }
+}
+
+#[tokio::test]
+async fn a_member_with_a_mistyped_prefix() {
+    let bucket = Bucket::start();
+    let mut machines = [(); 2].map(|()| with_bucket(&bucket, &[("S3_SHARED_PREFIX", "all")]));
+    dockless_testkit::machine::form(&mut machines).await;
+    machines[0].push("1", &ImageBuilder::new(1).build()).await;
+    let [_, member] = &mut machines;
+    for prefix in ["al", "all"] {
+        member.stop();
+        member.set("DOCKLESS_STORAGE_S3_SHARED_PREFIX", prefix);
+        member.start();
+        match prefix {
+            "al" => member.process().problems().show("bucket", "pulls", "`al/`").await,
+            _ => member.process().problems().clear("bucket").await,
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_upstream_that_is_down() {
+    let (mut upstream, port, image) =
+        (Machine::new(Kind::Cluster), free_port(), ImageBuilder::new(1).build());
+    upstream.options.port = Some(port);
+    let settings = format!("[[upstream]]\naddress = 'docker.io=http://127.0.0.1:{port}'");
+    let node = Machine::new(Kind::Cluster).configured(&settings).started();
+    node.client().get("/v2/docker.io/team/app/manifests/1").send().await;
+    node.process().problems().show("source", "warning", "docker.io").await;
+    upstream.start();
+    upstream.client().push_image("team/app", Some("1"), &image).await;
+    node.answers("/v2/docker.io/team/app/manifests/1", 200).await;
+    node.process().problems().clear("source").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_webhook_that_is_down() {
+    let (node, address) = (Machine::new(Kind::Cluster).started(), free_address());
+    node.apply_settings(&format!(
+        "[[webhook]]\nurl = 'http://{address}/hook'\nauthorization = 'Bearer secret'"
+    ));
+    node.push("1", &ImageBuilder::new(1).build()).await;
+    node.process().problems().show("webhook", "warning", &address).await;
+    Receiver::at(&address).await.changes(1).await;
+    node.process().problems().clear("webhook").await;
+}
+
+#[tokio::test]
+async fn a_scanner_that_cannot_run() {
+    let node = Machine::new(Kind::Cluster);
+    let script = node.write("scan.sh", "kill -9 $$");
+    let node = node
+        .configured(&format!(
+            "[[scan]]\nname = 'packages'\nrepositories = '**'\ncommand = ['sh', '{script}']"
+        ))
+        .started();
+    node.push("1", &ImageBuilder::new(1).build()).await;
+    node.process().problems().show("scanner", "warning", "packages").await;
+    node.write("scan.sh", "true");
+    until("the scan fails", async || node.run(&["scan", "app:1", "--again", "--wait"]).code == Some(0)).await;
+    node.process().problems().clear("scanner").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_of_a_cluster_that_are_away() {
+    let mut machines = group_of(Kind::Cluster, [""; 3]).await;
+    let views = machines[0].process().problems();
+    machines[1].kill();
+    views.show("members", "warning", "away").await;
+    machines[2].kill();
+    views.show("ledger", "changes", "").await;
+    dockless_testkit::machine::start_all(&mut machines);
+    views.clear("members").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_of_a_swarm_that_is_away() {
+    let [first, mut second] = swarm_of(74, &[]).await;
+    first.remembers(1).await;
+    second.kill();
+    first.process().problems().show("members", "warning", "do not answer").await;
+    second.start();
+    first.process().problems().clear("members").await;
+}
