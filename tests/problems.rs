@@ -66,6 +66,40 @@ async fn an_upstream_that_is_down() {
     node.process().problems().clear("source").await;
 }
 
+#[tokio::test]
+async fn a_private_upstream_without_its_login_file() {
+    let node = Machine::new(Kind::Cluster).with(&[("DOCKLESS_ACCESS_ACCOUNTS", "true")]);
+    let (file, port) = (node.write("password", "first"), free_port());
+    let address = format!("corp.test=http://127.0.0.1:{port}");
+    let settings = format!("[[upstream]]\naddress = '{address}'\nuser = 'ci'\npassword_file = '{file}'");
+    let node = node.configured(&settings).started();
+    node.run(&["inspect", "corp.test/team/app:1"]);
+    node.process().problems().show("source", "warning", "corp.test").await;
+    let ready = node.client().get("/readyz").send().await.json();
+    assert!(!ready.to_string().contains("corp.test"), "{ready}");
+
+    let mut upstream = Machine::new(Kind::Cluster).with(&[("DOCKLESS_ACCESS_ACCOUNTS", "true")]);
+    upstream.options.port = Some(port);
+    upstream.start();
+    let password = upstream.add_user("ci");
+    upstream
+        .client()
+        .with_login("ci", &password)
+        .push_image("ci/app", Some("1"), &ImageBuilder::new(1).build())
+        .await;
+    let inspect = || node.run(&["inspect", "corp.test/ci/app:1"]);
+    std::fs::remove_file(&file).unwrap();
+    until("the file is not missed", async || {
+        inspect();
+        node.ok("status").to_string().contains("cannot reload the login")
+    })
+    .await;
+    node.process().problems().show("secret", "warning", "corp.test").await;
+    node.write("password", &password);
+    until("the new login is not used", async || inspect().code == Some(0)).await;
+    node.process().problems().clear("secret").await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_webhook_that_is_down() {
     let (node, address) = (Machine::new(Kind::Cluster).started(), free_address());

@@ -36,9 +36,10 @@ impl ProblemViews {
         self.agree_on(code, true).await;
         let printed = on(&self.data, &["status"]).stdout;
         assert!(printed.contains(&problem.effect) && printed.contains(&problem.remedy), "{printed}");
-        let page = admin::page(&self.data, "/nodes");
-        assert!(page.contains(&problem.effect) && page.contains(part), "{page}");
-        assert!(admin::page(&self.data, "/").contains("This node has "));
+        let (list, home) = (self.page("/nodes").await, self.page("/").await);
+        let is_open = self.client.get("/v2/").send().await.status == 200;
+        let shown = [list.contains(&problem.effect), list.contains(part), home.contains("This node has ")];
+        assert_eq!(shown, [is_open; 3], "with logins, only administrators see problems: {list}");
 
         let (takes_changes, serves_pulls) = (impact == "warning", impact != "pulls");
         for (target, is_ready) in [("/readyz", takes_changes), ("/readyz?for=pulls", serves_pulls)] {
@@ -51,11 +52,16 @@ impl ProblemViews {
     pub async fn clear(&self, code: &str) {
         self.agree_on(code, false).await;
         eventually(async || {
-            let (page, ready) = (admin::page(&self.data, "/nodes"), self.client.get("/readyz").send().await);
+            let (page, ready) = (self.page("/nodes").await, self.client.get("/readyz").send().await);
             let is_clear = ready.status == 200 && !page.contains("Problems of this node");
             if is_clear { Ok(()) } else { Err(format!("{ready:?}")) }
         })
         .await;
+    }
+
+    async fn page(&self, path: &str) -> String {
+        let response = self.client.get(path).header("accept", "text/html").send().await;
+        String::from_utf8_lossy(&response.body).into_owned()
     }
 
     async fn agree_on(&self, code: &str, is_shown: bool) {

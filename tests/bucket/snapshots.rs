@@ -64,7 +64,8 @@ async fn a_snapshot_has_no_key_that_signs_logins() {
         node.client().with_basic("alice", &password).get("/v2/token").send().await.expect(200).json();
     let bearer = format!("Bearer {}", issued["token"].as_str().unwrap());
     node.client().get("/v2/").header("authorization", &bearer).send().await.expect(200);
-    until("it is not saved", async || newest(&bucket).is_some_and(|text| text.contains("alice"))).await;
+    node.client().with_login("alice", &password).push_image("alice/app", Some("1"), &image(1)).await;
+    until("it is not saved", async || newest(&bucket).is_some_and(|text| text.contains("alice/app"))).await;
     assert!(!newest(&bucket).unwrap().contains("key/token"));
 
     node.wipe();

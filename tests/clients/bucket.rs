@@ -242,9 +242,7 @@ fn docker_and_containerd_follow_redirects_to_the_bucket() {
 fn azure_accepts_a_redirect_that_has_no_start() {
     let sandbox = Sandbox::new();
     let cloud = azure::start(&sandbox);
-    let Service::Azure { login: dockless_store::AzureLogin::Key(key), .. } = &cloud.service else {
-        panic!("no key")
-    };
+    let Service::Azure { login: AzureLogin::Key(key), .. } = &cloud.service else { panic!("no key") };
     let section = cloud.section.split("sas_token_file").next().unwrap();
     let text = format!("[storage]\ndriver = 'azure'\nredirect = true\n{section}account_key = '{key}'\n");
     let config = sandbox.write("redirect.toml", &text).display().to_string();

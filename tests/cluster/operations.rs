@@ -430,9 +430,8 @@ async fn a_restarted_member_frees_a_blob_that_was_collected_once_before() {
             machines[2].start();
         }
         for machine in &machines {
-            let layer = blob_path(&machine.data().join("store"), &image.layers[0].digest);
-            until("the layer stays", async || {
-                machine.run(&["gc", "--now"]).code == Some(0) && !layer.exists()
+            until("the blobs stay", async || {
+                machine.run(&["gc", "--now"]).code == Some(0) && !machine.stores(&image)
             })
             .await;
         }

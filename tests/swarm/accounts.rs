@@ -439,7 +439,7 @@ async fn pushes_before_the_first_contact_never_reach_a_swarm_with_logins() {
         }
     }
     new.ok("inspect withdrawn.local/alice/app:latest");
-    first.run(&["inspect", "withdrawn.local/alice/app:latest"]).expect(1);
+    first.run(&["inspect", "withdrawn.local/alice/app:latest"]).expect(3);
     new.ok("rm withdrawn.local/alice/app");
     new.process().problems().clear("swarm").await;
 }

@@ -12,7 +12,7 @@ use http::{HeaderValue, Response, StatusCode, header};
 use serde::Serialize;
 
 use super::Node;
-use super::problems::{self, Engines, described};
+use super::problems::{self, Engines, Reader, described};
 
 /// The content type of `MetricRegistry::encode`.
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -35,10 +35,15 @@ pub fn readyz<'a>(
 ) -> BoxFuture<'a, Result<Response<ResponseBody>, ApiError>> {
     Box::pin(async move {
         let unready_from = if for_pulls { Impact::Pulls } else { Impact::Changes };
+        let reader = match node.access.required() {
+            _ if is_for_operator => Reader::Operator,
+            true => Reader::Stranger,
+            false => Reader::User,
+        };
         let problems = problems::check(node, Engines::Asked).await?;
         let (reasons, warnings) = problems.iter().partition(|problem| problem.kind.impact >= unready_from);
         let [reasons, warnings] = [reasons, warnings].map(|problems: Vec<&Problem>| -> Vec<_> {
-            problems.into_iter().map(|problem| described(problem, is_for_operator)).collect()
+            problems.into_iter().map(|problem| described(problem, reader)).collect()
         });
         let ready = reasons.is_empty();
         let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };

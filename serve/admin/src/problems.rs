@@ -136,12 +136,27 @@ fn of_source(source: SourceReport) -> Option<Problem> {
     Some(SOURCE.with(if problem.contains(name) { problem } else { format!("{label}: {problem}") }))
 }
 
-/// A problem as the API shows it. Only operators get the details.
-pub(crate) fn described(problem: &Problem, is_for_operator: bool) -> dockless_rest::node::Problem {
+/// Who reads a problem.
+#[derive(Clone, Copy)]
+pub(crate) enum Reader {
+    Operator,
+    /// Anybody, on a node without logins.
+    User,
+    /// Anybody, on a node with logins, whose sources, users and volumes may be private.
+    Stranger,
+}
+
+/// A problem as the API shows it. Only operators get all details.
+pub(crate) fn described(problem: &Problem, reader: Reader) -> dockless_rest::node::Problem {
     let Problem { kind, message, since_ms } = problem;
+    let message = match (reader, kind.summary) {
+        (Reader::User | Reader::Stranger, Some(summary)) => summary,
+        (Reader::Stranger, None) if kind.impact == Impact::Warning => "`dockless status` has the details",
+        _ => message,
+    };
     dockless_rest::node::Problem {
         code: kind.code.to_owned(),
-        message: kind.summary.filter(|_| !is_for_operator).unwrap_or(message).to_owned(),
+        message: message.to_owned(),
         impact: impact_name(kind.impact).to_owned(),
         since_ms: *since_ms,
         effect: kind.effect.to_owned(),

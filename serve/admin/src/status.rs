@@ -12,7 +12,7 @@ use dockless_runtime::Impact;
 use dockless_tls::Certificates;
 use http::{Response, StatusCode};
 
-use super::problems::{self, Engines, SOURCES_MAX, described};
+use super::problems::{self, Engines, Reader, SOURCES_MAX, described};
 use super::{Node, json, nodes};
 
 /// `GET status`
@@ -59,7 +59,7 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
         ready: reasons.is_empty(),
         reasons,
         warnings,
-        problems: problems.iter().map(|problem| described(problem, true)).collect(),
+        problems: problems.iter().map(|problem| described(problem, Reader::Operator)).collect(),
         login: match node.agent {
             Some(agent) => agent.needs_login().await,
             None => node.access.required(),

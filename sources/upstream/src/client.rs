@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use dockless_http::{ClientOptions, DownloadError};
 use dockless_registry::SourceError;
-use dockless_runtime::{Lru, Runtime, timeout};
+use dockless_runtime::{Lru, Reporter, Runtime, timeout};
 use futures_util::future::Either;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use reqwest::{ClientBuilder, Response, Url};
@@ -63,7 +63,7 @@ pub(crate) struct UpstreamClient {
     pub(crate) runtime: Runtime,
     pub(crate) address: UpstreamAddress,
     accounts: Mutex<Vec<Account>>,
-    account_files: Option<Arc<dyn AccountFiles>>,
+    account_files: Option<(Arc<dyn AccountFiles>, Reporter)>,
     token_server: Option<String>,
     via: Option<HeaderValue>,
     logins: Logins,
@@ -157,6 +157,7 @@ impl UpstreamClient {
         let Settings { address, accounts, account_files, token_server, via, .. } = settings;
         let via = via.and_then(|via| HeaderValue::from_str(&via).ok());
         let accounts = Mutex::new(accounts);
+        let account_files = account_files.map(|files| (files, runtime.reporter()));
         let (logins, limits, problem) = (Logins::new(), Limits::default(), Mutex::default());
         Ok(Self {
             http,

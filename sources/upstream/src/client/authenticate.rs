@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use dockless_runtime::ProblemKind;
 use http::{HeaderValue, StatusCode, header};
 use reqwest::{Response, Url};
 
@@ -16,6 +17,13 @@ const FORM: &str = "application/x-www-form-urlencoded";
 
 /// The maximum size of the response of a token server.
 const TOKEN_BYTES_MAX: usize = 64 << 10;
+
+const UNREADABLE: ProblemKind = ProblemKind::warning(
+    "secret",
+    "cannot reload the login of an upstream",
+    "the previous one stays in use until the node restarts",
+    "put the login back into its file",
+);
 
 impl UpstreamClient {
     /// The account with the longest path that matches a repository.
@@ -53,15 +61,14 @@ impl UpstreamClient {
 
     /// The current credentials for a repository. Files are read and helpers are run each time, because passwords expire.
     pub(crate) async fn credentials(&self, repository: &str) -> Result<Option<Credentials>, RequestError> {
-        if let Some(files) = self.account_files.clone() {
-            let disk = self.runtime.disk.clone();
-            let read = self.runtime.blocking("upstream logins", move || files.read(&*disk)).await;
-            match read? {
-                Ok(accounts) => *lock(&self.accounts) = accounts,
-                // The file may be half written.
-                Err(error) => {
-                    tracing::warn!(upstream = self.address.name(), %error, "reading the login file failed; using the previous login");
-                }
+        if let Some((files, reporter)) = &self.account_files {
+            let (files, disk) = (files.clone(), self.runtime.disk.clone());
+            let read = self.runtime.blocking("upstream logins", move || files.read(&*disk)).await?;
+            let failure = |error| UNREADABLE.with(format_args!("{}: {error}", self.address.name()));
+            reporter.set(read.as_ref().err().map(failure));
+            // The file may be half written.
+            if let Ok(accounts) = read {
+                *lock(&self.accounts) = accounts;
             }
         }
         match self.account(repository).map(|account| account.credentials) {
