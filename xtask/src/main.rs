@@ -40,6 +40,7 @@ const USAGE: &str = "usage: cargo xtask <command>
                     with every real client; needs root, installs Debian packages and builds Go tools by name
   test --long [AREA [TEST]...]
                     faults: many seeds and kills, large swarms; discovery: lookups among many nodes;
+                    simulation: many seeds of whole swarms and clusters in one process;
                     upgrades [COMMIT]...: rolling upgrades under load, from b0a1575a, 19208d8d or c11e55f;
                     docs: rustdoc finds no broken link;
                     volumes: databases on volumes under faults; needs root;

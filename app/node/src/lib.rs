@@ -14,6 +14,7 @@ mod cluster;
 mod comparison;
 mod data;
 mod disk;
+pub mod embedded;
 mod engines;
 mod guests;
 pub mod kubernetes;
@@ -119,7 +120,7 @@ pub fn run(start: Start<'_>) -> LocalBoxFuture<'_, Result<(), Failure>> {
 async fn run_until_stopped(mut start: Start<'_>) -> Result<(), Failure> {
     let passed = std::mem::take(&mut start.sockets);
     let mut signals = Signals::catch()?;
-    let context = Context::open(&start.settings, &start.data).await?;
+    let context = Context::open(Runtime::real(), &start.settings, &start.data).await?;
     let Context { runtime, settings, data, .. } = &context;
     let stateful_set = StatefulSet::open(runtime, settings, data).await?;
     let sockets = Sockets::bind(&context, passed).await?;
@@ -137,10 +138,7 @@ async fn run_until_stopped(mut start: Start<'_>) -> Result<(), Failure> {
     catch_up.on_swarm_started();
     server.listening.announce(data, start.json, start.print_line);
 
-    engines::warn_of_problems(runtime, registry);
-    disk::watch(runtime, settings, registry);
-    live.workers.begin_syncs();
-    workers::start(runtime, settings, registry, data);
+    services.start_background_work(&context);
     if let Some(set) = &stateful_set {
         runtime.spawn("members of the StatefulSet", set.clone().keep_members(cluster.clone()));
     }
@@ -175,13 +173,13 @@ struct Context<'a> {
 }
 
 impl<'a> Context<'a> {
-    async fn open(settings: &'a Settings, data: &Path) -> Result<Self, Failure> {
+    async fn open(machine: Runtime, settings: &'a Settings, data: &Path) -> Result<Self, Failure> {
         let metrics = Arc::new(MetricRegistry::new());
         let data = std::path::absolute(data)
             .map_err(|error| Failure::failed(format!("{}: {error}", data.display())))?;
         let parts = BudgetParts { blobs: data.join("store"), volumes: data.join(dockless_volume::DIRECTORY) };
         let runtime =
-            counting_runtime(&metrics).with_budget_of_parts(&data, Some(parts), settings.reserve().0);
+            counting_syncs(machine, &metrics).with_budget_of_parts(&data, Some(parts), settings.reserve().0);
         let directory = data::open(&runtime, &data).await?;
         Ok(Self { runtime, settings, metrics, data, directory })
     }
@@ -242,6 +240,14 @@ impl Services {
         ))
     }
 
+    fn start_background_work(&self, context: &Context<'_>) {
+        let Context { runtime, settings, data, .. } = context;
+        engines::warn_of_problems(runtime, &self.registry);
+        disk::watch(runtime, settings, &self.registry);
+        self.live.workers.begin_syncs();
+        workers::start(runtime, settings, &self.registry, data);
+    }
+
     /// Shuts down after the last request, and makes everything durable.
     async fn stop(
         &self,
@@ -297,12 +303,11 @@ async fn until_stopped(
     }
 }
 
-/// The real runtime, with a metric that counts its syncs.
-fn counting_runtime(metrics: &MetricRegistry) -> Runtime {
+/// Adds a metric that counts the syncs of a runtime.
+fn counting_syncs(runtime: Runtime, metrics: &MetricRegistry) -> Runtime {
     let syncs = Counter::default();
     metrics.register("disk_syncs", "Syncs of files and directories", syncs.clone());
-    let real = Runtime::real();
-    Runtime { disk: Arc::new(CountedDisk::new(real.disk, syncs)), ..real }
+    Runtime { disk: Arc::new(CountedDisk::new(runtime.disk, syncs)), ..runtime }
 }
 
 /// Opens the ledger and the store, concurrently, and then the registry, whose sources are the engines and `others`.

@@ -57,32 +57,25 @@ impl Sockets {
     }
 }
 
-/// The running HTTP server, with the mounts and volumes that it offers.
-pub(super) struct Server {
-    pub(super) listening: Listening,
-    /// Weak, so that the parts of the handler are dropped when the server ends.
-    handler: Weak<Handler>,
-    stop: ShutdownTrigger,
-    admin_path: PathBuf,
-    volumes: volume_service::Running,
+/// What answers the requests of a node, without its sockets and mounts.
+pub(super) struct Api {
+    pub(super) handler: Arc<Handler>,
+    objects: Arc<dyn ObjectApi>,
     audit: Option<AuditLog>,
-    _daemon: Arc<Daemon>,
 }
 
-impl Server {
-    /// Joins the swarm and starts to serve. The receiver completes when the last connection has ended.
-    pub(super) async fn start(
+impl Api {
+    /// Joins the swarm, and creates the handler.
+    pub(super) async fn open(
         context: &Context<'_>,
         services: &Services,
-        sockets: Sockets,
-        members: mpsc::Receiver<MemberStream>,
-    ) -> Result<(Self, oneshot::Receiver<()>), Failure> {
+        listening: &Listening,
+    ) -> Result<Self, Failure> {
         let Context { runtime, settings, metrics, data, directory } = context;
         let Services { access, registry, cluster, tls, .. } = services;
         // The node may have joined a cluster. If its ledger cannot be read yet, requests are refused until it can.
         let _unavailable = services.live.clone().refresh().await;
         let joined = swarm::start(runtime, settings, services).await?;
-        let listening = Listening::new(&sockets.clients, &sockets.objects, settings).await;
         listening.warn(settings, access.required(), tls.as_deref());
         Listening::explain_private_hub(settings, access);
         if access.required() && access.has_anonymous_writes() && !settings.tls.domains.is_empty() {
@@ -117,19 +110,46 @@ impl Server {
         };
         let key_files = dockless_legacy::KeyFiles::new(Some(directory.keys()));
         runtime.spawn("share key files", key_files.keep_shared(registry.for_clients(), runtime.clone()));
-        let daemon = mounts::start_daemon(runtime, data).await?;
-        mounts::serve_images(runtime, registry, access.clone(), daemon.clone(), data).await?;
-        let volumes = volume_service::start(context, services.volumes.clone(), registry, &daemon).await?;
         let handler = Handler::new(parts).map_err(|error| Failure::usage(error.to_string()))?;
         handler.add_settings(services.live.clone());
-        handler.add_volumes(volumes.service.clone(), settings.volumes.dockyard.clone());
         if let Some(agent) = &services.agent {
             handler.set_agent(agent.clone(), settings.agent.local_only);
         }
+        Ok(Self { handler, objects, audit })
+    }
+}
+
+/// The running HTTP server, with the mounts and volumes that it offers.
+pub(super) struct Server {
+    pub(super) listening: Listening,
+    /// Weak, so that the parts of the handler are dropped when the server ends.
+    handler: Weak<Handler>,
+    stop: ShutdownTrigger,
+    admin_path: PathBuf,
+    volumes: volume_service::Running,
+    audit: Option<AuditLog>,
+    _daemon: Arc<Daemon>,
+}
+
+impl Server {
+    /// Joins the swarm and starts to serve. The receiver completes when the last connection has ended.
+    pub(super) async fn start(
+        context: &Context<'_>,
+        services: &Services,
+        sockets: Sockets,
+        members: mpsc::Receiver<MemberStream>,
+    ) -> Result<(Self, oneshot::Receiver<()>), Failure> {
+        let Context { runtime, settings, data, .. } = context;
+        let Services { access, registry, .. } = services;
+        let listening = Listening::new(&sockets.clients, &sockets.objects, settings).await;
+        let Api { handler, objects, audit } = Api::open(context, services, &listening).await?;
+        let daemon = mounts::start_daemon(runtime, data).await?;
+        mounts::serve_images(runtime, registry, access.clone(), daemon.clone(), data).await?;
+        let volumes = volume_service::start(context, services.volumes.clone(), registry, &daemon).await?;
+        handler.add_volumes(volumes.service.clone(), settings.volumes.dockyard.clone());
         let admin_path = sockets.admin_path.clone();
         let (stop, served) = serve(runtime, &handler, sockets.into_listeners(members, &objects, settings));
         let handler = Arc::downgrade(&handler);
-        runtime.spawn("check for problems", check_problems(runtime.clone(), handler.clone()));
         Ok((Self { listening, handler, stop, admin_path, volumes, audit, _daemon: daemon }, served))
     }
 
@@ -169,11 +189,12 @@ async fn check_problems(runtime: Runtime, handler: Weak<Handler>) {
 }
 
 /// Starts to accept connections. Returns the trigger of the shutdown, and a receiver that completes after it.
-fn serve(
+pub(super) fn serve(
     runtime: &Runtime,
     handler: &Arc<Handler>,
     listeners: Vec<BoundListener>,
 ) -> (ShutdownTrigger, oneshot::Receiver<()>) {
+    runtime.spawn("check for problems", check_problems(runtime.clone(), Arc::downgrade(handler)));
     let (stop, stopping) = shutdown();
     let (over, served) = oneshot::channel();
     let serving = dockless_api::serve(handler.clone(), listeners, stopping);

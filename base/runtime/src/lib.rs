@@ -1,8 +1,8 @@
-//! Access to time, randomness, tasks, disks, shutdown and metrics.
+//! Access to time, randomness, tasks, disks, the network, shutdown and metrics.
 //!
-//! All other crates use the machine through the four traits in [`Runtime`]. The real implementations are next to the
-//! traits. The module `simulation` has a deterministic implementation of each, for tests. Both must pass the same
-//! conformance suites.
+//! All other crates use the machine through the traits in [`Runtime`]. The real implementations are next to the
+//! traits. The module `simulation` has deterministic ones for a single machine, which pass the same conformance
+//! suites. The crate `simulation` connects several machines.
 
 #[cfg(test)]
 mod async_trait_tests;
@@ -15,6 +15,7 @@ pub mod entropy;
 mod job;
 mod lru;
 pub mod metric;
+pub mod network;
 mod problems;
 pub mod runtime;
 pub mod shutdown;
@@ -34,6 +35,7 @@ pub use futures_util::future::BoxFuture;
 pub use job::{Job, JobProgress, RunningJobs};
 pub use lru::Lru;
 pub use metric::MetricRegistry;
+pub use network::{Duplex, Listener, Network};
 pub use problems::{Impact, Problem, ProblemKind, Problems, Reporter};
 pub use runtime::{Runtime, TaskLost};
 pub use shutdown::{Shutdown, ShutdownTrigger, shutdown};

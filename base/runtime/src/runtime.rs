@@ -1,4 +1,4 @@
-//! The four traits, the disk budget, the jobs and the problems in one handle.
+//! The traits of the machine, the disk budget, the jobs and the problems in one handle.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use crate::clock::{Clock, real::RealClock};
 use crate::disk::{Disk, RealDisk};
 use crate::entropy::{Entropy, real::RealEntropy};
 use crate::job::RunningJobs;
+use crate::network::{Network, RealNetwork};
 use crate::problems::Problems;
 use crate::spawn::{Spawn, real::RealSpawn};
 
@@ -25,6 +26,8 @@ pub struct Runtime {
     pub spawn: Arc<dyn Spawn>,
     /// Files.
     pub disk: Arc<dyn Disk>,
+    /// Connections to other members of a cluster.
+    pub network: Arc<dyn Network>,
     /// The free space of the data directory.
     pub budget: Arc<DiskBudget>,
     /// The long work that is running.
@@ -65,6 +68,7 @@ impl Runtime {
             entropy: Arc::new(RealEntropy),
             spawn: Arc::new(RealSpawn::new(handle)),
             disk: Arc::new(RealDisk),
+            network: Arc::new(RealNetwork),
             budget: Arc::default(),
             jobs: Arc::default(),
             problems: Arc::default(),

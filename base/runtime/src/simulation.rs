@@ -1,6 +1,7 @@
 //! Deterministic implementations of all traits. A seed determines the order of tasks, the random bytes and the effects
 //! of crashes.
 
+pub mod ambient;
 mod byte_counting_disk;
 mod clock;
 mod disk;
@@ -12,6 +13,8 @@ mod ports;
 mod random;
 
 use std::future::Future;
+use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +31,7 @@ pub use ports::free_port;
 pub use random::Random;
 
 use crate::runtime::Runtime;
+use crate::{BoxFuture, Duplex, Listener, Network};
 
 /// A simulated machine with one thread and virtual time.
 ///
@@ -68,6 +72,7 @@ impl Simulation {
             entropy: self.entropy.clone(),
             spawn: Arc::new(SimSpawn::new(self.executor.clone())),
             disk: self.disk.clone(),
+            network: Arc::new(Unplugged),
             budget: Arc::default(),
             jobs: Arc::default(),
             problems: Arc::default(),
@@ -115,6 +120,19 @@ impl Simulation {
         self.disk.fail_from(0);
         self.executor.kill();
         self.disk.crash(seed);
+    }
+}
+
+/// The network of a machine that is alone.
+struct Unplugged;
+
+impl Network for Unplugged {
+    fn connect<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Duplex>>> {
+        Box::pin(async { Err(io::ErrorKind::NetworkUnreachable.into()) })
+    }
+
+    fn listen(&self, _: SocketAddr) -> io::Result<Box<dyn Listener>> {
+        Err(io::ErrorKind::AddrNotAvailable.into())
     }
 }
 

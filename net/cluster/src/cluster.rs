@@ -11,12 +11,10 @@ use dockless_registry::InternalRegistry;
 use dockless_rest::guests::KnownMember;
 use dockless_rest::nodes::{ClusterMember, ClusterStatus};
 use dockless_runtime::disk::remove_tree;
-use dockless_runtime::{BoxFuture, Runtime};
+use dockless_runtime::{BoxFuture, Listener, Network, Runtime};
 use dockless_store::BlobStore;
 use dockless_transport::{GuestStream, SECRET_BYTES, Secret, SecureChannel, StartError};
 use dockless_volume::Engine;
-use socket2::SockRef;
-use tokio::net::{TcpListener, TcpSocket};
 
 use crate::entry::{Members, Node, Position, Progress, to_json};
 use crate::identity::Identity;
@@ -26,16 +24,13 @@ use crate::member::{Content, Member, Parts};
 use crate::member_error::MemberError;
 use crate::message::{Answer, PROTOCOL, Request};
 use crate::node_ledger::NodeLedger;
-use crate::peers::Peers;
+use crate::peers::{Peers, SecureDial};
 use crate::profile::{Policy, Profile, Versions};
 use crate::roster::Exclusion;
 use crate::server;
 use crate::settings::Settings;
 use crate::volumes::forget_group;
 use crate::{Token, TokenError};
-
-/// Connections that the kernel queues until they are accepted.
-const BACKLOG: u32 = 1_024;
 
 /// How long the first member may take to become the leader.
 const FOUNDED_WITHIN: Duration = Duration::from_secs(10);
@@ -246,7 +241,9 @@ impl Cluster {
             (self.runtime.clone(), self.ledger_directory.clone(), self.tables.clone());
         let open = move || Replica::open(runtime, place, tables);
         let replica = self.runtime.blocking("open the tables", open).await.map_err(io::Error::other)??;
-        let member = self.start(identity, Arc::new(replica), bind(&self.settings.listen)?).await?;
+        let member = self
+            .start(identity, Arc::new(replica), bind(&*self.runtime.network, &self.settings.listen)?)
+            .await?;
         member.catch_up().await;
         Ok(member)
     }
@@ -534,7 +531,8 @@ impl Cluster {
     /// Connections under an identity that is not that of a running member.
     pub(crate) fn peers_for(&self, identity: &Identity) -> Result<Arc<Peers>, ClusterError> {
         let channel = SecureChannel::new(&identity.token.secret, &identity.key(), PROTOCOL)?;
-        Ok(Peers::new(self.runtime.clone(), self.node(identity).key, Arc::new(channel)))
+        let dial = SecureDial { network: self.runtime.network.clone(), channel };
+        Ok(Peers::new(self.runtime.clone(), self.node(identity).key, Arc::new(dial)))
     }
 
     /// Makes sure that this node and a member reach each other before anything is changed here.
@@ -560,7 +558,7 @@ impl Cluster {
 
     /// Lets the raft take over from the ledger of the node alone. After an error that one goes on.
     async fn enter(self: &Arc<Self>, identity: &Identity, begin: Begin) -> Result<(), ClusterError> {
-        let listeners = bind(&self.settings.listen)?;
+        let listeners = bind(&*self.runtime.network, &self.settings.listen)?;
         let ledger = self.ledger();
         let switch = ledger.switch().await;
         let alone = switch.take()?.ok_or(ClusterError::Member)?;
@@ -590,7 +588,7 @@ impl Cluster {
         alone: &LocalLedger,
         identity: &Identity,
         begin: Begin,
-        listeners: Vec<TcpListener>,
+        listeners: Vec<Box<dyn Listener>>,
     ) -> Result<Arc<Member>, ClusterError> {
         forget_group(alone).await?;
         dockless_store::forget_cluster(alone).await?;
@@ -648,7 +646,7 @@ impl Cluster {
         self: &Arc<Self>,
         identity: &Identity,
         replica: Arc<Replica>,
-        listeners: Vec<TcpListener>,
+        listeners: Vec<Box<dyn Listener>>,
     ) -> Result<Arc<Member>, ClusterError> {
         let (secret, seeds) =
             self.settings.token.clone().map(|token| (token.secret, token.addresses)).unzip();
@@ -760,21 +758,14 @@ pub(crate) fn is_empty(view: &View) -> Result<bool, LedgerError> {
 }
 
 /// Listens for the other nodes.
-pub(crate) fn bind(addresses: &[SocketAddr]) -> Result<Vec<TcpListener>, ClusterError> {
-    let listen = |address: SocketAddr| -> io::Result<TcpListener> {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        // A node can start again while connections of the last process time out.
-        socket.set_reuseaddr(true)?;
-        if address.is_ipv6() {
-            SockRef::from(&socket).set_only_v6(true)?;
-        }
-        socket.bind(address)?;
-        socket.listen(BACKLOG)
-    };
+pub(crate) fn bind(
+    network: &dyn Network,
+    addresses: &[SocketAddr],
+) -> Result<Vec<Box<dyn Listener>>, ClusterError> {
     let has_v4 = addresses.iter().any(SocketAddr::is_ipv4);
     let mut listeners = Vec::new();
     for address in addresses {
-        match listen(*address) {
+        match network.listen(*address) {
             Ok(listener) => listeners.push(listener),
             // A machine without IPv6.
             Err(error)

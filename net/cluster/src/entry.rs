@@ -15,6 +15,7 @@ openraft::declare_raft_types!(
         R = (),
         NodeId = u64,
         Node = Node,
+        AsyncRuntime = crate::raft_runtime::RaftRuntime,
 );
 
 pub(crate) type Entry = EntryOf<Types>;

@@ -6,11 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_meta::{Ledger as _, NodeId};
-use dockless_runtime::{BoxFuture, Clock, timeout};
+use dockless_runtime::{BoxFuture, Clock, Listener, Network, timeout};
 use dockless_transport::SecureChannel;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use tokio::net::{TcpListener, TcpStream};
 
 use crate::Token;
 use crate::cluster::{Cluster, ClusterError, bind, is_empty};
@@ -106,11 +105,11 @@ impl Cluster {
         channel: &SecureChannel,
         work: impl Future<Output = T>,
     ) -> Result<T, ClusterError> {
-        let (clock, listeners) = (&*self.runtime.clock, bind(&self.settings.listen)?);
+        let (clock, listeners) = (&*self.runtime.clock, bind(&*self.runtime.network, &self.settings.listen)?);
         let greeting =
             Greeting { joined: false, has_images: !is_empty(&self.ledger().view()?)? || self.has_volumes() };
         let answering: Vec<_> =
-            listeners.iter().map(|listener| greet(clock, channel, listener, greeting).boxed()).collect();
+            listeners.iter().map(|listener| greet(clock, channel, &**listener, greeting).boxed()).collect();
         tokio::select! {
             done = work => Ok(done),
             _ = join_all(answering) => Err(ClusterError::Files(io::Error::other("no address to listen on"))),
@@ -127,8 +126,9 @@ impl Cluster {
         let clock = &*self.runtime.clock;
         let until = clock.monotonic() + SAY_EVERY;
         loop {
-            let ask =
-                async |address: &String| timeout(clock, ANSWER_MAX, ask(channel, address)).await.ok()?.ok();
+            let ask = async |address: &String| {
+                timeout(clock, ANSWER_MAX, ask(&*self.runtime.network, channel, address)).await.ok()?.ok()
+            };
             let answers: Vec<_> = token.addresses.iter().map(|address| ask(address).boxed()).collect();
             let answers = join_all(answers).await;
             let own = answers.iter().position(|answer| answer.is_some_and(|(key, _)| key == own_key));
@@ -147,8 +147,12 @@ impl Cluster {
     }
 }
 
-async fn ask(channel: &SecureChannel, address: &str) -> io::Result<(NodeId, Greeting)> {
-    let socket = TcpStream::connect(address).await?;
+async fn ask(
+    network: &dyn Network,
+    channel: &SecureChannel,
+    address: &str,
+) -> io::Result<(NodeId, Greeting)> {
+    let socket = network.connect(address).await?;
     let (key, mut stream) = channel.connect(socket).await?;
     message::send(&mut stream, &Request::Greet, &[]).await?;
     match message::receive(&mut stream).await?.0 {
@@ -158,7 +162,7 @@ async fn ask(channel: &SecureChannel, address: &str) -> io::Result<(NodeId, Gree
 }
 
 /// Answers the other founders, one after another: there are a few.
-async fn greet(clock: &dyn Clock, channel: &SecureChannel, listener: &TcpListener, greeting: Greeting) {
+async fn greet(clock: &dyn Clock, channel: &SecureChannel, listener: &dyn Listener, greeting: Greeting) {
     loop {
         let Ok((socket, _)) = listener.accept().await else {
             clock.sleep(ASK_EVERY).await;

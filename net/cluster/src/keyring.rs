@@ -1,17 +1,17 @@
 //! The secrets with which a member accepts and opens connections: one, and further ones during a rotation.
 
 use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use dockless_runtime::{Runtime, async_trait};
 use dockless_transport::{Accepted, GuestStream, PeerStream, Secret, SecureChannel};
-use tokio::net::TcpStream;
 use tokio::sync::{Mutex, mpsc, watch};
 
 use crate::identity::Identity;
 use crate::message::PROTOCOL;
-use crate::peers::Dial;
+use crate::peers::{Dial, SecureDial};
 
 /// Told the key for login tokens whenever it changes; `None` outside a cluster.
 pub(crate) type OnLoginKey = Arc<OnceLock<Box<dyn Fn(Option<[u8; 32]>) + Send + Sync>>>;
@@ -80,8 +80,12 @@ impl Keyring {
 
     /// Completes the handshake of another node; returns its key and the secret that it used. `None` for a guest,
     /// whose connection goes to the HTTP server.
-    pub(crate) async fn accept(&self, socket: TcpStream) -> io::Result<Option<(String, Secret, PeerStream)>> {
-        let (keys, address) = (self.keys(), socket.peer_addr().ok().map(|address| address.ip()));
+    pub(crate) async fn accept(
+        &self,
+        socket: PeerStream,
+        from: SocketAddr,
+    ) -> io::Result<Option<(String, Secret, PeerStream)>> {
+        let (keys, address) = (self.keys(), Some(from.ip()));
         let (number, key, stream) = match SecureChannel::accept_any(&keys.channels, socket, address).await? {
             Accepted::Member(number, key, stream) => (number, key, stream),
             Accepted::Guest(guest) => {
@@ -140,7 +144,8 @@ impl Dial for Keyring {
     async fn dial(&self, address: &str) -> io::Result<(String, PeerStream)> {
         let mut failure = io::Error::from(ErrorKind::NotFound);
         for channel in &self.keys().channels {
-            match channel.dial(address).await {
+            let dial = SecureDial { network: self.runtime.network.clone(), channel: channel.clone() };
+            match dial.dial(address).await {
                 Ok(connected) => return Ok(connected),
                 Err(error) => failure = error,
             }

@@ -36,6 +36,7 @@ mod problems;
 mod profile;
 mod protection;
 mod providers;
+mod raft_runtime;
 mod ranges;
 mod recovery;
 mod rollback;

@@ -6,11 +6,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_runtime::{Runtime, async_trait, timeout};
+use dockless_runtime::{Network, Runtime, async_trait, timeout};
 use dockless_transport::{PeerStream, SecureChannel};
 use futures_util::FutureExt as _;
 use futures_util::future::select_ok;
-use tokio::net::TcpStream;
 
 use crate::entry::Node;
 use crate::member_error::MemberError;
@@ -29,12 +28,16 @@ pub(crate) trait Dial: Send + Sync {
     async fn dial(&self, address: &str) -> io::Result<(String, PeerStream)>;
 }
 
+/// Dials with one secret.
+pub(crate) struct SecureDial {
+    pub(crate) network: Arc<dyn Network>,
+    pub(crate) channel: SecureChannel,
+}
+
 #[async_trait]
-impl Dial for SecureChannel {
+impl Dial for SecureDial {
     async fn dial(&self, address: &str) -> io::Result<(String, PeerStream)> {
-        let socket = TcpStream::connect(address).await?;
-        socket.set_nodelay(true)?;
-        let (found, stream) = self.connect(socket).await?;
+        let (found, stream) = self.channel.connect(self.network.connect(address).await?).await?;
         Ok((found.to_string(), stream))
     }
 }

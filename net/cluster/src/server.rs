@@ -1,13 +1,14 @@
 //! Answers the other nodes of the cluster.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_runtime::timeout;
+use dockless_runtime::{Listener, timeout};
 use dockless_store::READ_BYTES_MAX;
 use dockless_store::shared_uploads::UploadRequest;
 use dockless_transport::{PeerStream, Secret, SecureChannel};
@@ -17,7 +18,6 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
 use openraft::storage::RaftStateMachine;
 use tokio::io::AsyncWriteExt as _;
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
 use crate::confirmation::lacking;
@@ -37,7 +37,7 @@ const CONNECTIONS_MAX: usize = 1_024;
 const STALL_MAX: Duration = Duration::from_secs(20);
 
 /// Accepts connections until the node leaves the cluster or stops.
-pub(crate) async fn run(member: Arc<Member>, listener: TcpListener) {
+pub(crate) async fn run(member: Arc<Member>, listener: Box<dyn Listener>) {
     let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let Ok(permit) = connections.clone().acquire_owned().await else { return };
@@ -45,8 +45,8 @@ pub(crate) async fn run(member: Arc<Member>, listener: TcpListener) {
             () = member.stopping.requested() => return,
             accepted = listener.accept() => accepted,
         };
-        let socket = match accepted {
-            Ok((socket, _)) => socket,
+        let (socket, from) = match accepted {
+            Ok(accepted) => accepted,
             Err(error) => {
                 // Such as too many open files: others may be closed in a moment.
                 tracing::warn!(%error, "cannot accept a connection from another member; retrying");
@@ -58,7 +58,7 @@ pub(crate) async fn run(member: Arc<Member>, listener: TcpListener) {
         member.runtime.clone().spawn("cluster connection", async move {
             let _permit = permit;
             let stopping = member.stopping.clone();
-            let served = serve(&member, socket);
+            let served = serve(&member, socket, from);
             tokio::select! {
                 () = stopping.requested() => {}
                 served = served => match served {
@@ -71,11 +71,10 @@ pub(crate) async fn run(member: Arc<Member>, listener: TcpListener) {
     }
 }
 
-async fn serve(member: &Member, socket: TcpStream) -> io::Result<()> {
-    socket.set_nodelay(true)?;
+async fn serve(member: &Member, socket: PeerStream, from: SocketAddr) -> io::Result<()> {
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the handshake took too long");
     let accepted =
-        timeout(&*member.runtime.clock, SecureChannel::HANDSHAKE_MAX, member.keyring.accept(socket));
+        timeout(&*member.runtime.clock, SecureChannel::HANDSHAKE_MAX, member.keyring.accept(socket, from));
     let Some((key, secret, stream)) = accepted.await.map_err(late)?? else { return Ok(()) };
     answer_all(member, &key, &secret, stream).await
 }

@@ -18,6 +18,7 @@ use dockless_meta::{LedgerError, Member as Identity, NodeId};
 use dockless_registry::{Access, InternalRegistry, Source, TagGuard};
 use dockless_runtime::metric::Counter;
 use dockless_runtime::{Backoff, BoxFuture, MetricRegistry, Runtime, ShutdownTrigger, shutdown, timeout};
+use dockless_transport::links::StartLinks;
 use dockless_transport::{
     Discovery, IncomingStream, LookupCounters, Member, SECRET_BYTES, Secret, StartError, position_of_node,
 };
@@ -136,6 +137,8 @@ pub struct Swarm {
     guests: OnceLock<mpsc::Sender<dockless_transport::GuestStream>>,
     /// Set if this node is a guest itself.
     guest: OnceLock<Arc<Guest>>,
+    /// Set if the node does not use libp2p.
+    links: OnceLock<Arc<StartLinks>>,
     registry: OnceLock<(InternalRegistry, Vec<Arc<dyn Source>>)>,
     running: RwLock<Option<(Arc<Running>, ShutdownTrigger)>>,
     /// Held while the membership changes.
@@ -239,6 +242,7 @@ impl Swarm {
             connections,
             guests: OnceLock::new(),
             guest: OnceLock::new(),
+            links: OnceLock::new(),
             registry: OnceLock::new(),
             running: RwLock::default(),
             changing: tokio::sync::Mutex::default(),
@@ -254,6 +258,11 @@ impl Swarm {
     pub fn attach(&self, registry: InternalRegistry, engines: Vec<Arc<dyn Source>>) {
         // A second call has no effect.
         let _ = self.registry.set((registry, engines));
+    }
+
+    /// Connects to other members through these links instead of libp2p. Must be called before the node joins a swarm.
+    pub fn use_links(&self, links: Arc<StartLinks>) {
+        self.links.get_or_init(|| links);
     }
 
     /// Joins the swarm of `token`, or the one that the node was in when it was stopped.
@@ -576,7 +585,11 @@ impl Swarm {
         let clock = &self.runtime.clock;
         let until = clock.monotonic() + PORT_FREE_WITHIN;
         loop {
-            match Discovery::start(&self.runtime, settings.clone()).await {
+            let started = match self.links.get() {
+                Some(links) => Discovery::with_links(&self.runtime, settings.clone(), &**links),
+                None => Discovery::start(&self.runtime, settings.clone()).await,
+            };
+            match started {
                 Err(StartError::Listen { error, .. })
                     if error.kind() == io::ErrorKind::AddrInUse
                         && self.has_left.load(Ordering::Relaxed)

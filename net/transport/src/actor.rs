@@ -32,7 +32,8 @@ use crate::addresses::OwnAddresses;
 use crate::dial_back;
 use crate::http_streams::HttpStreams;
 use crate::identity::{node_of, peer_of, position_of_node};
-use crate::member::{Contact, Member};
+use crate::links::Command;
+use crate::member::Member;
 use crate::records::{NAMED_MAX, Records};
 use crate::settings::Settings;
 use crate::shared::Shared;
@@ -97,15 +98,6 @@ const ASKED_AT_ONCE: usize = 4;
 const SETTLED: Duration = Duration::from_secs(2);
 /// A relayed connection is closed if there is also a direct one, and neither was used for HTTP for this long.
 const RELAY_UNUSED: Duration = Duration::from_secs(10);
-
-/// A command of a handle.
-pub(crate) enum Command {
-    Provide(Vec<u8>),
-    Withdraw(Vec<u8>),
-    Find(Vec<u8>, mpsc::Sender<NodeId>),
-    Closest(Vec<u8>, oneshot::Sender<Vec<NodeId>>),
-    Reach(Contact, oneshot::Sender<()>),
-}
 
 /// The libp2p protocols of a node.
 #[derive(NetworkBehaviour)]
@@ -532,22 +524,8 @@ impl Actor {
         });
         let is_relayed = links.iter().all(|link| link.is_relayed);
         let now_ms = self.runtime.clock.unix_ms();
-        let before = self.with_member(peer, |member| {
-            let before = member.is_reachable();
-            member.is_described &= member.connected;
-            if !before {
-                member.begin_session(now_ms);
-                (member.protocol, member.instance) = (0, 0);
-            }
-            member.relayed = is_relayed;
-            (member.connected, member.idle) = (true, false);
-            member.seen_ms = now_ms;
-            if let Some(address) = address.filter(|_| is_plain_dial) {
-                member.reached_at(address);
-            }
-            before
-        });
-        if before == Some(false) {
+        let dialled = address.filter(|_| is_plain_dial);
+        if self.with_member(peer, |member| member.on_connection(dialled, is_relayed, now_ms)) == Some(true) {
             self.acquaintance = Retry::at_once();
             tracing::info!(member = ?node_of(peer), ?address, is_relayed, "a member of the swarm is connected");
             self.shared.tell();
@@ -588,16 +566,8 @@ impl Actor {
         }
         let now_ms = self.runtime.clock.unix_ms();
         let is_new = self.with_member(peer, |member| {
-            let (before, was_unknown) = (member.instance, member.protocol == 0);
-            member.describe(&info.agent_version);
-            // It restarted before its old connection timed out, or while it was idle.
-            if before != 0 && before != member.instance {
-                member.begin_session(now_ms);
-            }
-            let before_addresses = member.addresses.clone();
-            member.announces(&sockets);
             member.uses_relay = addresses.iter().flatten().any(|part| part == Protocol::P2pCircuit);
-            was_unknown || before != member.instance || before_addresses != member.addresses
+            member.on_description(&info.agent_version, &sockets, now_ms)
         });
         self.reaching.remove(peer);
         if is_new == Some(true) {

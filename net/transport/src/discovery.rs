@@ -15,21 +15,14 @@ use libp2p::kad::KBucketKey;
 use libp2p::{Multiaddr, PeerId, relay};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::actor::{self, Actor, Command};
-use crate::certificate::Certificates;
-use crate::dial;
-use crate::dial_back::{self, DIAL_BACK};
-use crate::guest::GuestAcceptor;
-use crate::http_streams::{HTTP_OVER_LIBP2P, HttpStreams};
+use crate::actor;
 use crate::identity::peer_of;
+use crate::libp2p_links::Libp2pLinks;
+use crate::links::{Command, Links, MemberTable, StartLinks};
 use crate::member::{Contact, Member, agent, with_upstreams};
-use crate::parting::{self, PARTING};
 use crate::settings::Settings;
 use crate::shared::{Shared, millis};
-use crate::transport::{self, Incoming, PeerStream, Secure, multiaddr};
-
-/// Commands that may wait for the task.
-const COMMANDS_MAX: usize = 1_024;
+use crate::transport::{self, Incoming, IncomingStream, PeerStream, Secure, multiaddr};
 
 /// The number of members that are remembered only as others have named them: those of some fifty lookups.
 const INTRODUCED_MAX: usize = 2_048;
@@ -67,9 +60,7 @@ pub struct Discovery {
     own: NodeId,
     instance: u64,
     runtime: Runtime,
-    certificates: Certificates,
-    commands: mpsc::Sender<Command>,
-    pub(crate) streams: libp2p_stream::Control,
+    links: Arc<dyn Links>,
     shared: Arc<Shared>,
     introduced: Arc<Lru<NodeId, Member>>,
 }
@@ -107,23 +98,32 @@ impl Discovery {
         relay: Option<relay::client::Behaviour>,
         transport: impl FnOnce(Secure) -> Boxed<(PeerId, StreamMuxerBox)>,
     ) -> Result<(Self, Incoming), StartError> {
-        let other = |error: &dyn std::fmt::Display| StartError::Other(error.to_string());
-        let certificates =
-            Certificates::new(&settings.secret, &settings.key).map_err(|error| other(&error))?;
         let (http, guests, incoming) = transport::incoming();
-        let mut former = Vec::new();
-        for one in &settings.former {
-            let certificates =
-                Certificates::new(&one.secret, &settings.key).map_err(|error| other(&error))?;
-            former.push((certificates, one.clone()));
-        }
-        let secure = Secure {
-            certificates: certificates.clone(),
-            http: http.clone(),
-            guest_acceptor: GuestAcceptor::new(&settings.secret).map_err(|error| other(&error))?,
-            guests,
-            former: Arc::new(former),
-        };
+        let (table, handle) = Self::prepare(runtime, &settings, http);
+        let links = Libp2pLinks::start(runtime, settings, table, guests, listen, relay, transport).await?;
+        Ok((handle(Arc::new(links)), incoming))
+    }
+
+    /// Like [`Discovery::start`], without libp2p and without guests.
+    ///
+    /// # Errors
+    /// That of `start`.
+    pub fn with_links(
+        runtime: &Runtime,
+        settings: Settings,
+        start: &StartLinks,
+    ) -> Result<(Self, Incoming), StartError> {
+        let (http, _, incoming) = transport::incoming();
+        let (table, handle) = Self::prepare(runtime, &settings, http);
+        Ok((handle(start(runtime, settings, table)?), incoming))
+    }
+
+    /// What the links report to, and a function that makes the handle from them.
+    fn prepare(
+        runtime: &Runtime,
+        settings: &Settings,
+        http: mpsc::Sender<IncomingStream>,
+    ) -> (MemberTable, impl FnOnce(Arc<dyn Links>) -> Self + use<>) {
         let own = settings.key.id();
         let members: BTreeMap<_, _> = settings
             .remembered
@@ -141,28 +141,16 @@ impl Discovery {
             routes: Mutex::default(),
             usage: Mutex::default(),
         });
-        let http = HttpStreams { http, clock: runtime.clock.clone(), shared: shared.clone() };
         let mut random = [0; 8];
         runtime.entropy.fill(&mut random);
         let instance = u64::from_le_bytes(random);
         let agent = agent(&settings.name, settings.accounts, &settings.zone, settings.is_cache, instance);
         let agent = if settings.shares_accounts { agent + " shares=accounts" } else { agent };
-        let agent = with_upstreams(agent, &settings.upstreams);
-        let behaviour = actor::behaviour(&settings, agent, relay, http).map_err(|error| other(&error))?;
-        let streams = behaviour.streams();
-        let asking = streams.clone().accept(DIAL_BACK).map_err(|error| other(&error))?;
-        let leaving = streams.clone().accept(PARTING).map_err(|error| other(&error))?;
-        let (commands, requests) = mpsc::channel(COMMANDS_MAX);
-        let actor = Actor::new(runtime.clone(), settings, behaviour, transport(secure), shared.clone());
-        let actor = Box::pin(actor.listen(listen)).await.map_err(|error| other(&error))?;
-        runtime.spawn("discovery", actor.run(requests));
-        let answering =
-            dial_back::answer(asking, runtime.clock.clone(), certificates.clone(), shared.clone());
-        runtime.spawn("members that ask to be dialled", answering);
-        runtime.spawn("unused connections", parting::answer(leaving, runtime.clock.clone(), shared.clone()));
-        let runtime = runtime.clone();
+        let (description, runtime) = (with_upstreams(agent, &settings.upstreams), runtime.clone());
+        let table =
+            MemberTable { description, incoming: http, shared: shared.clone(), clock: runtime.clock.clone() };
         let introduced = Arc::new(Lru::new(INTRODUCED_MAX));
-        Ok((Self { own, instance, runtime, certificates, commands, streams, shared, introduced }, incoming))
+        (table, move |links| Self { own, instance, runtime, links, shared, introduced })
     }
 
     /// The id of this node.
@@ -202,7 +190,7 @@ impl Discovery {
         }
         let mut streams = Vec::new();
         for address in addresses {
-            let dialled = dial::direct(&*self.runtime.clock, &self.certificates, self.own, &[address]).await;
+            let dialled = self.links.dial(self.own, &[address]).await;
             streams.extend(dialled.ok().map(|(_, stream)| stream));
         }
         streams
@@ -269,26 +257,26 @@ impl Discovery {
 
     /// Announces that this node has a key. This is valid for 24 hours.
     pub async fn provide(&self, key: &[u8]) {
-        self.command(Command::Provide(key.to_vec())).await;
+        self.links.command(Command::Provide(key.to_vec())).await;
     }
 
     /// Stops announcing a key. Existing records expire.
     pub async fn withdraw(&self, key: &[u8]) {
-        self.command(Command::Withdraw(key.to_vec())).await;
+        self.links.command(Command::Withdraw(key.to_vec())).await;
     }
 
     /// The members that have a key, as they are found. The caller can stop early: each member that does not answer can
     /// delay the end by several seconds.
     pub async fn find(&self, key: &[u8]) -> mpsc::Receiver<NodeId> {
         let (sender, receiver) = mpsc::channel(actor::FOUND_MAX);
-        self.command(Command::Find(key.to_vec(), sender)).await;
+        self.links.command(Command::Find(key.to_vec(), sender)).await;
         receiver
     }
 
     /// The members (including this node) whose ids are closest to a key, found by a lookup in the swarm.
     pub async fn closest(&self, key: &[u8], count: usize) -> Vec<NodeId> {
         let (sender, receiver) = oneshot::channel();
-        self.command(Command::Closest(key.to_vec(), sender)).await;
+        self.links.command(Command::Closest(key.to_vec(), sender)).await;
         let found = receiver.await.unwrap_or_default();
         self.closest_of(key, found.into_iter().chain([self.own]), count)
     }
@@ -322,7 +310,7 @@ impl Discovery {
         let lost = self.members().into_iter().filter(|member| !member.is_reachable());
         let addresses: Vec<_> = lost.flat_map(|member| member.addresses).collect();
         for address in addresses {
-            match dial::successor(&*self.runtime.clock, &self.certificates, address).await {
+            match self.links.successor(address).await {
                 Ok(token) if !token.is_empty() => return Some(token),
                 _ => {}
             }
@@ -355,7 +343,7 @@ impl Discovery {
         let failed = if is_only_way {
             io::Error::new(io::ErrorKind::NotConnected, "the node is behind a NAT")
         } else {
-            let dialling = dial::direct(&**clock, &self.certificates, *node, &addresses);
+            let dialling = self.links.dial(*node, &addresses);
             let dialled = if connected {
                 timeout(&**clock, DIRECT_WITHIN, dialling)
                     .await
@@ -389,8 +377,7 @@ impl Discovery {
     /// # Errors
     /// If there is no connection.
     pub async fn open_stream(&self, node: &NodeId) -> io::Result<PeerStream> {
-        let opened = self.streams.clone().open_stream(peer_of(node), HTTP_OVER_LIBP2P).await;
-        Ok(self.shared.watch(&self.runtime.clock, node, opened.map_err(io::Error::other)?))
+        self.links.open_stream(*node).await
     }
 
     /// Connects to a member unless it is connected. Returns it once it has described itself; `None` if that fails.
@@ -408,14 +395,9 @@ impl Discovery {
             contact.uses_relay |= introduced.uses_relay;
         }
         let (done, reached) = oneshot::channel();
-        self.command(Command::Reach(contact, done)).await;
+        self.links.command(Command::Reach(contact, done)).await;
         // The table says how it went.
         let _ = timeout(&*self.runtime.clock, REACHED_WITHIN, reached).await;
         self.member(node).filter(Member::is_ready)
-    }
-
-    async fn command(&self, command: Command) {
-        // The task ends only after the last handle.
-        let _ = self.commands.send(command).await;
     }
 }

@@ -16,6 +16,8 @@ mod discovery;
 mod guest;
 mod http_streams;
 mod identity;
+mod libp2p_links;
+pub mod links;
 mod member;
 mod parting;
 mod records;

@@ -160,7 +160,40 @@ impl Member {
         }
     }
 
-    pub(crate) fn begin_session(&mut self, now_ms: u64) {
+    /// Records a new connection, and the `address` that was dialled for it. Returns whether the member was lost before.
+    pub(crate) fn on_connection(
+        &mut self,
+        address: Option<SocketAddr>,
+        is_relayed: bool,
+        now_ms: u64,
+    ) -> bool {
+        let was_lost = !self.is_reachable();
+        self.is_described &= self.connected;
+        if was_lost {
+            self.begin_session(now_ms);
+            (self.protocol, self.instance) = (0, 0);
+        }
+        (self.connected, self.idle, self.relayed, self.seen_ms) = (true, false, is_relayed, now_ms);
+        if let Some(address) = address {
+            self.reached_at(address);
+        }
+        was_lost
+    }
+
+    /// Records what the member says about itself. Returns whether it is new, has restarted or has moved.
+    pub(crate) fn on_description(&mut self, agent: &str, addresses: &[SocketAddr], now_ms: u64) -> bool {
+        let (before, was_unknown) = (self.instance, self.protocol == 0);
+        self.describe(agent);
+        // It restarted before its old connection timed out, or while it was idle.
+        if before != 0 && before != self.instance {
+            self.begin_session(now_ms);
+        }
+        let before_addresses = self.addresses.clone();
+        self.announces(addresses);
+        was_unknown || before != self.instance || before_addresses != self.addresses
+    }
+
+    fn begin_session(&mut self, now_ms: u64) {
         self.session_ms = now_ms.max(self.session_ms + 1);
     }
 

@@ -7,10 +7,7 @@ use dockless_runtime::simulation::free_port;
 use dockless_runtime::{Runtime, timeout};
 use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio_util::compat::FuturesAsyncReadCompatExt as _;
 
-use crate::http_streams::HTTP_OVER_LIBP2P;
-use crate::identity::peer_of;
 use crate::{Discovery, Former, Incoming, LookupCounters, NodeKey, Secret, Settings};
 
 /// The time limit for what takes some milliseconds on an idle machine.
@@ -134,10 +131,9 @@ async fn http_streams_that_arrive_at_once_are_all_accepted() {
     let clock = Runtime::real().clock;
     for _ in 0..10 {
         let open = (0..32_u8).map(|number| {
-            let mut streams = b.streams.clone();
-            let peer = peer_of(&a.id());
+            let (b, node) = (&b, a.id());
             async move {
-                let mut stream = streams.open_stream(peer, HTTP_OVER_LIBP2P).await.unwrap().compat();
+                let mut stream = b.open_stream(&node).await.unwrap();
                 stream.write_u8(number).await.unwrap();
                 stream.flush().await.unwrap();
                 stream

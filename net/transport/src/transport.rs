@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_meta::NodeId;
+use dockless_runtime::Duplex;
 use futures_util::TryFutureExt as _;
 use libp2p::core::muxing::StreamMuxerBox;
 use libp2p::core::transport::Boxed;
@@ -31,11 +32,6 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
 /// HTTP connections of other nodes that may wait for the server.
 const WAITING_MAX: usize = 64;
-
-/// A stream in both directions.
-pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
 /// An encrypted connection to an authenticated member.
 pub type PeerStream = Box<dyn Duplex>;

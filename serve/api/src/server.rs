@@ -17,9 +17,9 @@ use std::time::Duration;
 
 use dockless_common::connection::Peer;
 use dockless_common::objects::ObjectApi;
+pub use dockless_runtime::Duplex;
 use dockless_runtime::{Shutdown, shutdown, timeout};
 use futures_util::future::{BoxFuture, join_all};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::{Semaphore, mpsc};
 
@@ -44,11 +44,6 @@ pub enum ListenerSocket {
     /// Connections from other members of the swarm, accepted and authenticated elsewhere.
     Members(mpsc::Receiver<MemberStream>),
 }
-
-/// A stream that can be read and written.
-pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin + ?Sized> Duplex for T {}
 
 /// A connection to the port for members.
 pub struct MemberStream {

@@ -25,6 +25,9 @@ const SHARED_ACCOUNTS: &str = "with_shared_accounts";
 /// The tests that need an optimised build.
 const LOOKUPS: &str = "simulation::lookups_succeed_";
 
+/// The test of the area `simulation`.
+const SEEDS: &str = "seeds::many_seeds_";
+
 /// The test that `cargo xtask verify` runs, because it needs cargo-deny.
 const DENY: &str = "deny_rejects";
 
@@ -43,8 +46,9 @@ const ARM64: &str = "arm64::";
 
 type Area = fn(&Path, &mut Runner<'_>, &[&str]) -> Result<(), String>;
 
-const AREAS: [(&str, Area); 9] = [
+const AREAS: [(&str, Area); 10] = [
     ("faults", faults),
+    ("simulation", simulation),
     ("upgrades", upgrades),
     ("docs", docs),
     ("discovery", discovery),
@@ -75,9 +79,14 @@ pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
 
 /// High counts of seeds and kills, and large swarms of processes.
 fn faults(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), String> {
-    let skipped = [LOOKUPS, DENY, ARM64, UPGRADES, OLDEST].map(|name| ["--skip", name]).concat();
+    let skipped = [LOOKUPS, SEEDS, DENY, ARM64, UPGRADES, OLDEST].map(|name| ["--skip", name]).concat();
     let filter = [&["--include-ignored"], &skipped[..], tests].concat();
     runner.run_selection(&Workspace::read(root)?.all(), false, &filter)
+}
+
+/// Whole swarms and clusters. `DOCKLESS_SEEDS=FIRST..END` chooses the seeds.
+fn simulation(_: &Path, runner: &mut Runner<'_>, _: &[&str]) -> Result<(), String> {
+    runner.run(&["--package=dockless-simulation"], &["--ignored", SEEDS])
 }
 
 /// Mixes today's nodes with those of earlier releases. `DOCKLESS_OLD_BIN` may name the binary of a single one.

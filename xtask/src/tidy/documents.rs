@@ -34,6 +34,6 @@ pub(crate) fn check(tree: &Tree, crates: &[Crate]) -> Vec<Finding> {
 /// The folder at the start of a row, in bold: `| **base/oci** | ..`.
 fn heading(line: &str) -> Option<&str> {
     let (name, _) = line.strip_prefix("| **")?.split_once("**")?;
-    let known = ["src", "testkit", "tests", "xtask"].contains(&name) || name.contains('/');
+    let known = ["simulation", "src", "testkit", "tests", "xtask"].contains(&name) || name.contains('/');
     known.then_some(name)
 }

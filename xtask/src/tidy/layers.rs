@@ -8,6 +8,8 @@ use super::finding::Finding;
 const LOAD: &str = "testkit/load";
 /// Replays fuzz corpora in the tests of all layers.
 const CORPUS: &str = "testkit/corpus";
+/// Makes randomness predictable, so only tests may link it.
+const SEEDED: &str = "testkit/seeded";
 
 /// Dependencies within a layer, as pairs of folders. All others point to a lower layer. `*` stands for the rest of the
 /// layer.
@@ -54,9 +56,9 @@ enum Layer {
     Feature(&'static str),
     /// Configuration, wiring and commands.
     App,
-    /// The binary, `testkit` and `tests`: may use everything.
+    /// The binary, `testkit`, `tests` and `simulation`: may use everything.
     Product,
-    /// `testkit/corpus` and `testkit/features`: they depend on no crate of the project, and only tests use them.
+    /// `testkit/corpus`, `features` and `seeded`: they depend on no crate of the project, and only tests use them.
     TestTool,
     /// `xtask`: depends on no other crate of the project.
     DevTool,
@@ -64,9 +66,9 @@ enum Layer {
 
 fn layer(folder: &str) -> Option<Layer> {
     Some(match folder.split_once('/') {
-        None if matches!(folder, "" | "testkit" | "tests") => Layer::Product,
+        None if matches!(folder, "" | "testkit" | "tests" | "simulation") => Layer::Product,
         None if folder == "xtask" => Layer::DevTool,
-        _ if folder == CORPUS || folder == features::FOLDER => Layer::TestTool,
+        _ if [CORPUS, SEEDED, features::FOLDER].contains(&folder) => Layer::TestTool,
         _ if folder == LOAD => Layer::Product,
         Some((_, name)) if name.contains('/') => return None,
         Some(("base", _)) => Layer::Base,

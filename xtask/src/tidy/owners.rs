@@ -47,7 +47,7 @@ const PACKAGES: &[(&[&str], &[&str])] = &[
         &["serve/api", "serve/tls", "net/transport", "base/http", "app/config", "app/node", "app/cli"],
     ),
     (&["clap", "clap_complete", "clap_mangen"], &["app/cli", "app/config"]),
-    (&["tracing-subscriber"], &["app/node", "app/cli", "base/telemetry"]),
+    (&["tracing-subscriber"], &["app/node", "app/cli", "base/telemetry", "simulation"]),
     (
         &[
             "opentelemetry",
@@ -81,7 +81,12 @@ const USES: &[(&str, &[&str], &str)] = &[
     ),
     ("reqwest::Client::builder", &["base/http/"], "use dockless_http::client"),
     ("reqwest::Client::new", &[], "use dockless_http::client"),
-    ("dockless_runtime::simulation", &["testkit/", "core/meta/examples/"], ONLY_TESTS),
+    (
+        "dockless_runtime::simulation",
+        // openraft takes no runtime as an argument, so it asks for the simulated one.
+        &["testkit/", "simulation/", "core/meta/examples/", "net/cluster/src/raft_runtime.rs"],
+        ONLY_TESTS,
+    ),
     ("Caller::with_rules", &[], ONLY_TESTS),
     ("Caller::with_push_token", &[], ONLY_TESTS),
     ("tokio::fs", &[], "use Disk of dockless_runtime"),
@@ -116,7 +121,7 @@ const USES: &[(&str, &[&str], &str)] = &[
     ),
     (
         "std::env::var",
-        &["app/config/", "base/http/src/proxy", "xtask/", "testkit/"],
+        &["app/config/", "base/http/src/proxy", "xtask/", "testkit/", "simulation/"],
         "only app/config reads the environment",
     ),
 ];

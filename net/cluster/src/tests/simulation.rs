@@ -242,6 +242,7 @@ impl World {
             budget: Arc::default(),
             jobs: Arc::default(),
             problems: Arc::default(),
+            network: self.runtime.network.clone(),
         };
         let port = Port {
             from: id,

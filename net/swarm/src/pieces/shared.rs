@@ -57,7 +57,7 @@ enum PieceStorage {
     /// The node is receiving it from an upstream registry.
     Arriving(Blob),
     /// The node is receiving it from other members.
-    Partial(PieceFile),
+    Partial(Box<PieceFile>),
 }
 
 struct State {
@@ -147,7 +147,7 @@ impl SharedBlob {
     ) -> Arc<Self> {
         let list = ChainList::partial(size, Vec::new());
         let have = PieceSet::empty(pieces_of(size));
-        let blob = Self::new(seed, digest, repository, PieceStorage::Partial(file), have, list);
+        let blob = Self::new(seed, digest, repository, PieceStorage::Partial(Box::new(file)), have, list);
         let end = |piece: usize| piece as u64 * piece_bytes(size) + piece_length(size, piece);
         let mut state = blob.state();
         state.exchange.set_awaited(false);

@@ -127,7 +127,7 @@ impl Server {
                 Box::pin(self.http(stream, Activity::default(), connection, false)).await
             }
             Socket::Member(stream) => {
-                let connection = Connection::new(peer, Scheme::Https, false);
+                let connection = Connection::new(peer, Scheme::Https, policy.admin);
                 Box::pin(self.http(stream, Activity::default(), connection, true)).await
             }
         };

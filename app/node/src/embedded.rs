@@ -1,0 +1,65 @@
+//! A node inside another program, such as a simulation. It has no sockets, signals and mounts.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use dockless_api::{BoundListener, ListenerSocket, MemberStream};
+use dockless_config::Settings;
+use dockless_config::failure::Failure;
+use dockless_runtime::{Runtime, Shutdown};
+use dockless_transport::links::StartLinks;
+use futures_util::future::LocalBoxFuture;
+use tokio::sync::mpsc;
+
+use super::listening::Listening;
+use super::server::{self, Api};
+use super::{Context, Services, cluster, failed};
+
+/// What such a node gets from its program.
+pub struct Embedded {
+    /// Its machine.
+    pub runtime: Runtime,
+    /// Its configuration.
+    pub settings: Settings,
+    /// The absolute path of its data directory.
+    pub data: PathBuf,
+    /// Connects it with the members of a swarm.
+    pub links: Arc<StartLinks>,
+    /// The connections of clients.
+    pub clients: mpsc::Receiver<MemberStream>,
+    /// The connections of its owner, as on the admin socket.
+    pub owner: mpsc::Receiver<MemberStream>,
+}
+
+impl Embedded {
+    /// Runs the node until `stop`.
+    ///
+    /// # Errors
+    /// If it cannot start, or does not stop cleanly.
+    pub fn run(self, stop: Shutdown) -> LocalBoxFuture<'static, Result<(), Failure>> {
+        Box::pin(async move {
+            let context = Context::open(self.runtime, &self.settings, &self.data).await?;
+            let (services, members) = Services::open(&context, &[]).await?;
+            services.swarm.use_links(self.links);
+            cluster::join(&context.runtime, &self.settings, &services.cluster, &services.live).await?;
+            let api = Api::open(&context, &services, &Listening::default()).await?;
+            let listeners =
+                [(self.owner, true), (self.clients, false), (members, false)].map(|(streams, admin)| {
+                    BoundListener {
+                        socket: ListenerSocket::Members(streams),
+                        admin,
+                        plain: true,
+                        tls: false,
+                        objects: None,
+                    }
+                });
+            let (drain, served) = server::serve(&context.runtime, &api.handler, listeners.into());
+            services.start_background_work(&context);
+            stop.requested().await;
+            drain.trigger();
+            // An error means that the task is gone, and with it the connections.
+            let _ = served.await;
+            services.registry.stop().await.map_err(failed("cannot stop the registry cleanly"))
+        })
+    }
+}

@@ -1,0 +1,109 @@
+//! The [`Links`] of the product: libp2p, and mutual TLS on the same port.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use dockless_meta::NodeId;
+use dockless_runtime::{BoxFuture, Clock, Runtime};
+use libp2p::core::muxing::StreamMuxerBox;
+use libp2p::core::transport::Boxed;
+use libp2p::{Multiaddr, PeerId, relay};
+use tokio::sync::mpsc;
+
+use crate::actor::{self, Actor};
+use crate::certificate::Certificates;
+use crate::dial;
+use crate::dial_back::{self, DIAL_BACK};
+use crate::discovery::StartError;
+use crate::guest::{GuestAcceptor, GuestStream};
+use crate::http_streams::{HTTP_OVER_LIBP2P, HttpStreams};
+use crate::identity::peer_of;
+use crate::links::{Command, Links, MemberTable};
+use crate::parting::{self, PARTING};
+use crate::settings::Settings;
+use crate::shared::Shared;
+use crate::transport::{PeerStream, Secure};
+
+/// Commands that may wait for the task.
+const COMMANDS_MAX: usize = 1_024;
+
+pub(crate) struct Libp2pLinks {
+    clock: Arc<dyn Clock>,
+    certificates: Certificates,
+    commands: mpsc::Sender<Command>,
+    streams: libp2p_stream::Control,
+    shared: Arc<Shared>,
+}
+
+impl Libp2pLinks {
+    pub(crate) async fn start(
+        runtime: &Runtime,
+        settings: Settings,
+        table: MemberTable,
+        guests: mpsc::Sender<GuestStream>,
+        listen: Vec<Multiaddr>,
+        relay: Option<relay::client::Behaviour>,
+        transport: impl FnOnce(Secure) -> Boxed<(PeerId, StreamMuxerBox)>,
+    ) -> Result<Self, StartError> {
+        let MemberTable { description, incoming: http, shared, clock } = table;
+        let other = |error: &dyn std::fmt::Display| StartError::Other(error.to_string());
+        let certificates =
+            Certificates::new(&settings.secret, &settings.key).map_err(|error| other(&error))?;
+        let mut former = Vec::new();
+        for one in &settings.former {
+            let certificates =
+                Certificates::new(&one.secret, &settings.key).map_err(|error| other(&error))?;
+            former.push((certificates, one.clone()));
+        }
+        let secure = Secure {
+            certificates: certificates.clone(),
+            http: http.clone(),
+            guest_acceptor: GuestAcceptor::new(&settings.secret).map_err(|error| other(&error))?,
+            guests,
+            former: Arc::new(former),
+        };
+        let http = HttpStreams { http, clock: clock.clone(), shared: shared.clone() };
+        let behaviour =
+            actor::behaviour(&settings, description, relay, http).map_err(|error| other(&error))?;
+        let streams = behaviour.streams();
+        let asking = streams.clone().accept(DIAL_BACK).map_err(|error| other(&error))?;
+        let leaving = streams.clone().accept(PARTING).map_err(|error| other(&error))?;
+        let (commands, requests) = mpsc::channel(COMMANDS_MAX);
+        let actor = Actor::new(runtime.clone(), settings, behaviour, transport(secure), shared.clone());
+        let actor = Box::pin(actor.listen(listen)).await.map_err(|error| other(&error))?;
+        runtime.spawn("discovery", actor.run(requests));
+        let answering = dial_back::answer(asking, clock.clone(), certificates.clone(), shared.clone());
+        runtime.spawn("members that ask to be dialled", answering);
+        runtime.spawn("unused connections", parting::answer(leaving, clock.clone(), shared.clone()));
+        Ok(Self { clock, certificates, commands, streams, shared })
+    }
+}
+
+impl Links for Libp2pLinks {
+    fn dial<'a>(
+        &'a self,
+        node: NodeId,
+        addresses: &'a [SocketAddr],
+    ) -> BoxFuture<'a, io::Result<(SocketAddr, PeerStream)>> {
+        Box::pin(dial::direct(&*self.clock, &self.certificates, node, addresses))
+    }
+
+    fn open_stream(&self, node: NodeId) -> BoxFuture<'_, io::Result<PeerStream>> {
+        Box::pin(async move {
+            let opened = self.streams.clone().open_stream(peer_of(&node), HTTP_OVER_LIBP2P).await;
+            Ok(self.shared.watch(&self.clock, &node, opened.map_err(io::Error::other)?))
+        })
+    }
+
+    fn successor(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<String>> {
+        Box::pin(dial::successor(&*self.clock, &self.certificates, address))
+    }
+
+    fn command(&self, command: Command) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            // The task ends only after this sender.
+            let _ = self.commands.send(command).await;
+        })
+    }
+}

@@ -1,0 +1,100 @@
+//! What a [`Discovery`](crate::Discovery) needs from the network. The product uses libp2p, which reads its own clock, so
+//! a simulation has another implementation.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use dockless_meta::NodeId;
+use dockless_runtime::{BoxFuture, Clock, Runtime};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::discovery::StartError;
+use crate::member::{Contact, Member};
+use crate::settings::Settings;
+use crate::shared::Shared;
+use crate::transport::{IncomingStream, PeerStream};
+
+/// The connections of a node to the members of its swarm. They end when it is dropped.
+pub trait Links: Send + Sync {
+    /// A new connection for HTTP to `node`, and the one of its `addresses` that worked.
+    fn dial<'a>(
+        &'a self,
+        node: NodeId,
+        addresses: &'a [SocketAddr],
+    ) -> BoxFuture<'a, io::Result<(SocketAddr, PeerStream)>>;
+
+    /// A stream for HTTP within the present connection to a member.
+    fn open_stream(&self, node: NodeId) -> BoxFuture<'_, io::Result<PeerStream>>;
+
+    /// The token that has replaced this node's, if the node at `address` tells it; else empty.
+    fn successor(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<String>>;
+
+    /// Begins work in the background.
+    fn command(&self, command: Command) -> BoxFuture<'_, ()>;
+}
+
+/// Work for [`Links`].
+#[derive(Debug)]
+pub enum Command {
+    /// Announce a key.
+    Provide(Vec<u8>),
+    /// Stop announcing it.
+    Withdraw(Vec<u8>),
+    /// Send the members that announce a key.
+    Find(Vec<u8>, mpsc::Sender<NodeId>),
+    /// Send members that are close to a key.
+    Closest(Vec<u8>, oneshot::Sender<Vec<NodeId>>),
+    /// Connect to a member, and drop the sender when it has described itself or cannot be reached.
+    Reach(Contact, oneshot::Sender<()>),
+}
+
+/// Starts other [`Links`] than those of libp2p.
+pub type StartLinks =
+    dyn Fn(&Runtime, Settings, MemberTable) -> Result<Arc<dyn Links>, StartError> + Send + Sync;
+
+/// Where such links report what they learn.
+#[derive(Clone)]
+pub struct MemberTable {
+    /// What this node tells others about itself.
+    pub description: String,
+    /// Takes the HTTP connections of other members.
+    pub incoming: mpsc::Sender<IncomingStream>,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) clock: Arc<dyn Clock>,
+}
+
+impl MemberTable {
+    /// All known members.
+    #[must_use]
+    pub fn members(&self) -> Vec<Member> {
+        self.shared.members().values().cloned().collect()
+    }
+
+    /// Sets the addresses of this node, and whether its bootstrap names may lead to other nodes.
+    pub fn on_listening(&self, addresses: &[SocketAddr], names_others: bool) {
+        *self.shared.announced() = addresses.to_vec();
+        self.shared.names_others.store(names_others, Ordering::Relaxed);
+    }
+
+    /// A member has connected, and described itself.
+    pub fn on_connection(&self, node: NodeId, address: SocketAddr, description: &str) {
+        let (now_ms, mut members) = (self.clock.unix_ms(), self.shared.members());
+        let member = members.entry(node).or_insert_with(|| Member { met_ms: now_ms, ..Member::new(node) });
+        let was_lost = member.on_connection(Some(address), false, now_ms);
+        if member.on_description(description, &[address], now_ms) || was_lost {
+            self.shared.tell();
+        }
+    }
+
+    /// A member has answered a ping, or its last connection has ended.
+    pub fn on_state(&self, node: NodeId, is_connected: bool) {
+        let mut members = self.shared.members();
+        let Some(member) = members.get_mut(&node) else { return };
+        (member.connected, member.seen_ms) = (is_connected, self.clock.unix_ms());
+        if !is_connected {
+            self.shared.tell();
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! The model for runs without faults: a single node, which gets the same requests as the group.
+
+use std::collections::BTreeSet;
+
+use dockless_runtime::Runtime;
+use dockless_testkit::Response;
+
+use crate::Checked;
+use crate::change::{Change, Users};
+use crate::host::{Host, shown};
+use crate::network::Wires;
+use crate::observation::Observer;
+use crate::plan::Setup;
+
+pub(crate) struct SingleNode {
+    pub(crate) host: Host,
+    pub(crate) users: Users,
+}
+
+impl SingleNode {
+    pub(crate) async fn start(world: &Runtime, setup: &Setup, seed: u64) -> Checked<Self> {
+        let (host, users) =
+            (Host::new(world, &Wires::new(world.clock.clone(), seed, 1), 100, seed), Users::new(setup));
+        host.start().await?;
+        host.must("POST", "settings", users.settings(false, &BTreeSet::new())).await?;
+        Ok(Self { host, users })
+    }
+
+    pub(crate) fn observer(&self) -> Observer<'_> {
+        Observer { users: &self.users, host: &self.host }
+    }
+
+    /// Makes the change too, and compares the responses.
+    pub(crate) async fn follow(&self, change: Change, of_group: &Response) -> Checked {
+        let own = self.users.change(&self.host, change).await;
+        let meaning = |response: &Response| match (change, response.status) {
+            (Change::Prune(_), 200) => (200, response.json()["removed"].take()),
+            // A blob without a manifest is on one member only, and may keep its repository there.
+            (Change::Prune(_), 404) => (200, serde_json::json!([])),
+            (Change::RemoveRepository(_), 404) => (200, serde_json::Value::Null),
+            (_, status) => (status, serde_json::Value::Null),
+        };
+        if meaning(&own) == meaning(of_group) {
+            return Ok(());
+        }
+        Err(format!(
+            "a response differs from that of a single node: {change:?} gets {}, not {}",
+            shown(of_group),
+            shown(&own)
+        ))
+    }
+}

@@ -1,0 +1,273 @@
+//! Stands in for libp2p: one connection to every member, with pings. It has no NAT, no idle members, no provider records
+//! and no TLS; a handshake compares the secrets.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use dockless_meta::NodeId;
+use dockless_runtime::{
+    BoxFuture, Listener, Network as _, Runtime, Shutdown, ShutdownTrigger, shutdown, timeout,
+};
+use dockless_transport::links::{Command, Links, MemberTable, StartLinks};
+use dockless_transport::{IncomingStream, PeerStream, Secret, Settings, StartError};
+use futures_util::future::{select, try_join};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+
+use crate::network::Interface;
+
+/// The times of libp2p in the product.
+const CONNECT_MAX: Duration = Duration::from_secs(3);
+const PING_EVERY: Duration = Duration::from_secs(15);
+const SILENCE_MAX: Duration = Duration::from_secs(35);
+
+/// The product backs off to five minutes.
+const RETRY_EVERY: Duration = Duration::from_secs(4);
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+enum Purpose {
+    Link,
+    Http,
+    Successor,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Hello {
+    purpose: Purpose,
+    node: String,
+    /// A few bytes that follow from the secret.
+    secret: u64,
+    address: SocketAddr,
+    description: String,
+}
+
+fn fingerprint(secret: &Secret) -> u64 {
+    u64::from_le_bytes(*secret.0.first_chunk().unwrap())
+}
+
+struct SimulatedLinks {
+    node: Arc<Node>,
+    _stop: ShutdownTrigger,
+}
+
+struct Node {
+    runtime: Runtime,
+    interface: Interface,
+    settings: Settings,
+    id: NodeId,
+    table: MemberTable,
+    /// The number of connections to each member.
+    connections: Mutex<BTreeMap<NodeId, usize>>,
+    stopping: Shutdown,
+}
+
+pub(crate) fn on(interface: Interface) -> Arc<StartLinks> {
+    Arc::new(move |runtime, settings, table| {
+        let address = settings.listen[0];
+        let listener = interface.listen(address).map_err(|error| StartError::Listen { address, error })?;
+        table.on_listening(&[address], settings.bootstrap.iter().any(|name| *name != address.to_string()));
+        let ((_stop, stopping), runtime, interface) = (shutdown(), runtime.clone(), interface.clone());
+        let (id, connections) = (settings.key.id(), Mutex::default());
+        let node = Arc::new(Node { runtime, interface, settings, id, table, connections, stopping });
+        node.spawn(node.clone().accept(listener));
+        node.spawn(node.clone().reconnect());
+        Ok(Arc::new(SimulatedLinks { node, _stop }))
+    })
+}
+
+async fn send(stream: &mut (impl AsyncWrite + Unpin), message: &impl Serialize) -> io::Result<()> {
+    let text = serde_json::to_vec(message)?;
+    stream.write_all(&[&(text.len() as u32).to_be_bytes()[..], &text].concat()).await
+}
+
+async fn receive<T: for<'a> Deserialize<'a>>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
+    let mut text = vec![0; stream.read_u32().await? as usize];
+    stream.read_exact(&mut text).await?;
+    Ok(serde_json::from_slice(&text)?)
+}
+
+impl Node {
+    /// The task ends with the links.
+    fn spawn<T>(&self, task: impl Future<Output = T> + Send + 'static) {
+        let stopping = self.stopping.clone();
+        self.runtime.spawn("links", async move {
+            select(Box::pin(stopping.requested()), Box::pin(task)).await;
+        });
+    }
+
+    fn connections(&self) -> MutexGuard<'_, BTreeMap<NodeId, usize>> {
+        self.connections.lock().unwrap()
+    }
+
+    fn connected(&self) -> Vec<SocketAddr> {
+        self.table.members().into_iter().filter(|one| one.connected).flat_map(|one| one.addresses).collect()
+    }
+
+    fn hello(&self, purpose: Purpose) -> Hello {
+        let (secret, address) = (fingerprint(&self.settings.secret), self.settings.listen[0]);
+        Hello {
+            purpose,
+            node: self.id.to_string(),
+            secret,
+            address,
+            description: self.table.description.clone(),
+        }
+    }
+
+    async fn ask<T: for<'a> Deserialize<'a>>(
+        &self,
+        address: SocketAddr,
+        purpose: Purpose,
+        is_multiplexed: bool,
+    ) -> io::Result<(T, PeerStream)> {
+        let asking = async {
+            let mut stream = self.interface.open(address, is_multiplexed).await?;
+            send(&mut stream, &self.hello(purpose)).await?;
+            Ok((receive(&mut stream).await?, stream))
+        };
+        timeout(&*self.runtime.clock, CONNECT_MAX, asking).await.map_err(|_| ErrorKind::TimedOut)?
+    }
+
+    async fn open(&self, node: NodeId, address: SocketAddr, is_multiplexed: bool) -> io::Result<PeerStream> {
+        let (hello, stream) = self.ask::<Hello>(address, Purpose::Http, is_multiplexed).await?;
+        if hello.node == node.to_string() {
+            Ok(stream)
+        } else {
+            Err(io::Error::other("another node answers"))
+        }
+    }
+
+    async fn accept(self: Arc<Self>, listener: Box<dyn Listener>) {
+        while let Ok((stream, _)) = listener.accept().await {
+            self.spawn(self.clone().answer(stream));
+        }
+    }
+
+    async fn answer(self: Arc<Self>, mut stream: PeerStream) -> io::Result<()> {
+        let hello: Hello = receive(&mut stream).await?;
+        let node = hello.node.parse().unwrap();
+        if hello.secret != fingerprint(&self.settings.secret) {
+            let former = self.settings.former.iter().find(|one| fingerprint(&one.secret) == hello.secret);
+            return match former
+                .filter(|one| hello.purpose == Purpose::Successor && one.members.contains(&node))
+            {
+                Some(former) => send(&mut stream, &former.successor).await,
+                None => Ok(()),
+            };
+        }
+        if hello.purpose != Purpose::Successor {
+            send(&mut stream, &self.hello(hello.purpose)).await?;
+        }
+        match hello.purpose {
+            Purpose::Link => self.keep(&hello, stream),
+            // With a full queue, the member tries another one.
+            Purpose::Http => drop(self.table.incoming.try_send(IncomingStream {
+                node,
+                address: Some(hello.address),
+                stream,
+            })),
+            Purpose::Successor => {}
+        }
+        Ok(())
+    }
+
+    async fn reconnect(self: Arc<Self>) {
+        loop {
+            let lost =
+                self.table.members().into_iter().filter(|one| !one.connected).flat_map(|one| one.addresses);
+            let mut addresses: Vec<_> =
+                lost.chain(self.settings.bootstrap.iter().flat_map(|name| name.parse())).collect();
+            addresses.sort_unstable();
+            addresses.dedup();
+            addresses.into_iter().for_each(|address| self.spawn(self.clone().connect(address)));
+            self.runtime.clock.sleep(RETRY_EVERY).await;
+        }
+    }
+
+    async fn connect(self: Arc<Self>, address: SocketAddr) {
+        if address != self.settings.listen[0]
+            && !self.connected().contains(&address)
+            && let Ok((hello, stream)) = self.ask(address, Purpose::Link, false).await
+        {
+            self.keep(&hello, stream);
+        }
+    }
+
+    /// Keeps a connection. Its pings name the other members, as Kademlia would.
+    fn keep(self: &Arc<Self>, hello: &Hello, stream: PeerStream) {
+        let (this, node): (_, NodeId) = (self.clone(), hello.node.parse().unwrap());
+        *self.connections().entry(node).or_default() += 1;
+        self.table.on_connection(node, hello.address, &hello.description);
+        let pinging: BoxFuture<'static, ()> = Box::pin(async move {
+            let (mut input, mut output) = tokio::io::split(stream);
+            let _ended: io::Result<((), ())> =
+                try_join(this.ping(&mut output), this.listen(node, &mut input)).await;
+            let left = *this.connections().entry(node).and_modify(|count| *count -= 1).or_default();
+            if left == 0 {
+                this.table.on_state(node, false);
+            }
+        });
+        self.spawn(pinging);
+    }
+
+    async fn ping(&self, output: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+        loop {
+            send(output, &self.connected()).await?;
+            self.runtime.clock.sleep(PING_EVERY).await;
+        }
+    }
+
+    async fn listen(self: &Arc<Self>, node: NodeId, input: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
+        loop {
+            let ping = timeout(&*self.runtime.clock, SILENCE_MAX, receive::<Vec<SocketAddr>>(input)).await;
+            let others = ping.map_err(|_| ErrorKind::TimedOut)??;
+            self.table.on_state(node, true);
+            others.into_iter().for_each(|address| self.spawn(self.clone().connect(address)));
+        }
+    }
+}
+
+impl Links for SimulatedLinks {
+    fn dial<'a>(
+        &'a self,
+        node: NodeId,
+        addresses: &'a [SocketAddr],
+    ) -> BoxFuture<'a, io::Result<(SocketAddr, PeerStream)>> {
+        Box::pin(async move {
+            let address = *addresses.first().ok_or(ErrorKind::NotFound)?;
+            Ok((address, self.node.open(node, address, false).await?))
+        })
+    }
+
+    fn open_stream(&self, node: NodeId) -> BoxFuture<'_, io::Result<PeerStream>> {
+        Box::pin(async move {
+            let member = self.node.table.members().into_iter().find(|one| one.node == node && one.connected);
+            self.node.open(node, member.ok_or(ErrorKind::NotConnected)?.addresses[0], true).await
+        })
+    }
+
+    fn successor(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<String>> {
+        Box::pin(async move { Ok(self.node.ask(address, Purpose::Successor, false).await?.0) })
+    }
+
+    fn command(&self, command: Command) -> BoxFuture<'_, ()> {
+        let node = self.node.clone();
+        match command {
+            Command::Provide(_) | Command::Withdraw(_) | Command::Find(..) => {}
+            Command::Closest(_, found) => {
+                let members = node.table.members().into_iter();
+                drop(found.send(members.filter(|one| one.connected).map(|one| one.node).collect()));
+            }
+            Command::Reach(contact, done) => self.node.spawn(async move {
+                for address in contact.addresses {
+                    node.clone().connect(address).await;
+                }
+                drop(done);
+            }),
+        }
+        Box::pin(async {})
+    }
+}

@@ -1,0 +1,20 @@
+//! Whole swarms and clusters in one process, under one seed. `docs/internals/simulation.md` explains it.
+#![cfg(test)]
+
+mod change;
+mod comparison;
+mod group;
+mod history;
+mod host;
+mod known_faults;
+mod links;
+mod network;
+mod observation;
+mod plan;
+mod process;
+mod routes;
+mod run;
+mod seeds;
+
+/// The error is a promise that the product has broken.
+type Checked<T = ()> = Result<T, String>;

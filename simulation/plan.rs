@@ -1,0 +1,291 @@
+//! What a seed means: the settings of a registry, and a list of steps. It never depends on responses, so any part of the
+//! list can be run alone.
+
+use dockless_runtime::simulation::Random;
+
+use crate::change::{Change, IMAGES, PLAIN_IMAGES, Right, Upload};
+
+pub(crate) const APP: &str = "team/app";
+pub(crate) const IMMUTABLE: &str = "team/release";
+pub(crate) const EXPIRING: &str = "team/builds";
+
+/// Those of the last two refuse pushes or pulls, if their settings are drawn.
+const REPOSITORIES: [&str; 6] = [APP, "other/db", IMMUTABLE, EXPIRING, "team/small", "team/signed"];
+pub(crate) const TAGS: [&str; 3] = ["v1", "v2", "latest"];
+
+const STEPS: usize = 40;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Swarm,
+    Cluster,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Logins {
+    Never,
+    Always,
+    /// From [`Action::RequireLogins`] on.
+    Later,
+}
+
+/// What is the same during a run.
+#[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
+pub(crate) struct Setup {
+    pub(crate) kind: Kind,
+    /// Without faults, the group is compared with a single node.
+    pub(crate) has_faults: bool,
+    /// The members at the start. One more machine may join.
+    pub(crate) members: usize,
+    pub(crate) copies: usize,
+    pub(crate) acknowledge: usize,
+    /// Whether the last of them has the role `cache`, and whether its own file has a retention rule.
+    pub(crate) has_cache: bool,
+    pub(crate) has_retention_at_cache: bool,
+    pub(crate) logins: Logins,
+    pub(crate) has_retention: bool,
+    pub(crate) has_immutable_tags: bool,
+    pub(crate) has_quota: bool,
+    pub(crate) has_policy: bool,
+    pub(crate) bytes_per_second: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fault {
+    Kill,
+    PowerCut,
+    Pause,
+    /// No packet passes between this member and the others.
+    Isolate,
+    /// Its packets to one other member are lost.
+    CutTo(usize),
+    /// It accepts no new connections.
+    Firewall,
+    FullDisk {
+        free: u64,
+    },
+    ClockAhead {
+        seconds: i64,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    Change(Change),
+    /// The change is interrupted after so many milliseconds, by a fault of that member.
+    Interrupted(Change, u64, Fault, usize),
+    Pull(&'static str, &'static str),
+    List(&'static str),
+    Fault(Fault),
+    Wait {
+        seconds: u64,
+    },
+    /// Three weeks pass.
+    Weeks,
+    /// Ends all faults, and checks the promises.
+    Heal,
+    RequireLogins,
+    Collect,
+    Restart,
+    Rotate,
+    Merge,
+    Join,
+    Leave,
+    /// The member loses its disk, is forgotten, and joins again.
+    ReplaceDisk,
+    BackUp,
+    /// The member goes back to its last backup.
+    Restore,
+}
+
+/// An action at the machine with this number. It is left out if that is not possible then.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Step(pub(crate) usize, pub(crate) Action);
+
+#[derive(Clone, Debug)]
+pub(crate) struct Plan {
+    pub(crate) seed: u64,
+    pub(crate) setup: Setup,
+    pub(crate) steps: Vec<Step>,
+}
+
+/// Draws one kind of action.
+type Generator = fn(&mut Draw<'_>) -> Action;
+
+struct Draw<'a> {
+    random: Random,
+    setup: &'a Setup,
+    /// Few, so that the steps meet.
+    repositories: Vec<&'static str>,
+}
+
+impl Draw<'_> {
+    fn pick<T: Copy>(&mut self, all: &[T]) -> T {
+        *self.random.pick(all)
+    }
+
+    fn flag(&mut self) -> bool {
+        self.random.one_in(2)
+    }
+
+    fn repository(&mut self) -> &'static str {
+        self.repositories[self.random.below(self.repositories.len())]
+    }
+
+    fn image(&mut self) -> usize {
+        self.random.below(if self.setup.has_faults { PLAIN_IMAGES } else { IMAGES })
+    }
+
+    fn member(&mut self) -> usize {
+        let joiner = usize::from(self.random.one_in(4));
+        self.random.below(self.setup.members + joiner)
+    }
+
+    fn push(&mut self) -> Change {
+        let upload = self.pick(&[Upload::Whole, Upload::Chunks, Upload::Mount]);
+        Change::Push { repository: self.repository(), tag: self.pick(&TAGS), image: self.image(), upload }
+    }
+
+    fn right(&mut self, rights: &[Right]) -> Action {
+        Action::Change(Change::Right { right: self.pick(rights), is_given: self.random.one_in(3) })
+    }
+
+    fn crash(&mut self) -> Fault {
+        self.pick(&[Fault::Kill, Fault::PowerCut])
+    }
+}
+
+const CONTENT: &[Generator] = &[
+    |draw| {
+        Action::Change(Change::DeleteTag {
+            repository: draw.repository(),
+            tag: draw.pick(&TAGS),
+            by_rest: draw.flag(),
+        })
+    },
+    |draw| {
+        Action::Change(Change::DeleteManifest {
+            repository: draw.repository(),
+            image: draw.image(),
+            by_rest: draw.flag(),
+        })
+    },
+    |draw| {
+        Action::Change(Change::SetTag {
+            repository: draw.repository(),
+            tag: draw.pick(&TAGS),
+            image: draw.image(),
+        })
+    },
+    |draw| Action::Change(Change::RemoveRepository(draw.repository())),
+    |draw| Action::Change(Change::Prune(draw.repository())),
+    |draw| Action::Pull(draw.repository(), draw.pick(&TAGS)),
+    |draw| Action::List(draw.repository()),
+    |_| Action::Collect,
+    |_| Action::Restart,
+    |_| Action::Rotate,
+    |draw| draw.pick(&[Action::Join, Action::Leave, Action::Merge]),
+];
+
+const ACCOUNTS: &[Generator] = &[
+    |draw| draw.right(&Right::ALL),
+    |draw| draw.right(&Right::RULES),
+    |draw| {
+        Action::Change(draw.pick(&[
+            Change::RemoveRule,
+            Change::RemoveTeam,
+            Change::AddToken,
+            Change::Link,
+            Change::Unlink,
+        ]))
+    },
+];
+
+/// Only a single node can say what these must do.
+const WITHOUT_FAULTS: &[Generator] = &[
+    |draw| {
+        Action::Change(Change::DeleteBlob {
+            repository: draw.repository(),
+            image: draw.image(),
+            by_rest: draw.flag(),
+        })
+    },
+    |draw| {
+        let repository = draw.repository();
+        Action::Change(draw.pick(&[
+            Change::CancelUpload(repository),
+            Change::Scan(repository),
+            Change::RunRule,
+        ]))
+    },
+];
+
+const FAULTS: &[Generator] = &[
+    |draw| Action::Fault(draw.crash()),
+    |draw| Action::Interrupted(draw.push(), draw.random.below(40) as u64, draw.crash(), draw.member()),
+    |_| Action::Fault(Fault::Pause),
+    |_| Action::Fault(Fault::Isolate),
+    |draw| Action::Fault(if draw.flag() { Fault::Firewall } else { Fault::CutTo(draw.member()) }),
+    |draw| Action::Fault(Fault::FullDisk { free: draw.pick(&[0, 8 << 10, 300 << 10]) }),
+    |draw| Action::Fault(Fault::ClockAhead { seconds: draw.pick(&[-3_600, -120, 120, 3_600]) }),
+    |draw| Action::Wait { seconds: draw.pick(&[5, 40]) },
+    |_| Action::Weeks,
+    |draw| draw.pick(&[Action::BackUp, Action::BackUp, Action::Restore, Action::ReplaceDisk]),
+];
+
+impl Setup {
+    fn draw(random: &mut Random) -> Self {
+        let (is_swarm, has_faults) = (!random.one_in(4), !random.one_in(3));
+        let members = if is_swarm { 3 + random.below(3) } else { 3 };
+        let has_cache = members > 3 && random.one_in(2);
+        let later = if has_faults { Logins::Always } else { Logins::Later };
+        Self {
+            kind: if is_swarm { Kind::Swarm } else { Kind::Cluster },
+            has_faults,
+            members,
+            copies: 2 + random.below(2),
+            acknowledge: 1 + random.below(2),
+            has_cache,
+            has_retention_at_cache: has_cache && random.one_in(2),
+            logins: *random.pick(&[Logins::Never, Logins::Always, later]),
+            has_retention: random.one_in(2),
+            has_immutable_tags: random.one_in(2),
+            has_quota: random.one_in(2),
+            has_policy: random.one_in(2),
+            bytes_per_second: *random.pick(&[100_000, 10_000_000, 100_000_000]),
+        }
+    }
+
+    pub(crate) fn is_cache(&self, member: usize) -> bool {
+        self.has_cache && member == self.members - 1
+    }
+}
+
+impl Plan {
+    pub(crate) fn draw(seed: u64) -> Self {
+        let mut random = Random::new(seed);
+        let setup = Setup::draw(&mut random);
+        let choice = if setup.has_faults { &REPOSITORIES[1..4] } else { &REPOSITORIES[1..] };
+        let repositories = vec![APP, choice[random.below(choice.len())]];
+        let accounts = if setup.logins == Logins::Always { ACCOUNTS } else { &[] };
+        let mut generators =
+            [CONTENT, accounts, accounts, if setup.has_faults { FAULTS } else { WITHOUT_FAULTS }].concat();
+        // A run with few kinds of actions repeats them, which reaches states that a mixture of all would not.
+        let share = 2 + random.below(3);
+        generators.retain(|_| random.one_in(share));
+        let push: Generator = |draw| Action::Change(draw.push());
+        generators.extend(vec![push; 1 + generators.len() / 4]);
+        let mut draw = Draw { random, setup: &setup, repositories };
+        let step = |number: usize| {
+            let action = match number {
+                _ if number == STEPS / 2 && setup.logins == Logins::Later => Action::RequireLogins,
+                _ if setup.has_faults && draw.random.one_in(12) => Action::Heal,
+                _ => draw.pick(&generators)(&mut draw),
+            };
+            Step(draw.member(), action)
+        };
+        let steps = (0..STEPS).map(step).collect();
+        Self { seed, setup, steps }
+    }
+}
