@@ -67,11 +67,12 @@ async fn an_upstream_that_is_down() {
 }
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "an operator removes a file")]
 async fn a_private_upstream_without_its_login_file() {
     let node = Machine::new(Kind::Cluster).with(&[("DOCKLESS_ACCESS_ACCOUNTS", "true")]);
     let (file, port) = (node.write("password", "first"), free_port());
     let address = format!("corp.test=http://127.0.0.1:{port}");
-    let settings = format!("[[upstream]]\naddress = '{address}'\nuser = 'ci'\npassword_file = '{file}'");
+    let settings = format!("[[upstream]]\naddress = '{address}'\nusername = 'ci'\npassword_file = '{file}'");
     let node = node.configured(&settings).started();
     node.run(&["inspect", "corp.test/team/app:1"]);
     node.process().problems().show("source", "warning", "corp.test").await;

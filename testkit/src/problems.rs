@@ -74,14 +74,12 @@ impl ProblemViews {
             let ready: Readiness = serde_json::from_value(self.client.get("/readyz").send().await.json())
                 .expect("the node sends its problems");
             let mut health = on(&self.data, &["healthcheck", "--json"]).expect(0).json();
+            let listed =
+                serde_json::from_value(health["problems"].take()).map_err(|error| error.to_string())?;
             let shown = [
                 ("the metric", String::from_utf8_lossy(&metrics).lines().any(is_counted)),
                 ("/readyz", has([ready.reasons, ready.warnings].concat())),
-                (
-                    "healthcheck",
-                    has(serde_json::from_value(health["problems"].take())
-                        .expect("the node sends its problems")),
-                ),
+                ("healthcheck", has(listed)),
                 ("status", has(admin::get::<Status>(&self.data, "status").problems)),
             ];
             if shown.iter().all(|(_, shows)| *shows == is_shown) {

@@ -232,7 +232,7 @@ fn without_ids_a_token_does_not_pass_to_the_next_owner_of_the_name() {
     slapd.change(&format!("{}\n{}", removal("Carol"), slapd::person("carol", "Carol")));
     log_in(&node, "carol", &token).expect(401);
     contains_all(&text(log_in(&node, "carol", PASSWORD).expect(401)), &["dockless user link"]);
-    node.command("user link carol ldap:carol").ok();
+    node.command("user link carol --subject ldap:carol").ok();
     log_in(&node, "carol", PASSWORD).expect(200);
 }
 

@@ -36,7 +36,8 @@ pub(crate) struct Healthcheck {
 struct Output {
     healthy: bool,
     answer: String,
-    problems: Vec<Problem>,
+    /// `None` if the node has not listed them in time.
+    problems: Option<Vec<Problem>>,
 }
 
 impl Healthcheck {
@@ -59,20 +60,19 @@ impl Healthcheck {
             Some(answer.clone())
         } else {
             let asked = async { AdminClient::connect(&data).await?.probe("/readyz").await };
-            timeout(&RealClock::new(), PROBLEMS_TIME_MAX, asked)
-                .await
-                .ok()
-                .and_then(Result::ok)
-                .map(|(_, body)| body)
+            timeout(&RealClock::new(), PROBLEMS_TIME_MAX, asked).await.ok().transpose()?.map(|(_, body)| body)
         };
         let readiness = readiness.and_then(|body| serde_json::from_str::<Readiness>(&body).ok());
-        let problems = readiness.map(|all| [all.reasons, all.warnings].concat()).unwrap_or_default();
+        let problems = readiness.map(|all| [all.reasons, all.warnings].concat());
         if self.node.json {
             output::json(&Output { healthy, answer: answer.clone(), problems })?;
         } else if healthy {
-            problems
-                .iter()
-                .for_each(|problem| output::note(&format!("{}: {}", problem.code, problem.message)));
+            match problems {
+                Some(all) => {
+                    all.iter().for_each(|one| output::note(&format!("{}: {}", one.code, one.message)))
+                }
+                None => output::note("the node has not listed its problems in time; see `dockless status`"),
+            }
         }
         match (healthy, self.node.json) {
             (true, true) => Ok(()),
