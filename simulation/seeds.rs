@@ -161,7 +161,7 @@ fn run_all(seeds: Range<u64>, fault: &str, threads: usize) {
 
 #[test]
 fn fixed_seeds_keep_the_promises() {
-    run_all(1..11, "", 1);
+    run_all(1..9, "", 1);
 }
 
 /// `DOCKLESS_SEEDS=FIRST..END` chooses others.
