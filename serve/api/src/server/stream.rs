@@ -42,6 +42,8 @@ pub(crate) struct Stream<S> {
     head: Option<(Limit, u64)>,
     /// The client half-closed the connection while a reader still wanted bytes.
     wanted_more: bool,
+    /// The end of the stream is kept from hyper until the socket has taken the rest of a response.
+    ends_after_flush: bool,
     /// Until when a response must begin for a client that half-closed the connection.
     closed: Option<Limit>,
     /// The deadline of a full socket, and when it became full.
@@ -70,6 +72,7 @@ impl<S> Stream<S> {
             protocol: DetectedProtocol::Preface(0),
             head,
             wanted_more: false,
+            ends_after_flush: false,
             closed: None,
             full: None,
             linger: None,

@@ -93,6 +93,11 @@ impl<S> Stream<S> {
         if self.protocol != DetectedProtocol::Http1 {
             return Poll::Ready(Ok(()));
         }
+        // A request ends when hyper has its last frame, which may still wait for the socket.
+        if self.full.is_some() {
+            self.ends_after_flush = true;
+            return Poll::Pending;
+        }
         if self.activity.take_wants_bytes(context) {
             // hyper reads ahead, so a complete head or body may still be on its way to its reader. That task runs
             // before the next look.

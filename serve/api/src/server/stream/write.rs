@@ -153,6 +153,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
             Poll::Ready(Ok(())) => {
                 this.socket_took();
                 this.activity.flushed();
+                if std::mem::take(&mut this.ends_after_flush) {
+                    context.waker().wake_by_ref();
+                }
                 Poll::Ready(Ok(()))
             }
             failed => failed,

@@ -49,6 +49,20 @@ fn a_half_closed_client_may_wait_for_a_slow_response() {
 }
 
 #[test]
+fn a_half_closed_client_that_reads_late_gets_the_whole_response() {
+    simulated(4, async |mut held| {
+        // More than the socket takes, in one frame.
+        let blob = vec![b'x'; 10_000];
+        let digest = held.push(blob.clone()).await;
+        held.client.send(&format!("GET /v2/a/blobs/{digest} HTTP/1.1\r\nHost: x\r\n\r\n")).await;
+        held.client.0.shutdown().await.unwrap();
+        held.wait(GONE_AFTER * 2).await;
+        assert!(held.client.answer().await.1 == blob);
+        assert_eq!(held.end().await, Duration::ZERO);
+    });
+}
+
+#[test]
 fn work_for_a_client_that_is_gone_is_cancelled() {
     let source = CurrentSource::default();
     simulated_with(4, slow(Duration::from_secs(3600), &source), async |mut held| {
