@@ -66,9 +66,11 @@ async fn one_lost_member_of_three_leaves_unknown_names_absent() {
     let id = lost.id();
     drop(lost);
     a.knows(1).await;
+    b.knows(1).await;
     a.client().head("/v2/app/manifests/v1").send().await.expect(404);
     a.run(&["swarm", "forget", &id[..10]]).expect(0);
-    b.wait_for("the other member forgets it too", |status| !format!("{status:?}").contains(&id)).await;
+    drop(a);
+    assert!(!format!("{:?}", b.swarm()).contains(&id), "the other member has forgotten it too");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

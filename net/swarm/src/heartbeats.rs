@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 
 use crate::accounts::SharedAccounts;
 use crate::client::{PeerError, post};
-use crate::peers::{DEPARTURES_MAX, Peers};
+use crate::peers::Peers;
 use crate::wire::{Heartbeat, HeartbeatReply};
 use crate::{compat, lock};
 
@@ -88,6 +88,17 @@ impl Heartbeats {
             }),
         )
         .await;
+    }
+
+    /// Tells the connected members who has left, so that it does not depend on this node's next heartbeats.
+    pub(crate) async fn spread_departures(&self) {
+        let (members, departed) = (self.heartbeat_receivers(), self.peers.departures.departed());
+        let tell = |member: &Member| {
+            let (node, request) = (member.node, post("/peer/v1/departures", &departed));
+            async move { self.peers.client.ask(&node, request, HEARTBEAT_EVERY).await }
+        };
+        // Those that do not answer, or are of an earlier release, learn it from a heartbeat.
+        join_all(members.iter().map(tell)).await;
     }
 
     pub(crate) fn on_heartbeat(&self, node: &NodeId, heartbeat: &Heartbeat) -> HeartbeatReply {
@@ -174,17 +185,7 @@ impl Heartbeats {
                 replies.push(serde_json::from_slice(&body).ok());
             }
         }
-        let newest_ms = self.peers.newest_plausible_ms();
-        for (node, left_ms) in
-            replies.iter().flatten().flat_map(|reply| reply.departed.iter().take(DEPARTURES_MAX))
-        {
-            if let Ok(node) = node.parse()
-                && *left_ms <= newest_ms
-            {
-                self.peers.departures.add(node, *left_ms);
-            }
-        }
-        self.peers.forget_departed();
+        replies.iter().flatten().for_each(|reply| self.peers.merge_departures(&reply.departed));
         replies.iter().flatten().any(|reply| reply.is_clone)
     }
 }

@@ -21,7 +21,7 @@ use dockless_transport::{Discovery, LookupCounters, Member, NodeKey};
 
 pub(crate) use self::changes::{ChangesQuery, MemberChanges};
 pub(crate) use self::clocks::{Clocks, check_clock};
-pub(crate) use self::departures::{DEPARTURES_MAX, DOUBTED_FOR_MS, Departures, NOTICED_WITHIN};
+pub(crate) use self::departures::{DOUBTED_FOR_MS, Departures, NOTICED_WITHIN};
 pub(crate) use self::gaps::{Gap, ListGaps};
 pub(crate) use self::lists::LISTED_MAX;
 pub(crate) use self::liveness::{Asked, GONE_AFTER, Liveness, SILENT_AFTER};

@@ -27,8 +27,7 @@ impl Swarm {
                 let Ok(rotation) = serde_json::from_slice(&request.body) else { return Response::unknown() };
                 let swarm = self.clone();
                 self.runtime.spawn("new secret of the swarm", async move {
-                swarm.runtime.clock.sleep(ROTATION_DELAY).await;
-                if let Err(error) = swarm.follow(rotation).await {
+                if let Err(error) = swarm.follow(rotation, ROTATION_DELAY).await {
                     tracing::warn!(%error, "switching to the new secret of the swarm failed; check `dockless swarm status`, and join with the current token");
                 }
             });
@@ -174,6 +173,11 @@ impl Running {
             }
             "leave" if request.method == Method::POST => {
                 self.peers.note_departure(*node);
+                Ok(Response::json(&true))
+            }
+            "departures" if request.method == Method::POST => {
+                let departed = serde_json::from_slice(&request.body).map_err(|_| Error::NameUnknown)?;
+                self.peers.merge_departures(&departed);
                 Ok(Response::json(&true))
             }
             "fetch" if request.method == Method::POST => {

@@ -403,6 +403,7 @@ impl Swarm {
         running.peers.registry.note_lost_uses().await?;
         running.peers.note_departure(node);
         running.save_members(&self.state).await?;
+        running.heartbeats.spread_departures().await;
         Ok(node)
     }
 
@@ -629,21 +630,23 @@ impl Swarm {
         let shuts_out = !excluded.is_empty();
         let gossip =
             Gossip { age_ms: 0, without: excluded, told: Vec::new(), replaces_keys: self.shares_accounts() };
-        self.follow(Rotation { token, members: Vec::new(), gossip: Some(gossip) }).await?;
+        self.follow(Rotation { token, members: Vec::new(), gossip: Some(gossip) }, Duration::ZERO).await?;
         if shuts_out {
             self.replace_exposed_keys().await?;
         }
         self.token()
     }
 
-    /// Passes on the new secret of the swarm, and switches to it.
-    pub(crate) async fn follow(&self, rotation: Rotation) -> Result<(), SwarmError> {
+    /// Passes on the new secret of the swarm after `delay`, and switches to it.
+    pub(crate) async fn follow(&self, rotation: Rotation, delay: Duration) -> Result<(), SwarmError> {
         let token: Token = rotation.token.parse()?;
         let _changing = self.changing.lock().await;
         let running = self.running().ok_or(SwarmError::Alone)?;
         if running.token.secret == token.secret || self.state.is_replaced(&token).await? {
             return Ok(());
         }
+        // Under the lock, or the node could fetch the secret meanwhile and never learn who was shut out.
+        self.runtime.clock.sleep(delay).await;
         let keys_are_exposed = rotation
             .gossip
             .as_ref()
@@ -706,7 +709,9 @@ impl Swarm {
         tracing::info!(
             "the secret of the swarm was rotated while this node was offline; switching to the new one"
         );
-        if let Err(error) = self.follow(Rotation { token, members: Vec::new(), gossip: None }).await {
+        if let Err(error) =
+            self.follow(Rotation { token, members: Vec::new(), gossip: None }, Duration::ZERO).await
+        {
             tracing::warn!(%error, "switching to the new secret of the swarm failed; check `dockless swarm status`, and join with the current token");
         }
     }

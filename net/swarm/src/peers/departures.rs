@@ -10,7 +10,7 @@ use super::Peers;
 use crate::lock;
 
 /// The number of departures that are remembered.
-pub(crate) const DEPARTURES_MAX: usize = 1_000;
+const DEPARTURES_MAX: usize = 1_000;
 
 /// How long multicast DNS may need to find the first member.
 const FOUND_ON_LAN_WITHIN: Duration = Duration::from_secs(5);
@@ -44,7 +44,7 @@ impl Departures {
         lock(&self.departed).values().fold(0, |sum, left_ms| sum.wrapping_add(*left_ms))
     }
 
-    pub(crate) fn add(&self, node: NodeId, left_ms: u64) {
+    fn add(&self, node: NodeId, left_ms: u64) {
         let mut departed = lock(&self.departed);
         let known_ms = departed.entry(node.to_string()).or_default();
         *known_ms = left_ms.max(*known_ms);
@@ -96,6 +96,18 @@ impl Peers {
     /// Records that a member has left. It disappears from the list once it is disconnected.
     pub(crate) fn note_departure(&self, node: NodeId) {
         self.departures.add(node, self.runtime.clock.unix_ms().max(self.member(&node).session_ms));
+        self.forget_departed();
+    }
+
+    /// Records the departures that another member knows.
+    pub(crate) fn merge_departures(&self, departed: &BTreeMap<String, u64>) {
+        for (node, left_ms) in departed.iter().take(DEPARTURES_MAX) {
+            if let Ok(node) = node.parse()
+                && *left_ms <= self.newest_plausible_ms()
+            {
+                self.departures.add(node, *left_ms);
+            }
+        }
         self.forget_departed();
     }
 
