@@ -2,7 +2,7 @@
 //! without that; its entry goes when it is fixed.
 
 use crate::change::{Change, Right};
-use crate::plan::{Action, Kind, Logins, Plan, Step};
+use crate::plan::{Action, Kind, Plan, Step};
 
 pub(crate) struct KnownFault {
     pub(crate) name: &'static str,
@@ -15,38 +15,6 @@ pub(crate) struct KnownFault {
 }
 
 pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
-    KnownFault {
-        name: "removed-repository-keeps-its-earlier-images",
-        failure: "Manifest",
-        seeds: &[168, 187],
-        avoid: |plan| only_with_replica(plan, |change| matches!(change, Change::RemoveRepository(_))),
-    },
-    KnownFault {
-        name: "undo-at-a-member-without-a-replica",
-        failure: "SetTag",
-        seeds: &[88, 44],
-        avoid: |plan| only_with_replica(plan, |change| matches!(change, Change::SetTag { .. })),
-    },
-    KnownFault {
-        name: "member-without-a-replica-acts-like-one-node",
-        failure: "Prune",
-        seeds: &[197, 64],
-        avoid: |plan| only_with_replica(plan, |change| matches!(change, Change::Prune(_))),
-    },
-    KnownFault {
-        name: "tags-are-not-listed-after-logins-were-turned-on",
-        failure: "gets 404",
-        seeds: &[44],
-        avoid: |plan| {
-            plan.steps.retain(|step| plan.setup.logins != Logins::Later || step.1 != Action::RequireLogins)
-        },
-    },
-    KnownFault {
-        name: "retention-in-the-file-of-a-cache-deletes-everywhere",
-        failure: "differs from that of a single node",
-        seeds: &[36, 117],
-        avoid: |plan| plan.setup.has_retention_at_cache = false,
-    },
     KnownFault {
         name: "two-edits-of-one-access-rule-undo-both",
         failure: "a right has returned: Right(ByRule",
@@ -81,14 +49,6 @@ pub(crate) fn avoid_all_but(plan: &mut Plan, wanted: &str) {
         if plan.setup.kind == Kind::Swarm {
             (fault.avoid)(plan);
         }
-    }
-}
-
-/// Removes such changes, unless every member has a replica of everything.
-fn only_with_replica(plan: &mut Plan, is_meant: fn(Change) -> bool) {
-    let can_grow = plan.steps.iter().any(|step| step.1 == Action::Join);
-    if plan.setup.members > plan.setup.copies || can_grow {
-        plan.steps.retain(|step| !matches!(step.1, Action::Change(change) if is_meant(change)));
     }
 }
 

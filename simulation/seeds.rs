@@ -2,7 +2,6 @@
 
 #![expect(clippy::disallowed_methods, clippy::print_stdout, reason = "a test program that starts itself")]
 
-use std::ops::Range;
 use std::process::Command;
 use std::sync::Mutex;
 
@@ -141,7 +140,7 @@ impl tracing_subscriber::fmt::time::FormatTime for Time {
 }
 
 /// Fails with all seeds that do, and the shortened plan of the first.
-fn run_all(seeds: Range<u64>, fault: &str, threads: usize) {
+fn run_all(seeds: impl Iterator<Item = u64> + Send, fault: &str, threads: usize) {
     let (seeds, failures) = (Mutex::new(seeds), Mutex::new(Vec::new()));
     let next = || seeds.lock().unwrap().next();
     let work = || {
@@ -162,6 +161,12 @@ fn run_all(seeds: Range<u64>, fault: &str, threads: usize) {
 #[test]
 fn fixed_seeds_keep_the_promises() {
     run_all(1..9, "", 1);
+}
+
+/// They remove, tag and prune at members without a replica, turn logins on late, and give a cache a retention rule.
+#[test]
+fn seeds_that_found_faults_keep_the_promises() {
+    run_all([36, 44, 88, 168, 197].into_iter(), "", 1);
 }
 
 /// `DOCKLESS_SEEDS=FIRST..END` chooses others.

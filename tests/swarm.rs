@@ -15,13 +15,14 @@ mod rollouts;
 mod scale;
 mod spread;
 mod upgrade;
+mod without_replica;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dockless_oci::media_type::OCI_MANIFEST;
-use dockless_rest::nodes::{Membership, Transfer, Transfers};
+use dockless_rest::nodes::{Transfer, Transfers};
 use dockless_runtime::clock::real::RealClock;
 use dockless_runtime::{Clock as _, Runtime};
 use dockless_store::blob_path;
@@ -32,11 +33,10 @@ use dockless_testkit::process::{Options, free_port};
 use dockless_testkit::wait::{eventually, let_pass, until};
 use dockless_testkit::{Client, Image, ImageBuilder, Machine, Process, admin, pull};
 use futures_util::future::join_all;
+use malicious_member::{MaliciousMember, Pieces, Reply};
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
-
-use malicious_member::{MaliciousMember, Pieces, Reply};
 
 /// The output of `htpasswd -nbB -C 4 you secret`.
 const USERS: &str = "you:$2b$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW\n";
@@ -369,24 +369,6 @@ async fn a_new_secret_reaches_all_members_except_the_excluded_one() {
     away.start_again(&[]);
     away.knows(2).await;
     assert_eq!(connected(&stolen.swarm()), 0);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_removes_a_surplus_copy_that_is_not_used() {
-    let settings =
-        [("DOCKLESS_SWARM_COPIES", "1"), ("DOCKLESS_SWARM_SURPLUS_AFTER", "3s"), ("DOCKLESS_GC_GRACE", "3s")];
-    let keeper = member(9, None, &settings, &[]);
-    let other = member(9, Some(keeper.port()), &settings, &[]);
-    other.knows(1).await;
-    let image = ImageBuilder::new(1).layers(2, 100_000).build();
-    keeper.client().push_image("you/app", Some("v1"), &image).await;
-    pull(&other.client(), "you/app", "v1", &image).await;
-    let held =
-        |member: &Machine| on(&member.data(), &["du", "--json"]).expect(0).json()["total"]["blobs"].clone();
-    // The last layer may not be stored yet. The configuration was stored before it was served.
-    until("the copy still exists", async || held(&other) == 0).await;
-    assert_eq!(held(&keeper), 3);
-    pull(&other.client(), "you/app", "v1", &image).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

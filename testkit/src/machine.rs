@@ -155,6 +155,12 @@ impl Machine {
         copy
     }
 
+    /// The running node, for a test that needs nothing else of the machine.
+    #[must_use]
+    pub fn into_process(mut self) -> Process {
+        self.process.take().expect("the node is running")
+    }
+
     /// The running node.
     #[must_use]
     #[track_caller]

@@ -53,15 +53,19 @@ impl Site {
         if binary == self::binary() { site.with_volume() } else { site }
     }
 
-    /// Three members of a `swarm` or `cluster`, which get the requests in turn.
+    /// Three members of a `swarm` or `cluster`, which get the requests in turn. Only one member of the swarm has a
+    /// replica, and one is a cache.
     pub(super) async fn start_group(group: &str) -> Self {
         let received: Arc<Mutex<String>> = Arc::default();
         let issuer = provider(received.clone()).await;
-        let member = || {
-            let settings = format!("swarm.mdns = false\n{group}.listen = ['127.0.0.1:{}']", free_port());
+        let member = |role: &str| {
+            let mut settings = format!("swarm.mdns = false\n{group}.listen = ['127.0.0.1:{}']", free_port());
+            if group == "swarm" {
+                settings += &format!("\nswarm.copies = 1\nswarm.role = '{role}'");
+            }
             Self::empty(&binary(), &issuer, received.clone(), &settings)
         };
-        let (first, others) = (member(), vec![member(), member()]);
+        let (first, others) = (member("storage"), vec![member("storage"), member("cache")]);
         let token = first.run(&format!("{group} create"))["token"].as_str().unwrap().to_owned();
         for other in &others {
             other.run(&format!("{group} join {token}"));

@@ -15,8 +15,9 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use dockless_oci::digest::Algorithm;
 use dockless_oci::media_type;
 use dockless_testkit::command::{CommandResult, on, run};
+use dockless_testkit::machine::{Kind, form};
 use dockless_testkit::process::{Options, binary, free_port};
-use dockless_testkit::{Content, ImageBuilder, Process};
+use dockless_testkit::{Content, Image, ImageBuilder, Machine, Process};
 use serde_json::json;
 
 const TABLE: &str = include_str!("targets.txt");
@@ -66,21 +67,20 @@ fn with_accounts() -> Options {
 struct Site {
     node: Process,
     home: tempfile::TempDir,
+    image: Image,
 }
 
 impl Site {
     async fn new() -> Self {
-        let node = Process::start(&with_accounts());
-        let site = Self { node, home: tempfile::tempdir().unwrap() };
-        let keys = Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/trust/fixtures/keys");
-        std::os::unix::fs::symlink(keys, site.home.path().join("keys")).unwrap();
-        std::fs::create_dir(site.home.path().join("files")).unwrap();
-        std::fs::write(site.home.path().join("files/a"), "a").unwrap();
-        std::fs::write(site.home.path().join("settings.toml"), "access.accounts = true").unwrap();
-        let added = site.run("user add alice --administrator --json").expect(0).json();
-        let client = site.node.client().with_basic("alice", added["password"].as_str().unwrap());
+        Self::with(Process::start(&with_accounts())).await
+    }
+
+    async fn with(node: Process) -> Self {
+        let home = tempfile::tempdir().unwrap();
+        std::fs::create_dir(home.path().join("files")).unwrap();
+        std::fs::write(home.path().join("files/a"), "a").unwrap();
         let mut layer = tar::Builder::new(Vec::new());
-        layer.append_path_with_name(site.home.path().join("files/a"), "a").unwrap();
+        layer.append_path_with_name(home.path().join("files/a"), "a").unwrap();
         let layer = Content::new(
             Algorithm::Sha256,
             "application/vnd.oci.image.layer.v1.tar",
@@ -89,7 +89,13 @@ impl Site {
         let config = json!({ "os": "linux", "architecture": "amd64", "rootfs": { "type": "layers", "diff_ids": [layer.digest] } });
         let config = Content::json(Algorithm::Sha256, media_type::OCI_CONFIG, &config);
         let image = ImageBuilder::new(1).with_layers(vec![layer]).with_config(config).build();
-        client.push_image("team/app", Some("1"), &image).await;
+        let site = Self { node, home, image };
+        let keys = Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/trust/fixtures/keys");
+        std::os::unix::fs::symlink(keys, site.home.path().join("keys")).unwrap();
+        std::fs::write(site.home.path().join("settings.toml"), "access.accounts = true").unwrap();
+        let added = site.run("user add alice --administrator --json").expect(0).json();
+        let client = site.node.client().with_basic("alice", added["password"].as_str().unwrap());
+        client.push_image("team/app", Some("1"), &site.image).await;
         for line in ["org add acme --owner alice", "export team/app:1 --to whole.tar", "backup saved"] {
             site.run(line).expect(0);
         }
@@ -259,7 +265,11 @@ async fn a_damaged_source_is_an_error() {
         }
     }
     // The node has the small blobs in memory.
-    let site = Site { node: Process::start_in(site.node.stop().1, &with_accounts()), home: site.home };
+    let site = Site {
+        node: Process::start_in(site.node.stop().1, &with_accounts()),
+        home: site.home,
+        image: site.image,
+    };
     for row in rows(&["damaged"]) {
         let result = site.run(&row.line());
         faults.expect(
@@ -269,6 +279,46 @@ async fn a_damaged_source_is_an_error() {
         );
     }
     faults.assert_none();
+}
+
+/// Runs the rows at another member than the one that got the image.
+async fn rows_hold_at(kind: Kind, configurations: &[&str], choose: fn(&Machine, &Image) -> bool) {
+    let configured = |text: &&str| Machine::new(kind).configured(&format!("access.accounts = true\n{text}"));
+    let mut members: Vec<_> = configurations.iter().map(configured).collect();
+    form(&mut members).await;
+    let first = members.remove(0);
+    let (site, mut faults) = (Site::with(first.into_process()).await, Faults::default());
+    let member =
+        members.iter().find(|member| choose(member, &site.image)).expect("no member is of the wanted kind");
+    for row in rows(&["works"]) {
+        let line = row.line().replace("-nth", "-0");
+        let result = site.run_at(&member.data(), &line);
+        faults.expect(result.code == Some(0), &line, &result);
+    }
+    for row in rows(&["missing"]) {
+        let result = site.run_at(&member.data(), &row.line());
+        faults.expect(
+            matches!(result.code, Some(1..=4)) && result.stderr.contains("absent"),
+            &row.line(),
+            &result,
+        );
+    }
+    faults.assert_none();
+}
+
+#[tokio::test]
+async fn the_rows_hold_at_a_member_without_a_replica() {
+    rows_hold_at(Kind::Swarm, &["swarm.copies = 1"; 2], |member, image| !member.stores(image)).await;
+}
+
+#[tokio::test]
+async fn the_rows_hold_at_a_cache() {
+    rows_hold_at(Kind::Swarm, &["", "swarm.role = 'cache'"], |member, image| !member.stores(image)).await;
+}
+
+#[tokio::test]
+async fn the_rows_hold_at_a_follower_of_a_cluster() {
+    rows_hold_at(Kind::Cluster, &[""; 2], |member, _| !member.leads()).await;
 }
 
 /// Passes connections on to a node, and cuts one response in half.

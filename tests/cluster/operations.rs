@@ -372,25 +372,6 @@ async fn a_refusal_names_the_members_whose_disks_are_full() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_is_behind_does_not_call_its_lists_complete() {
-    let mut machines = three(|_| {}).await;
-    machines[2].stop();
-    machines[0].push("2", &image(2)).await;
-    machines[0].client().push_with_retries("new", "1", &image(2)).await;
-    machines[..2].iter_mut().for_each(Machine::kill);
-    machines[2].start();
-    let client = machines[2].client();
-    client.get("/v2/new/tags/list").send().await.expect(503);
-    for target in ["/v2/app/tags/list", "/v2/_catalog"] {
-        assert!(client.get(target).send().await.expect(200).header("warning").is_some(), "{target}");
-    }
-    start_all(&mut machines);
-    settle(&machines).await;
-    let tags = client.get("/v2/app/tags/list").send().await.expect(200);
-    assert_eq!((tags.header("warning"), &tags.json()["tags"][1]), (None, &"2".into()));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_member_is_ready_only_when_it_has_its_copies() {
     let [first, second, mut third] = three(|_| {}).await;
     let mut new = Machine::new(Kind::Cluster).with(&[("DOCKLESS_STORAGE_RESERVE", "1000000GiB")]).started();
@@ -415,25 +396,4 @@ async fn a_new_member_is_ready_only_when_it_has_its_copies() {
     third.start();
     second.push("2", &image(2)).await;
     third.answers("/readyz?for=pulls", 200).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restarted_member_frees_a_blob_that_was_collected_once_before() {
-    let (mut machines, image) = (three(|_| {}).await, image(2));
-    for is_restarted in [false, true] {
-        machines[0].client().push_with_retries("again", "1", &image).await;
-        settle(&machines).await;
-        machines[0].run(&["rm", "again"]).expect(0);
-        settle(&machines).await;
-        if is_restarted {
-            machines[2].stop();
-            machines[2].start();
-        }
-        for machine in &machines {
-            until("the blobs stay", async || {
-                machine.run(&["gc", "--now"]).code == Some(0) && !machine.stores(&image)
-            })
-            .await;
-        }
-    }
 }

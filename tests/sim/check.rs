@@ -295,15 +295,16 @@ async fn finish_upload(
 ) -> Result<(), Error> {
     let (registry, caller) = (&machine.registry, Caller::anonymous());
     let mut held = upload.offset;
-    let mut writer = match registry.append(&caller, &upload.repository, &upload.id, Some(held)).await {
-        // The last bytes were not durable.
-        Err(Error::RangeInvalid { status }) if status.offset < held => {
-            held = status.offset;
-            registry.append(&caller, &upload.repository, &upload.id, Some(held)).await?
-        }
-        writer => writer?,
-    };
+    let mut writer =
+        match registry.uploads().append(&caller, &upload.repository, &upload.id, Some(held)).await {
+            // The last bytes were not durable.
+            Err(Error::RangeInvalid { status }) if status.offset < held => {
+                held = status.offset;
+                registry.uploads().append(&caller, &upload.repository, &upload.id, Some(held)).await?
+            }
+            writer => writer?,
+        };
     writer.write(bytes.slice(usize::try_from(held).unwrap()..)).await?;
     writer.close().await?;
-    registry.finish(&caller, &upload.repository, &upload.id, digest).await.map(|_| ())
+    registry.uploads().finish(&caller, &upload.repository, &upload.id, digest).await.map(|_| ())
 }

@@ -199,19 +199,19 @@ impl Client<'_> {
         for layer in &image.layers {
             let (bytes, caller) = (content(*layer), Caller::anonymous());
             let digest = Digest::sha256(&bytes);
-            let here = self.registry.want(to, &digest).is_ok()
-                && self.registry.blob_size(&RequestContext::anonymous(to), &digest).await.is_ok();
+            let here = self.registry.collector().want(to, &digest).is_ok()
+                && self.registry.reader().blob_size(&RequestContext::anonymous(to), &digest).await.is_ok();
             if here || self.below(2) == 0 && self.registry.gate(&caller).mount(to, &digest, None).await? {
                 continue;
             }
-            let upload = self.registry.begin_upload(&caller, to, None).await?.id;
+            let upload = self.registry.uploads().begin_upload(&caller, to, None).await?.id;
             for part in bytes.chunks(30) {
-                let mut writer = self.registry.append(&caller, to, &upload, None).await?;
+                let mut writer = self.registry.uploads().append(&caller, to, &upload, None).await?;
                 writer.write(bytes.slice_ref(part)).await?;
                 writer.close().await?;
                 self.pause(3).await;
             }
-            self.registry.finish(&caller, to, &upload, &digest).await?;
+            self.registry.uploads().finish(&caller, to, &upload, &digest).await?;
         }
         Ok(())
     }
@@ -221,7 +221,7 @@ impl Client<'_> {
             tag.map_or_else(|| Reference::Digest(image.digest()), |tag| Reference::Tag(tag.clone()));
         let (bytes, tags, if_match) = (image.bytes.clone(), Vec::new(), None);
         let request = PutRequest { reference, tags, content_type: None, bytes, if_match };
-        let done = self.registry.put_manifest(&RequestContext::anonymous(to), request).await?;
+        let done = self.registry.pusher().put_manifest(&RequestContext::anonymous(to), request).await?;
         assert_eq!(done.missing, 0, "content disappeared during the push");
         Ok(())
     }
@@ -231,9 +231,9 @@ impl Client<'_> {
         let Some(Tagged { image, .. }) = self.known.borrow().tags.get(name).cloned() else { return Ok(()) };
         self.known.borrow_mut().doubtful = Some((name.clone(), None));
         if self.below(2) == 0 {
-            self.registry.delete_tag(&name.0, &name.1).await?;
+            self.registry.deleter().delete_tag(&name.0, &name.1).await?;
         } else {
-            self.registry.delete_manifest(&name.0, &image.digest()).await?;
+            self.registry.deleter().delete_manifest(&name.0, &image.digest()).await?;
         }
         let mut known = self.known.borrow_mut();
         known.doubtful = None;
@@ -247,8 +247,8 @@ impl Client<'_> {
         if self.below(2) == 0 {
             return self.send_layers(to, &image).await;
         }
-        let upload = self.registry.begin_upload(&Caller::anonymous(), to, None).await?.id;
-        let mut writer = self.registry.append(&Caller::anonymous(), to, &upload, None).await?;
+        let upload = self.registry.uploads().begin_upload(&Caller::anonymous(), to, None).await?.id;
+        let mut writer = self.registry.uploads().append(&Caller::anonymous(), to, &upload, None).await?;
         writer.write(Bytes::from_static(b"half of")).await?;
         writer.close().await?;
         Ok(())
@@ -403,11 +403,11 @@ fn pushing_the_same_tag_repeatedly_does_not_fill_the_disk() {
             bytes[..8].copy_from_slice(&number.to_le_bytes());
             let (bytes, digest) = (Bytes::from(bytes.clone()), Digest::sha256(&bytes));
             let push = async {
-                let upload = registry.begin_upload(&caller, &to, None).await?.id;
-                let mut writer = registry.append(&caller, &to, &upload, None).await?;
+                let upload = registry.uploads().begin_upload(&caller, &to, None).await?.id;
+                let mut writer = registry.uploads().append(&caller, &to, &upload, None).await?;
                 writer.write(bytes.clone()).await?;
                 writer.close().await?;
-                registry.finish(&caller, &to, &upload, &digest).await?;
+                registry.uploads().finish(&caller, &to, &upload, &digest).await?;
                 let manifest = json!({
                     "schemaVersion": 2, "mediaType": media_type::OCI_MANIFEST,
                     "config": descriptor(media_type::OCI_CONFIG, &bytes), "layers": [],
@@ -419,7 +419,7 @@ fn pushing_the_same_tag_repeatedly_does_not_fill_the_disk() {
                     bytes: serde_json::to_vec(&manifest).unwrap().into(),
                     if_match: None,
                 };
-                registry.put_manifest(&RequestContext::anonymous(&to), request).await
+                registry.pusher().put_manifest(&RequestContext::anonymous(&to), request).await
             };
             let pushed: Result<_, Error> = push.await;
             assert!(pushed.is_ok(), "push {number}: {pushed:?}");

@@ -27,9 +27,9 @@ async fn push(machine: &Machine, bytes: &Bytes) -> usize {
     let (registry, caller, to) = (&machine.registry, Caller::anonymous(), repository("a"));
     let mut acknowledged = 0;
     let done: Result<(), Error> = async {
-        let id = registry.begin_upload(&caller, &to, None).await?.id;
+        let id = registry.uploads().begin_upload(&caller, &to, None).await?.id;
         for chunk in bytes.chunks(MIB) {
-            let mut writer = registry.append(&caller, &to, &id, None).await?;
+            let mut writer = registry.uploads().append(&caller, &to, &id, None).await?;
             writer.write(bytes.slice_ref(chunk)).await?;
             writer.close().await?;
             acknowledged += chunk.len();
@@ -45,7 +45,7 @@ async fn push(machine: &Machine, bytes: &Bytes) -> usize {
 async fn check(machine: &Machine, bytes: &Bytes, acknowledged: usize) -> Result<(), String> {
     let (registry, caller, to) = (&machine.registry, Caller::anonymous(), repository("a"));
     let held = match find(machine).await {
-        Some(id) => match registry.append(&caller, &to, &id, Some(u64::MAX)).await {
+        Some(id) => match registry.uploads().append(&caller, &to, &id, Some(u64::MAX)).await {
             Err(Error::RangeInvalid { status }) => Some((id, usize::try_from(status.offset).unwrap())),
             Err(Error::BlobUploadUnknown) => None,
             Err(error) => return Err(error.to_string()),
@@ -59,10 +59,10 @@ async fn check(machine: &Machine, bytes: &Bytes, acknowledged: usize) -> Result<
     }
     let Some((id, offset)) = held else { return Ok(()) };
     let finished: Result<u64, Error> = async {
-        let mut writer = registry.append(&caller, &to, &id, Some(offset as u64)).await?;
+        let mut writer = registry.uploads().append(&caller, &to, &id, Some(offset as u64)).await?;
         writer.write(bytes.slice(offset..)).await?;
         writer.close().await?;
-        registry.finish(&caller, &to, &id, &Digest::sha256(bytes)).await
+        registry.uploads().finish(&caller, &to, &id, &Digest::sha256(bytes)).await
     }
     .await;
     finished.map(drop).map_err(|error| format!("from {offset} on it cannot be finished: {error}"))

@@ -221,7 +221,9 @@ impl<'a> Clients<'a> {
                 let _ = self.registry().blob(&context(of), &blob.digest()).await;
                 Ok(())
             }
-            Step::Collect => self.registry().collect(Wait::None, Duration::from_secs(60)).await.map(drop),
+            Step::Collect => {
+                self.registry().collector().collect(Wait::None, Duration::from_secs(60)).await.map(drop)
+            }
             Step::Wait(seconds) => {
                 self.machine.simulation.runtime().clock.sleep(Duration::from_secs(*seconds)).await;
                 Ok(())
@@ -259,7 +261,7 @@ impl<'a> Clients<'a> {
 
     async fn push(&self, to: &str, blob: Blob, requests: usize) -> Result<(), Error> {
         let (to, bytes) = (self.uploads_to(to, blob), blob.bytes());
-        let upload = self.registry().begin_upload(&Caller::anonymous(), &to, None).await?.id;
+        let upload = self.registry().uploads().begin_upload(&Caller::anonymous(), &to, None).await?.id;
         for chunk in bytes.chunks(bytes.len().div_ceil(requests)) {
             self.send(&to, &upload, bytes.slice_ref(chunk)).await?;
         }
@@ -268,7 +270,7 @@ impl<'a> Clients<'a> {
 
     async fn push_half(&self, to: &str, blob: Blob) -> Result<(), Error> {
         let (to, bytes) = (self.uploads_to(to, blob), blob.bytes());
-        let upload = self.registry().begin_upload(&Caller::anonymous(), &to, None).await?.id;
+        let upload = self.registry().uploads().begin_upload(&Caller::anonymous(), &to, None).await?.id;
         self.send(&to, &upload, bytes.slice(..bytes.len() / 2)).await
     }
 
@@ -300,7 +302,7 @@ impl<'a> Clients<'a> {
     }
 
     async fn send(&self, to: &RepositoryName, upload: &UploadId, bytes: Bytes) -> Result<(), Error> {
-        let mut writer = self.registry().append(&Caller::anonymous(), to, upload, None).await?;
+        let mut writer = self.registry().uploads().append(&Caller::anonymous(), to, upload, None).await?;
         writer.write(bytes).await?;
         writer.close().await?;
         Ok(())
@@ -309,7 +311,7 @@ impl<'a> Clients<'a> {
     async fn finish(&self, to: &RepositoryName, upload: &UploadId, blob: Blob) -> Result<(), Error> {
         let (caller, digest) = (Caller::anonymous(), blob.digest());
         let change = vec![(Fact::Blob(to.clone(), digest.clone()), Some(digest.clone()))];
-        self.request(change, self.registry().finish(&caller, to, upload, &digest)).await.map(|_| ())
+        self.request(change, self.registry().uploads().finish(&caller, to, upload, &digest)).await.map(|_| ())
     }
 
     async fn put(&self, to: &str, image: &Image) -> Result<(), Error> {
@@ -330,7 +332,7 @@ impl<'a> Clients<'a> {
             bytes,
             if_match: None,
         };
-        self.request(change, self.registry().put_manifest(&RequestContext::anonymous(&to), request))
+        self.request(change, self.registry().pusher().put_manifest(&RequestContext::anonymous(&to), request))
             .await
             .map(|_| ())
     }
@@ -347,8 +349,11 @@ impl<'a> Clients<'a> {
 
     async fn delete_tag(&self, of: &str, name: &str) -> Result<(), Error> {
         let (of, tag) = (repository(of), tag(name));
-        self.request(vec![(Fact::Tag(of.clone(), tag.clone()), None)], self.registry().delete_tag(&of, &tag))
-            .await
+        self.request(
+            vec![(Fact::Tag(of.clone(), tag.clone()), None)],
+            self.registry().deleter().delete_tag(&of, &tag),
+        )
+        .await
     }
 
     async fn delete_manifest(&self, of: &str, image: &Image) -> Result<(), Error> {
@@ -359,12 +364,12 @@ impl<'a> Clients<'a> {
             _ => None,
         };
         change.extend(self.knowledge.borrow().settled().iter().filter_map(tagged));
-        self.request(change, self.registry().delete_manifest(&of, &digest)).await
+        self.request(change, self.registry().deleter().delete_manifest(&of, &digest)).await
     }
 
     async fn delete_blob(&self, of: &str, blob: Blob) -> Result<(), Error> {
         let (of, digest) = (repository(of), blob.digest());
         let change = vec![(Fact::Blob(of.clone(), digest.clone()), None)];
-        self.request(change, self.registry().delete_blob(&of, &digest)).await
+        self.request(change, self.registry().deleter().delete_blob(&of, &digest)).await
     }
 }

@@ -33,6 +33,7 @@ async fn serve(files: Files) -> SocketAddr {
 
 fn respond(head: &str, files: &Files) -> Vec<u8> {
     let (files, path) = (files.lock().unwrap(), head.split(' ').nth(1).unwrap_or_default());
+    let path = path.split('?').next().unwrap_or_default();
     let (status, media_type, body) = match files.get(path.trim_start_matches("/v2/team/app/")) {
         Some(file) => (200, &*file.media_type, &file.bytes[..]),
         None if path == "/v2/" && !files.is_empty() => (200, "application/json", &b"{}"[..]),
@@ -104,4 +105,23 @@ async fn signatures_under_the_fallback_tag_are_referrers_on_all_members() {
     files.lock().unwrap().clear();
     assert_eq!(referrers(&first, &unsigned).await, Err(503));
     assert_eq!(referrers(&first, &pushed).await, Ok(Vec::new()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tag_is_not_unknown_while_the_registry_is_down() {
+    let (files, image) = (Files::default(), ImageBuilder::new(1).build());
+    add(&files, "1", &image);
+    let catalog =
+        Content::json(Algorithm::Sha256, "application/json", &json!({ "repositories": ["team/app"] }));
+    files.lock().unwrap().insert("/v2/_catalog".to_owned(), catalog);
+    let address = format!("http://{}", serve(files.clone()).await);
+    let first = member(142, None, &[("DOCKLESS_SWARM_BESIDE", &address)], &[]);
+    let second = member(142, Some(first.port()), &[], &[]);
+    second.knows(1).await;
+    pull(&second.client(), "team/app", "1", &image).await;
+    files.lock().unwrap().clear();
+    for member in [&first, &second] {
+        member.answers("/v2/team/app/manifests/1", 503).await;
+        member.answers("/v2/other/manifests/1", 404).await;
+    }
 }

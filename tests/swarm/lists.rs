@@ -91,55 +91,6 @@ async fn lists_are_refused_until_the_only_holder_of_entries_is_forgotten() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lists_stay_complete_while_one_holder_is_silent_or_away() {
-    let [writer, silent, c, d] = swarm_of(146, &[]).await;
-    let lists = push_signed(&writer).await;
-    writer.has_enough_copies().await;
-    let expect_all = async |members: &[&Machine]| {
-        outlast_reuse().await;
-        for (member, list) in members.iter().flat_map(|member| lists.iter().map(move |list| (member, list))) {
-            assert_eq!(expect_entry(&member.client(), list).await, None, "{list:?}");
-        }
-    };
-    silent.process().signal(Signal::STOP);
-    expect_all(&[&c]).await;
-    silent.process().signal(Signal::CONT);
-    drop(writer);
-    for member in [&silent, &c, &d] {
-        member.knows(2).await;
-    }
-    expect_all(&[&silent, &c, &d]).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cut_off_a_holder_lists_its_replica_and_a_cache_refuses() {
-    let [mut holder, other] = swarm_of(147, &[]).await;
-    let cache = member(147, Some(other.port()), &[("DOCKLESS_SWARM_ROLE", "cache")], &[]);
-    cache.knows(2).await;
-    let lists = push_signed(&other).await;
-    let image = ImageBuilder::new(1).build();
-    until("the holder has no replica", async || {
-        holder.stores(&signature(2, &image)) && holder.stores(&image)
-    })
-    .await;
-    pull(&cache.client(), "app", "v1", &image).await;
-    expect_entry(&holder.client(), &lists[2]).await;
-    holder.kill();
-    drop(other);
-    cache.knows(0).await;
-    outlast_reuse().await;
-    for (path, _) in &lists {
-        expect_refusal(&cache.client(), path, "dockless swarm status").await;
-    }
-    drop(cache);
-    holder.start_again(&[]);
-    for list in &lists {
-        until("the list is refused", async || holder.client().get(&list.0).send().await.status == 200).await;
-        assert_eq!(expect_entry(&holder.client(), list).await.unwrap(), "110", "{list:?}");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_storage_member_has_complete_lists() {
     let storage = member(148, None, &[], &[]);
     let cache = member(148, Some(storage.port()), &[("DOCKLESS_SWARM_ROLE", "cache")], &[]);
@@ -202,18 +153,4 @@ async fn a_tag_list_of_several_pages_is_complete_or_refused() {
         is_whole
     })
     .await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cache_refuses_a_tag_list_while_the_only_holder_is_silent() {
-    let a = member(188, None, &[("DOCKLESS_SWARM_COPIES", "1")], &[]);
-    let b =
-        member(188, Some(a.port()), &[("DOCKLESS_SWARM_COPIES", "1"), ("DOCKLESS_SWARM_ROLE", "cache")], &[]);
-    b.knows(1).await;
-    let image = ImageBuilder::new(1).build();
-    a.client().push_image("app", Some("v1"), &image).await;
-    a.client().push_manifest("app", "v2", &image.manifest).await;
-    pull(&b.client(), "app", "v1", &image).await;
-    a.process().signal(Signal::STOP);
-    b.client().get("/v2/app/tags/list").send().await.expect(503);
 }

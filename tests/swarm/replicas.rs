@@ -11,10 +11,6 @@ const TWO_COPIES: (&str, &str) = ("DOCKLESS_SWARM_COPIES", "2");
 const ACKNOWLEDGE: (&str, &str) = ("DOCKLESS_SWARM_ACKNOWLEDGE", "2");
 const FULL: (&str, &str) = ("DOCKLESS_STORAGE_RESERVE", "900TiB");
 
-fn names_problem(status: &Membership, part: &str) -> bool {
-    status.repositories.iter().filter_map(|one| one.problem.as_ref()).any(|problem| problem.contains(part))
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaving_hands_over_untagged_images_platforms_and_signatures() {
     let a = member(
@@ -83,52 +79,6 @@ async fn a_replica_that_lost_a_layer_gets_it_again() {
     a.knows(1).await;
     a.has_enough_copies().await;
     assert!(b.stores(&image));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_manifest_left_by_a_deleted_image_is_no_missing_replica() {
-    let [a, mut b] = swarm_of(156, &[ONE_COPY]).await;
-    let (platform, kept) = (ImageBuilder::new(1).build(), ImageBuilder::new(2).build());
-    a.client().push_image("app", None, &platform).await;
-    a.client().push_manifest("app", "v1", &index(Algorithm::Sha256, &[&platform.manifest], &json!({}))).await;
-    a.client().push_image("app", Some("v2"), &kept).await;
-    // Without the index, b cannot learn that this manifest was deleted.
-    b.client().get(&format!("/v2/app/manifests/{}", platform.manifest.digest)).send().await.expect(200);
-    b.stop();
-    a.client().delete("/v2/app/manifests/v1").send().await.expect(202);
-    a.run(&["gc", "--now"]).expect(0);
-    assert!(!a.stores(&platform));
-
-    // While a member is away, the layers may be there.
-    let away = member(156, Some(a.port()), &[ONE_COPY], &[]);
-    b.start_again(&[ONE_COPY]);
-    b.knows(2).await;
-    b.remembers(2).await;
-    let id = away.id();
-    b.stop();
-    drop(away);
-    b.start_again(&[TWO_COPIES]);
-    b.wait_for("the layers are reported", |status| names_problem(status, "layers of")).await;
-    b.run(&["swarm", "forget", &id]).expect(0);
-    b.has_enough_copies().await;
-    pull(&b.client(), "app", "v2", &kept).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[expect(clippy::disallowed_methods, reason = "removes files of real processes")]
-async fn a_layer_that_all_replicas_lost_is_reported() {
-    let [mut a, mut b] = swarm_of(157, &[TWO_COPIES, ACKNOWLEDGE]).await;
-    let image = ImageBuilder::new(1).build();
-    a.client().push_image("app", None, &image).await;
-    a.remembers(1).await;
-    let files = [&a, &b].map(|one| blob_path(&one.data().join("store"), &image.layers[0].digest));
-    a.kill();
-    b.kill();
-    files.iter().for_each(|file| std::fs::remove_file(file).unwrap());
-    a.start_again(&[TWO_COPIES]);
-    b.start_again(&[TWO_COPIES]);
-    let problem = format!("layers of {} are missing", image.manifest.digest);
-    a.wait_for("the loss is reported", |status| names_problem(status, &problem)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -13,6 +13,7 @@ mod names;
 mod owners;
 mod source;
 mod tree;
+mod views;
 mod words;
 
 use std::path::Path;
@@ -46,6 +47,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
     for (path, text) in tree.rust() {
         let source = source::RustFile::new(path, text);
         findings.extend(owners::check_uses(&source));
+        findings.extend(views::check(&source));
         findings.extend(words::check(&source));
     }
     findings.sort();

@@ -10,7 +10,8 @@ use super::{Failure, NodeArgs};
 /// `dockless changes [-n N]`.
 #[derive(Args)]
 #[command(after_help = "\
-The node keeps changes for some hours. The audit log records who made them.")]
+The node keeps changes for some hours; in a swarm, those that have reached it.
+The audit log records who made them.")]
 pub(crate) struct Changes {
     /// The number of changes to show, newest first
     #[arg(short, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]

@@ -48,7 +48,7 @@ impl Du {
         }
         // On another machine, only administrators may see the whole node.
         let totals = client.totals().await?;
-        let mut repositories = client.repositories().await?;
+        let mut repositories = client.repositories_of_node().await?;
         client.wait_for_jobs();
         let unused: Unused = match totals {
             None => Unused::default(),

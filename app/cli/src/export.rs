@@ -14,8 +14,9 @@ use dockless_oci::descriptor::Descriptor;
 use dockless_oci::digest::Hasher;
 use dockless_oci::layout::blob_path;
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
-use dockless_oci::{Digest, ImageManifest, Reference, RepositoryName, Tag};
+use dockless_oci::{Digest, ImageManifest, ImageWalk, Reference, RepositoryName, Tag};
 use dockless_registry::{Manifest, signature_subject};
+use dockless_rest::repositories::RepositoryRow;
 use dockless_runtime::Disk;
 use dockless_runtime::disk::RealDisk;
 use http_body_util::BodyExt as _;
@@ -110,7 +111,9 @@ impl Export {
         let (copied, saved) = plan.write(&mut client, &mut output, &self.to).await?;
         output.finish().map_err(failed(&self.to))?;
         for digest in &plan.missing {
-            output::note(&format!("the platform {digest} was omitted, because this node does not have it"));
+            output::note(&format!(
+                "the platform {digest} was omitted, because the registry does not have it"
+            ));
         }
         let images = plan.images.iter().filter(|image| is_asked_for(&image.target));
         if self.node.json {
@@ -132,11 +135,12 @@ impl Export {
 
     /// The requested images, each with a tag or digest.
     async fn targets(&self, client: &mut AdminClient) -> Result<Vec<Target>, Failure> {
-        let mut targets = self.images.clone();
+        let (mut targets, mut elsewhere) = (self.images.clone(), HashSet::new());
         if self.all {
-            let repositories = client.repositories().await?;
-            let held = repositories.into_iter().filter(|repository| repository.held);
-            targets = held.map(|held| Target { repository: held.name, reference: None }).collect();
+            for RepositoryRow { name, held, .. } in client.repositories().await? {
+                elsewhere.extend((!held).then(|| name.clone()));
+                targets.push(Target { repository: name, reference: None });
+            }
         }
         let mut tagged = Vec::new();
         for target in targets {
@@ -144,7 +148,15 @@ impl Export {
                 tagged.push(target);
                 continue;
             }
-            let tags = client.tags(&target.repository).await?;
+            let mut tags = match client.tags(&target.repository).await {
+                // It has only untagged manifests on other members.
+                Err(failure) if failure.exit == Exit::NotFound && elsewhere.contains(&target.repository) => {
+                    continue;
+                }
+                tags => tags?,
+            };
+            // A tag without a digest is one of an engine, and was never pushed.
+            tags.retain(|row| row.digest.is_some() || !elsewhere.contains(&target.repository));
             if tags.is_empty() && !self.all {
                 let message = format!("the repository `{}` has no tag", target.repository);
                 return Err(Failure { exit: Exit::NotFound, message, hint: None });
@@ -182,20 +194,15 @@ impl Plan {
         };
         let tags = self.tags(client, &repository).await;
         self.name(target, top.clone(), &tags);
-        // Manifests whose references and referrers are yet to be added.
-        let mut waiting = vec![top.digest];
-        let mut seen = HashSet::new();
-        while let Some(digest) = waiting.pop() {
-            if !seen.insert(digest.clone()) {
-                continue;
-            }
+        let mut walk = ImageWalk::new(top.digest);
+        while let Some(digest) = walk.next() {
             let Some(found) = self.manifests.get(&digest) else { continue };
             let parsed = ParsedManifest::parse(&found.bytes, Some(&found.media_type))
                 .map_err(|error| Failure::failed(format!("the manifest {digest} cannot be read: {error}")))?;
             for part in parsed.facts.references {
                 if part.kind == ReferenceKind::Manifest {
                     match self.manifest(client, &repository, part.digest.as_str()).await? {
-                        Some(_) => waiting.push(part.digest),
+                        Some(_) => drop(walk.add(&part.digest)),
                         None => self.missing.push(part.digest),
                     }
                 } else if !part.foreign {
@@ -208,7 +215,7 @@ impl Plan {
             let tagged = tags.signatures.get(&digest).into_iter().flatten().cloned().map(Reference::Tag);
             for reference in referrers.chain(tagged) {
                 if let Some(manifest) = self.manifest(client, &repository, reference.as_str()).await? {
-                    waiting.push(manifest.digest.clone());
+                    walk.add(&manifest.digest);
                     self.name(
                         Target { repository: repository.clone(), reference: Some(reference) },
                         manifest,
@@ -216,6 +223,9 @@ impl Plan {
                     );
                 }
             }
+            walk.check().map_err(|error| {
+                Failure::failed(format!("cannot export `{repository}:{reference}`: {error}"))
+            })?;
         }
         Ok(())
     }

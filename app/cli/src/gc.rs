@@ -100,7 +100,7 @@ impl Gc {
             repositories.push(target.whole()?.to_string());
         }
         if repositories.is_empty() {
-            let all = client.repositories().await?;
+            let all = client.repositories_of_node().await?;
             repositories.extend(all.iter().filter(|one| one.held).map(|one| one.name.to_string()));
         }
         let mut plan = PlanOutput::default();

@@ -1,9 +1,11 @@
 //! `dockless ls`: the repositories of a node.
 
+use std::collections::HashSet;
+
 use clap::Args;
 use dockless_config::failure::Failure;
 use dockless_rest::node::Engines;
-use dockless_rest::nodes::SwarmRepositories;
+use dockless_rest::nodes::{SwarmMembers, SwarmRepositories};
 use dockless_rest::repositories::{Repositories, RepositoryRow};
 
 use super::admin_client::AdminClient;
@@ -30,7 +32,10 @@ impl Ls {
         if self.swarm {
             return self.of_swarm(&mut client, prefix).await;
         }
-        let mut repositories = client.repositories().await?;
+        let is_remote = self.node.remote.is_some();
+        let mut repositories =
+            if is_remote { client.repositories().await? } else { client.repositories_of_node().await? };
+        let more = if is_remote { None } else { more_in_swarm(&mut client, &repositories, prefix).await };
         let others = repositories.len() as u64;
         repositories.retain(|repository| repository.name.as_str().starts_with(prefix));
         // For a node on another machine, only administrators can list its engines.
@@ -38,8 +43,12 @@ impl Ls {
         for engine in left_out(&engines) {
             output::note(&format!("without the images of {engine}"));
         }
+        more.iter().for_each(|note| output::note(note));
         if self.node.json {
             return output::json(&Repositories { repositories, next: None });
+        }
+        if repositories.is_empty() && more.is_some() {
+            return Ok(());
         }
         if repositories.is_empty() {
             output::note(&match others {
@@ -67,6 +76,26 @@ impl Ls {
             return Ok(());
         }
         output::text(&text)
+    }
+}
+
+/// A note if other members of a swarm have, or may have, repositories that are not among those `here`.
+async fn more_in_swarm(client: &mut AdminClient, here: &[RepositoryRow], prefix: &str) -> Option<String> {
+    let is_in_swarm =
+        client.get::<SwarmMembers>("swarm/members").await.is_ok_and(|swarm| swarm.members.is_some());
+    if !is_in_swarm {
+        return None;
+    }
+    let Ok(all) = client.repositories().await else {
+        return Some("the swarm may have more repositories; `dockless ls --swarm` lists them".to_owned());
+    };
+    let here: HashSet<_> = here.iter().map(|row| &row.name).collect();
+    let is_elsewhere =
+        |row: &&RepositoryRow| row.name.as_str().starts_with(prefix) && !here.contains(&row.name);
+    match all.iter().filter(is_elsewhere).count() {
+        0 => None,
+        1 => Some("the swarm has 1 more repository; `dockless ls --swarm` lists it".to_owned()),
+        more => Some(format!("the swarm has {more} more repositories; `dockless ls --swarm` lists them")),
     }
 }
 

@@ -49,9 +49,6 @@ impl Prune {
         let repository = self.repository.whole()?;
         let mut client = self.node.connect().await?;
         let prunes_tags = self.keep.is_some() || self.older_than.is_some();
-        if prunes_tags && !self.dry_run {
-            reach::announce(&mut client, repository, None, self.yes).await?;
-        }
         let millis = |time: Period| u64::try_from(time.0.as_millis()).unwrap_or(u64::MAX);
         let body = storage::Prune {
             repository: repository.clone(),
@@ -61,6 +58,9 @@ impl Prune {
             dry_run: self.dry_run,
         };
         client.wait_for_jobs();
+        if prunes_tags && !self.dry_run {
+            reach::announce(&mut client, repository, reach::Deletion::Pruned(&body), self.yes).await?;
+        }
         let answer = super::jobs::follow(&self.node, COLLECTION_JOB, client.post("prune", &body)).await;
         let answer: Pruned = answer.map_err(missing::about(repository))?;
         if self.node.json {

@@ -5,6 +5,7 @@ use std::io::IsTerminal as _;
 use dockless_config::failure::{Exit, Failure};
 use dockless_oci::{Digest, RepositoryName};
 use dockless_rest::nodes::SwarmStatus;
+use dockless_rest::storage::{Prune, Pruned};
 
 use super::admin_client::AdminClient;
 use super::client_files::consent;
@@ -13,7 +14,15 @@ use crate::output;
 /// The most tags that the announcement names.
 const TAGS_NAMED_MAX: usize = 10;
 
-/// Says which tags of a repository, or of one manifest in it, a deletion may remove, if the swarm has more than the
+/// What is deleted in a repository.
+#[derive(Clone, Copy)]
+pub(super) enum Deletion<'a> {
+    Everything,
+    Manifest(&'a Digest),
+    Pruned(&'a Prune),
+}
+
+/// Says which tags of a repository a deletion may remove, if the swarm has more than the
 /// node. On a terminal it then asks, unless `is_confirmed`; scripts go on.
 ///
 /// # Errors
@@ -21,7 +30,7 @@ const TAGS_NAMED_MAX: usize = 10;
 pub(super) async fn announce(
     client: &mut AdminClient,
     repository: &RepositoryName,
-    manifest: Option<&Digest>,
+    deletion: Deletion<'_>,
     is_confirmed: bool,
 ) -> Result<(), Failure> {
     // Only administrators get the status.
@@ -40,7 +49,16 @@ pub(super) async fn announce(
     // The tags of engines have no digest, and stay.
     tags.retain(|row| row.digest.is_some());
     let in_swarm = tags.len() as u64;
-    tags.retain(|row| manifest.is_none_or(|digest| row.digest.as_ref() == Some(digest)));
+    match deletion {
+        Deletion::Everything => {}
+        Deletion::Manifest(digest) => tags.retain(|row| row.digest.as_ref() == Some(digest)),
+        Deletion::Pruned(prune) => {
+            let plan: Pruned =
+                client.post("prune", &Prune { dry_run: true, untagged_ms: None, ..prune.clone() }).await?;
+            let removed = std::collections::BTreeSet::from_iter(plan.removed);
+            tags.retain(|row| removed.contains(&row.tag));
+        }
+    }
     if tags.is_empty() {
         return Ok(());
     }

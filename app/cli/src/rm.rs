@@ -83,11 +83,12 @@ impl Rm {
     async fn remove(&self, client: &mut AdminClient, target: &Target, path: &str) -> Result<(), Failure> {
         match &target.reference {
             None => {
-                reach::announce(client, &target.repository, None, self.yes).await?;
+                reach::announce(client, &target.repository, reach::Deletion::Everything, self.yes).await?;
                 return remove_all(client, path).await;
             }
             Some(Reference::Digest(digest)) if !self.blob => {
-                reach::announce(client, &target.repository, Some(digest), self.yes).await?;
+                reach::announce(client, &target.repository, reach::Deletion::Manifest(digest), self.yes)
+                    .await?;
             }
             Some(_) => {}
         }

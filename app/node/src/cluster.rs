@@ -80,7 +80,7 @@ pub(super) async fn finish_uploads(runtime: &Runtime, registry: &Registry, limit
     let is_recent =
         |at_ms: u64| Duration::from_millis(clock.unix_ms().saturating_sub(at_ms)) < UPLOAD_PAUSE_MAX;
     while clock.monotonic() < until
-        && registry.last_upload_ms().await.is_ok_and(|at| at.is_some_and(is_recent))
+        && registry.stored().last_upload_ms().await.is_ok_and(|at| at.is_some_and(is_recent))
     {
         clock.sleep(UPLOADS_CHECKED_EVERY).await;
     }

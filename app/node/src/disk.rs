@@ -20,7 +20,7 @@ pub(super) fn watch(runtime: &Runtime, settings: &Settings, registry: &Registry)
     runtime.spawn("limit the cache of mirrors", async move {
         loop {
             let began = clock.monotonic();
-            if let Err(error) = registry.evict_copies(bytes_max).await {
+            if let Err(error) = registry.collector().evict_copies(bytes_max).await {
                 tracing::debug!(%error, "evicting cached images of mirrored registries failed; retrying");
             }
             clock.sleep(CHECK_EVERY.max(clock.monotonic().saturating_sub(began) * CHECKING_SHARE)).await;

@@ -44,6 +44,9 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use access::UnsavedKey;
+use activation::PassedSocket;
+use bind::Bound;
 use dockless_agent::Agent;
 use dockless_api::MemberStream;
 use dockless_cluster::{Cluster, ClusterSource};
@@ -60,21 +63,17 @@ use dockless_store::DataDirectory;
 use dockless_store::shared_uploads::SharedUploads;
 use dockless_swarm::{Swarm, SwarmSource};
 use dockless_tls::Certificates;
-
 use dockless_volume::Engine;
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
-use tokio::sync::mpsc;
-
-use crate::logging::LogHandle;
-use crate::notify::{Notifier, State};
-use access::UnsavedKey;
-use activation::PassedSocket;
-use bind::Bound;
 use server::{Server, Sockets};
 use settings::LiveSettings;
 use signals::{SignalAction, Signals};
 use stateful_set::StatefulSet;
+use tokio::sync::mpsc;
+
+use crate::logging::LogHandle;
+use crate::notify::{Notifier, State};
 
 const NOT_RELOADED: ProblemKind = ProblemKind::warning(
     "settings",
@@ -371,7 +370,7 @@ async fn open_registry(
     }
     cluster.attach(registry.clone(), own_blobs);
     cluster.register(metrics);
-    registry.share_uses_with(&[swarm.clone(), cluster.clone()]);
+    registry.retention().share_uses_with(&[swarm.clone(), cluster.clone()]);
     cluster::share_logins(settings, &cluster, access.clone());
     registry.jobs().connect(&[swarm.clone(), cluster.clone()]);
     let live = opened.start(

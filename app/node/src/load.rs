@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_engines::{Engine, LoadError};
-use dockless_meta::event::{EVENTS_PAGE_MAX, Event};
-use dockless_meta::{Ledger, LedgerError};
+use dockless_meta::event::Event;
+use dockless_meta::{EventFollower, Ledger, LedgerError, MissedEvents};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{Registry, RequestContext, Source as _, signature_subject};
 use dockless_runtime::{Backoff, Runtime};
 use dockless_store::BlobStore;
-
 use image::Failed;
+
 pub(super) use image::image;
 
 /// The delays after an engine failed to load an image.
@@ -39,25 +39,23 @@ impl Loader {
     /// Loads each image whose tag is set from now on, one after the other, until the ledger is stopped.
     pub(super) async fn run(self) {
         let mut applied = self.ledger.applied();
-        let mut after = *applied.borrow_and_update();
+        let mut follower = EventFollower::after(*applied.borrow_and_update());
         let mut waiting = VecDeque::new();
         loop {
-            match self.ledger.events(after, EVENTS_PAGE_MAX).await {
-                Ok(events) if events.is_empty() => {
+            match self.ledger.view().and_then(|view| follower.next_events(&view)) {
+                Ok(Ok(events)) if events.is_empty() => {
                     if applied.changed().await.is_err() {
                         return;
                     }
                 }
-                Ok(events) => {
-                    for (number, event) in events {
-                        after = number;
+                Ok(Ok(events)) => {
+                    for (_, event) in events {
                         self.on_event(event, &mut waiting).await;
                     }
                 }
-                Err(LedgerError::Trimmed { first }) => {
+                Ok(Err(MissedEvents)) => {
                     let engine = &self.engine.traits().label;
                     tracing::warn!(%engine, "an engine loads images more slowly than they are pushed; some were skipped");
-                    after = first.saturating_sub(1);
                 }
                 Err(LedgerError::Stopped) => return,
                 Err(error) => {
@@ -102,7 +100,7 @@ impl Loader {
         tag: &Tag,
         digest: &Digest,
     ) -> Result<(), dockless_registry::Error> {
-        if self.registry.policy_rules(repository).is_empty() {
+        if self.registry.policy().policy_rules(repository).is_empty() {
             return Ok(());
         }
         let context = RequestContext::by_owner(repository);
@@ -125,7 +123,7 @@ impl Loader {
         loop {
             let load = match image(&*self.ledger, &self.blobs, repository, tag, digest) {
                 Ok(load) => load,
-                Err(reason @ (Failed::Superseded | Failed::Other)) => {
+                Err(reason @ (Failed::Superseded | Failed::OtherPlatform)) => {
                     return tracing::debug!(%repository, %tag, %engine, %reason, "skipped loading an image into an engine");
                 }
                 Err(reason) => {

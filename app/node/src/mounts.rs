@@ -42,6 +42,6 @@ pub(super) async fn serve_images(
     started.map_err(|error| {
         Failure::failed(format!("cannot read `{}`: {error}", data.join("mounts").display()))
     })?;
-    registry.start_indexing();
+    registry.indexer().start_indexing();
     Ok(())
 }

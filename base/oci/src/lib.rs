@@ -21,6 +21,7 @@ pub mod range;
 pub mod reference;
 pub mod target;
 mod text;
+mod walk;
 
 pub use descriptor::Descriptor;
 pub use digest::{Algorithm, Digest};
@@ -30,3 +31,4 @@ pub use index::{Index, IndexEntry};
 pub use name::{RepositoryName, Tag};
 pub use platform::Platform;
 pub use reference::Reference;
+pub use walk::{IMAGE_MANIFESTS_MAX, ImageWalk, TooManyManifests};

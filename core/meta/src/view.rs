@@ -1,6 +1,9 @@
 //! Truth at one moment, and every question that may be asked of it.
 
+mod image;
 mod job;
+
+pub use self::image::ImageParts;
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -17,6 +20,7 @@ use crate::apply::{change, object, unused};
 use crate::change::{Member, NameChange};
 use crate::error::LedgerError;
 use crate::event::{EVENTS_PAGE_MAX, Event, PastCommand, PastCommands};
+use crate::follower::EventFollower;
 use crate::origin::{self, CommandChanges};
 use crate::record::RecordError;
 use crate::record::field::FieldReader;
@@ -577,22 +581,12 @@ impl View {
     pub fn names_since(
         &self,
         repository: &RepositoryName,
-        mut after: u64,
+        after: u64,
         limit: usize,
     ) -> Result<Option<BTreeSet<Reference>>, LedgerError> {
-        let (mut names, mut seen) = (BTreeSet::new(), 0);
-        while after < self.index {
-            let events = match self.events(after, EVENTS_PAGE_MAX) {
-                Err(LedgerError::Trimmed { .. }) => return Ok(None),
-                events => events?,
-            };
-            let Some((last, _)) = events.last() else { break };
-            after = *last;
-            seen += events.len();
-            if seen > limit {
-                return Ok(None);
-            }
-            names.extend(events.into_iter().filter_map(|(_, event)| match event {
+        let mut names = BTreeSet::new();
+        let is_complete = EventFollower::after(after).visit_rest(self, limit, |event| {
+            names.extend(match event {
                 Event::TagSet { repository: of, tag, .. } | Event::TagDeleted { repository: of, tag, .. } => {
                     (of == *repository).then_some(Reference::Tag(tag))
                 }
@@ -601,9 +595,10 @@ impl View {
                     (of == *repository).then_some(Reference::Digest(digest))
                 }
                 _ => None,
-            }));
-        }
-        Ok((after <= self.index).then_some(names))
+            });
+            Ok::<_, LedgerError>(())
+        })?;
+        Ok(is_complete.then_some(names))
     }
 
     /// The commands with events before command `before`, or all, newest first. Looks at up to `limit` command numbers,

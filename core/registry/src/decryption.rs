@@ -192,6 +192,7 @@ impl Decrypted<'_> {
         Box::pin(async move {
             let layer = self.find(digest, Wanted::Size).await?.ok_or(Error::BlobUnknown)?.layer;
             self.registry
+                .reader
                 .blob_size(&self.context, layer.as_ref().map_or(digest, |layer| layer.encrypted_digest()))
                 .await
         })
@@ -224,7 +225,7 @@ impl Decrypted<'_> {
             if self.decrypt(encrypted, 0).await?.digest != *digest {
                 return Ok(None);
             }
-            let refusal = self.registry.manifest_refusal(&self.context, &origin).await?;
+            let refusal = self.registry.policy.manifest_refusal(&self.context, &origin).await?;
             return Ok(Some(refusal.map_or(Ok(Found { origin, layer: None }), Err)));
         }
         let Some(layer) = self.image(&encrypted).await?.blobs.get(digest).cloned() else { return Ok(None) };
@@ -272,7 +273,7 @@ impl Decrypted<'_> {
         match (self.search(digest, wanted, &mut rejected).await, rejected.failure, rejected.refusal) {
             (Ok(Some(found)), ..) => Ok(Some(found)),
             (_, Some(error), _) | (Err(error), None, _) => Err(error),
-            (Ok(None), None, Some(refusal)) => Err(self.registry.refuse(&refusal)),
+            (Ok(None), None, Some(refusal)) => Err(self.registry.policy.refuse(&refusal)),
             (Ok(None), None, None) => Ok(None),
         }
     }
@@ -291,7 +292,7 @@ impl Decrypted<'_> {
         loop {
             // A tag that another member set can point to a manifest that is not here yet.
             let page: Vec<Digest> = {
-                let view = self.registry.snapshot()?;
+                let view = self.registry.stored.view()?;
                 let tags = view.tags(repository, last_tag.as_deref(), SEARCH_PAGE)?;
                 let manifests = view.manifests(repository, last_manifest.as_ref(), SEARCH_PAGE)?;
                 last_tag = tags.last().map(|(tag, _)| tag.to_string()).or(last_tag);
@@ -323,7 +324,7 @@ impl Decrypted<'_> {
 
     /// A manifest of the encrypted repository.
     async fn encrypted(&self, digest: &Digest) -> Result<Manifest, Error> {
-        self.registry.find_manifest(&self.context, &Reference::Digest(digest.clone())).await
+        self.registry.reader.find_manifest(&self.context, &Reference::Digest(digest.clone())).await
     }
 
     fn cache(&self) -> &DecryptionCache {

@@ -1,34 +1,39 @@
 //! Deletes tags, manifests with their tags, and blobs that no manifest of the repository references.
 
-use std::time::Duration;
+mod repository;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use dockless_meta::command::{Command, TagCondition};
 use dockless_meta::view::View;
+use dockless_meta::{Member, NameChange, Stamp};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::BoxFuture;
-use futures_util::future::join_all;
 
+use crate::contents::Contents;
 use crate::error::Error;
+use crate::gc::GarbageCollector;
 use crate::local::LocalStorage;
-use crate::registry::Registry;
+use crate::mirror::Mirror;
+use crate::pull_counts::PullCounts;
+use crate::replica::Replicas;
 use crate::source::RequestContext;
 use crate::statistics::Content;
 
-/// The number of concurrent deletes in one repository, which share syncs of the journal.
-const DELETED_AT_ONCE: usize = 64;
+pub use self::repository::Removed;
 
-/// The result of deleting a repository.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Removed {
-    /// Manifests.
-    pub manifests: u64,
-    /// Blobs.
-    pub blobs: u64,
-    /// Whether the repository is empty now.
-    pub complete: bool,
+/// Deletes from the whole registry, whichever members store the content.
+pub struct Deleter {
+    pub(crate) local: Arc<LocalStorage>,
+    pub(crate) mirror: Arc<Mirror>,
+    pub(crate) gc: Arc<GarbageCollector>,
+    pub(crate) pull_counts: Arc<PullCounts>,
+    pub(crate) contents: Arc<Contents>,
+    pub(crate) replicas: Arc<Replicas>,
 }
 
-impl Registry {
+impl Deleter {
     /// Deletes a tag, or a manifest with the tags that point to it.
     ///
     /// [`Error::TagChanged`] if the condition `only_if` is not met. [`Error::HeldElsewhere`] if only a source has it,
@@ -87,7 +92,7 @@ impl Registry {
         only_if: Option<TagCondition>,
     ) -> Result<(), Error> {
         self.local
-            .delete_tag(&self.mirror.names, repository, tag, only_if, self.is_mirrored(repository))
+            .delete_tag(&self.mirror.names, repository, tag, only_if, self.mirror.is_mirrored(repository))
             .await
     }
 
@@ -103,9 +108,9 @@ impl Registry {
             self.mirror.names.refresh_list(repository).await?;
             self.mirror.names.before_change(repository, Vec::new(), Some(digest)).await?;
             let command = Command::DeleteManifest { repository: repository.clone(), digest: digest.clone() };
-            if self.settings().has_immutable(repository) {
+            if self.local.settings().has_immutable(repository) {
                 let (name, digest, is_mirrored) =
-                    (repository.clone(), digest.clone(), self.is_mirrored(repository));
+                    (repository.clone(), digest.clone(), self.mirror.is_mirrored(repository));
                 let check = move |local: &LocalStorage, view: &View| match local.has_immutable_tag(
                     view,
                     &name,
@@ -125,45 +130,6 @@ impl Registry {
         })
     }
 
-    /// Deletes everything in a repository; stops after about `limit`. Refused if it has an immutable tag.
-    pub fn delete_repository<'a>(
-        &'a self,
-        repository: &'a RepositoryName,
-        limit: Duration,
-    ) -> BoxFuture<'a, Result<Removed, Error>> {
-        Box::pin(async move {
-            self.local.writable()?;
-            if !self.local.view()?.repository_exists(repository)? {
-                return Err(Error::NameUnknown);
-            }
-            let until = self.local.runtime.clock.monotonic() + limit;
-            let mut removed = Removed::default();
-            while self.local.runtime.clock.monotonic() < until {
-                let view = self.local.view()?;
-                let tags = view.tags(repository, None, DELETED_AT_ONCE)?;
-                let manifests = view.manifests(repository, None, DELETED_AT_ONCE)?;
-                let blobs = view.blobs_of(repository, DELETED_AT_ONCE)?;
-                drop(view);
-                if !manifests.is_empty() {
-                    let deleting = manifests.iter().map(|digest| self.delete_manifest(repository, digest));
-                    removed.manifests += count(join_all(deleting).await)?;
-                } else if !tags.is_empty() {
-                    // Tags whose manifests only other nodes of a swarm have.
-                    let deleting = tags.iter().map(|(tag, _)| self.delete_tag(repository, tag));
-                    count(join_all(deleting).await)?;
-                } else if !blobs.is_empty() {
-                    let deleting = blobs.iter().map(|digest| self.unlink_blob(repository, digest));
-                    removed.blobs += count(join_all(deleting).await)?;
-                } else {
-                    self.pull_counts.forget(repository);
-                    removed.complete = true;
-                    break;
-                }
-            }
-            Ok(removed)
-        })
-    }
-
     /// Deletes a blob from one repository.
     pub fn delete_blob<'a>(
         &'a self,
@@ -172,7 +138,7 @@ impl Registry {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             self.local.writable()?;
-            let member = self.local.view()?.member()?.filter(|_| !self.is_mirrored(repository));
+            let member = self.local.view()?.member()?.filter(|_| !self.mirror.is_mirrored(repository));
             match member {
                 Some(member) => self.delete_blob_everywhere(member, repository, digest).await,
                 None => self.unlink_blob(repository, digest).await,
@@ -193,15 +159,55 @@ impl Registry {
     }
 }
 
-/// The number of successful deletes. Content that was already gone is no error.
-fn count(deleted: Vec<Result<(), Error>>) -> Result<u64, Error> {
-    let mut count = 0;
-    for deleted in deleted {
-        match deleted {
-            Ok(()) => count += 1,
-            Err(Error::ManifestUnknown | Error::BlobUnknown) => {}
-            Err(error) => return Err(error),
+impl Deleter {
+    /// Deletes a blob from a repository on all members, unless a manifest on one of them references it.
+    pub(crate) async fn delete_blob_everywhere(
+        &self,
+        Member { node, accounts }: Member,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<(), Error> {
+        let name = Reference::Digest(digest.clone());
+        let mut links = self.replicas.links_elsewhere(digest, Some(repository)).await;
+        links.extend(self.replicas.link(&self.local.view()?, repository, digest)?);
+        if links.is_empty() {
+            return self.mirror.unless_unreachable(repository, Some(&name), Err(Error::BlobUnknown)).await;
         }
+        self.mirror.names.before_change(repository, Vec::new(), Some(digest)).await?;
+        let parents: BTreeSet<_> = links.iter().filter_map(|link| link.referenced_by.clone()).collect();
+        if !parents.is_empty() {
+            // This node may know of their deletion, but not that they were pushed again.
+            let names: Vec<_> = parents.iter().cloned().map(Reference::Digest).collect();
+            self.mirror.names.refresh(repository, Some(&names)).await;
+        }
+        let view = self.local.view()?;
+        for by in parents.into_iter().chain(view.referenced_by(repository, digest)?) {
+            if view
+                .change(repository, &Reference::Digest(by.clone()))?
+                .is_none_or(|known| known.target.is_some())
+            {
+                return Err(Error::BlobReferenced { by });
+            }
+        }
+        let known = view.change(repository, &name)?;
+        // The same bytes may be a manifest too, which the tombstone would delete.
+        let is_manifest = known.as_ref().is_some_and(|known| known.target.is_some())
+            || view.manifest_head(repository, digest)?.is_some();
+        drop(view);
+        match self.unlink_blob(repository, digest).await {
+            Err(Error::BlobUnknown) if !is_manifest => {}
+            unlinked => unlinked?,
+        }
+        if !is_manifest {
+            let earlier = links.iter().map(|link| link.used_ms).chain(known.map(|known| known.stamp.time_ms));
+            let time_ms = earlier
+                .map(|at_ms| at_ms.saturating_add(1))
+                .fold(self.local.runtime.clock.unix_ms(), u64::max);
+            let (repository, stamp) = (repository.clone(), Stamp { time_ms, node });
+            let tombstone = NameChange { repository, name, target: None, stamp, accounts, signature: None };
+            self.local.submit(Command::MergeChanges { changes: vec![tombstone] }).await??;
+        }
+        self.mirror.names.deleted(repository).await;
+        Ok(())
     }
-    Ok(count)
 }

@@ -2,7 +2,7 @@
 
 use dockless_meta::LedgerError;
 use dockless_meta::command::Rejection;
-use dockless_oci::Digest;
+use dockless_oci::{Digest, TooManyManifests};
 use dockless_runtime::TaskLost;
 use dockless_store::{StoreError, UploadStatus};
 
@@ -96,6 +96,12 @@ pub enum Error {
     /// An internal error, which a client cannot solve.
     #[error("{0}")]
     Internal(String),
+}
+
+impl From<TooManyManifests> for Error {
+    fn from(error: TooManyManifests) -> Self {
+        Self::ManifestInvalid(error.to_string())
+    }
 }
 
 impl From<LedgerError> for Error {

@@ -18,6 +18,7 @@ use dockless_runtime::BoxFuture;
 pub use self::read_back::ReadBack;
 pub(crate) use self::read_back::RecentPushes;
 use crate::access::{Action, Caller};
+use crate::content::Origin;
 use crate::content::{BlobContent, Manifest, ManifestHead};
 use crate::error::Error;
 use crate::policy::PolicyViolation;
@@ -41,6 +42,9 @@ pub struct Gate<'a> {
     permission: Action,
     purpose: Purpose,
 }
+
+/// The name of the source that had a manifest; `None` for this node.
+type SourceLabel = Option<Arc<str>>;
 
 /// Why content is read. This decides which exception from the trust policy applies.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -142,9 +146,10 @@ impl<'a> Gate<'a> {
             let warning = self.admit_for_client(context, reference, &manifest.digest, &client).await?;
             // Replication is no use of an image.
             if !self.is_for_member() {
-                registry.note_pull(context, reference, &manifest, origin, &client).await;
+                registry.reader.note_pull(context, reference, &manifest, origin, &client).await;
             }
-            let mut delivery = registry.record_manifest(context, reference, &manifest, origin, client, began);
+            let mut delivery =
+                registry.reader.record_manifest(context, reference, &manifest, origin, client, began);
             delivery.warning = warning;
             Ok((manifest, delivery))
         })
@@ -168,7 +173,7 @@ impl<'a> Gate<'a> {
             self.admit_for_client(context, reference, &head.digest, client).await?;
             // An engine that has the image already pulls it with one HEAD request.
             if !self.is_for_member() {
-                registry.note_use(repository, reference, &head.digest).await;
+                registry.reader.note_use(repository, reference, &head.digest).await;
             }
             if let Reference::Tag(tag) = reference {
                 registry.pulls.lookups.insert((repository.clone(), head.digest.clone()), tag.clone());
@@ -177,12 +182,12 @@ impl<'a> Gate<'a> {
         })
     }
 
-    /// A manifest with the label of its origin. Does not count as a pull.
+    /// A manifest, with the label of its source if this node did not have it. Does not count as a pull.
     pub fn look_up<'f>(
         self,
         context: &'f RequestContext,
         reference: &'f Reference,
-    ) -> BoxFuture<'f, Result<(Manifest, Arc<str>), Error>>
+    ) -> BoxFuture<'f, Result<(Manifest, SourceLabel), Error>>
     where
         'a: 'f,
     {
@@ -190,7 +195,7 @@ impl<'a> Gate<'a> {
             self.require(&context.repository, self.permission)?;
             let (manifest, origin) = self.registry.mirror.find_manifest(context, reference).await?;
             self.admit_manifest(context, reference, &manifest.digest).await?;
-            Ok((manifest, self.registry.pulls.label(origin)))
+            Ok((manifest, matches!(origin, Origin::Source(_)).then(|| self.registry.pulls.label(origin))))
         })
     }
 
@@ -205,7 +210,7 @@ impl<'a> Gate<'a> {
         Box::pin(async move {
             let began = self.registry.local.runtime.clock.monotonic();
             self.admit_blob(context, digest).await?;
-            self.registry.deliver_blob(context, digest, client, began).await
+            self.registry.reader.deliver_blob(context, digest, client, began).await
         })
     }
 
@@ -249,7 +254,7 @@ impl<'a> Gate<'a> {
     ) -> BoxFuture<'a, Result<Vec<Bytes>, Error>> {
         Box::pin(async move {
             self.for_report().look_up(context, &Reference::Digest(image.clone())).await?;
-            self.registry.read_gpg_signatures(context, image).await
+            self.registry.reader.read_gpg_signatures(context, image).await
         })
     }
 
@@ -262,7 +267,7 @@ impl<'a> Gate<'a> {
         Box::pin(async move {
             self.require(&context.repository, self.permission)?;
             let rules = self.rules(&context.repository, Part::Layer);
-            self.registry.store_manifest(context, request, None, &rules).await
+            self.registry.pusher.store_manifest(context, request, None, &rules).await
         })
     }
 
@@ -289,8 +294,8 @@ impl<'a> Gate<'a> {
         Box::pin(async move {
             let Some(refusal) = self.blob_refusal(context, digest).await? else { return Ok(()) };
             // A blob that does not exist is unknown, not refused.
-            self.registry.blob_size(context, digest).await?;
-            Err(self.registry.refuse(&refusal))
+            self.registry.reader.blob_size(context, digest).await?;
+            Err(self.registry.policy.refuse(&refusal))
         })
     }
 
@@ -305,7 +310,7 @@ impl<'a> Gate<'a> {
         let mut warning = None;
         for rule in self.rules(&context.repository, Part::Manifest) {
             if !self.has_just_pushed(context, digest, client) {
-                warning = Box::pin(self.registry.apply_to_manifest(&rule, context, reference, digest))
+                warning = Box::pin(self.registry.policy.apply_to_manifest(&rule, context, reference, digest))
                     .await?
                     .or(warning);
             }
@@ -325,12 +330,14 @@ impl<'a> Gate<'a> {
         rules.retain(|rule| rule.mode == PolicyMode::Enforce);
         if !rules.is_empty()
             && self.rules(repository, Part::Config).is_empty()
-            && Box::pin(self.registry.is_config(context, digest)).await?
+            && Box::pin(self.registry.policy.is_config(context, digest)).await?
         {
             return Ok(None);
         }
         for rule in rules {
-            if let Some(violation) = Box::pin(self.registry.blob_refusal(&rule, context, digest)).await? {
+            if let Some(violation) =
+                Box::pin(self.registry.policy.blob_refusal(&rule, context, digest)).await?
+            {
                 return Ok(Some(violation));
             }
         }
@@ -348,7 +355,7 @@ impl<'a> Gate<'a> {
             }
             Purpose::Replication => true,
         };
-        if is_exempt { Vec::new() } else { self.registry.policy_rules(repository) }
+        if is_exempt { Vec::new() } else { self.registry.policy.policy_rules(repository) }
     }
 
     fn require(self, repository: &RepositoryName, action: Action) -> Result<(), Error> {

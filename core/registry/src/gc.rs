@@ -2,9 +2,9 @@
 //!
 //! The ledger lists content that may be unused ([`Unused`]) and blobs without a repository ([`OrphanBlob`]). A run goes
 //! through both lists, and the ledger checks each entry again when it is removed. Content that a client was told to
-//! exist ([`want`](crate::Registry::want)) is kept until its push had time to finish.
+//! exist ([`want`](crate::Collector::want)) is kept until its push had time to finish.
 
-mod cached_image;
+pub(crate) mod cached_image;
 pub(crate) mod eviction;
 mod files;
 pub mod forecast;
@@ -622,7 +622,7 @@ impl<'a> Run<'a> {
         if !is_due || unused.kind == ReferenceKind::Blob {
             return Ok(is_due);
         }
-        let last_use = || uses.log.last_use(&local.view()?, repository, digest);
+        let last_use = || uses.log.last_pull(&local.view()?, repository, digest);
         if !self.is_due(unused, last_use()?) {
             return Ok(false);
         }

@@ -12,7 +12,6 @@ use dockless_store::{Blob, ChainList, PIECE_BYTES_MIN};
 use crate::content::{BlobContent, Manifest};
 use crate::error::Error;
 use crate::gate::MemberRegistry;
-use crate::pulls::ClientInfo;
 use crate::push::{PutDone, PutRequest};
 use crate::registry::{Parts, Registry};
 use crate::source::{RequestContext, Source};
@@ -57,7 +56,7 @@ impl InternalRegistry {
         context: &'a RequestContext,
         reference: &'a Reference,
     ) -> BoxFuture<'a, Result<Manifest, Error>> {
-        Box::pin(async move { self.use_manifest(context, reference).await })
+        Box::pin(async move { self.reader.use_manifest(context, reference).await })
     }
 
     /// Like [`InternalRegistry::manifest`], but does not count as a use.
@@ -66,7 +65,7 @@ impl InternalRegistry {
         context: &'a RequestContext,
         reference: &'a Reference,
     ) -> BoxFuture<'a, Result<Manifest, Error>> {
-        Box::pin(async move { self.find_manifest(context, reference).await })
+        Box::pin(async move { self.reader.find_manifest(context, reference).await })
     }
 
     /// A blob from the repository or from a source.
@@ -75,7 +74,7 @@ impl InternalRegistry {
         context: &'a RequestContext,
         digest: &'a Digest,
     ) -> BoxFuture<'a, Result<BlobContent, Error>> {
-        Box::pin(async move { Ok(self.find_blob(context, digest).await?.0) })
+        Box::pin(async move { Ok(self.reader.find_blob(context, digest).await?.0) })
     }
 
     /// The bytes of a small blob; `None` if it has more than `bytes_max`.
@@ -119,7 +118,7 @@ impl InternalRegistry {
         asker: IndexesFor,
     ) -> BoxFuture<'a, Result<Option<Bytes>, Error>> {
         Box::pin(async move {
-            let source = self.layer_source(&RequestContext::by_owner(&request.repository));
+            let source = self.reader.layer_source(&RequestContext::by_owner(&request.repository));
             Ok(self.layers.own_part(&source, &request.digest, &request.part, asker).await?)
         })
     }
@@ -130,30 +129,6 @@ impl InternalRegistry {
         context: &'a RequestContext,
         request: PutRequest,
     ) -> BoxFuture<'a, Result<PutDone, Error>> {
-        Box::pin(async move { self.store_manifest(context, request, None, &[]).await })
-    }
-}
-
-impl Registry {
-    /// See [`InternalRegistry::look_up`].
-    pub(crate) async fn find_manifest(
-        &self,
-        context: &RequestContext,
-        reference: &Reference,
-    ) -> Result<Manifest, Error> {
-        Ok(self.mirror.find_manifest(context, reference).await?.0)
-    }
-
-    /// See [`InternalRegistry::manifest`].
-    pub(crate) async fn use_manifest(
-        &self,
-        context: &RequestContext,
-        reference: &Reference,
-    ) -> Result<Manifest, Error> {
-        let (began, client) = (self.local.runtime.clock.monotonic(), ClientInfo::default());
-        let (manifest, origin) = self.mirror.find_manifest(context, reference).await?;
-        self.note_pull(context, reference, &manifest, origin, &client).await;
-        self.record_manifest(context, reference, &manifest, origin, client, began);
-        Ok(manifest)
+        Box::pin(async move { self.pusher.store_manifest(context, request, None, &[]).await })
     }
 }

@@ -138,6 +138,11 @@ pub struct JobRequest {
 pub trait JobHandler: Send + Sync {
     /// Handles a request.
     async fn handle(&self, request: JobRequest) -> Result<Value, JobError>;
+
+    /// The same for a worker whose answer depends on what the asking member may learn.
+    async fn handle_for(&self, _member: &str, request: JobRequest) -> Result<Value, JobError> {
+        self.handle(request).await
+    }
 }
 
 /// The other members of a cluster or swarm.
@@ -237,9 +242,9 @@ impl Jobs {
     }
 
     /// Handles the request of another member.
-    pub async fn answer(&self, request: JobRequest) -> Result<Value, JobError> {
+    pub async fn answer(&self, member: &str, request: JobRequest) -> Result<Value, JobError> {
         let handler = lock(&self.handlers).get(request.kind.as_str()).and_then(Weak::upgrade);
-        handler.ok_or(JobError::Refused)?.handle(request).await
+        handler.ok_or(JobError::Refused)?.handle_for(member, request).await
     }
 
     fn peers(&self) -> impl Iterator<Item = Arc<dyn JobPeers>> {

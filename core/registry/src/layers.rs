@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use dockless_oci::{Descriptor, Digest, RepositoryName, media_type};
 use dockless_runtime::{BoxFuture, async_trait};
+
 pub(crate) use dockless_spans::{IndexSettings, Layers, PartRequest};
 use dockless_spans::{IsReferenced, LayerPart, PartCheck, ReceivedPart, Repository, SpanError};
 use dockless_store::Blob;
@@ -17,8 +18,11 @@ use dockless_trust::encryption::{EncryptedLayer, LayerKey};
 pub(crate) use self::duties::IndexDuties;
 use crate::error::Error;
 use crate::local::LocalStorage;
-use crate::registry::Registry;
+use crate::mirror::Mirror;
+use crate::push::Pusher;
+use crate::reader::Reader;
 use crate::source::{Principal, RequestContext};
+use crate::upload::Uploads;
 
 /// The most other repositories that are asked for a layer, and the page size of the search for them.
 const OTHERS_MAX: usize = 16;
@@ -26,16 +30,29 @@ const SEARCH_PAGE: usize = 1000;
 
 /// A repository, read on behalf of one user.
 struct LayerSource {
-    registry: Registry,
+    reader: Reader,
     context: RequestContext,
 }
 
-impl Registry {
+impl Reader {
     /// Where the span cache gets the layers of a repository. No check is applied to them.
     pub(crate) fn layer_source(&self, context: &RequestContext) -> Arc<dyn Repository> {
-        Arc::new(LayerSource { registry: self.clone(), context: context.clone() })
+        Arc::new(LayerSource { reader: self.clone(), context: context.clone() })
     }
+}
 
+/// Indexes the layers of the images that this node stores, and publishes their SOCI indexes.
+#[derive(Clone)]
+pub struct Indexer {
+    pub(crate) local: Arc<LocalStorage>,
+    pub(crate) mirror: Arc<Mirror>,
+    pub(crate) layers: Arc<Layers>,
+    pub(crate) reader: Arc<Reader>,
+    pub(crate) uploads: Arc<Uploads>,
+    pub(crate) pusher: Arc<Pusher>,
+}
+
+impl Indexer {
     /// Keeps directories of the span cache until the result is dropped, for a mount whose image is not open yet.
     pub fn keep_span_directories(&self, directories: &[PathBuf]) -> impl Send + use<> {
         self.layers.keep_directories(directories)
@@ -53,15 +70,15 @@ impl Repository for LayerSource {
     }
 
     fn is_mirrored(&self) -> bool {
-        self.registry.is_mirrored(self.name())
+        self.reader.mirror.is_mirrored(self.name())
     }
 
     fn has_private_sources(&self) -> bool {
-        self.registry.mirror.is_private()
+        self.reader.mirror.is_private()
     }
 
     fn needs_client_login(&self) -> bool {
-        let sources = self.registry.mirror.sources_of(self.name());
+        let sources = self.reader.mirror.sources_of(self.name());
         sources
             .iter()
             .filter_map(|source| source.upstream())
@@ -69,21 +86,21 @@ impl Repository for LayerSource {
     }
 
     fn is_indexer(&self, layer: &Digest) -> bool {
-        self.registry.local.index_duties.has(layer)
+        self.reader.local.index_duties.has(layer)
     }
 
     async fn others_with(&self, layer: &Digest) -> Result<Vec<Arc<dyn Repository>>, SpanError> {
         if self.context.principal != Principal::Owner {
             return Ok(Vec::new());
         }
-        let (registry, own, layer) = (self.registry.clone(), self.name().clone(), layer.clone());
+        let (reader, own, layer) = (self.reader.clone(), self.name().clone(), layer.clone());
         let search = move || -> Result<Vec<_>, Error> {
-            let (view, mut found, mut after) = (registry.local.view()?, Vec::new(), None::<RepositoryName>);
+            let (view, mut found, mut after) = (reader.local.view()?, Vec::new(), None::<RepositoryName>);
             loop {
                 let page = view.repositories(after.as_ref().map(RepositoryName::as_str), SEARCH_PAGE)?;
                 for name in page.iter().filter(|name| **name != own) {
                     if found.len() < OTHERS_MAX && view.referenced_by(name, &layer)?.is_some() {
-                        found.push(registry.layer_source(&RequestContext::by_owner(name)));
+                        found.push(reader.layer_source(&RequestContext::by_owner(name)));
                     }
                 }
                 if page.len() < SEARCH_PAGE || found.len() == OTHERS_MAX {
@@ -92,30 +109,28 @@ impl Repository for LayerSource {
                 after = page.last().cloned();
             }
         };
-        Ok(self.registry.local.runtime.blocking("find repositories with a layer", search).await??)
+        Ok(self.reader.local.runtime.blocking("find repositories with a layer", search).await??)
     }
 
     fn references(&self, layer: &Digest) -> Result<bool, SpanError> {
-        self.registry.local.is_referenced(self.name(), layer)
+        self.reader.local.is_referenced(self.name(), layer)
     }
 
     async fn key_of(&self, layer: &Descriptor) -> Result<Option<LayerKey>, SpanError> {
         let Some(encrypted) = EncryptedLayer::parse(layer).map_err(Error::from)? else { return Ok(None) };
         let name = self.name().as_str();
-        let rule =
-            self.registry.local.settings.decryption.iter().find(|rule| rule.repositories.matches(name));
+        let rule = self.reader.local.settings.decryption.iter().find(|rule| rule.repositories.matches(name));
         let keys = rule.map(|rule| rule.keys.clone()).ok_or_else(|| {
             Error::Denied(format!(
                 "the image is encrypted, and this node has no key for {name}: add a `[[decryption]]` rule"
             ))
         })?;
-        let key =
-            self.registry.local.runtime.blocking("unwrap a key", move || keys.unwrap(&encrypted)).await?;
+        let key = self.reader.local.runtime.blocking("unwrap a key", move || keys.unwrap(&encrypted)).await?;
         Ok(Some(key.map_err(Error::from)?))
     }
 
     async fn stored_blob(&self, layer: &Digest) -> Result<Option<Blob>, SpanError> {
-        let local = &self.registry.local;
+        let local = &self.reader.local;
         if let Some(pushed) = local.pushed.get(layer).filter(|_| local.blob_size(self.name(), layer).is_ok())
         {
             return Ok(Some(pushed));
@@ -127,7 +142,7 @@ impl Repository for LayerSource {
     }
 
     async fn blob(&self, layer: &Digest) -> Result<Blob, SpanError> {
-        Ok(self.registry.mirror.open_blob(&self.context, layer).await?.into_blob())
+        Ok(self.reader.mirror.open_blob(&self.context, layer).await?.into_blob())
     }
 
     async fn ask_sources(
@@ -136,10 +151,10 @@ impl Repository for LayerSource {
         is_valid: PartCheck<'_>,
     ) -> Result<Option<ReceivedPart>, SpanError> {
         let mut failure = None;
-        for source in self.registry.mirror.sources_of(&request.repository) {
+        for source in self.reader.mirror.sources_of(&request.repository) {
             let label = &source.traits().label;
             if matches!(request.part, LayerPart::PreparedIndex { .. })
-                && !self.registry.local.index_duties.asks(&request.digest, source.traits().kind)
+                && !self.reader.local.index_duties.asks(&request.digest, source.traits().kind)
             {
                 continue;
             }
@@ -153,8 +168,8 @@ impl Repository for LayerSource {
     }
 
     async fn while_stored(&self, layer: &Digest, work: BoxFuture<'_, ()>) -> Result<(), SpanError> {
-        let _staying = self.registry.local.file_lock(layer).read().await;
-        if self.registry.local.has_file(layer).await? {
+        let _staying = self.reader.local.file_lock(layer).read().await;
+        if self.reader.local.has_file(layer).await? {
             work.await;
         }
         Ok(())

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use dockless_oci::layout::{Layout, blob_path};
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
-use dockless_oci::{Descriptor, Digest, Reference};
+use dockless_oci::{Descriptor, Digest, ImageWalk, Reference};
 use dockless_runtime::BoxFuture;
 
 use crate::content::Manifest;
@@ -78,28 +78,27 @@ async fn list_files<'a>(
     layout.add(&Descriptor::new(media_type.clone(), digest.clone(), bytes.len() as u64));
     let mut files =
         BTreeMap::from(layout.files().map(|(name, text)| (name.to_owned(), LayoutFile::Memory(text.into()))));
-    let mut waiting = vec![manifest];
-    while let Some(manifest) = waiting.pop() {
+    let (mut walk, mut root) = (ImageWalk::new(manifest.digest.clone()), Some(manifest));
+    while let Some(digest) = walk.next() {
+        let manifest = match root.take() {
+            Some(root) => root,
+            None => read(Reference::Digest(digest)).await?,
+        };
         let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type))
             .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
         files.insert(blob_path(&manifest.digest), LayoutFile::Memory(manifest.bytes));
-        for used in parsed.facts.references {
-            if files.contains_key(&blob_path(&used.digest)) || used.foreign {
-                continue;
-            }
-            if files.len() >= FILES_MAX {
-                return Err(Error::ManifestInvalid(format!(
-                    "the image has more than {FILES_MAX} manifests and blobs"
-                )));
-            }
-            match used.kind {
-                ReferenceKind::Blob => {
-                    files.insert(blob_path(&used.digest), LayoutFile::Blob(used.digest, used.size));
-                }
-                ReferenceKind::Manifest => {
-                    waiting.push(read(Reference::Digest(used.digest)).await?);
-                }
-            }
+        let used = parsed.facts.references.iter().filter(|used| !used.foreign);
+        walk.add_entries(used.clone());
+        walk.check()?;
+        for blob in used.filter(|used| used.kind == ReferenceKind::Blob) {
+            files
+                .entry(blob_path(&blob.digest))
+                .or_insert_with(|| LayoutFile::Blob(blob.digest.clone(), blob.size));
+        }
+        if files.len() > FILES_MAX {
+            return Err(Error::ManifestInvalid(format!(
+                "the image has more than {FILES_MAX} manifests and blobs"
+            )));
         }
     }
     Ok(files)

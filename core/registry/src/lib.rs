@@ -6,16 +6,15 @@
 //!
 //! Clients get content through a [`Gate`], the node's own work through an [`InternalRegistry`].
 //!
-//! Its parts own their state, and each uses only those before it: `LocalStorage`, `Quotas`, `Mirror`, then `Scrubber` and
-//! `GarbageCollector`. The other files implement the operations of [`Registry`] with them.
+//! A registry has two views. [`Contents`] answers for the whole registry, and asks other members as needed. [`Stored`]
+//! says what this node has. [`Pusher`], [`Deleter`] and the other parts each do one kind of work.
 
 mod accounts;
-mod backup;
 mod cache;
-mod catalog;
-mod changes;
+mod collector;
 pub mod conformance;
 mod content;
+mod contents;
 mod decryption;
 mod delete;
 mod deltas;
@@ -23,33 +22,28 @@ mod endpoint;
 mod error;
 mod gate;
 pub mod gc;
-mod history;
 mod internal;
 pub mod jobs;
 pub mod kind;
 mod layers;
 mod layout;
-mod list_check;
-mod listing;
 mod local;
-mod maintenance;
 mod mirror;
-mod name_cache;
 mod names;
-mod objects;
 mod page;
 mod policy;
 mod prefetch;
-mod pull;
 mod pull_counts;
 mod pulled_images;
 mod pulls;
 mod push;
 mod quota;
+mod reader;
 mod readiness;
 mod referrers;
 mod registry;
 mod replica;
+mod retention;
 pub mod scans;
 mod scrub;
 mod settings;
@@ -57,23 +51,26 @@ mod shared_rows;
 mod signature_tag;
 mod signatures;
 mod source;
+mod sources;
 mod statistics;
+mod stored;
 mod sweep;
-mod tag;
-mod tag_order;
 #[cfg(test)]
 mod tests;
 mod upload;
-mod usage;
 mod volumes;
 
 pub use accounts::LedgerAccounts;
-pub use backup::{BACKUP_JOB, NotInBucket, REGISTRY_ID_FILE};
-pub use catalog::SearchTerms;
-pub use changes::{ChangesPage, PastChange};
+pub use collector::Collector;
 pub use content::{BlobBody, BlobContent, Manifest, ManifestHead};
+pub use contents::Contents;
+pub use contents::check::{Checked, Completeness};
+pub use contents::history::TaggedImage;
+pub use contents::listing::{ListOrder, ListQuery, Listed};
+pub use contents::repository::RepositoryView;
+pub use contents::summaries::{ImageSummary, RepositorySize};
 pub use decryption::{DECRYPTED_PREFIX, Decrypted};
-pub use delete::Removed;
+pub use delete::{Deleter, Removed};
 pub use deltas::{
     DELTA_BASES_MAX, DELTA_BYTES_MAX, DELTA_MEDIA_TYPE, DELTA_SUFFIX, DeltaAnswer, DeltaRequest, LinkSamples,
     SIMILAR_SUFFIX, similar_layers,
@@ -82,32 +79,35 @@ pub use endpoint::{BlobUpload, CopyEndpoint, MOVE_IN_VIA, STORED_HEADER, WITH_EA
 pub use error::Error;
 pub use gate::{Gate, MemberRegistry, ReadBack};
 pub use gc::eviction::ReplicaHolders;
-pub use history::TaggedImage;
 pub use internal::InternalRegistry;
+pub use layers::Indexer;
 pub use layout::LayoutFile;
-pub use list_check::{ListCheck, ListOf};
-pub use listing::{ListOrder, ListQuery, Listed};
 pub use local::Membership;
-pub use maintenance::{MOVE_JOB, Settled};
 pub use mirror::report::SourceReport;
-pub use names::{Freshness, Names, NamesError};
+pub use names::{Freshness, ListOf, Names, NamesError};
 pub use page::{PAGE_ITEMS_MAX, Page};
-pub use policy::{Encryption, SignatureReport, TrustReport, Verdict};
+pub use policy::classifier::Classifier;
+pub use policy::{Encryption, SignatureReport, TrustPolicy, TrustReport, Verdict};
 pub use prefetch::may_be as may_be_platform;
-pub use prefetch::{ImagePattern, ImagePatternError, ImagePlan, Matches, PlannedBlob, Progress, Selection};
+pub use prefetch::{
+    ImagePattern, ImagePatternError, ImagePlan, Matches, PlannedBlob, Prefetcher, Progress, Selection,
+};
 pub use pull_counts::PullCount;
 pub use pulled_images::PulledImage;
 pub use pulls::{ClientInfo, Delivery, PULLS_MAX, Pull, PulledContent};
-pub use push::{PutDone, PutRequest, TAGS_PER_PUT_MAX};
+pub use push::{Pusher, PutDone, PutRequest, TAGS_PER_PUT_MAX};
 pub use quota::QuotaUse;
+pub use reader::Reader;
 pub use readiness::{DiskSpace, STOPPING};
 pub use referrers::{REFERRERS_PAGE_BYTES_MAX, ReferrersPage};
 pub use registry::{Parts, Registry};
+pub use replica::Replicas;
 pub use replica::copies::Lifetime;
 pub use replica::immutable::conflicts::TagConflict;
 pub use replica::immutable::{Attestation, ReceivedChange, TagGuard};
 pub use replica::links::BlobLink;
 pub use replica::withdrawal::{WITHDRAWN_PREFIX, Withdrawal};
+pub use retention::RetentionRules;
 pub use scrub::ScrubStatus;
 pub use settings::{
     DecryptionRule, ImmutableTags, PolicyMode, PolicyRule, Quota, ScanException, ScanPolicy, ScanScope,
@@ -119,8 +119,13 @@ pub use source::{
     ArrivingFile, BlobSender, BlobStream, Principal, RequestContext, Source, SourceBlob, SourceError,
     SourceKind, SourceStatus, SourceTraits, StreamedBlob, Upstream, UpstreamName, fits_unconfirmed,
 };
-pub use upload::SMALL_BYTES_MAX;
-pub use usage::{DiskContent, DiskUsage};
+pub use stored::Stored;
+pub use stored::backup::{BACKUP_JOB, NotInBucket, REGISTRY_ID_FILE};
+pub use stored::catalog::SearchTerms;
+pub use stored::changes::{ChangesPage, PastChange};
+pub use stored::settle::{MOVE_JOB, Settled};
+pub use stored::usage::{DiskContent, DiskUsage};
+pub use upload::{SMALL_BYTES_MAX, Uploads};
 pub use volumes::{FrozenVolumes, VolumeSize, VolumeStorage};
 
 pub use dockless_access::{

@@ -37,6 +37,7 @@ mod visibility;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
+use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::{BoxFuture, MetricRegistry, Priority};
 use futures_util::FutureExt as _;
@@ -153,6 +154,11 @@ impl Mirror {
     /// Whether the repository mirrors an upstream registry.
     pub(crate) fn is_mirrored(&self, repository: &RepositoryName) -> bool {
         self.upstream_of(repository).is_some()
+    }
+
+    /// The other members that mirror the upstream registry of a repository.
+    pub(crate) fn other_mirrors(&self, repository: &RepositoryName) -> Vec<NodeId> {
+        self.names.0.as_ref().map(|names| names.mirrors_of(repository)).unwrap_or_default()
     }
 
     /// Whether the repository mirrors an upstream registry that has lately answered in time.

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_meta::{LedgerError, NodeId};
+use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::async_trait;
 
 use crate::error::Error;
-use crate::list_check::ListOf;
 use crate::replica::links::BlobLink;
 
 /// Whether a tag in the ledger is current.
@@ -22,6 +22,17 @@ pub enum Freshness {
     Stale,
     /// Only for all names of a repository: another node has more of them, which are still arriving.
     Partial,
+}
+
+/// A list to which other members of a swarm contribute.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum ListOf {
+    /// The repositories or buckets.
+    Repositories,
+    /// The tags of a repository, or the objects of a bucket.
+    Tags(RepositoryName),
+    /// The referrers of a manifest.
+    Referrers(RepositoryName, Digest),
 }
 
 /// Why other nodes cannot confirm a read or a change at present. The messages are for clients, which get 503.
@@ -158,8 +169,8 @@ pub trait Names: Send + Sync {
         name: Option<&Reference>,
     ) -> Result<(), NamesError>;
 
-    /// See [`ListCheck::finish`](crate::ListCheck::finish), for a list that was `begun` at this time of the monotonic
-    /// clock.
+    /// Whether all members that may have entries have contributed to a list that was `begun` at this time of the
+    /// monotonic clock. [`Freshness::Unconfirmed`] for the replica of a node that reaches no other member.
     ///
     /// # Errors
     /// Why it may lack entries.
@@ -167,6 +178,25 @@ pub trait Names: Send + Sync {
 
     /// The links of a blob on the nodes that respond: in one repository, or in any.
     async fn links(&self, digest: &Digest, repository: Option<&RepositoryName>) -> Vec<BlobLink>;
+
+    /// Manifests or blobs that other nodes store in a repository: some thousand at most, and none only if they have none.
+    ///
+    /// # Errors
+    /// No node with a replica of the repository has responded.
+    async fn stored_elsewhere(
+        &self,
+        repository: &RepositoryName,
+        kind: ReferenceKind,
+    ) -> Result<Vec<Digest>, NamesError>;
+
+    /// Whether this node has a replica of a repository, or has pushed to it.
+    fn has_replica(&self, repository: &RepositoryName) -> bool;
+
+    /// The other reachable nodes with a replica of a repository, and then its other writers.
+    async fn replica_holders(&self, repository: &RepositoryName) -> Vec<NodeId>;
+
+    /// Whether this node is a cache of a repository, whose rules must not delete what the others store.
+    fn leaves_retention_to_others(&self, repository: &RepositoryName) -> bool;
 
     /// The other nodes that mirror the upstream registry of a repository, and whose tags this node trusts.
     fn mirrors_of(&self, repository: &RepositoryName) -> Vec<NodeId>;
@@ -199,6 +229,10 @@ impl NameSync {
             Freshness::Partial => Err(NamesError::ListIncomplete.into()),
             Freshness::Current | Freshness::Unconfirmed | Freshness::Stale => Ok(()),
         }
+    }
+
+    pub(crate) fn leaves_retention_to_others(&self, repository: &RepositoryName) -> bool {
+        self.0.as_ref().is_some_and(|others| others.leaves_retention_to_others(repository))
     }
 
     pub(crate) async fn refresh_completely(&self, repository: &RepositoryName) -> bool {

@@ -6,6 +6,7 @@
 
 mod attachments;
 mod blobs;
+pub(crate) mod classifier;
 mod evidence;
 mod report;
 mod runnable;
@@ -19,12 +20,19 @@ use dockless_runtime::Lru;
 use dockless_trust::signatures::{Checked, explain};
 
 use self::attachments::Layers;
+
 pub(crate) use self::attachments::{entries_of, is_attached};
 use self::evidence::Proof;
 pub use self::report::{Encryption, SignatureReport, TrustReport, Verdict};
 use crate::content::Manifest;
+use crate::contents::Contents;
 use crate::error::Error;
-use crate::registry::Registry;
+use crate::jobs::Jobs;
+use crate::local::LocalStorage;
+use crate::mirror::Mirror;
+use crate::policy::classifier::Classifier;
+use crate::reader::Reader;
+use crate::scans::ScanResults;
 use crate::settings::{PolicyMode, PolicyRule};
 use crate::signature_tag::signature_subject;
 use crate::source::RequestContext;
@@ -154,7 +162,19 @@ impl Default for PolicyCaches {
     }
 }
 
-impl Registry {
+/// Applies the rules of the trust policy, and remembers its decisions.
+pub struct TrustPolicy {
+    pub(crate) local: Arc<LocalStorage>,
+    pub(crate) mirror: Arc<Mirror>,
+    pub(crate) jobs: Arc<Jobs>,
+    pub(crate) reader: Arc<Reader>,
+    pub(crate) classifier: Arc<Classifier>,
+    pub(crate) scans: Arc<ScanResults>,
+    pub(crate) contents: Arc<Contents>,
+    pub(crate) caches: Arc<PolicyCaches>,
+}
+
+impl TrustPolicy {
     /// The rules of the trust policy that an image of a repository must meet, the enforced ones first.
     pub fn policy_rules(&self, repository: &RepositoryName) -> Vec<Arc<PolicyRule>> {
         let settings = self.local.current_settings.load();
@@ -190,7 +210,7 @@ impl Registry {
         }
     }
 
-    /// Why an enforced rule refuses a manifest, if it does. Unlike [`Registry::apply_to_manifest`], counts no violation.
+    /// Why an enforced rule refuses a manifest, if it does. Unlike [`TrustPolicy::apply_to_manifest`], counts no violation.
     pub(crate) async fn manifest_refusal(
         &self,
         context: &RequestContext,
@@ -225,7 +245,7 @@ impl Registry {
     ) -> Result<(), Error> {
         let reason = rule.require_encryption.then(|| Layers::of(manifest).plain_layer());
         let Some(reason) = reason.flatten() else { return Ok(()) };
-        if Box::pin(self.is_attachment(context, manifest, Wanted::of(reference))).await? {
+        if Box::pin(self.classifier.is_attachment(context, manifest, Wanted::of(reference))).await? {
             return Ok(());
         }
         self.violated(rule, &format!("{repository}@{}", manifest.digest), &reason).map(drop)
@@ -280,7 +300,7 @@ impl Registry {
             ((context.repository.clone(), (digest.clone(), wanted), rule.id), &self.local.runtime.clock);
         let ledger_index = {
             let view = self.local.view()?;
-            if let Some(known) = self.policy.decisions.get(&key)
+            if let Some(known) = self.caches.decisions.get(&key)
                 && clock.monotonic() < known.holds_until
                 && (known.ledger_index == view.index()
                     || matches!(&known.finding, Finding::Signed(proof) if proof.is_held(&view)?))
@@ -300,7 +320,7 @@ impl Registry {
             Finding::Violation(_) => clock.monotonic() + REFUSED_FOR,
         };
         let decision = Arc::new(Decision { finding, ledger_index, holds_until });
-        self.policy.decisions.insert(key, decision.clone());
+        self.caches.decisions.insert(key, decision.clone());
         Ok(decision)
     }
 
@@ -316,7 +336,7 @@ impl Registry {
         let layers = Layers::of(&manifest);
         let finding = if let Some(reason) = &rule.unreadable {
             Finding::Violation(reason.clone())
-        } else if self.is_attachment(context, &manifest, wanted).await? {
+        } else if self.classifier.is_attachment(context, &manifest, wanted).await? {
             Finding::Attachment
         } else if let Some(reason) = layers.plain_layer().filter(|_| rule.require_encryption) {
             Finding::Violation(reason)
@@ -340,6 +360,6 @@ impl Registry {
     }
 
     async fn read_manifest(&self, context: &RequestContext, digest: &Digest) -> Result<Manifest, Error> {
-        self.find_manifest(context, &Reference::Digest(digest.clone())).await
+        self.reader.find_manifest(context, &Reference::Digest(digest.clone())).await
     }
 }

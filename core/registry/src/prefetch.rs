@@ -1,27 +1,24 @@
 //! Prefetching images from upstream registries.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
-use dockless_oci::{Digest, Index, Platform, Reference, RepositoryName, Tag};
+use dockless_oci::{Digest, ImageWalk, Index, Platform, Reference, RepositoryName, Tag};
 use dockless_runtime::{BoxFuture, timeout};
-use dockless_store::ChainList;
-use futures_util::FutureExt as _;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
 use crate::access::{Pattern, PatternError};
 use crate::error::Error;
+use crate::local::LocalStorage;
+use crate::mirror::Mirror;
 use crate::names::Freshness;
-use crate::registry::Registry;
+use crate::policy::TrustPolicy;
+use crate::reader::Reader;
+use crate::reader::parts::part_name;
 use crate::signature_tag::signature_tags;
 use crate::source::RequestContext;
-
-/// The maximum depth of nested indexes.
-const DEPTH_MAX: usize = 3;
-
-/// The maximum number of manifests of one image. An index has a few dozen, and each may have signatures.
-const MANIFESTS_MAX: usize = 1_000;
 
 /// The number of repositories that are read from the ledger at once.
 const REPOSITORIES_AT_ONCE: usize = 1_000;
@@ -92,24 +89,24 @@ pub fn may_be(platform: Option<&Platform>, wanted: &str) -> bool {
     wanted == short || variant.as_ref().is_some_and(|variant| wanted == format!("{short}/{variant}"))
 }
 
-/// The name of a part of a manifest for messages: its platform if `index` states one, and its digest.
-pub(crate) fn part_name(index: &Index, digest: &Digest) -> String {
-    let entry = index.manifests.iter().find(|entry| entry.digest == *digest);
-    match entry.and_then(|entry| entry.platform.as_ref()) {
-        Some(platform) => format!("the platform {platform} ({digest})"),
-        None => digest.to_string(),
-    }
-}
-
-/// The manifests and blobs found in an image.
-#[derive(Default)]
-struct Walk {
-    manifests: BTreeSet<Digest>,
+/// The blobs found in an image.
+struct Found {
+    walk: ImageWalk,
+    /// The names of the entries of indexes, for messages.
+    entries: HashMap<Digest, String>,
     blobs: Vec<PlannedBlob>,
     problems: Vec<String>,
 }
 
-impl Registry {
+/// Fetches images before clients ask for them.
+pub struct Prefetcher {
+    pub(crate) local: Arc<LocalStorage>,
+    pub(crate) mirror: Arc<Mirror>,
+    pub(crate) reader: Arc<Reader>,
+    pub(crate) policy: Arc<TrustPolicy>,
+}
+
+impl Prefetcher {
     /// Fetches the manifests of an image and lists its blobs.
     pub fn plan_image<'a>(
         &'a self,
@@ -118,102 +115,83 @@ impl Registry {
         selection: &'a Selection,
     ) -> BoxFuture<'a, Result<ImagePlan, Error>> {
         Box::pin(async move {
-            let meant = self.meant(&RequestContext::by_owner(repository), Some(reference)).await?;
+            let meant = self.reader.meant(&RequestContext::by_owner(repository), Some(reference)).await?;
             let context = meant.into_iter().next().ok_or(Error::NameUnknown)?;
-            let freshness = self.refresh(&context.repository, reference).await?;
-            let manifest = self.use_manifest(&context, reference).await?;
-            let mut walk = Walk::default();
+            let freshness = self.reader.refresh(&context.repository, reference).await?;
+            let manifest = self.reader.use_manifest(&context, reference).await?;
+            let mut found = Found {
+                walk: ImageWalk::new(manifest.digest.clone()),
+                entries: HashMap::new(),
+                blobs: Vec::new(),
+                problems: Vec::new(),
+            };
             if freshness == Freshness::Stale {
-                walk.problems.push(
+                found.problems.push(
                     "its registry does not answer or deliver, so the cached tag may be outdated".to_owned(),
                 );
             }
             let index: Index = serde_json::from_slice(&manifest.bytes).unwrap_or_default();
-            walk.problems
+            found
+                .problems
                 .extend(selection.absent_from(&index).map(|absent| format!("it has no platform {absent}")));
-            self.walk_image(&context, manifest.digest.clone(), selection, DEPTH_MAX, &mut walk).await?;
-            if walk.manifests.len() > MANIFESTS_MAX {
-                walk.problems.push(format!("it has more than {MANIFESTS_MAX} manifests"));
+            while let Some(digest) = found.walk.next() {
+                let entry = found.entries.remove(&digest);
+                match (self.plan_manifest(&context, digest, selection, &mut found).await, entry) {
+                    (Err(error), Some(name)) => found.problems.push(format!("cannot fetch {name}: {error}")),
+                    (planned, _) => planned?,
+                }
             }
-            let Walk { blobs, problems, .. } = walk;
+            let Found { walk, blobs, mut problems, .. } = found;
+            problems.extend(walk.check().err().map(|error| error.to_string()));
             Ok(ImagePlan { repository: context.repository, digest: manifest.digest, blobs, problems })
         })
     }
 
     async fn fetch_manifest(&self, context: &RequestContext, reference: &Reference) -> Result<Digest, Error> {
-        self.refresh(&context.repository, reference).await?;
-        Ok(self.use_manifest(context, reference).await?.digest)
+        self.reader.refresh(&context.repository, reference).await?;
+        Ok(self.reader.use_manifest(context, reference).await?.digest)
     }
 
-    fn walk_image<'a>(
-        &'a self,
-        context: &'a RequestContext,
+    /// Fetches a manifest, and notes its blobs and the further manifests that are selected.
+    async fn plan_manifest(
+        &self,
+        context: &RequestContext,
         digest: Digest,
-        selection: &'a Selection,
-        depth: usize,
-        walk: &'a mut Walk,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        async move {
-            if !walk.manifests.insert(digest.clone()) || walk.manifests.len() > MANIFESTS_MAX {
-                return Ok(());
-            }
-            let manifest = self.use_manifest(context, &Reference::Digest(digest.clone())).await?;
-            let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type))
-                .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
-            let index: Index = serde_json::from_slice(&manifest.bytes).unwrap_or_default();
-            for reference in parsed.facts.references.iter().filter(|reference| !reference.foreign) {
-                let entry = index.manifests.iter().find(|entry| entry.digest == reference.digest);
-                let wanted = selection.wants(entry.and_then(|entry| entry.platform.as_ref()));
-                if reference.kind == ReferenceKind::Manifest {
-                    let name = part_name(&index, &reference.digest);
-                    if wanted && depth == 0 {
-                        walk.problems.push(format!("{name} is below more than {DEPTH_MAX} indexes"));
-                    } else if wanted {
-                        let digest = reference.digest.clone();
-                        if let Err(error) = self.walk_image(context, digest, selection, depth - 1, walk).await
-                        {
-                            walk.problems.push(format!("cannot fetch {name}: {error}"));
-                        }
-                    }
-                } else if walk.blobs.iter().all(|blob| blob.digest != reference.digest) {
-                    let here = self.local.view()?.blob(&context.repository, &reference.digest)?.is_some();
-                    let (digest, size) = (reference.digest.clone(), reference.size);
-                    walk.blobs.push(PlannedBlob { digest, size, here });
+        selection: &Selection,
+        found: &mut Found,
+    ) -> Result<(), Error> {
+        let repository = &context.repository;
+        let manifest = self.reader.use_manifest(context, &Reference::Digest(digest.clone())).await?;
+        let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type))
+            .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
+        let index: Index = serde_json::from_slice(&manifest.bytes).unwrap_or_default();
+        for part in parsed.facts.references.into_iter().filter(|part| !part.foreign) {
+            if part.kind == ReferenceKind::Manifest {
+                let entry = index.manifests.iter().find(|entry| entry.digest == part.digest);
+                if selection.wants(entry.and_then(|entry| entry.platform.as_ref()))
+                    && found.walk.add(&part.digest)
+                {
+                    found.entries.insert(part.digest.clone(), part_name(&index, &part.digest));
                 }
+            } else if found.blobs.iter().all(|blob| blob.digest != part.digest) {
+                let here = self.local.view()?.blob(repository, &part.digest)?.is_some();
+                found.blobs.push(PlannedBlob { digest: part.digest, size: part.size, here });
             }
-            let needs_signatures =
-                self.policy_rules(&context.repository).iter().any(|rule| !rule.trust.is_empty());
-            if (selection.referrers || needs_signatures) && depth > 0 {
-                self.gather_referrers(&context.repository, &digest).await?;
-                let page = self.referrers(&context.repository, &digest, &[], None)?;
-                for referrer in page.descriptors {
-                    self.walk_image(context, referrer.digest, selection, depth - 1, walk).await?;
-                }
-                for tag in signature_tags(&digest) {
-                    match self.fetch_manifest(context, &Reference::Tag(tag)).await {
-                        Err(Error::ManifestUnknown) => {}
-                        found => self.walk_image(context, found?, selection, depth - 1, walk).await?,
-                    }
-                }
-            }
-            Ok(())
         }
-        .boxed()
-    }
-
-    /// The chain list of a blob that is being received. It lags up to 2 MiB behind what can be read, except at the end.
-    pub fn arriving_chain_list<'a>(
-        &'a self,
-        repository: &'a RepositoryName,
-        digest: &'a Digest,
-    ) -> BoxFuture<'a, Option<ChainList>> {
-        Box::pin(async move {
-            let list = match self.mirror.downloads.find(repository, digest) {
-                Some(download) => download.chain_list(digest).await,
-                None => self.local.blobs.chain_list(digest).await,
-            };
-            list.ok()?
-        })
+        let needs_signatures = self.policy.policy_rules(repository).iter().any(|rule| !rule.trust.is_empty());
+        if selection.referrers || needs_signatures {
+            self.reader.gather_referrers(repository, &digest).await?;
+            for referrer in self.reader.referrers(repository, &digest, &[], None)?.descriptors {
+                found.walk.add(&referrer.digest);
+            }
+            for tag in signature_tags(&digest) {
+                match self.fetch_manifest(context, &Reference::Tag(tag)).await {
+                    Err(Error::ManifestUnknown) => {}
+                    signature => drop(found.walk.add(&signature?)),
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Fetches a blob of an image and waits for up to `limit`. The transfer then continues for a while; call again to
@@ -281,7 +259,7 @@ pub struct Matches {
     pub unlisted: Vec<String>,
 }
 
-impl Registry {
+impl Prefetcher {
     /// The images of upstream registries that match a pattern. Finds repositories that the registry lists (docker.io
     /// does not) and those that this node has copies of.
     pub fn matching_images<'a>(&'a self, pattern: &'a ImagePattern) -> BoxFuture<'a, Result<Matches, Error>> {
@@ -292,7 +270,8 @@ impl Registry {
                 Err(_) => self.matching_repositories(repositories, &mut found.unlisted).await?,
             };
             for name in names {
-                let context = self.meant(&RequestContext::by_owner(&name), None).await?.into_iter().next();
+                let context =
+                    self.reader.meant(&RequestContext::by_owner(&name), None).await?.into_iter().next();
                 let context = context.ok_or(Error::NameUnknown)?;
                 if let Ok(tag) = Tag::parse(tags.as_str()) {
                     found.images.push((context.repository, tag));
@@ -320,7 +299,8 @@ impl Registry {
         unlisted: &mut Vec<String>,
     ) -> Result<BTreeSet<RepositoryName>, Error> {
         let (prefix, mut names) = (pattern.literal_prefix(), BTreeSet::new());
-        let is_wanted = |name: &RepositoryName| pattern.matches(name.as_str()) && self.is_mirrored(name);
+        let is_wanted =
+            |name: &RepositoryName| pattern.matches(name.as_str()) && self.mirror.is_mirrored(name);
         for (upstream, catalog) in self.mirror.catalogs(prefix).await {
             match catalog {
                 Ok(catalog) => names.extend(catalog.into_iter().filter(is_wanted)),
@@ -352,8 +332,8 @@ impl Registry {
             let context = RequestContext::by_owner(&plan.repository);
             let missing = plan.blobs.into_iter().filter(|blob| !blob.here);
             let fetch = missing.map(|blob| {
-                let (registry, context) = (self.clone(), context.clone());
-                async move { registry.mirror.copy(&context, &blob.digest).await }
+                let (mirror, context) = (self.mirror.clone(), context.clone());
+                async move { mirror.copy(&context, &blob.digest).await }
             });
             let sizes: Vec<u64> = stream::iter(fetch).buffer_unordered(AT_ONCE).try_collect().await?;
             if plan.problems.is_empty() {

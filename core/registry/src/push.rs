@@ -12,11 +12,18 @@ use dockless_runtime::BoxFuture;
 
 use crate::content::Manifest;
 use crate::error::Error;
-use crate::registry::Registry;
+use crate::gc::GarbageCollector;
+use crate::local::LocalStorage;
+use crate::mirror::Mirror;
+use crate::policy::TrustPolicy;
+use crate::quota::Quotas;
+use crate::reader::Reader;
+use crate::replica::Replicas;
 use crate::settings::PolicyRule;
 use crate::signature_tag::is_cosign_tag;
 use crate::source::RequestContext;
 use crate::statistics::Content;
+use crate::upload::Uploads;
 
 /// The maximum number of tags in one request. The specification requires at least ten; a hundred of the maximum length
 /// fit in a request line of 16 KiB.
@@ -64,7 +71,20 @@ struct Prepared {
     parsed: ParsedManifest,
 }
 
-impl Registry {
+/// Stores manifests and sets tags, for the whole registry.
+#[derive(Clone)]
+pub struct Pusher {
+    pub(crate) local: Arc<LocalStorage>,
+    pub(crate) mirror: Arc<Mirror>,
+    pub(crate) gc: Arc<GarbageCollector>,
+    pub(crate) quotas: Arc<Quotas>,
+    pub(crate) reader: Arc<Reader>,
+    pub(crate) uploads: Arc<Uploads>,
+    pub(crate) policy: Arc<TrustPolicy>,
+    pub(crate) replicas: Arc<Replicas>,
+}
+
+impl Pusher {
     /// Stores a manifest and its tags. Referenced content that only a source has is copied first. Missing content is
     /// logged and counted, or refused if the settings say so. Pushing an existing manifest is no error.
     pub fn put_manifest<'a>(
@@ -75,7 +95,7 @@ impl Registry {
         Box::pin(async move { self.put_manifest_at(context, request, None).await })
     }
 
-    /// Like [`Registry::put_manifest`]. For an import, `pushed_ms` is when the image was first pushed elsewhere, in
+    /// Like [`Pusher::put_manifest`]. For an import, `pushed_ms` is when the image was first pushed elsewhere, in
     /// milliseconds since 1970. New tags get that time.
     pub fn put_manifest_at<'a>(
         &'a self,
@@ -91,8 +111,13 @@ impl Registry {
                     Box::pin(self.put_cosign_signatures(context, tag, &request)).await
                 }
                 _ => {
-                    self.store_manifest(context, request, pushed_ms, &self.policy_rules(&context.repository))
-                        .await
+                    self.store_manifest(
+                        context,
+                        request,
+                        pushed_ms,
+                        &self.policy.policy_rules(&context.repository),
+                    )
+                    .await
                 }
             }
         })
@@ -109,7 +134,7 @@ impl Registry {
         let repository = &context.repository;
         self.local.writable()?;
         let tags = wanted_tags(&request)?;
-        if request.bytes.len() > self.settings().manifest_bytes_max.min(MANIFEST_BYTES_MAX) {
+        if request.bytes.len() > self.local.settings().manifest_bytes_max.min(MANIFEST_BYTES_MAX) {
             return Err(Error::ManifestTooLarge);
         }
         let size = request.bytes.len() as u64;
@@ -120,7 +145,7 @@ impl Registry {
             bytes: request.bytes.clone(),
         };
         for rule in rules {
-            self.apply_to_push(rule, context, &manifest, repository, &request.reference).await?;
+            self.policy.apply_to_push(rule, context, &manifest, repository, &request.reference).await?;
         }
         let is_new = self.local.view()?.manifest_head(repository, &digest)?.is_none();
         if is_new {
@@ -129,7 +154,7 @@ impl Registry {
         let names: Vec<Reference> = tags.iter().cloned().map(Reference::Tag).collect();
         self.mirror.names.before_change(repository, names, Some(&digest)).await?;
         self.mirror.adopt(context, &parsed.facts).await?;
-        self.secure_layers(context, &parsed.facts).await?;
+        self.replicas.secure_layers(context, &digest, &parsed.facts).await?;
         let missing = self.count_missing(repository, &digest, &parsed.facts).await?;
         let subject = parsed.facts.subject.clone();
         let used: Vec<Digest> = parsed.facts.references.iter().map(|used| used.digest.clone()).collect();
@@ -145,14 +170,15 @@ impl Registry {
             facts: parsed.facts,
             tags: changed_tags,
             only_if: request.if_match,
-            immutable_tags: tags.iter().all(|tag| self.settings().is_immutable(repository, tag)),
-            require_references: self.settings().require_blobs,
+            immutable_tags: tags.iter().all(|tag| self.local.settings().is_immutable(repository, tag)),
+            require_references: self.local.settings().require_blobs,
         };
         if pushed_ms.is_some() {
             // Its pulls in the other registry are unknown.
-            self.note_use(repository, &request.reference, &digest).await;
+            self.reader.note_use(repository, &request.reference, &digest).await;
         }
-        let is_mutable_object = |tag| is_object_tag(tag) && !self.settings().is_immutable(repository, tag);
+        let is_mutable_object =
+            |tag| is_object_tag(tag) && !self.local.settings().is_immutable(repository, tag);
         let repeated =
             self.local.repeated_tags(repository, &digest, if pushed_ms.is_none() { &tags } else { &[] })?;
         let not_expiring = if is_new { None } else { Some(self.local.expiry.read().await) };
@@ -177,7 +203,7 @@ impl Registry {
     }
 
     pub(crate) async fn commit(&self, put: PutManifest) -> Result<(), Error> {
-        let is_mirrored = self.is_mirrored(&put.repository);
+        let is_mirrored = self.mirror.is_mirrored(&put.repository);
         self.local.commit(put, is_mirrored).await
     }
 
@@ -228,7 +254,7 @@ impl Registry {
         digest: &Digest,
         facts: &ManifestFacts,
     ) -> Result<usize, Error> {
-        if self.settings().require_blobs {
+        if self.local.settings().require_blobs {
             return Ok(0);
         }
         let missing = self.local.missing_references(repository, facts).await?;
@@ -279,4 +305,68 @@ fn prepare(bytes: &Bytes, content_type: Option<&str>, reference: &Reference) -> 
         other => Error::ManifestInvalid(other.to_string()),
     })?;
     Ok(Prepared { digest, parsed })
+}
+
+impl Pusher {
+    /// Whether an immutable tag of a swarm points to a manifest already. Pushing it again must then be no change, or
+    /// the tag would lose against a push that was made after its first one.
+    pub(crate) fn is_immutably_tagged(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        digest: &Digest,
+    ) -> bool {
+        let is_tagged = || -> Result<bool, Error> {
+            let view = self.local.view()?;
+            let known = view.member()?.zip(view.change(repository, &Reference::Tag(tag.clone()))?);
+            // Members with logins ignore a change from before this node had them.
+            Ok(known.is_some_and(|(member, known)| {
+                known.target.as_ref() == Some(digest) && known.accounts == member.accounts
+            }))
+        };
+        self.local.settings().is_immutable(repository, tag) && is_tagged().unwrap_or(false)
+    }
+
+    /// Sets a tag to a manifest of the repository, which any member may have.
+    pub fn set_tag<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        tag: &'a Tag,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            self.local.writable()?;
+            self.mirror
+                .names
+                .before_change(repository, vec![Reference::Tag(tag.clone())], Some(digest))
+                .await?;
+            let context = RequestContext::by_owner(repository);
+            self.reader.copy_manifest_of_members(&context, digest).await?;
+            let facts = self.local.view()?.facts(repository, digest)?.unwrap_or_default();
+            self.replicas.secure_layers(&context, digest, &facts).await?;
+            if self.is_immutably_tagged(repository, tag, digest) {
+                return self.mirror.names.replicated(repository).await;
+            }
+            let immutable = self.local.settings().is_immutable(repository, tag);
+            let repeated = self.local.repeated_tags(repository, digest, std::slice::from_ref(tag))?;
+            let command = Command::SetTag {
+                repository: repository.clone(),
+                tag: tag.clone(),
+                digest: digest.clone(),
+                immutable,
+            };
+            let not_expiring = self.local.expiry.read().await;
+            if immutable {
+                // The ledger checks the tag itself, but a concurrent delete of the manifest checks for immutable tags
+                // before.
+                self.local.submit_checked("tag set", repository.clone(), command, |_, _| Ok(())).await?;
+            } else {
+                self.local.submit(command).await??;
+            }
+            drop(not_expiring);
+            self.local.outlast_expiry(repository, digest, repeated).await?;
+            self.local.statistics.push(Content::Tag);
+            self.mirror.names.replicated(repository).await
+        })
+    }
 }

@@ -120,12 +120,6 @@ impl Registry {
         self.local.membership()?.name()
     }
 
-    /// When an open upload on this node last received bytes, in milliseconds since 1970; `None` without open uploads.
-    pub async fn last_upload_ms(&self) -> Result<Option<u64>, Error> {
-        let uploads = self.local.blobs.uploads().await?;
-        Ok(uploads.iter().map(|upload| upload.touched_ms.max(upload.begun_ms)).max())
-    }
-
     /// Whether a load balancer should send pulls here, even if the node takes no changes.
     fn serves_pulls(&self) -> bool {
         self.local.ledger.view().is_ok()

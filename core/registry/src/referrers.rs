@@ -10,7 +10,7 @@ use dockless_oci::{Descriptor, Digest, RepositoryName};
 use dockless_runtime::BoxFuture;
 
 use crate::error::Error;
-use crate::registry::Registry;
+use crate::reader::Reader;
 use crate::source::RequestContext;
 
 /// The maximum size of the descriptors in one page: that of a manifest, which clients can read.
@@ -36,12 +36,12 @@ pub struct ReferrersPage {
     pub next: Option<Digest>,
 }
 
-impl Registry {
-    /// Copies the referrers of a digest from other nodes or an upstream registry, so that [`Registry::referrers`] lists
+impl Reader {
+    /// Copies the referrers of a digest from other nodes or an upstream registry, so that [`Reader::referrers`](crate::Reader::referrers) lists
     /// them.
     ///
     /// [`Error::Unavailable`] if some may be missing afterwards.
-    pub fn gather_referrers<'a>(
+    pub(crate) fn gather_referrers<'a>(
         &'a self,
         repository: &'a RepositoryName,
         subject: &'a Digest,
@@ -60,7 +60,7 @@ impl Registry {
 
     /// One page of the referrers of a digest; neither it nor the repository needs to exist. `artifact_types` filters by
     /// type, unless it is empty. A page has at most [`REFERRERS_PAGE_BYTES_MAX`], or one descriptor.
-    pub fn referrers(
+    pub(crate) fn referrers(
         &self,
         repository: &RepositoryName,
         subject: &Digest,

@@ -1,40 +1,51 @@
-//! The type [`Registry`] and its parts.
+//! The type [`Registry`], which wires the parts of a registry together.
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use dockless_access::Namespaces;
 use dockless_meta::Ledger;
-use dockless_meta::view::View;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::{BoxFuture, Lru, MetricRegistry, Runtime};
 use dockless_store::BlobStore;
 
+use crate::collector::Collector;
+use crate::contents::history::TagHistory;
+use crate::contents::holders::Holders;
+use crate::contents::listing::Listing;
+use crate::contents::tag_order::TagOrders;
+use crate::contents::{Contents, summaries};
 use crate::decryption::DecryptionCache;
+use crate::delete::Deleter;
 use crate::deltas::cache::{self as delta_cache, DeltaCache};
 use crate::error::Error;
 use crate::gate::RecentPushes;
 use crate::gc::eviction::Evictor;
 use crate::gc::{self, GarbageCollector};
-use crate::history::TagHistory;
 use crate::jobs::Jobs;
-use crate::layers::Layers;
-use crate::listing::Listing;
+use crate::layers::{Indexer, Layers};
 use crate::local::LocalStorage;
 use crate::mirror::Mirror;
-use crate::mirror::report::{STATUS_MAX, SourceReport};
-use crate::name_cache::NameCache;
 use crate::names::{NameSync, Names};
-use crate::policy::PolicyCaches;
+use crate::policy::classifier::Classifier;
+use crate::policy::{PolicyCaches, TrustPolicy};
+use crate::prefetch::Prefetcher;
 use crate::pull_counts::{self, PullCounts};
 use crate::pulls::{Pull, Pulls};
+use crate::push::Pusher;
 use crate::quota::{Quotas, SpaceCollector};
+use crate::reader::Reader;
+use crate::replica::Replicas;
+use crate::retention::RetentionRules;
+use crate::scans::{ScanResults, ScanWriter};
 use crate::scrub::{self, Scrubber};
 use crate::settings::Settings;
-use crate::source::{Source, SourceKind};
+use crate::source::Source;
 use crate::statistics::{Statistics, TotalsCollector};
-use crate::sweep;
-use crate::tag_order::TagOrders;
-use crate::usage::RecentUsage;
+use crate::stored::Stored;
+use crate::stored::name_cache::NameCache;
+use crate::stored::usage::RecentUsage;
+use crate::upload::Uploads;
+use crate::{retention, sweep};
 
 /// The number of promised blobs that are remembered: those of about a thousand pushes.
 const PROMISED_MAX: usize = 20_000;
@@ -66,35 +77,60 @@ pub struct Parts<'a> {
 
 /// The registry of a node. Clones share its state.
 ///
-/// It gives out content only through a [`Gate`](crate::Gate).
-/// Methods without a [`Caller`](crate::Caller) do not check access; use [`Caller::may`](crate::Caller::may) before.
-/// Futures can be dropped: a change then takes effect completely or not at all.
+/// It gives out content only through a [`Gate`](crate::Gate). Methods of its parts that take no [`Caller`](crate::Caller)
+/// do not check access; use [`Caller::may`](crate::Caller::may) before. Their futures can be dropped: a change then takes
+/// effect completely or not at all.
 #[derive(Clone)]
 pub struct Registry {
     pub(crate) local: Arc<LocalStorage>,
     pub(crate) mirror: Arc<Mirror>,
     pub(crate) pulls: Arc<Pulls>,
     pub(crate) pull_counts: Arc<PullCounts>,
-    pub(crate) name_cache: Arc<NameCache>,
-    pub(crate) listing: Listing,
-    pub(crate) tag_orders: Arc<TagOrders>,
     pub(crate) gc: Arc<GarbageCollector>,
-    pub(crate) evictor: Arc<Evictor>,
-    pub(crate) usage: Arc<RecentUsage>,
     pub(crate) quotas: Arc<Quotas>,
-    pub(crate) scrubber: Arc<Scrubber>,
     pub(crate) layers: Arc<Layers>,
     pub(crate) decryption: Arc<DecryptionCache>,
-    /// Blobs that only a source had when a client was told that they exist. The client does not upload them.
-    pub(crate) promised: Arc<Lru<(RepositoryName, Digest), ()>>,
-    /// For each repository, the number of the newest command up to which its objects are complete.
-    pub(crate) gathered: Arc<Lru<RepositoryName, u64>>,
-    /// Images that this node pulled from an engine or another member. They are not indexed in the background.
-    pub(crate) pulled_from_sources: Arc<Lru<(RepositoryName, Digest), ()>>,
-    pub(crate) policy: Arc<PolicyCaches>,
     pub(crate) recent_pushes: Arc<RecentPushes>,
     pub(crate) jobs: Arc<Jobs>,
-    pub(crate) history: Arc<TagHistory>,
+    shared: Arc<Shared>,
+    pub(crate) stored: Arc<Stored>,
+    pub(crate) contents: Arc<Contents>,
+    pub(crate) reader: Arc<Reader>,
+    pub(crate) classifier: Arc<Classifier>,
+    pub(crate) scans: Arc<ScanResults>,
+    pub(crate) policy: Arc<TrustPolicy>,
+    pub(crate) uploads: Arc<Uploads>,
+    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) pusher: Arc<Pusher>,
+    pub(crate) deleter: Arc<Deleter>,
+    pub(crate) scan_writer: Arc<ScanWriter>,
+    pub(crate) collector: Arc<Collector>,
+    pub(crate) retention: Arc<RetentionRules>,
+    pub(crate) prefetcher: Arc<Prefetcher>,
+    pub(crate) indexer: Arc<Indexer>,
+}
+
+/// The state that is the same whichever sources a registry has.
+#[derive(Clone)]
+struct Shared {
+    local: Arc<LocalStorage>,
+    gc: Arc<GarbageCollector>,
+    evictor: Arc<Evictor>,
+    quotas: Arc<Quotas>,
+    scrubber: Arc<Scrubber>,
+    layers: Arc<Layers>,
+    jobs: Arc<Jobs>,
+    history: Arc<TagHistory>,
+    pull_counts: Arc<PullCounts>,
+    name_cache: Arc<NameCache>,
+    listing: Listing,
+    tag_orders: Arc<TagOrders>,
+    usage: Arc<RecentUsage>,
+    decryption: Arc<DecryptionCache>,
+    recent_pushes: Arc<RecentPushes>,
+    promised: Arc<Lru<(RepositoryName, Digest), ()>>,
+    gathered: Arc<Lru<RepositoryName, u64>>,
+    pulled_from_sources: Arc<Lru<(RepositoryName, Digest), ()>>,
 }
 
 impl std::fmt::Debug for Registry {
@@ -139,31 +175,285 @@ impl Registry {
         }
         let pull_counts = Arc::new(PullCounts::new(&local.settings));
         runtime.spawn("save pull counts", pull_counts::run(pull_counts.clone(), runtime.clone(), stopping()));
-        let (promised, gathered) = (Arc::new(Lru::new(PROMISED_MAX)), Arc::new(Lru::new(GATHERED_MAX)));
         let jobs = Arc::<Jobs>::default();
-        Self {
-            history: TagHistory::new(local.clone(), &jobs),
+        let shared = Shared {
+            history: TagHistory::new(local.clone(), sources(), &jobs),
             local,
-            mirror,
-            pulls,
+            gc,
+            evictor,
+            quotas,
+            scrubber,
+            layers,
+            jobs,
             pull_counts,
             name_cache: Arc::default(),
             listing: Listing::default(),
             tag_orders: Arc::default(),
+            usage: Arc::default(),
+            decryption: Arc::default(),
+            recent_pushes: Arc::default(),
+            promised: Arc::new(Lru::new(PROMISED_MAX)),
+            gathered: Arc::new(Lru::new(GATHERED_MAX)),
+            pulled_from_sources: Arc::new(Lru::new(PULLED_MAX)),
+        };
+        let registry = Self::wire(Arc::new(shared), mirror, pulls);
+        registry.jobs.handle(summaries::KIND, Arc::<Contents>::downgrade(&registry.contents));
+        registry.jobs.handle(retention::KIND, Arc::<RetentionRules>::downgrade(&registry.retention));
+        registry
+    }
+
+    /// Each part uses only those before it.
+    fn wire(shared: Arc<Shared>, mirror: Arc<Mirror>, pulls: Arc<Pulls>) -> Self {
+        let Shared {
+            local,
             gc,
             evictor,
-            usage: Arc::default(),
             quotas,
             scrubber,
             layers,
-            decryption: Arc::default(),
+            jobs,
+            history,
+            pull_counts,
+            name_cache,
+            listing,
+            tag_orders,
+            usage,
+            decryption,
+            recent_pushes,
             promised,
             gathered,
-            pulled_from_sources: Arc::new(Lru::new(PULLED_MAX)),
-            policy: Arc::default(),
-            recent_pushes: Arc::default(),
+            pulled_from_sources,
+        } = Shared::clone(&shared);
+        // With fewer sources a registry may miss a signature, so each keeps its verdicts to itself.
+        let caches = Arc::<PolicyCaches>::default();
+        let stored = Arc::new(Stored {
+            local: local.clone(),
+            mirror: mirror.clone(),
+            evictor: evictor.clone(),
+            scrubber,
+            usage,
+            name_cache,
+        });
+        let reader = Arc::new(Reader {
+            local: local.clone(),
+            mirror: mirror.clone(),
+            gc: gc.clone(),
+            pulls: pulls.clone(),
+            pull_counts: pull_counts.clone(),
+            promised,
+            pulled_from_sources,
+        });
+        let classifier = Arc::new(Classifier {
+            local: local.clone(),
+            mirror: mirror.clone(),
+            reader: reader.clone(),
+            caches: caches.clone(),
+        });
+        let scans = Arc::new(ScanResults {
+            local: local.clone(),
+            mirror: mirror.clone(),
+            jobs: jobs.clone(),
+            reader: reader.clone(),
+            classifier: classifier.clone(),
+        });
+        let holders = Arc::new(Holders { local: local.clone(), mirror: mirror.clone(), jobs: jobs.clone() });
+        let contents = Arc::new(Contents {
+            local: local.clone(),
+            mirror: mirror.clone(),
+            jobs: jobs.clone(),
+            pull_counts: pull_counts.clone(),
+            stored: stored.clone(),
+            reader: reader.clone(),
+            scans: scans.clone(),
+            holders: holders.clone(),
+            history,
+            listing,
+            tag_orders,
+            gathered,
+        });
+        let policy = Arc::new(TrustPolicy {
+            local: local.clone(),
+            mirror: mirror.clone(),
+            jobs: jobs.clone(),
+            reader: reader.clone(),
+            classifier: classifier.clone(),
+            scans: scans.clone(),
+            contents: contents.clone(),
+            caches,
+        });
+        let uploads = Arc::new(Uploads { local: local.clone(), gc: gc.clone(), quotas: quotas.clone() });
+        let replicas = Arc::new(Replicas {
+            local: local.clone(),
+            mirror: mirror.clone(),
+            gc: gc.clone(),
+            evictor: evictor.clone(),
+            reader: reader.clone(),
+        });
+        let pusher = Arc::new(Pusher {
+            local: local.clone(),
+            mirror: mirror.clone(),
+            gc: gc.clone(),
+            quotas: quotas.clone(),
+            reader: reader.clone(),
+            uploads: uploads.clone(),
+            policy: policy.clone(),
+            replicas: replicas.clone(),
+        });
+        let deleter = Arc::new(Deleter {
+            local: local.clone(),
+            mirror: mirror.clone(),
+            gc: gc.clone(),
+            pull_counts: pull_counts.clone(),
+            contents: contents.clone(),
+            replicas: replicas.clone(),
+        });
+        let scan_writer = Arc::new(ScanWriter {
+            local: local.clone(),
+            reader: reader.clone(),
+            uploads: uploads.clone(),
+            pusher: pusher.clone(),
+            scans: scans.clone(),
+        });
+        let collector = Arc::new(Collector { mirror: mirror.clone(), gc: gc.clone(), evictor });
+        let retention = Arc::new(RetentionRules {
+            local: local.clone(),
+            mirror: mirror.clone(),
+            gc: gc.clone(),
+            contents: contents.clone(),
+            holders,
+        });
+        let prefetcher = Arc::new(Prefetcher {
+            local: local.clone(),
+            mirror: mirror.clone(),
+            reader: reader.clone(),
+            policy: policy.clone(),
+        });
+        let indexer = Arc::new(Indexer {
+            local: local.clone(),
+            mirror: mirror.clone(),
+            layers: layers.clone(),
+            reader: reader.clone(),
+            uploads: uploads.clone(),
+            pusher: pusher.clone(),
+        });
+        Self {
+            local,
+            mirror,
+            pulls,
+            pull_counts,
+            gc,
+            quotas,
+            layers,
+            decryption,
+            recent_pushes,
             jobs,
+            shared,
+            stored,
+            contents,
+            reader,
+            classifier,
+            scans,
+            policy,
+            uploads,
+            replicas,
+            pusher,
+            deleter,
+            scan_writer,
+            collector,
+            retention,
+            prefetcher,
+            indexer,
         }
+    }
+
+    /// Answers for the whole registry.
+    #[must_use]
+    pub fn contents(&self) -> &Contents {
+        &self.contents
+    }
+
+    /// Answers for this node alone.
+    #[must_use]
+    pub fn stored(&self) -> &Stored {
+        &self.stored
+    }
+
+    /// Resolves names for pulls.
+    #[must_use]
+    pub fn reader(&self) -> &Reader {
+        &self.reader
+    }
+
+    /// Receives blobs.
+    #[must_use]
+    pub fn uploads(&self) -> &Uploads {
+        &self.uploads
+    }
+
+    /// Stores manifests and tags.
+    #[must_use]
+    pub fn pusher(&self) -> &Pusher {
+        &self.pusher
+    }
+
+    /// Deletes content.
+    #[must_use]
+    pub fn deleter(&self) -> &Deleter {
+        &self.deleter
+    }
+
+    /// Applies retention.
+    #[must_use]
+    pub fn retention(&self) -> &RetentionRules {
+        &self.retention
+    }
+
+    /// Collects garbage.
+    #[must_use]
+    pub fn collector(&self) -> &Collector {
+        &self.collector
+    }
+
+    /// Keeps copies for other nodes.
+    #[must_use]
+    pub fn replicas(&self) -> &Replicas {
+        &self.replicas
+    }
+
+    /// Applies the trust policy.
+    #[must_use]
+    pub fn policy(&self) -> &TrustPolicy {
+        &self.policy
+    }
+
+    /// Tells images from other artifacts.
+    #[must_use]
+    pub fn classifier(&self) -> &Classifier {
+        &self.classifier
+    }
+
+    /// Reads scan results.
+    #[must_use]
+    pub fn scans(&self) -> &ScanResults {
+        &self.scans
+    }
+
+    /// Stores scan results.
+    #[must_use]
+    pub fn scan_writer(&self) -> &ScanWriter {
+        &self.scan_writer
+    }
+
+    /// Fetches images in advance.
+    #[must_use]
+    pub fn prefetcher(&self) -> &Prefetcher {
+        &self.prefetcher
+    }
+
+    /// Indexes layers.
+    #[must_use]
+    pub fn indexer(&self) -> &Indexer {
+        &self.indexer
     }
 
     /// The same registry with other sources, or none. Requests of other nodes are served this way, so that two nodes do
@@ -174,13 +464,7 @@ impl Registry {
         let metrics = MetricRegistry::new();
         let mirror = Arc::new(self.mirror.with_sources(sources, &metrics));
         let pulls = Arc::new(Pulls::new(&mirror.labels(), &metrics));
-        // With fewer sources it may miss a signature, so it keeps its verdicts to itself.
-        Self { mirror, pulls, policy: Arc::default(), ..self.clone() }
-    }
-
-    /// A view of the whole ledger, without access checks.
-    pub fn snapshot(&self) -> Result<View, Error> {
-        self.local.view()
+        Self::wire(self.shared.clone(), mirror, pulls)
     }
 
     /// The work that one member does for all.
@@ -200,17 +484,6 @@ impl Registry {
         self.local.current_settings.store(Arc::new(settings));
     }
 
-    /// Whether pulls of missing images fall through to a registry that is being moved in.
-    pub fn is_moving_in(&self) -> bool {
-        self.mirror.is_moving_in()
-    }
-
-    /// Mirrors these upstream registries from now on, and falls through to those that are being moved in. One that it
-    /// has already keeps its health and caches; running downloads finish.
-    pub fn replace_upstreams(&self, upstreams: &[Arc<dyn Source>]) {
-        self.mirror.replace_upstreams(upstreams, |labels| self.pulls.add_sources(labels));
-    }
-
     /// Ends the background tasks, then the ledger. Submitted changes are completed, later ones are refused. Call it
     /// after the servers have stopped; it can be called again.
     pub fn stop(&self) -> BoxFuture<'_, Result<(), Error>> {
@@ -224,25 +497,17 @@ impl Registry {
         })
     }
 
-    /// The status of all sources. Asks them concurrently, with a timeout of ten seconds. The result is not cached.
-    pub fn sources(&self) -> BoxFuture<'_, Vec<SourceReport>> {
-        Box::pin(async move { self.mirror.report(STATUS_MAX, &|_| true).await })
-    }
-
-    /// Like [`Registry::sources`], for some kinds of them and with the timeout `limit`. For a source that takes longer,
-    /// the timeout is its problem.
-    pub fn sources_within<'a>(
-        &'a self,
-        limit: Duration,
-        is_asked: &'a (dyn Fn(SourceKind) -> bool + Sync),
-    ) -> BoxFuture<'a, Vec<SourceReport>> {
-        Box::pin(self.mirror.report(limit, is_asked))
-    }
-
     /// The latest [`PULLS_MAX`](crate::PULLS_MAX) pulls, newest first. HEAD requests do not count.
     pub fn pulls(&self) -> Vec<Pull> {
         let mut pulls = self.pulls.list();
         self.local.deltas.add_savings(&mut pulls);
         pulls
+    }
+}
+
+#[dockless_runtime::async_trait]
+impl Namespaces for Registry {
+    async fn has_repositories(&self, name: &str) -> Option<bool> {
+        self.contents.has_namespace(name).await.ok()
     }
 }

@@ -6,22 +6,37 @@ pub(crate) mod links;
 pub(crate) mod withdrawal;
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
 
-use dockless_meta::{CHANGES_MAX, Command, Member, NameChange, NodeId, View};
+use dockless_meta::{CHANGES_MAX, Command, Member, NameChange, Stamp, UnusedCause, View};
 use dockless_oci::manifest::{ManifestFacts, ReferenceKind};
-use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_oci::{Digest, ImageWalk, Reference, RepositoryName, Tag};
 use dockless_runtime::BoxFuture;
+use dockless_store::{ChainList, Sharing};
 
 use crate::content::Manifest;
 use crate::error::Error;
+use crate::gc::GarbageCollector;
+use crate::gc::eviction::{Evictor, ReplicaHolders};
 use crate::internal::InternalRegistry;
-use crate::registry::Registry;
+use crate::local::LocalStorage;
+use crate::mirror::Mirror;
+use crate::reader::Reader;
 use crate::source::RequestContext;
 
 /// The maximum number of blobs that a pushed image may lack, because each costs a request to all members.
 const MISSING_MAX: usize = 1_000;
 
-impl Registry {
+/// Copies content from other nodes, and removes copies that they no longer need here.
+pub struct Replicas {
+    pub(crate) local: Arc<LocalStorage>,
+    pub(crate) mirror: Arc<Mirror>,
+    pub(crate) gc: Arc<GarbageCollector>,
+    pub(crate) evictor: Arc<Evictor>,
+    pub(crate) reader: Arc<Reader>,
+}
+
+impl Replicas {
     /// Whether the repository links a blob and its file is in the store of this node.
     pub fn stores_blob<'a>(
         &'a self,
@@ -34,7 +49,7 @@ impl Registry {
         })
     }
 
-    /// Copies a blob from a source unless this node [stores](Registry::stores_blob) it.
+    /// Copies a blob from a source unless this node [stores](Replicas::stores_blob) it.
     pub fn replicate_blob<'a>(
         &'a self,
         context: &'a RequestContext,
@@ -53,22 +68,23 @@ impl Registry {
     pub(crate) async fn secure_layers(
         &self,
         context: &RequestContext,
+        manifest: &Digest,
         facts: &ManifestFacts,
     ) -> Result<(), Error> {
         if self.local.view()?.member()?.is_none() {
             return Ok(());
         }
         let repository = &context.repository;
-        let (mut open, mut seen, mut missing) = (facts.references.clone(), BTreeSet::new(), 0);
-        while let Some(reference) = open.pop() {
-            let digest = reference.digest;
-            if reference.foreign || !seen.insert(digest.clone()) {
-                continue;
-            }
-            if reference.kind == ReferenceKind::Manifest {
-                open.extend(self.local.view()?.facts(repository, &digest)?.unwrap_or_default().references);
-                continue;
-            }
+        let (mut walk, mut layers, mut missing) = (ImageWalk::new(manifest.clone()), BTreeSet::new(), 0);
+        while let Some(part) = walk.next() {
+            let stored = self.local.view()?.facts(repository, &part)?.unwrap_or_default();
+            let references = if part == *manifest { &facts.references } else { &stored.references };
+            walk.add_entries(references);
+            let blobs = references.iter().filter(|one| one.kind == ReferenceKind::Blob && !one.foreign);
+            layers.extend(blobs.map(|blob| blob.digest.clone()));
+        }
+        walk.check()?;
+        for digest in layers {
             match self.replicate_blob(context, &digest).await {
                 Ok(()) => continue,
                 Err(Error::BlobUnknown | Error::Denied(_)) => missing += 1,
@@ -79,8 +95,8 @@ impl Registry {
                 // The next attempt of the client then uploads it.
                 self.local.note_missing(&digest);
             }
-            self.confirm_absent(repository, Some(&Reference::Digest(digest.clone()))).await?;
-            let is_promised = self.promised.get(&(repository.clone(), digest.clone())).is_some();
+            self.mirror.confirm_absent(repository, Some(&Reference::Digest(digest.clone()))).await?;
+            let is_promised = self.reader.promised.get(&(repository.clone(), digest.clone())).is_some();
             if is_linked || is_promised || missing > MISSING_MAX {
                 return Err(Error::ManifestBlobUnknown(vec![digest]));
             }
@@ -88,72 +104,17 @@ impl Registry {
         Ok(())
     }
 
-    /// Confirms that a tag or digest that was not found does not exist; without a name, that the lists of the
-    /// repository are complete.
-    ///
-    /// [`Error::Unavailable`] if members of the swarm that may have it are unreachable.
-    pub fn confirm_absent<'a>(
-        &'a self,
-        repository: &'a RepositoryName,
-        name: Option<&'a Reference>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move { self.mirror.confirm_absent(repository, name).await })
-    }
-
-    /// Whether a repository may have content that its upstream registry hides from anonymous callers. If that is
-    /// unknown, as after a restart, the registry is asked in the background.
-    pub fn is_private_upstream(&self, repository: &RepositoryName) -> bool {
-        self.mirror.is_private_upstream(repository)
-    }
-
-    /// Updates [`Registry::is_private_upstream`] on a member of a swarm: if it is unknown, or before a `new` manifest
-    /// is stored, because the repository may have become private.
-    pub fn check_visibility<'a>(
-        &'a self,
-        repository: &'a RepositoryName,
-        new: Option<&'a Digest>,
-    ) -> BoxFuture<'a, ()> {
-        Box::pin(async move {
-            self.mirror.check_visibility(repository, new).await;
-        })
-    }
-
-    /// The names of the registries that this node mirrors.
-    pub fn upstream_names(&self) -> Vec<String> {
-        self.mirror.upstream_names()
-    }
-
-    /// [`Error::Denied`] if this node or another member mirrors the repository, or it is the decrypted form of another,
-    /// so that nothing can be pushed to it.
-    pub fn check_not_mirrored(&self, repository: &RepositoryName) -> Result<(), Error> {
-        if let Some(encrypted) = self.encrypted_repository(repository) {
-            return Err(Error::Denied(format!(
-                "{repository} is read-only: push to {encrypted}, or delete there"
-            )));
-        }
-        let place = match self.other_mirrors(repository).first() {
-            _ if self.is_mirrored(repository) => String::new(),
-            Some(member) => format!(" on the member {:.8}", member.to_string()),
-            None => return Ok(()),
-        };
-        Err(Error::Denied(format!("{repository} mirrors another registry{place}: push to that registry")))
-    }
-
     /// Whether the change of another member may be merged. A mirror takes only tags of other mirrors for which it has no
     /// image, to serve them during an outage. It takes no deletions, because each mirror evicts on its own.
     fn upstream_permits(&self, view: &View, change: &NameChange) -> Result<bool, Error> {
         let repository = &change.repository;
-        if !self.is_mirrored(repository) {
+        if !self.mirror.is_mirrored(repository) {
             return Ok(true);
         }
         let (Reference::Tag(tag), Some(_)) = (&change.name, &change.target) else { return Ok(false) };
         let image = view.tag(repository, tag)?.map(|digest| view.manifest_head(repository, &digest));
         Ok(image.transpose()?.flatten().is_none()
-            && self.other_mirrors(repository).contains(&change.stamp.node))
-    }
-
-    fn other_mirrors(&self, repository: &RepositoryName) -> Vec<NodeId> {
-        self.mirror.names.0.as_ref().map(|names| names.mirrors_of(repository)).unwrap_or_default()
+            && self.mirror.other_mirrors(repository).contains(&change.stamp.node))
     }
 }
 
@@ -197,7 +158,7 @@ impl InternalRegistry {
             for change in changes {
                 let known = view.change(&change.repository, &change.name)?;
                 if known.is_none_or(|known| known.stamp < change.stamp)
-                    && self.upstream_permits(&view, &change)?
+                    && self.replicas.upstream_permits(&view, &change)?
                 {
                     newer.push(change);
                 }
@@ -205,7 +166,32 @@ impl InternalRegistry {
             for changes in newer.chunks(CHANGES_MAX) {
                 self.local.submit(Command::MergeChanges { changes: changes.to_vec() }).await??;
             }
-            self.unlink_deleted(&newer).await
+            self.replicas.unlink_deleted(&newer).await
+        })
+    }
+
+    /// Lets an image go like any whose tag was deleted, although this node has only seen the deletion of that tag.
+    pub fn release<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        tag: &'a Tag,
+        image: &'a Digest,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let view = self.local.view()?;
+            let deletion =
+                view.change(repository, &Reference::Tag(tag.clone()))?.filter(|known| known.target.is_none());
+            let unused = view.unused_since(ReferenceKind::Manifest, repository, image)?;
+            drop(view);
+            if let Some(deletion) =
+                deletion.filter(|_| unused.is_some_and(|one| one.cause == UnusedCause::Pushed))
+            {
+                // The change that this node has missed. It loses against the deletion.
+                let stamp = Stamp { time_ms: 0, ..deletion.stamp };
+                let missed = NameChange { target: Some(image.clone()), stamp, signature: None, ..deletion };
+                self.local.submit(Command::MergeChanges { changes: vec![missed] }).await??;
+            }
+            Ok(())
         })
     }
 
@@ -224,5 +210,57 @@ impl InternalRegistry {
             }
             Ok(())
         })
+    }
+}
+
+impl Replicas {
+    /// Copies the file of a linked blob from another node if it is missing here.
+    ///
+    /// [`Error::BlobUnknown`] or [`Error::Unavailable`] if no other node provides it.
+    pub fn hold_blob<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            if self.holds_blob(digest).await? {
+                return Ok(());
+            }
+            self.mirror.copy(&RequestContext::by_owner(repository), digest).await.map(drop)
+        })
+    }
+
+    /// Whether [`Replicas::hold_blob`] would have nothing to copy.
+    pub fn holds_blob<'a>(&'a self, digest: &'a Digest) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            // The garbage collector may be about to remove a file that was linked again a moment ago.
+            let _staying = self.local.file_lock(digest).read().await;
+            let is_held = !self.local.is_missing(digest) && self.local.blobs.open(digest).await?.is_some();
+            if is_held && self.local.blobs.sharing(digest) == Sharing::Stored {
+                // Another member may have repaired it.
+                self.local.note_present(digest);
+            }
+            Ok(is_held)
+        })
+    }
+
+    /// The chain list of a blob that is being received. It lags up to 2 MiB behind what can be read, except at the end.
+    pub fn arriving_chain_list<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Option<ChainList>> {
+        Box::pin(async move {
+            let list = match self.mirror.downloads.find(repository, digest) {
+                Some(download) => download.chain_list(digest).await,
+                None => self.local.blobs.chain_list(digest).await,
+            };
+            list.ok()?
+        })
+    }
+
+    /// Connects the swarm, whose replicas let this node evict its own copies.
+    pub fn set_replica_holders(&self, holders: Weak<dyn ReplicaHolders>) {
+        self.evictor.set_holders(holders);
     }
 }

@@ -2,6 +2,16 @@
 //! A result counts only with the seal of this registry
 //! ([ADR 14](../../../docs/internals/adr/0014-scans-and-workloads.md)).
 
+use std::sync::Arc;
+
+use crate::jobs::Jobs;
+use crate::local::LocalStorage;
+use crate::mirror::Mirror;
+use crate::policy::classifier::Classifier;
+use crate::push::Pusher;
+use crate::reader::Reader;
+use crate::upload::Uploads;
+
 mod offer;
 mod record;
 mod summary;
@@ -26,3 +36,21 @@ pub const SCAN_KEY_ROWS: &str = "key/scan/";
 
 /// The purpose of the keys that were made when a member was shut out. While there is one, no other key counts.
 const REPLACEMENT_PURPOSE: &str = "scan/replacement";
+
+/// Reads the results of scans.
+pub struct ScanResults {
+    pub(crate) local: Arc<LocalStorage>,
+    pub(crate) mirror: Arc<Mirror>,
+    pub(crate) jobs: Arc<Jobs>,
+    pub(crate) reader: Arc<Reader>,
+    pub(crate) classifier: Arc<Classifier>,
+}
+
+/// Stores the results of scans, and requests for new ones.
+pub struct ScanWriter {
+    pub(crate) local: Arc<LocalStorage>,
+    pub(crate) reader: Arc<Reader>,
+    pub(crate) uploads: Arc<Uploads>,
+    pub(crate) pusher: Arc<Pusher>,
+    pub(crate) scans: Arc<ScanResults>,
+}

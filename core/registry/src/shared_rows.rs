@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::error::Error;
+use crate::local::LocalStorage;
 use crate::registry::Registry;
 
 /// The format of the rows.
@@ -56,9 +57,9 @@ fn row(view: &View, key: &str) -> Result<Option<String>, Error> {
 }
 
 /// Changes rows; returns false if one of them was changed meanwhile.
-async fn change(registry: &Registry, changes: Vec<AccountChange>) -> Result<bool, Error> {
-    registry.local.writable()?;
-    match registry.local.submit(Command::ChangeAccounts { changes }).await? {
+async fn change(local: &LocalStorage, changes: Vec<AccountChange>) -> Result<bool, Error> {
+    local.writable()?;
+    match local.submit(Command::ChangeAccounts { changes }).await? {
         Ok(_) => Ok(true),
         Err(Rejection::AccountChanged { .. }) => Ok(false),
         Err(rejection) => Err(rejection.into()),
@@ -67,25 +68,25 @@ async fn change(registry: &Registry, changes: Vec<AccountChange>) -> Result<bool
 
 /// The secret keys of the registry. They are written once, and must never be sent to a client.
 #[derive(Clone, Copy)]
-pub struct SharedKeys<'a>(&'a Registry);
+pub struct SharedKeys<'a>(pub(crate) &'a LocalStorage);
 
 impl<'a> SharedKeys<'a> {
     /// The keys of `registry`.
     #[must_use]
     pub fn of(registry: &'a Registry) -> Self {
-        Self(registry)
+        Self(&registry.local)
     }
 
     /// The keys for a purpose, the oldest first.
     pub fn list(self, purpose: &str) -> Result<Vec<String>, Error> {
-        keys_in(&self.0.local.view()?, purpose)
+        keys_in(&self.0.view()?, purpose)
     }
 
     /// Stores a key, unless the registry has it.
     pub fn add(self, purpose: &'a str, secret: &'a str) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let (key, value) = key_row(purpose, secret, self.0.local.runtime.clock.unix_ms());
-            if row(&self.0.local.view()?, &key)?.is_none() {
+            let (key, value) = key_row(purpose, secret, self.0.runtime.clock.unix_ms());
+            if row(&self.0.view()?, &key)?.is_none() {
                 // Refused only if another member has stored the same key.
                 change(self.0, vec![AccountChange { key, before: None, after: Some(value) }]).await?;
             }
@@ -169,7 +170,7 @@ impl<'a> Session<'a> {
             for _ in 0..TRIES_MAX {
                 let before = row(&self.registry.local.view()?, &key)?;
                 let changed = AccountChange { key: key.clone(), before, after: after.clone() };
-                if changed.before == after || change(self.registry, vec![changed]).await? {
+                if changed.before == after || change(&self.registry.local, vec![changed]).await? {
                     return Ok(());
                 }
             }
@@ -202,7 +203,7 @@ impl<'a> Session<'a> {
             bytes += text.len();
             batch.push(AccountChange { key, before: Some(text), after: None });
             if batch.len() == ACCOUNT_CHANGES_MAX || bytes >= ROW_BYTES_MAX || rows.peek().is_none() {
-                change(self.registry, std::mem::take(&mut batch)).await?;
+                change(&self.registry.local, std::mem::take(&mut batch)).await?;
                 bytes = 0;
             }
         }

@@ -2,18 +2,16 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use dockless_meta::Event;
 use dockless_meta::command::TagCondition;
+use dockless_meta::{Event, EventFollower};
 use dockless_oci::{Descriptor, Digest, Reference, Tag};
 use dockless_runtime::BoxFuture;
-use dockless_trust::signatures::{self, Artifact, Format, SIGNATURE_BYTES_MAX, merge_cosign_manifests};
+use dockless_trust::signatures::{Artifact, merge_cosign_manifests};
 use futures_util::future::select;
 
 use crate::access::Caller;
 use crate::error::Error;
-use crate::push::{PutDone, PutRequest};
-use crate::registry::Registry;
+use crate::push::{Pusher, PutDone, PutRequest};
 use crate::source::RequestContext;
 
 /// How long after a change of cosign's tag another signer may not have seen it. It reads and writes within seconds.
@@ -22,13 +20,10 @@ const CONCURRENT_WITHIN_MS: u64 = 60_000;
 /// The pauses, in seconds, before a member of a swarm looks whether another member's write has replaced its own.
 const RECHECKS: [u64; 4] = [1, 2, 4, 16];
 
-/// Events that are read at once.
-const EVENTS_PAGE: usize = 1_000;
-
 /// Each failed attempt means that another signer succeeded, so this many can sign at once.
 const ATTEMPTS_MAX: usize = 100;
 
-impl Registry {
+impl Pusher {
     /// Stores cosign's manifest. cosign reads, appends and writes it without a condition, so the signatures that others
     /// added meanwhile are merged in. The pushed manifest is then stored without the tag.
     pub(crate) async fn put_cosign_signatures(
@@ -38,7 +33,7 @@ impl Registry {
         request: &PutRequest,
     ) -> Result<PutDone, Error> {
         let (repository, clock) = (&context.repository, &self.local.runtime.clock);
-        let rules = self.policy_rules(repository);
+        let rules = self.policy.policy_rules(repository);
         for _ in 0..ATTEMPTS_MAX {
             self.mirror.names.before_change(repository, vec![request.reference.clone()], None).await?;
             let current = self.local.view()?.tag(repository, tag)?;
@@ -46,10 +41,11 @@ impl Registry {
             if let Some(current) = &current {
                 let since_ms = self.local.view()?.tagged_since(repository, tag, current)?;
                 if since_ms.is_some_and(|since_ms| clock.unix_ms() < since_ms + CONCURRENT_WITHIN_MS) {
-                    merged = match self.find_manifest(context, &Reference::Digest(current.clone())).await {
-                        Err(Error::ManifestUnknown) => None,
-                        found => merge_cosign_manifests(&found?.bytes, &request.bytes),
-                    };
+                    merged =
+                        match self.reader.find_manifest(context, &Reference::Digest(current.clone())).await {
+                            Err(Error::ManifestUnknown) => None,
+                            found => merge_cosign_manifests(&found?.bytes, &request.bytes),
+                        };
                 }
             }
             let if_match =
@@ -114,60 +110,35 @@ impl Registry {
         &self,
         context: &RequestContext,
         own: &PutRequest,
-        mut written: u64,
+        written: u64,
     ) -> Result<(), Error> {
-        self.refresh(&context.repository, &own.reference).await?;
-        let current = self.find_manifest(context, &own.reference).await?;
+        self.reader.refresh(&context.repository, &own.reference).await?;
+        let current = self.reader.find_manifest(context, &own.reference).await?;
         let Some(bytes) = merge_cosign_manifests(&own.bytes, &current.bytes) else { return Ok(()) };
-        let is_deletion = |(_, event): &(u64, Event)| {
-            matches!(event, Event::TagDeleted { repository, tag, .. }
-                if *repository == context.repository && tag.as_str() == own.reference.as_str())
-        };
-        loop {
-            let events = self.local.view()?.events(written, EVENTS_PAGE)?;
-            if events.iter().any(is_deletion) {
-                return Err(Error::ManifestUnknown);
-            }
-            let Some((last, _)) = events.last() else { break };
-            written = *last;
+        let is_known = EventFollower::after(written).visit_rest(
+            &self.local.view()?,
+            usize::MAX,
+            |event| match event {
+                Event::TagDeleted { repository, tag, .. }
+                    if repository == context.repository && tag.as_str() == own.reference.as_str() =>
+                {
+                    Err(Error::ManifestUnknown)
+                }
+                _ => Ok(()),
+            },
+        )?;
+        if !is_known {
+            return Err(Error::Unavailable("it is no longer known whether the tag was deleted".to_owned()));
         }
         let if_match = Some(TagCondition::MatchOneOf(vec![current.digest]));
         self.store_manifest(
             context,
             PutRequest { if_match, bytes, ..own.clone() },
             None,
-            &self.policy_rules(&context.repository),
+            &self.policy.policy_rules(&context.repository),
         )
         .await
         .map(drop)
-    }
-
-    /// The GPG signatures of a manifest.
-    ///
-    /// [`Error::Unavailable`] if none is here and one that another node lists cannot be copied.
-    pub(crate) async fn read_gpg_signatures(
-        &self,
-        context: &RequestContext,
-        image: &Digest,
-    ) -> Result<Vec<Bytes>, Error> {
-        let gathered = self.gather_referrers(&context.repository, image).await;
-        let mut found = Vec::new();
-        for (holder, _) in self.signature_holders(&context.repository, image)? {
-            let layers = match self.find_manifest(context, &Reference::Digest(holder)).await {
-                Err(Error::ManifestUnknown) => continue,
-                manifest => signatures::layers(&manifest?.bytes),
-            };
-            if let Some(layer) = layers.first().filter(|layer| layer.format == Format::Gpg) {
-                found.extend(
-                    self.mirror.read_blob(context, &layer.descriptor.digest, SIGNATURE_BYTES_MAX).await?,
-                );
-            }
-        }
-        // An outage upstream must not stop podman, which asks here on every pull, from using the copies of a mirror.
-        if found.is_empty() && !self.is_mirrored(&context.repository) {
-            gathered?;
-        }
-        Ok(found)
     }
 
     /// Stores a GPG signature as a referrer of the manifest `image`.
@@ -179,11 +150,11 @@ impl Registry {
         signature: Vec<u8>,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let subject = self.find_manifest(context, &Reference::Digest(image.clone())).await?;
+            let subject = self.reader.find_manifest(context, &Reference::Digest(image.clone())).await?;
             let subject = Descriptor::new(subject.media_type, subject.digest, subject.bytes.len() as u64);
             let Artifact { manifest, blobs } = Artifact::simple_signing(&subject, signature);
             for blob in blobs {
-                self.store_blob(caller, &context.repository, blob).await?;
+                self.uploads.store_blob(caller, &context.repository, blob).await?;
             }
             let reference = Reference::Digest(Digest::sha256(&manifest));
             let request = PutRequest {

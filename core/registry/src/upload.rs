@@ -1,5 +1,7 @@
 //! Uploads of blobs.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use dockless_meta::command::Command;
 use dockless_oci::digest::Algorithm;
@@ -9,13 +11,22 @@ use dockless_store::{NewUpload, StoreError, UploadId, UploadStatus, UploadWriter
 
 use crate::access::{Action, Caller};
 use crate::error::Error;
-use crate::registry::Registry;
+use crate::gc::GarbageCollector;
+use crate::local::LocalStorage;
+use crate::quota::Quotas;
 use crate::statistics::{Content, UploadStep};
 
-/// The most bytes that [`Registry::store_blob`] stores without an upload. Writing them takes less time than their sync.
+/// The most bytes that [`Uploads::store_blob`] stores without an upload. Writing them takes less time than their sync.
 pub const SMALL_BYTES_MAX: usize = 64 << 10;
 
-impl Registry {
+/// Receives blobs from clients.
+pub struct Uploads {
+    pub(crate) local: Arc<LocalStorage>,
+    pub(crate) gc: Arc<GarbageCollector>,
+    pub(crate) quotas: Arc<Quotas>,
+}
+
+impl Uploads {
     /// Begins an upload. `hint` is the digest algorithm, if the client stated it.
     pub fn begin_upload<'a>(
         &'a self,

@@ -134,7 +134,7 @@ impl Engine {
         }
         let from_snapshot = async {
             let (registry, digest) = (self.registry().ok()?, file.digest());
-            let repository = registry.snapshot().ok()?.blob_holders(&digest, None, 1).ok()?.pop()?;
+            let repository = registry.stored().view().ok()?.blob_holders(&digest, None, 1).ok()?.pop()?;
             let context = RequestContext::by_owner(&repository);
             let bytes = registry.blob_bytes(&context, &digest, FILE_BYTES_MAX).await.ok()??;
             let store =

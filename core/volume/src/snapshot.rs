@@ -147,13 +147,13 @@ impl Engine {
 
     async fn export_file(&self, repository: &RepositoryName, file: ChunkId) -> Result<(), Error> {
         let (registry, digest) = (self.registry()?, file.digest());
-        if registry.want_everywhere(repository, &digest).await.is_ok()
-            && registry.stores_blob(repository, &digest).await?
+        if registry.collector().want_everywhere(repository, &digest).await.is_ok()
+            && registry.replicas().stores_blob(repository, &digest).await?
         {
             return Ok(());
         }
         let bytes = self.storage.with_files(move |store| store.get(file)).await?;
-        registry.store_blob(&Caller::administrator(), repository, bytes).await?;
+        registry.uploads().store_blob(&Caller::administrator(), repository, bytes).await?;
         Ok(())
     }
 
@@ -180,7 +180,7 @@ impl Engine {
     async fn find_index(&self, name: &SnapshotName) -> Result<Manifest, Error> {
         let registry = self.registry()?;
         let found = async {
-            registry.refresh(&name.repository, &name.reference).await?;
+            registry.reader().refresh(&name.repository, &name.reference).await?;
             registry.look_up(&RequestContext::by_owner(&name.repository), &name.reference).await
         };
         found.await.map_err(|error| match error {
@@ -195,9 +195,9 @@ impl Engine {
         let (repository, mut snapshots, mut last) = (volume.repository(), Vec::new(), None);
         let context = RequestContext::by_owner(&repository);
         loop {
-            let page = match self.registry()?.tags(&context, None, last.as_deref()).await {
+            let page = match self.registry()?.contents().tags(&context, None, last.as_deref()).await {
                 Err(RegistryError::NameUnknown) => break,
-                page => page?,
+                page => page?.complete()?.0,
             };
             for tag in page.items {
                 let name = SnapshotName { repository: repository.clone(), reference: Reference::Tag(tag) };
@@ -288,7 +288,7 @@ impl Engine {
         let context = RequestContext::by_owner(&source.name.repository);
         storage.store.keep(file, Some(pin));
         // The repository must have it even so: a copy of the index alone gives no access to the content.
-        if registry.stores_blob(&context.repository, &digest).await?
+        if registry.replicas().stores_blob(&context.repository, &digest).await?
             && storage.with_files(move |store| Ok(store.get(file).is_ok() && store.has(file))).await?
         {
             return Ok(());

@@ -20,17 +20,17 @@ use crate::entry::{Members, Node, Position, Progress, to_json};
 use crate::identity::Identity;
 use crate::keyring::{GuestQueue, Keyring, OnLoginKey};
 use crate::ledger::RaftLedger;
-use crate::member::{Content, Member, Parts};
+use crate::member::{Member, Parts};
 use crate::member_error::MemberError;
 use crate::message::{Answer, PROTOCOL, Request};
 use crate::node_ledger::NodeLedger;
 use crate::peers::{Peers, SecureDial};
 use crate::profile::{Policy, Profile, Versions};
+use crate::raft_member::Content;
 use crate::roster::Exclusion;
-use crate::server;
 use crate::settings::Settings;
 use crate::volumes::forget_group;
-use crate::{Token, TokenError};
+use crate::{Token, TokenError, server};
 
 /// How long the first member may take to become the leader.
 const FOUNDED_WITHIN: Duration = Duration::from_secs(10);
@@ -284,7 +284,7 @@ impl Cluster {
             // A second call has no effect.
             let engine = self.volumes.get_or_init(|| engine).clone();
             match self.member() {
-                Some(member) => Ok(member.attach_volumes(engine).await?),
+                Some(member) => Ok(member.volume_raft.attach_volumes(engine).await?),
                 // It may have been removed since the volumes were opened.
                 None => Ok(engine.leave().await.map_err(io::Error::other)?),
             }
@@ -294,7 +294,7 @@ impl Cluster {
     /// Passes the volumes on to a member that has just started.
     pub(crate) async fn share_volumes(&self, member: &Arc<Member>) {
         if let Some(engine) = self.volumes.get()
-            && let Err(error) = Box::pin(member.attach_volumes(engine.clone())).await
+            && let Err(error) = Box::pin(member.volume_raft.attach_volumes(engine.clone())).await
         {
             tracing::error!(%error, "the volumes of the cluster cannot be used here until the node restarts");
         }
@@ -378,7 +378,7 @@ impl Cluster {
                 if !member.keyring.accepts(&token.secret) {
                     self.adopt_secret(&member, &token).await?;
                 }
-                *member.seeds.lock().unwrap_or_else(PoisonError::into_inner) = token.addresses;
+                *member.survey.seeds.lock() = token.addresses;
                 member.catch_up().await;
                 return Ok(());
             }
@@ -395,7 +395,7 @@ impl Cluster {
             if !member.wait_until(JOINED_WITHIN, || has_joined(&member)).await {
                 return Err(ClusterError::Waiting("it takes longer than 50 seconds".to_owned()));
             }
-            member.survey().await;
+            member.survey.survey().await;
             Ok(())
         })
     }
@@ -429,7 +429,7 @@ impl Cluster {
                     )));
                 }
             }
-            member.survey().await;
+            member.survey.survey().await;
             Ok(())
         })
     }
@@ -457,13 +457,13 @@ impl Cluster {
                 false => !member.has_member(id),
             };
             let leader = member.leader();
-            let mut answer = member.remove(id, force).await;
+            let mut answer = member.changes.remove(id, force).await;
             // A leader that is removed hands over first, and may stop before it has answered.
             if answer.is_err()
                 && (member.leader() != leader || leader.is_none_or(|leader| leader.node_id == id))
                 && !member.wait_until(ANSWER_MAX, is_removed).await
             {
-                answer = member.remove(id, force).await;
+                answer = member.changes.remove(id, force).await;
             }
             if !is_removed() {
                 answer.map_err(ClusterError::NotRemoved)?;
@@ -672,7 +672,7 @@ impl Cluster {
             self.runtime.spawn("cluster listener", server::run(member.clone(), listener));
         }
         member.keyring.publish_login_key();
-        self.runtime.spawn("cluster membership", member.clone().keep_membership());
+        self.runtime.spawn("cluster membership", member.changes.clone().keep_membership());
         *self.member.write().unwrap_or_else(PoisonError::into_inner) = Some(member.clone());
         let (cluster, removed) = (self.clone(), member.clone());
         self.runtime.spawn("cluster removal", async move {
@@ -703,7 +703,7 @@ impl Cluster {
     pub fn status(&self) -> BoxFuture<'_, ClusterStatus> {
         Box::pin(async move {
             let Some(member) = self.member() else { return ClusterStatus::default() };
-            let problems = member.problems();
+            let problems = member.survey.problems();
             if member.exclusion() == Some(Exclusion::Removed) {
                 return ClusterStatus { problems, ..ClusterStatus::default() };
             }

@@ -10,9 +10,8 @@ use dockless_transport::PeerStream;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 
-use crate::copies::{has_no_blobs, linked_since};
+use crate::copies::{BlobCopies, has_no_blobs, linked_since};
 use crate::entry::{Members, Node};
-use crate::member::Member;
 use crate::member_error::MemberError;
 use crate::message::{self, Answer, REPORT_EVERY, Request};
 
@@ -31,10 +30,10 @@ pub(crate) const SLOW: Duration = Duration::from_secs(15);
 /// How long it is remembered.
 const SLOW_CHECK_VALID: Duration = Duration::from_secs(600);
 
-impl Member {
+impl BlobCopies {
     /// Refuses unless a quorum of `members` confirms that it holds every blob.
     pub(crate) async fn check_complete(&self, members: &Members) -> Result<(), MemberError> {
-        let (applied, mut asking) = (self.applied(), FuturesUnordered::new());
+        let (applied, mut asking) = (self.member.applied(), FuturesUnordered::new());
         for (id, node) in &members.nodes {
             asking.push(async move { (*id, node, self.confirm_complete(*id, node, applied).await) }.boxed());
         }
@@ -56,11 +55,16 @@ impl Member {
     /// Fails unless a member confirms that it holds every blob of the entries up to `applied`.
     async fn confirm_complete(&self, id: u64, node: &Node, applied: u64) -> Result<(), MemberError> {
         let request = Request::HoldAll { applied, reports: true };
-        if id == self.id {
+        if id == self.member.id {
             self.hold_all().await
-        } else if self.understands(id, &request) {
+        } else if self.member.understands(id, &request) {
             self.order_with_reports(node, &request).await
-        } else if self.look_at(node).await.is_some_and(|seen| seen.applied >= applied && seen.missing == 0) {
+        } else if self
+            .member
+            .look_at(node)
+            .await
+            .is_some_and(|seen| seen.applied >= applied && seen.missing == 0)
+        {
             Ok(())
         } else {
             Err(MemberError::NotReady("it is away, or still copies blobs"))
@@ -69,11 +73,11 @@ impl Member {
 
     /// Sends a request, and waits for as long as the node reports that its check goes on.
     pub(crate) async fn order_with_reports(&self, node: &Node, request: &Request) -> Result<(), MemberError> {
-        let job = self.runtime.job(REMOVAL_JOB);
+        let job = self.member.runtime.job(REMOVAL_JOB);
         job.begin_step("blobs checked", None);
         let silent = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no report within {SILENCE_MAX:?}"));
         let answer = async {
-            let (clock, mut stream) = (&*self.runtime.clock, self.peers.connect(node).await?);
+            let (clock, mut stream) = (&*self.member.runtime.clock, self.member.peers.connect(node).await?);
             timeout(clock, SILENCE_MAX, message::send(&mut stream, request, &[])).await.map_err(silent)??;
             loop {
                 match timeout(clock, SILENCE_MAX, message::receive(&mut stream)).await.map_err(silent)??.0 {
@@ -97,10 +101,10 @@ impl Member {
     ) -> T {
         let Some(stream) = sender else { return work.await };
         loop {
-            if let Ok(done) = timeout(&*self.runtime.clock, REPORT_EVERY, &mut work).await {
+            if let Ok(done) = timeout(&*self.member.runtime.clock, REPORT_EVERY, &mut work).await {
                 return done;
             }
-            let jobs = self.runtime.jobs.list();
+            let jobs = self.member.runtime.jobs.list();
             let done = jobs.iter().filter(|job| job.name == REMOVAL_JOB).map(|job| job.done).min();
             // If the sender is gone, its next attempt can use the result.
             if message::send(stream, &Answer::Checking(done.unwrap_or(0)), &[]).await.is_err() {
@@ -111,11 +115,11 @@ impl Member {
 
     /// Checks that the file of every blob and every chunk of volumes is here, and copies those that are not.
     pub(crate) async fn hold_all(&self) -> Result<(), MemberError> {
-        if let Some(engine) = self.volumes.engine().filter(|_| self.has_volume_group()) {
+        if let Some(engine) = self.member.volumes.engine().filter(|_| self.volume_raft.has_volume_group()) {
             engine.hold_all().boxed().await?;
         }
         let mut slow_check = self.slow_check.lock().await;
-        let (clock, job) = (&*self.runtime.clock, self.runtime.job(REMOVAL_JOB));
+        let (clock, job) = (&*self.member.runtime.clock, self.member.runtime.job(REMOVAL_JOB));
         let began = clock.monotonic();
         let recent = slow_check.filter(|(at, _)| began.saturating_sub(*at) < SLOW_CHECK_VALID);
         let mut holding = self.hold_blobs(recent.map(|(_, index)| index), &job).boxed();
@@ -138,7 +142,7 @@ impl Member {
     /// Finds or copies all blobs, or those that were linked after the entry `checked`. Returns the last entry that is
     /// covered.
     async fn hold_blobs(&self, checked: Option<u64>, job: &Job) -> Result<u64, MemberError> {
-        let view = self.replica.view();
+        let view = self.member.replica.view();
         let index = view.index();
         if has_no_blobs(&view) {
             return Ok(index);
@@ -160,7 +164,12 @@ impl Member {
             }
         }
         if missing == 0 {
-            let damaged = self.content.get().into_iter().flat_map(|content| content.registry.damaged_blobs());
+            let damaged = self
+                .member
+                .content
+                .get()
+                .into_iter()
+                .flat_map(|content| content.registry.stored().damaged_blobs());
             let wanted = linked.into_iter().flatten().chain(damaged).collect();
             missing = self.copy_all(wanted, Some(job)).await.len();
         }

@@ -12,9 +12,10 @@ use dockless_runtime::timeout;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 
 use crate::batches::Batches;
+use crate::copies::BlobCopies;
 use crate::entry::Node;
-use crate::member::{Content, Member};
 use crate::message::{APPLIED_WITHIN, Answer, Request};
+use crate::raft_member::Content;
 
 /// A manifest with more blobs is not batched, so that a batch fits into a message.
 const BLOBS_MAX: usize = 256;
@@ -31,15 +32,16 @@ const WAITED_MAX: Duration = Duration::from_secs(2);
 /// By member: some blobs and the entry that must be applied first, and whether the member has them all.
 pub(crate) type Confirmations = Batches<u64, (Vec<Digest>, u64), bool>;
 
-impl Member {
+impl BlobCopies {
     /// Whether a member has these blobs on its disk after the entry `applied`. `false` also if it does not tell.
     pub(crate) async fn confirms(&self, id: u64, node: &Node, digests: &[Digest], applied: u64) -> bool {
-        let is_own = id == self.id;
-        let is_understood = is_own || self.understands(id, &Request::Has { digests: Vec::new(), applied });
+        let is_own = id == self.member.id;
+        let is_understood =
+            is_own || self.member.understands(id, &Request::Has { digests: Vec::new(), applied });
         if digests.len() > BLOBS_MAX || !is_understood {
             return false;
         }
-        let (content, peers, node) = (self.content.clone(), self.peers.clone(), node.clone());
+        let (content, peers, node) = (self.member.content.clone(), self.member.peers.clone(), node.clone());
         let send = move |batch: Vec<(Vec<Digest>, u64)>| {
             let (content, peers, node) = (content.clone(), peers.clone(), node.clone());
             async move {
@@ -59,8 +61,8 @@ impl Member {
             }
             .boxed()
         };
-        let asking = self.confirmations.ask(&self.runtime, id, (digests.to_vec(), applied), send);
-        matches!(timeout(&*self.runtime.clock, WAITED_MAX, asking).await, Ok(Some(true)))
+        let asking = self.confirmations.ask(&self.member.runtime, id, (digests.to_vec(), applied), send);
+        matches!(timeout(&*self.member.runtime.clock, WAITED_MAX, asking).await, Ok(Some(true)))
     }
 }
 
@@ -69,8 +71,10 @@ pub(crate) async fn lacking(content: &OnceLock<Content>, digests: Vec<Digest>) -
     let Some(Content { registry, .. }) = content.get() else { return digests };
     let mut checks = Vec::new();
     for digest in digests {
-        checks
-            .push(async move { (registry.holds_blob(&digest).await != Ok(true)).then_some(digest) }.boxed());
+        checks.push(
+            async move { (registry.replicas().holds_blob(&digest).await != Ok(true)).then_some(digest) }
+                .boxed(),
+        );
     }
     let checked: Vec<_> = stream::iter(checks).buffer_unordered(AT_ONCE).collect().await;
     checked.into_iter().flatten().collect()

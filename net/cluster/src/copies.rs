@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dockless_meta::event::EVENTS_PAGE_MAX;
-use dockless_meta::{Event, LedgerError, PutManifest, View};
+use dockless_meta::{Event, EventFollower, LedgerError, PutManifest, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::Error;
@@ -15,12 +14,15 @@ use dockless_store::Sharing;
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt as _, StreamExt as _};
 
+use crate::confirmation::Confirmations;
 use crate::entry::{Members, Node};
 use crate::file_check::{self, FileCheck};
 use crate::member::Member;
 use crate::member_error::MemberError;
 use crate::message::{APPLIED_WITHIN, Request};
+use crate::raft_member::RaftMember;
 use crate::settings::Acknowledge;
+use crate::volumes::VolumeRaft;
 
 /// Blobs that are copied at the same time.
 const AT_ONCE: usize = 4;
@@ -58,7 +60,7 @@ pub(crate) async fn run(member: Arc<Member>) {
         let view = member.replica.view();
         let until = view.index();
         match after.and_then(|after| linked_since(&view, after)) {
-            Some(linked) => missing.extend(linked.into_iter().filter(|digest| !member.shares(digest))),
+            Some(linked) => missing.extend(linked.into_iter().filter(|digest| !member.copies.shares(digest))),
             // The events do not tell what was linked so far.
             None => {
                 member.compared.store(0, Ordering::Relaxed);
@@ -67,10 +69,13 @@ pub(crate) async fn run(member: Arc<Member>) {
         }
         drop(view);
         after = Some(until);
-        missing.extend(member.content.get().into_iter().flat_map(|content| content.registry.damaged_blobs()));
+        missing.extend(
+            member.content.get().into_iter().flat_map(|content| content.registry.stored().damaged_blobs()),
+        );
         member.missing.store(missing.len() as u64, Ordering::Relaxed);
-        missing = member.copy_all(missing, None).await;
-        let damaged = member.content.get().into_iter().flat_map(|content| content.registry.damaged_blobs());
+        missing = member.copies.copy_all(missing, None).await;
+        let damaged =
+            member.content.get().into_iter().flat_map(|content| content.registry.stored().damaged_blobs());
         member.filling.lacks_only_lost_blobs.store(missing.is_subset(&damaged.collect()), Ordering::Relaxed);
         member.missing.store(missing.len() as u64, Ordering::Relaxed);
         if check.is_none() {
@@ -101,26 +106,31 @@ pub(crate) fn has_no_blobs(view: &View) -> bool {
 }
 
 /// The blobs that were linked after a command; `None` if that is no longer known.
-pub(crate) fn linked_since(view: &View, mut after: u64) -> Option<Vec<Digest>> {
-    if view.index() < after {
-        return None;
-    }
+pub(crate) fn linked_since(view: &View, after: u64) -> Option<Vec<Digest>> {
     let mut wanted = Vec::new();
-    loop {
-        let events = view.events(after, EVENTS_PAGE_MAX).ok()?;
-        let Some((last, _)) = events.last() else { return Some(wanted) };
-        after = *last;
-        wanted.extend(events.into_iter().filter_map(|(_, event)| match event {
-            Event::BlobLinked { digest, .. } => Some(digest),
-            _ => None,
-        }));
-    }
+    let is_complete = EventFollower::after(after).visit_rest(view, usize::MAX, |event| {
+        if let Event::BlobLinked { digest, .. } = event {
+            wanted.push(digest);
+        }
+        Ok::<_, LedgerError>(())
+    });
+    (is_complete == Ok(true)).then_some(wanted)
 }
 
-impl Member {
+/// Copies blobs between the members, and checks that each has all of them.
+pub(crate) struct BlobCopies {
+    pub(crate) member: Arc<RaftMember>,
+    pub(crate) volume_raft: Arc<VolumeRaft>,
+    /// When a slow check of all files ended, and the last entry that it covered.
+    pub(crate) slow_check: tokio::sync::Mutex<Option<(Duration, u64)>>,
+    pub(crate) confirmations: Confirmations,
+    pub(crate) acknowledge: Acknowledge,
+}
+
+impl BlobCopies {
     /// Whether the bucket that the members share has a blob, so that none of them needs a copy.
     pub(crate) fn shares(&self, digest: &Digest) -> bool {
-        self.content.get().is_some_and(|content| content.blobs.sharing(digest) == Sharing::Stored)
+        self.member.content.get().is_some_and(|content| content.blobs.sharing(digest) == Sharing::Stored)
     }
 
     /// Copies blobs that this node lacks; returns those that no node could give. Each shows that `job` is at work.
@@ -139,7 +149,7 @@ impl Member {
     /// Copies a blob; returns it if that is not possible yet.
     async fn try_copy(&self, digest: Digest) -> Option<Digest> {
         let copied = tokio::select! {
-            () = self.stopping.requested() => return Some(digest),
+            () = self.member.stopping.requested() => return Some(digest),
             copied = self.copy(&digest) => copied,
         };
         match copied {
@@ -152,7 +162,7 @@ impl Member {
     }
 
     async fn copy(&self, digest: &Digest) -> Result<(), MemberError> {
-        let holders = self.replica.view().blob_holders(digest, None, 1)?;
+        let holders = self.member.replica.view().blob_holders(digest, None, 1)?;
         match holders.into_iter().next() {
             Some(repository) => self.hold(&repository, std::slice::from_ref(digest)).await,
             None => Ok(()),
@@ -165,12 +175,12 @@ impl Member {
         repository: &RepositoryName,
         digests: &[Digest],
     ) -> Result<(), MemberError> {
-        let registry = &self.content.get().ok_or(MemberError::STARTING)?.registry;
+        let registry = &self.member.content.get().ok_or(MemberError::STARTING)?.registry;
         let hold = async |digest: &Digest| {
-            let held = registry.hold_blob(repository, digest).await;
+            let held = registry.replicas().hold_blob(repository, digest).await;
             // No member has it, so clients must be told to push it again.
             if held == Err(Error::BlobUnknown)
-                && matches!(self.replica.view().blob(repository, digest), Ok(Some(_)))
+                && matches!(self.member.replica.view().blob(repository, digest), Ok(Some(_)))
             {
                 registry.report_damaged(digest);
             }
@@ -191,7 +201,7 @@ impl Member {
             references.filter(|reference| reference.kind == ReferenceKind::Blob && !reference.foreign);
         let blobs: HashSet<&Digest> = blobs.map(|reference| &reference.digest).collect();
         let linked = || -> Result<Vec<Digest>, LedgerError> {
-            let (view, mut linked) = (self.replica.view(), Vec::new());
+            let (view, mut linked) = (self.member.replica.view(), Vec::new());
             for digest in &blobs {
                 linked.extend(view.blob(&put.repository, digest)?.map(|_| (*digest).clone()));
             }
@@ -202,8 +212,10 @@ impl Member {
             return Ok(found);
         }
         // The others may have been pushed through another member a moment ago.
-        let latest = self.look_at_all(&self.members()).await.values().map(|seen| seen.applied).max();
-        self.reach(latest.unwrap_or(0), APPLIED_WITHIN)
+        let latest =
+            self.member.look_at_all(&self.member.members()).await.values().map(|seen| seen.applied).max();
+        self.member
+            .reach(latest.unwrap_or(0), APPLIED_WITHIN)
             .await
             .map_err(|error| LedgerError::Unavailable(error.to_string()))?;
         linked()
@@ -215,10 +227,10 @@ impl Member {
         if digests.is_empty() {
             return Ok(());
         }
-        let members = self.members();
+        let members = self.member.members();
         let held = if self.acknowledge == Acknowledge::Local
             || digests.iter().all(|digest| self.shares(digest))
-            || members.is_quorum(&BTreeSet::from([self.id]))
+            || members.is_quorum(&BTreeSet::from([self.member.id]))
         {
             match self.hold(&put.repository, &digests).await {
                 Err(error) if error.is_disk_full() => return Err(LedgerError::Full),
@@ -230,9 +242,9 @@ impl Member {
         if held {
             return Ok(());
         }
-        self.check()?;
+        self.member.check()?;
         // The holders are away. The client uploads these blobs in its next attempt instead of skipping them.
-        if let Some(content) = self.content.get() {
+        if let Some(content) = self.member.content.get() {
             for digest in &digests {
                 if matches!(content.blobs.open(digest).await, Ok(None)) {
                     content.registry.report_damaged(digest);
@@ -251,7 +263,7 @@ impl Member {
         repository: &RepositoryName,
         digests: &[Digest],
     ) -> Result<bool, LedgerError> {
-        let (applied, until) = (self.applied(), self.runtime.clock.monotonic() + SPREAD_MAX);
+        let (applied, until) = (self.member.applied(), self.member.runtime.clock.monotonic() + SPREAD_MAX);
         let mut holding = FuturesUnordered::new();
         for (id, node) in &members.nodes {
             if members.voters.iter().any(|voters| voters.contains(id)) {
@@ -259,7 +271,8 @@ impl Member {
                     if self.confirms(*id, node, digests, applied).await {
                         return Held::Yes;
                     }
-                    self.holds((*id != self.id).then_some(node), repository, digests, applied, until).await
+                    self.holds((*id != self.member.id).then_some(node), repository, digests, applied, until)
+                        .await
                 };
                 holding.push(holds.map(move |held| (*id, node, held)).boxed());
             }
@@ -288,11 +301,11 @@ impl Member {
         applied: u64,
         until: Duration,
     ) -> Held {
-        let clock = &*self.runtime.clock;
+        let clock = &*self.member.runtime.clock;
         for digests in digests.chunks(HELD_AT_ONCE) {
             loop {
                 let left = until.saturating_sub(clock.monotonic());
-                if left.is_zero() || self.check().is_err() {
+                if left.is_zero() || self.member.check().is_err() {
                     return Held::No;
                 }
                 let held = match node {
@@ -300,7 +313,7 @@ impl Member {
                     Some(node) => {
                         let repository = repository.to_string();
                         let request = Request::Hold { repository, digests: digests.to_vec(), applied };
-                        self.peers.order(node, &request, left).await
+                        self.member.peers.order(node, &request, left).await
                     }
                 };
                 match held {

@@ -13,6 +13,7 @@ use dockless_runtime::disk::{read_file, remove_durable, write_file_durable};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tokio::sync::oneshot;
 
+use crate::copies::BlobCopies;
 use crate::member::Member;
 
 /// Blobs of the ledger that are looked at together.
@@ -57,11 +58,11 @@ async fn check_all(member: &Member) -> BTreeSet<Digest> {
         let (mut left, mut after, mut saved) = (BTreeSet::new(), start.clone(), clock.monotonic());
         let (mut has_more_left, mut has_wrapped) = (false, false);
         loop {
-            let Some(page) = member.check_page(after.as_ref()).await else {
+            let Some(page) = member.copies.check_page(after.as_ref()).await else {
                 member.pause(REPEAT_AFTER).await;
                 continue;
             };
-            let failed = member.copy_all(page.missing.into_iter().collect(), Some(&job)).await;
+            let failed = member.copies.copy_all(page.missing.into_iter().collect(), Some(&job)).await;
             has_more_left |= left.len() + failed.len() > LEFT_MAX;
             left.extend(failed.into_iter().filter(|_| !has_more_left));
             job.advance(page.checked);
@@ -115,12 +116,12 @@ pub(crate) struct CheckedPage {
     pub(crate) last: Option<Digest>,
 }
 
-impl Member {
+impl BlobCopies {
     /// Looks for the files of the next blobs; `None` if the tables cannot be read, or the store is away.
     pub(crate) async fn check_page(&self, after: Option<&Digest>) -> Option<CheckedPage> {
-        let blobs = &self.content.get()?.blobs;
+        let blobs = &self.member.content.get()?.blobs;
         // A view for each page, because an old one keeps the tables from reusing their space.
-        let page = self.replica.view().blobs(after, PAGE).ok()?;
+        let page = self.member.replica.view().blobs(after, PAGE).ok()?;
         let (checked, last) = (page.len(), page.last().map(|(digest, _)| digest.clone()));
         // With a shared bucket nothing below waits.
         tokio::task::yield_now().await;

@@ -4,8 +4,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::member::Member;
 use crate::message::Seen;
+use crate::raft_member::RaftMember;
 
 /// What a new member must reach.
 #[derive(Default)]
@@ -39,7 +39,7 @@ impl Filling {
     }
 }
 
-impl Member {
+impl RaftMember {
     /// Whether this member has not had all blobs and volumes of its cluster yet, except those that no member has.
     pub(crate) fn is_filling(&self) -> bool {
         if !self.roster.get().is_filling {

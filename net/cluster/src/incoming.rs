@@ -15,8 +15,8 @@ use tokio::io::AsyncReadExt as _;
 
 use crate::entry::{LogId, Progress, Types, Vote, from_json, to_json};
 use crate::machine::State;
-use crate::member::Member;
 use crate::message::{self, Answer, REPORT_EVERY, Transfer};
+use crate::server::Responder;
 
 /// How long the leader may send no piece.
 const STALL_MAX: Duration = Duration::from_secs(20);
@@ -59,7 +59,7 @@ fn open(
     }
 }
 
-impl Member {
+impl Responder {
     /// Answers [`Request::Received`](crate::message::Request::Received).
     pub(crate) async fn received(&self, id: u64) -> io::Result<u64> {
         // The interrupted attempt saves its progress when it ends.
@@ -87,12 +87,12 @@ impl Member {
             last_membership: progress.membership()?,
         };
         let snapshot = Snapshot { meta, snapshot: State::File(index) };
-        let mut installing = std::pin::pin!(self.raft.install_full_snapshot(vote, snapshot));
+        let mut installing = std::pin::pin!(self.member.raft.install_full_snapshot(vote, snapshot));
         let answer = loop {
-            if let Ok(answer) = timeout(&*self.runtime.clock, REPORT_EVERY, &mut installing).await {
+            if let Ok(answer) = timeout(&*self.member.runtime.clock, REPORT_EVERY, &mut installing).await {
                 break answer;
             }
-            let jobs = self.runtime.jobs.list();
+            let jobs = self.member.runtime.jobs.list();
             if reports && jobs.iter().any(|job| job.name == Replica::INSTALL_JOB && job.idle < REPORT_EVERY) {
                 // The snapshot is of use even if its sender is gone.
                 let _ = message::send(stream, &Answer::Installing, &[]).await;
@@ -111,13 +111,13 @@ impl Member {
         transfer: Option<Transfer>,
     ) -> io::Result<()> {
         let mut offset = transfer.map_or(0, |transfer| transfer.offset);
-        let (job, mut saved) = (self.runtime.job(Replica::INSTALL_JOB), offset);
+        let (job, mut saved) = (self.member.runtime.job(Replica::INSTALL_JOB), offset);
         job.begin_step("bytes received", Some(bytes));
         job.advance(usize::try_from(offset).unwrap_or(usize::MAX));
         while offset < bytes {
             let length = usize::try_from(bytes - offset).unwrap_or(usize::MAX).min(PIECE_BYTES);
             let mut piece = vec![0; length];
-            let read = timeout(&*self.runtime.clock, STALL_MAX, stream.read_exact(&mut piece)).await;
+            let read = timeout(&*self.member.runtime.clock, STALL_MAX, stream.read_exact(&mut piece)).await;
             let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "receiving the snapshot timed out"));
             let read = read.unwrap_or_else(late);
             if read.is_ok() {
@@ -147,8 +147,9 @@ impl Member {
         &self,
         work: impl FnOnce(&dyn Disk, &Path) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let (disk, directory) = (self.runtime.disk.clone(), self.snapshots.clone());
-        self.runtime
+        let (disk, directory) = (self.member.runtime.disk.clone(), self.snapshots.clone());
+        self.member
+            .runtime
             .blocking("raft-install", move || work(&*disk, &directory))
             .await
             .map_err(io::Error::other)?

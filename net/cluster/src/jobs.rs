@@ -1,7 +1,7 @@
 //! The members of a cluster as workers for jobs. Their offers are part of their profiles.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use dockless_registry::jobs::{JobPeers, Rank, Topology, Worker, Workers};
 
@@ -35,7 +35,7 @@ impl JobPeers for Cluster {
     fn workers(&self) -> Option<Workers> {
         let member = self.member()?;
         let leader = member.leader().map(|leader| leader.node_id);
-        let failed = member.failed_surveys.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let failed = member.survey.failed_surveys.lock().clone();
         let worker = |id: u64| Worker {
             id: id.to_string(),
             rank: if leader == Some(id) { Rank::Leader } else { Rank::Storage },

@@ -11,12 +11,14 @@ use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver as _;
 
 use crate::completeness::SLOW;
+use crate::copies::BlobCopies;
 use crate::entry::{Members, Node};
-use crate::member::{ANSWERED_WITHIN, Member};
 use crate::member_error::MemberError;
 use crate::message::Request;
 use crate::profile::Versions;
-use crate::volumes::VolumeRequest;
+use crate::raft_member::{ANSWERED_WITHIN, RaftMember};
+use crate::survey::Survey;
+use crate::volumes::{VolumeRaft, VolumeRequest};
 
 /// How long a new member may take to get the state of the cluster until it has to ask again.
 const CATCH_UP_MAX: Duration = Duration::from_secs(40);
@@ -30,29 +32,44 @@ const FORWARDED_MAX: Duration = Duration::from_secs(52);
 /// How often a node that the cluster does not know as it is asks again.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
-impl Member {
+/// Admits and removes members, and replaces their secret.
+pub(crate) struct MemberChanges {
+    pub(crate) member: Arc<RaftMember>,
+    pub(crate) survey: Arc<Survey>,
+    pub(crate) volume_raft: Arc<VolumeRaft>,
+    pub(crate) copies: Arc<BlobCopies>,
+}
+
+impl MemberChanges {
     /// Keeps this node a voter with its current addresses. As the leader, completes a change that its predecessor began.
     pub(crate) async fn keep_membership(self: Arc<Self>) {
-        let inviting = Node::at(self.keyring.identity().token.addresses);
+        let inviting = Node::at(self.member.keyring.identity().token.addresses);
         let (mut attempt, mut reported) = (0, false);
-        while !self.stopping.is_requested() {
-            let members = self.members();
-            let is_known = members.is_voter(self.id) && members.nodes.get(&self.id) == Some(&self.node);
-            let is_leaving = members.voters.len() > 1 && members.voters[0].contains(&self.id);
-            let done = if members.voters.len() > 1 && self.leads() {
-                let _alone = self.changing_members.lock().await;
+        while !self.member.stopping.is_requested() {
+            let members = self.member.members();
+            let is_known = members.is_voter(self.member.id)
+                && members.nodes.get(&self.member.id) == Some(&self.member.node);
+            let is_leaving = members.voters.len() > 1 && members.voters[0].contains(&self.member.id);
+            let done = if members.voters.len() > 1 && self.member.leads() {
+                let _alone = self.member.changing_members.lock().await;
                 self.change_members(ChangeMembers::AddVoterIds(BTreeSet::new())).await.map(drop)
-            } else if is_known || is_leaving || self.exclusion().is_some() {
+            } else if is_known || is_leaving || self.member.exclusion().is_some() {
                 Ok(())
-            } else if self.check().is_ok() {
-                self.admit(self.id, self.node.clone(), true).await
+            } else if self.member.check().is_ok() {
+                self.admit(self.member.id, self.member.node.clone(), true).await
             } else {
                 let mut contacts = vec![inviting.clone()];
-                contacts.extend(self.others().into_values().chain(self.seeds()));
-                let request =
-                    Request::Join { id: self.id, node: self.node.clone(), returns: self.is_admitted() };
+                contacts.extend(self.member.others().into_values().chain(self.survey.seeds()));
+                let request = Request::Join {
+                    id: self.member.id,
+                    node: self.member.node.clone(),
+                    returns: self.member.is_admitted(),
+                };
                 attempt += 1;
-                self.peers.order(&contacts[(attempt - 1) % contacts.len()], &request, FORWARDED_MAX).await
+                self.member
+                    .peers
+                    .order(&contacts[(attempt - 1) % contacts.len()], &request, FORWARDED_MAX)
+                    .await
             };
             match done {
                 Err(why) if !reported => {
@@ -62,22 +79,23 @@ impl Member {
                 Err(why) => tracing::debug!(%why, "the membership change is not committed yet; retrying"),
                 Ok(()) => reported = false,
             }
-            self.pause(ASK_EVERY).await;
+            self.member.pause(ASK_EVERY).await;
         }
     }
 
     /// Refuses a node that could not apply the records that the log may contain.
     pub(crate) fn check_joiner(&self, versions: Versions) -> Result<(), MemberError> {
-        let has_volumes =
-            self.has_volume_group() || self.volumes.engine().is_some_and(|engine| engine.has_volumes());
+        let has_volumes = self.volume_raft.has_volume_group()
+            || self.member.volumes.engine().is_some_and(|engine| engine.has_volumes());
         let is_older = versions.messages < Request::Volumes(VolumeRequest::Found).version()
-            || versions.volumes == 0 && self.volumes.engine().is_none_or(|engine| engine.writes_patches());
+            || versions.volumes == 0
+                && self.member.volumes.engine().is_none_or(|engine| engine.writes_patches());
         if has_volumes && is_older {
             return Err(MemberError::NotAllowed(
                 "the cluster has volumes, which need a newer release: upgrade the node first",
             ));
         }
-        match versions.records >= self.roster.get().records_in_use {
+        match versions.records >= self.member.roster.get().records_in_use {
             true => Ok(()),
             false => Err(MemberError::NotAllowed("the cluster runs a newer release: upgrade the node first")),
         }
@@ -86,11 +104,11 @@ impl Member {
     /// Makes a node a voter once it has the state of the cluster, or notes its new addresses. Other nodes than the leader
     /// pass this on to it.
     pub(crate) async fn admit(&self, id: u64, node: Node, returns: bool) -> Result<(), MemberError> {
-        if !self.leads() {
-            return self.ask_leader(&Request::Join { id, node, returns }).await;
+        if !self.member.leads() {
+            return self.member.ask_leader(&Request::Join { id, node, returns }).await;
         }
-        let _alone = self.changing_members.lock().await;
-        let members = self.members();
+        let _alone = self.member.changing_members.lock().await;
+        let members = self.member.members();
         match members.nodes.get(&id) {
             None if returns => {
                 return Err(MemberError::NotAllowed(
@@ -101,12 +119,13 @@ impl Member {
             Some(known) if known.key != node.key => {
                 return Err(MemberError::NotAllowed("another member has this id"));
             }
-            Some(known) if id != self.id => {
-                self.note_addresses(known, &node.addresses).await?;
+            Some(known) if id != self.member.id => {
+                self.survey.note_addresses(known, &node.addresses).await?;
             }
             _ => {}
         }
         let seen = self
+            .member
             .look_at(&node)
             .await
             .ok_or_else(|| MemberError::JoinerUnreachable(node.addresses.clone()))?;
@@ -116,14 +135,14 @@ impl Member {
         if members.is_voter(id) {
             return Ok(());
         }
-        self.note_profile(id, seen.announcement.map(|announcement| announcement.profile));
+        self.survey.note_profile(id, seen.announcement.map(|announcement| announcement.profile));
         tracing::info!(node = node.name, "a node joins the cluster");
         // openraft's own wait accepts a learner that lags by thousands of entries, even one that has received none.
-        if !self.wait_until(CATCH_UP_MAX, || self.replicated_to(id) >= Some(index)).await {
+        if !self.member.wait_until(CATCH_UP_MAX, || self.replicated_to(id) >= Some(index)).await {
             return Err(MemberError::NotReady("the node has not caught up with the cluster yet"));
         }
-        let members = self.members();
-        let running = self.look_at_all(&members).await;
+        let members = self.member.members();
+        let running = self.member.look_at_all(&members).await;
         if !running.contains_key(&id) {
             return Err(MemberError::JoinerUnreachable(node.addresses.clone()));
         }
@@ -142,27 +161,91 @@ impl Member {
             }
         }
         self.change_members(ChangeMembers::ReplaceAllVoters(voters)).await?;
-        self.align_volume_members().boxed().await;
+        self.volume_raft.align_volume_members().boxed().await;
         Ok(())
     }
 
     /// The last entry that a node has confirmed to this leader.
     fn replicated_to(&self, id: u64) -> Option<u64> {
-        let metrics = self.raft.metrics();
+        let metrics = self.member.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.replication.as_ref()?.get(&id)?.map(|at| at.index)
     }
 
     /// Commits a change; returns the number of its entry.
     async fn change_members(&self, change: ChangeMembers<u64, Node>) -> Result<u64, MemberError> {
-        let changed =
-            timeout(&*self.runtime.clock, COMMIT_MAX, self.raft.change_membership(change, false)).await;
+        let changed = timeout(
+            &*self.member.runtime.clock,
+            COMMIT_MAX,
+            self.member.raft.change_membership(change, false),
+        )
+        .await;
         let changed = changed.map_err(|_| {
             MemberError::NotReady("the members did not confirm the change in time: it may still take effect")
         })?;
         Ok(changed.map_err(MemberError::raft)?.log_id.index)
     }
 
+    /// Removes a node from the cluster. Other nodes than the leader pass this on to it, and the leader does so when it is
+    /// the one to go.
+    pub(crate) async fn remove(&self, id: u64, force: bool) -> Result<(), MemberError> {
+        if self.member.members().voters.last().is_some_and(|voters| voters.iter().eq([&id])) {
+            return Err(MemberError::NotAllowed("it is the only node of the cluster"));
+        }
+        if id == self.member.id && self.member.leads() {
+            self.member.hand_over().await;
+        }
+        if id == self.member.id || !self.member.leads() {
+            return self
+                .copies
+                .order_with_reports(
+                    &self.member.other_leader()?,
+                    &Request::Remove { id, force, reports: true },
+                )
+                .await;
+        }
+        let Some((_, checked)) = self.without(id).await? else { return Ok(()) };
+        let began = self.member.runtime.clock.monotonic();
+        if !force {
+            // It can take hours, so other changes of the members do not wait for it.
+            self.copies.check_complete(&checked).await?;
+        }
+        let _alone = self.member.changing_members.lock().await;
+        let is_voter = self.member.members().voters.iter().any(|voters| voters.contains(&id));
+        let Some((node, remaining)) = self.without(id).await? else { return Ok(()) };
+        if !force
+            && (remaining != checked || self.member.runtime.clock.monotonic().saturating_sub(began) > SLOW)
+        {
+            self.copies.check_complete(&remaining).await?;
+        }
+        self.volume_raft.remove_volume_member(id, force).boxed().await?;
+        tracing::info!(node = node.name, "a node leaves the cluster");
+        let ids = BTreeSet::from([id]);
+        let change =
+            if is_voter { ChangeMembers::RemoveVoters(ids) } else { ChangeMembers::RemoveNodes(ids) };
+        self.change_members(change).await?;
+        // One that does not answer finds out when it returns.
+        let _ = self.member.peers.order(&node, &Request::Leave, ANSWERED_WITHIN).await;
+        Ok(())
+    }
+
+    /// A member and the others, unless it is none. Refuses if the running others would be no quorum.
+    async fn without(&self, id: u64) -> Result<Option<(Node, Members)>, MemberError> {
+        let mut remaining = self.member.members();
+        let Some(node) = remaining.nodes.remove(&id) else { return Ok(None) };
+        for voters in &mut remaining.voters {
+            voters.remove(&id);
+        }
+        if !remaining.is_quorum(&self.member.look_at_all(&remaining).await.into_keys().collect()) {
+            return Err(MemberError::NotAllowed(
+                "the other members would have no quorum: first start or remove those that are unreachable",
+            ));
+        }
+        Ok(Some((node, remaining)))
+    }
+}
+
+impl RaftMember {
     /// Passes a request on to the leader.
     pub(crate) async fn ask_leader(&self, request: &Request) -> Result<(), MemberError> {
         self.peers.order(&self.other_leader()?, request, FORWARDED_MAX).await
@@ -171,57 +254,5 @@ impl Member {
     fn other_leader(&self) -> Result<Node, MemberError> {
         let leader = self.leader().and_then(|leader| self.others().remove(&leader.node_id));
         leader.ok_or(MemberError::NotReady("the cluster has no leader at present"))
-    }
-
-    /// Removes a node from the cluster. Other nodes than the leader pass this on to it, and the leader does so when it is
-    /// the one to go.
-    pub(crate) async fn remove(&self, id: u64, force: bool) -> Result<(), MemberError> {
-        if self.members().voters.last().is_some_and(|voters| voters.iter().eq([&id])) {
-            return Err(MemberError::NotAllowed("it is the only node of the cluster"));
-        }
-        if id == self.id && self.leads() {
-            self.hand_over().await;
-        }
-        if id == self.id || !self.leads() {
-            return self
-                .order_with_reports(&self.other_leader()?, &Request::Remove { id, force, reports: true })
-                .await;
-        }
-        let Some((_, checked)) = self.without(id).await? else { return Ok(()) };
-        let began = self.runtime.clock.monotonic();
-        if !force {
-            // It can take hours, so other changes of the members do not wait for it.
-            self.check_complete(&checked).await?;
-        }
-        let _alone = self.changing_members.lock().await;
-        let is_voter = self.members().voters.iter().any(|voters| voters.contains(&id));
-        let Some((node, remaining)) = self.without(id).await? else { return Ok(()) };
-        if !force && (remaining != checked || self.runtime.clock.monotonic().saturating_sub(began) > SLOW) {
-            self.check_complete(&remaining).await?;
-        }
-        self.remove_volume_member(id, force).boxed().await?;
-        tracing::info!(node = node.name, "a node leaves the cluster");
-        let ids = BTreeSet::from([id]);
-        let change =
-            if is_voter { ChangeMembers::RemoveVoters(ids) } else { ChangeMembers::RemoveNodes(ids) };
-        self.change_members(change).await?;
-        // One that does not answer finds out when it returns.
-        let _ = self.peers.order(&node, &Request::Leave, ANSWERED_WITHIN).await;
-        Ok(())
-    }
-
-    /// A member and the others, unless it is none. Refuses if the running others would be no quorum.
-    async fn without(&self, id: u64) -> Result<Option<(Node, Members)>, MemberError> {
-        let mut remaining = self.members();
-        let Some(node) = remaining.nodes.remove(&id) else { return Ok(None) };
-        for voters in &mut remaining.voters {
-            voters.remove(&id);
-        }
-        if !remaining.is_quorum(&self.look_at_all(&remaining).await.into_keys().collect()) {
-            return Err(MemberError::NotAllowed(
-                "the other members would have no quorum: first start or remove those that are unreachable",
-            ));
-        }
-        Ok(Some((node, remaining)))
     }
 }

@@ -46,7 +46,7 @@ impl Collector for ClusterCollector {
             (
                 "cluster_blob_checks",
                 "Checks whether a member has the blobs of all waiting pushes",
-                &member.confirmations.sent,
+                &member.copies.confirmations.sent,
             ),
         ] {
             sent.encode(encoder.encode_descriptor(name, help, None, sent.metric_type())?)?;
@@ -61,7 +61,7 @@ impl Collector for ClusterCollector {
 }
 
 fn figures(member: &Member) -> [(&'static str, &'static str, u64); 8] {
-    let (seen, problems) = (member.look(), member.problems().len());
+    let (seen, problems) = (member.look(), member.survey.problems().len());
     let metrics = member.raft.metrics();
     let raft = metrics.borrow_watched();
     [

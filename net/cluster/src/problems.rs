@@ -1,7 +1,5 @@
 //! The problems of a member of a cluster. The ledger itself reports a missing quorum.
 
-use std::sync::PoisonError;
-
 use dockless_runtime::{Impact, Problem, ProblemKind};
 
 use crate::cluster::Cluster;
@@ -36,12 +34,13 @@ impl Cluster {
         if member.exclusion().is_some() {
             return Vec::new();
         }
-        let mut problems: Vec<_> = member.problems().into_iter().map(|why| DISAGREEMENT.with(why)).collect();
+        let mut problems: Vec<_> =
+            member.survey.problems().into_iter().map(|why| DISAGREEMENT.with(why)).collect();
         if member.is_filling() && member.is_admitted() {
             problems
                 .push(FILLING.with("this new member is still copying the blobs and volumes of its cluster"));
         }
-        let failed = member.failed_surveys.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let failed = member.survey.failed_surveys.lock().clone();
         let others = member.others();
         let lost: Vec<_> =
             others.iter().filter(|(id, _)| failed.is_lost(**id)).map(|(id, node)| node.label(*id)).collect();

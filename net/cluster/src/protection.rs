@@ -1,6 +1,7 @@
 //! A member deletes nothing that the settings of another member protect. Its own settings are enforced by its registry.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_meta::{Command, Event, LedgerError, Rejection, UnusedCause, View};
@@ -11,8 +12,8 @@ use dockless_registry::access::Pattern;
 use dockless_runtime::BoxFuture;
 
 use crate::cluster::Cluster;
-use crate::member::Member;
 use crate::profile::Policy;
+use crate::raft_member::RaftMember;
 
 /// Tags of one manifest that are checked for immutable ones. A manifest with more is kept.
 const TAGS_CHECKED_MAX: usize = 10_000;
@@ -20,11 +21,16 @@ const TAGS_CHECKED_MAX: usize = 10_000;
 /// The outcome of a command that is not proposed.
 type Verdict = Option<Result<Vec<Event>, Rejection>>;
 
-impl Member {
+/// Tells garbage collection what the other members use, want, or keep by their rules.
+pub(crate) struct Protection {
+    pub(crate) member: Arc<RaftMember>,
+}
+
+impl Protection {
     /// The policies of other members that are not this node's; `None` for one that is unknown.
     fn other_policies(&self) -> Vec<Option<Policy>> {
-        let (others, roster) = (self.others(), self.roster.get());
-        let own = self.profile();
+        let (others, roster) = (self.member.others(), self.member.roster.get());
+        let own = self.member.profile();
         let policies = others.keys().map(|id| roster.profiles.get(id).map(|profile| &profile.policy));
         policies
             .filter(|policy| policy.is_none_or(|policy| !policy.differences(&own.policy).is_empty()))
@@ -38,8 +44,8 @@ impl Member {
         if policies.is_empty() {
             return Ok(None);
         }
-        let profile = self.profile();
-        let (view, own) = (self.replica.view(), &profile.policy);
+        let profile = self.member.profile();
+        let (view, own) = (self.member.replica.view(), &profile.policy);
         let immutable_in = |repository: &RepositoryName| ImmutableTags::new(own, &policies, repository);
         match command {
             Command::SetTag { repository, tag, immutable, .. } => {
@@ -73,7 +79,7 @@ impl Member {
                 let longest =
                     policies.iter().map(|policy| kept_for(policy.as_ref())).max().unwrap_or_default();
                 let used_ms = unused.since_ms.max(view.pulled(repository, digest)?.unwrap_or(0));
-                let age = Duration::from_millis(self.runtime.clock.unix_ms().saturating_sub(used_ms));
+                let age = Duration::from_millis(self.member.runtime.clock.unix_ms().saturating_sub(used_ms));
                 Ok((longest > kept_for(Some(own)) && age < longest).then(|| Ok(Vec::new())))
             }
             _ => Ok(None),
@@ -136,7 +142,7 @@ impl Membership for Cluster {
         let Some(member) = self.member() else { return true };
         let own = &member.profile().policy;
         let agrees = |other: Policy| other.retention == own.retention && other.immutable == own.immutable;
-        member.other_policies().into_iter().all(|other| other.is_some_and(agrees))
+        member.protection.other_policies().into_iter().all(|other| other.is_some_and(agrees))
     }
 
     fn is_left_behind(&self) -> bool {
@@ -150,7 +156,7 @@ impl Membership for Cluster {
     ) -> BoxFuture<'a, HashSet<(RepositoryName, Digest)>> {
         Box::pin(async move {
             match self.member() {
-                Some(member) => member.wanted_elsewhere(content, absent).await,
+                Some(member) => member.protection.wanted_elsewhere(content, absent).await,
                 None => HashSet::new(),
             }
         })

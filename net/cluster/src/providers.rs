@@ -6,8 +6,8 @@ use dockless_runtime::BoxFuture;
 use futures_util::future::join_all;
 
 use crate::cluster::{Cluster, ClusterError};
+use crate::copies::BlobCopies;
 use crate::entry::Node;
-use crate::member::Member;
 use crate::message::{Answer, Request};
 
 /// How long a node may take to answer.
@@ -27,7 +27,7 @@ impl Cluster {
                 // All nodes have the same manifests.
                 let has_it = match holders.is_empty() {
                     false => member.look_at(node).await.is_some(),
-                    true => member.has_blob(node, digest).await,
+                    true => member.copies.has_blob(node, digest).await,
                 };
                 has_it.then(|| Provider::Node {
                     id: id.to_string(),
@@ -40,15 +40,15 @@ impl Cluster {
     }
 }
 
-impl Member {
+impl BlobCopies {
     async fn has_blob(&self, node: &Node, digest: &Digest) -> bool {
-        if node.key == self.node.key {
-            let Some(content) = self.content.get() else { return false };
+        if node.key == self.member.node.key {
+            let Some(content) = self.member.content.get() else { return false };
             return matches!(content.blobs.open(digest).await, Ok(Some(_)));
         }
         // No byte follows the size, because no blob is that long.
         let request = Request::Read { digest: digest.clone(), offset: u64::MAX };
-        let answer = self.peers.ask(node, &request, &[], ANSWER_MAX).await;
+        let answer = self.member.peers.ask(node, &request, &[], ANSWER_MAX).await;
         matches!(answer, Ok(Answer::Blob { size: Some(_) }))
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dockless_registry::{IndexesFor, PartRequest, SourceError};
 
-use crate::member::Member;
+use crate::copies::BlobCopies;
 use crate::message::{Answer, Request};
 use crate::peers::Repeat;
 
@@ -15,7 +15,7 @@ const INDEX_WITHIN: Duration = Duration::from_secs(120);
 /// A larger index does not fit into a message, so the node waits for the whole layer.
 const PART_BYTES_MAX: usize = 30 << 20;
 
-impl Member {
+impl BlobCopies {
     /// Asks one node after the other.
     pub(crate) async fn fetch_layer_part(
         &self,
@@ -25,14 +25,14 @@ impl Member {
         let limit = if part.part.is_index() { INDEX_WITHIN } else { SPAN_WITHIN };
         let (request, mut failure) = (Request::LayerPart(part.clone()), None);
         // A mirrored image is linked only after a download, and until then no node has more of it than this one.
-        if !self.replica.view().blob(&part.repository, &part.digest).is_ok_and(|size| size.is_some()) {
+        if !self.member.replica.view().blob(&part.repository, &part.digest).is_ok_and(|size| size.is_some()) {
             return Ok(None);
         }
-        for (id, node) in self.members().nodes {
-            if id == self.id || !self.understands(id, &request) {
+        for (id, node) in self.member.members().nodes {
+            if id == self.member.id || !self.member.understands(id, &request) {
                 continue;
             }
-            let why = match self.peers.exchange(&node, &request, &[], limit, Repeat::Allowed).await {
+            let why = match self.member.peers.exchange(&node, &request, &[], limit, Repeat::Allowed).await {
                 Ok((Answer::Done, mut parts)) => match parts.pop() {
                     None => continue,
                     Some(bytes) if is_right(&bytes) => return Ok(Some(bytes)),
@@ -48,7 +48,7 @@ impl Member {
 
     /// The parts of the answer: none if this node does not have the content.
     pub(crate) async fn answer_layer_part(&self, request: &PartRequest) -> Vec<Bytes> {
-        let Some(content) = self.content.get() else { return Vec::new() };
+        let Some(content) = self.member.content.get() else { return Vec::new() };
         let part = content.registry.layer_part(request, IndexesFor::SameTrust).await.ok().flatten();
         Vec::from_iter(part.filter(|bytes| bytes.len() <= PART_BYTES_MAX))
     }

@@ -14,8 +14,8 @@ use tokio::sync::oneshot;
 use crate::cluster::{Cluster, ClusterError};
 use crate::entry::{LogId, Members};
 use crate::ledger::RaftLedger;
-use crate::member::Member;
 use crate::member_error::MemberError;
+use crate::membership::MemberChanges;
 
 impl Cluster {
     /// Makes this node the only member. The token stays valid, and other nodes join empty.
@@ -36,8 +36,8 @@ impl Cluster {
     async fn become_only_member(self: &Arc<Self>) -> Result<(), ClusterError> {
         let _alone = self.changing.lock().await;
         let member = self.member().ok_or(ClusterError::Alone)?;
-        member.check_survivor().await.map_err(ClusterError::NotRecovered)?;
-        member.prepare_volume_recovery().await?;
+        member.changes.check_survivor().await.map_err(ClusterError::NotRecovered)?;
+        member.volume_raft.prepare_volume_recovery().await?;
         let former = member.others();
         member.roster.update(|roster| roster.superseded.extend(former.keys()));
         member.roster.save().await?;
@@ -51,7 +51,7 @@ impl Cluster {
             let identity = member.keyring.identity();
             let only = Members::only(identity.id, self.node(&identity));
             // First, because a crash in between must leave a cluster that can be recovered again.
-            member.force_volume_members(only.clone()).await?;
+            member.volume_raft.force_volume_members(only.clone()).await?;
             member.log.force_members(identity.id, only).await?;
             let recovered = self.resume(&identity).await?;
             self.share_volumes(&recovered).await;
@@ -73,31 +73,31 @@ impl Cluster {
     }
 }
 
-impl Member {
+impl MemberChanges {
     async fn check_survivor(&self) -> Result<(), MemberError> {
-        if let Some(exclusion) = self.exclusion() {
+        if let Some(exclusion) = self.member.exclusion() {
             return Err(exclusion.into());
         }
-        if !self.is_admitted() {
+        if !self.member.is_admitted() {
             return Err(MemberError::NotAllowed(
                 "this node never had the data of the cluster: run the command on one that has",
             ));
         }
-        let members = self.members();
-        let mut running = self.look_at_all(&members).await;
+        let members = self.member.members();
+        let mut running = self.member.look_at_all(&members).await;
         running.retain(|_, seen| !seen.excluded);
         let ids: BTreeSet<u64> = running.keys().copied().collect();
-        if members.is_quorum(&ids) || running.iter().any(|(id, seen)| *id != self.id && seen.leads) {
+        if members.is_quorum(&ids) || running.iter().any(|(id, seen)| *id != self.member.id && seen.leads) {
             return Err(MemberError::NotAllowed(
                 "the cluster still has a quorum: use `dockless cluster remove` for lost members",
             ));
         }
-        let own = self.log.last();
+        let own = self.member.log.last();
         for (id, seen) in &running {
             let is_level = seen.last.map(LogId::from) == own;
             if seen.last.map(LogId::from) > own
                 || seen.applied > own.map_or(0, |own| own.index)
-                || is_level && seen.volumes_applied > self.volumes.last()
+                || is_level && seen.volumes_applied > self.member.volumes.last()
             {
                 return Err(MemberError::LaterChanges(members.nodes[id].label(*id)));
             }

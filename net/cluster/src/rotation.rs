@@ -10,6 +10,7 @@ use crate::Token;
 use crate::cluster::{Cluster, ClusterError};
 use crate::member::Member;
 use crate::member_error::MemberError;
+use crate::membership::MemberChanges;
 use crate::message::{Answer, Phase, Request};
 
 /// Secrets of interrupted rotations that a member keeps. Each costs a handshake when it dials.
@@ -28,7 +29,11 @@ impl Cluster {
             let member = self.member().ok_or(ClusterError::Alone)?;
             let mut secret = [0; SECRET_BYTES];
             self.runtime.entropy.fill(&mut secret);
-            member.rotate(Phase::Coordinate, Secret(secret)).await.map_err(ClusterError::NotRotated)?;
+            member
+                .changes
+                .rotate(Phase::Coordinate, Secret(secret))
+                .await
+                .map_err(ClusterError::NotRotated)?;
             self.token()
         })
     }
@@ -54,7 +59,7 @@ impl Cluster {
     }
 }
 
-impl Member {
+impl MemberChanges {
     /// Carries out one phase. Each may be repeated.
     pub(crate) async fn rotate(&self, phase: Phase, secret: Secret) -> Result<(), MemberError> {
         match phase {
@@ -64,11 +69,11 @@ impl Member {
     }
 
     async fn store_secret(&self, phase: Phase, secret: Secret) -> Result<(), MemberError> {
-        let is_staged = self.keyring.accepts(&secret);
+        let is_staged = self.member.keyring.accepts(&secret);
         if phase == Phase::Commit && !is_staged {
             return Err(MemberError::NotAllowed("another rotation has replaced this one"));
         }
-        let stored = self.keyring.change(|identity| {
+        let stored = self.member.keyring.change(|identity| {
             if phase == Phase::Commit {
                 identity.set_secret(secret);
             } else if !is_staged {
@@ -81,13 +86,13 @@ impl Member {
 
     async fn coordinate_rotation(&self, secret: &Secret) -> Result<(), MemberError> {
         let request = |phase| Request::Rotate { phase, secret: secret.0 };
-        self.check()?;
+        self.member.check()?;
         // The leader admits nobody meanwhile, and runs one rotation at a time.
-        let changing = self.changing_members.lock().await;
-        let others = self.others();
+        let changing = self.member.changing_members.lock().await;
+        let others = self.member.others();
         for (id, node) in &others {
             let away = || MemberError::MemberDown(node.label(*id));
-            if self.look_at(node).await.ok_or_else(away)?.versions().messages
+            if self.member.look_at(node).await.ok_or_else(away)?.versions().messages
                 < request(Phase::Stage).version()
             {
                 return Err(MemberError::Outdated {
@@ -96,14 +101,14 @@ impl Member {
                 });
             }
         }
-        if !self.leads() {
+        if !self.member.leads() {
             drop(changing);
-            return self.ask_leader(&request(Phase::Coordinate)).await;
+            return self.member.ask_leader(&request(Phase::Coordinate)).await;
         }
         for phase in [Phase::Stage, Phase::Commit] {
             self.store_secret(phase, secret.clone()).await?;
             for (id, node) in &others {
-                let stored = self.peers.order(node, &request(phase), STORE_MAX).await;
+                let stored = self.member.peers.order(node, &request(phase), STORE_MAX).await;
                 stored.map_err(|why| MemberError::RotationInterrupted {
                     member: node.label(*id),
                     source: Box::new(why),

@@ -3,13 +3,13 @@
 use std::sync::{Arc, PoisonError};
 
 use crate::cluster::Cluster;
-use crate::member::Member;
 use crate::profile::{Policy, Profile, Versions};
+use crate::raft_member::RaftMember;
 
-impl Member {
+impl RaftMember {
     /// What this node announces.
     pub(crate) fn profile(&self) -> Arc<Profile> {
-        self.profile.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.profile.lock().clone()
     }
 }
 
@@ -20,7 +20,7 @@ impl Cluster {
         policy.rules = Some(hash);
         *self.policy.write().unwrap_or_else(PoisonError::into_inner) = policy.clone();
         if let Some(member) = self.member() {
-            *member.profile.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(Profile::new(policy));
+            *member.profile.lock() = Arc::new(Profile::new(policy));
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,13 +22,18 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::sync::Semaphore;
 
 use crate::confirmation::lacking;
+use crate::copies::BlobCopies;
 use crate::entry::{Entry, LeaderId, LogId, Proposal, Types, decode_entry};
 use crate::member::Member;
 use crate::member_error::MemberError;
+use crate::membership::MemberChanges;
 use crate::message::{self, APPLIED_WITHIN, Answer, Appended, Greeting, Request};
 use crate::profile::Versions;
+use crate::protection::Protection;
+use crate::raft_member::RaftMember;
 use crate::rollback::ElectionFloor;
 use crate::roster::Exclusion;
+use crate::survey::Survey;
 use crate::visible::SHOWN_WITHIN;
 
 /// Connections of other nodes at the same time: those of the raft, and some hundred transfers.
@@ -92,32 +98,37 @@ pub(crate) async fn answer_all(
             return Ok(());
         }
         match request {
-            Request::Read { digest, offset } => member.send_blob(&mut stream, &digest, offset).await?,
+            Request::Read { digest, offset } => {
+                member.responder.send_blob(&mut stream, &digest, offset).await?
+            }
             Request::ReadUpload { id } => {
-                member.serve_upload(&mut stream, UploadRequest::Read { id }).await?
+                member.copies.serve_upload(&mut stream, UploadRequest::Read { id }).await?
             }
             Request::WriteUpload { id, at } => {
-                member.serve_upload(&mut stream, UploadRequest::Write { id, at }).await?
+                member.copies.serve_upload(&mut stream, UploadRequest::Write { id, at }).await?
             }
             Request::CancelUpload { id } => {
-                member.serve_upload(&mut stream, UploadRequest::Cancel { id }).await?
+                member.copies.serve_upload(&mut stream, UploadRequest::Cancel { id }).await?
             }
             Request::LayerPart(request) => {
                 message::send(
                     &mut stream,
                     &Answer::Done,
-                    &Box::pin(member.answer_layer_part(&request)).await,
+                    &Box::pin(member.copies.answer_layer_part(&request)).await,
                 )
                 .await?;
             }
             Request::Volumes(request) => {
-                let answered = Box::pin(member.answer_volumes(request, parts)).await;
+                let answered = Box::pin(member.volume_raft.answer_volumes(request, parts)).await;
                 let (answer, parts) = answered.unwrap_or_else(|error| (error.into(), Vec::new()));
                 message::send(&mut stream, &answer, &parts).await?;
             }
             request => {
-                let answer =
-                    member.answer(key, &mut stream, request, parts).await.unwrap_or_else(Answer::from);
+                let answer = member
+                    .responder
+                    .answer(key, &mut stream, request, parts)
+                    .await
+                    .unwrap_or_else(Answer::from);
                 message::send(&mut stream, &answer, &[]).await?;
             }
         }
@@ -176,7 +187,19 @@ pub(crate) async fn answer_raft<M: RaftStateMachine<Types>>(
     })
 }
 
-impl Member {
+/// Answers the requests of other members.
+pub(crate) struct Responder {
+    pub(crate) member: Arc<RaftMember>,
+    pub(crate) survey: Arc<Survey>,
+    pub(crate) copies: Arc<BlobCopies>,
+    pub(crate) protection: Arc<Protection>,
+    pub(crate) changes: Arc<MemberChanges>,
+    /// One snapshot at a time is received.
+    pub(crate) installing: tokio::sync::Mutex<()>,
+    pub(crate) snapshots: PathBuf,
+}
+
+impl Responder {
     async fn answer(
         &self,
         key: &str,
@@ -184,7 +207,7 @@ impl Member {
         request: Request,
         parts: Vec<Bytes>,
     ) -> Result<Answer, MemberError> {
-        if let Some(exclusion) = self.exclusion()
+        if let Some(exclusion) = self.member.exclusion()
             && !matches!(request, Request::Look { .. })
         {
             return Err(MemberError::ReceiverExcluded(exclusion));
@@ -193,10 +216,10 @@ impl Member {
             Request::Append { previous, .. } => {
                 let entries = parts.iter().map(decode_entry).collect::<Result<Vec<_>, _>>()?;
                 self.check_entries(previous.map(Into::into), &entries)?;
-                answer_raft(&self.raft, &self.election_floor, request, entries).await?
+                answer_raft(&self.member.raft, &self.member.election_floor, request, entries).await?
             }
             Request::Vote { .. } | Request::Lead { .. } => {
-                answer_raft(&self.raft, &self.election_floor, request, Vec::new()).await?
+                answer_raft(&self.member.raft, &self.member.election_floor, request, Vec::new()).await?
             }
             Request::Install { vote, progress, bytes, reports, transfer } => {
                 let installed =
@@ -208,7 +231,7 @@ impl Member {
                 let record =
                     parts.into_iter().next().ok_or(MemberError::Protocol("the proposal has no command"))?;
                 let leader = LeaderId { term, node_id: leader };
-                Answer::Proposed(self.propose(leader, Proposal { ticket, record }).await)
+                Answer::Proposed(self.member.propose(leader, Proposal { ticket, record }).await)
             }
             Request::ProposeAll { term, leader, tickets } => {
                 if tickets.len() != parts.len() {
@@ -216,65 +239,68 @@ impl Member {
                 }
                 let (leader, mut proposing) = (LeaderId { term, node_id: leader }, Vec::new());
                 for (ticket, record) in tickets.into_iter().zip(parts) {
-                    proposing.push(self.propose(leader, Proposal { ticket, record }));
+                    proposing.push(self.member.propose(leader, Proposal { ticket, record }));
                 }
                 Answer::ProposedAll(join_all(proposing).await)
             }
             Request::Join { id, node, returns } => {
-                self.admit(id, node, returns).await?;
+                self.changes.admit(id, node, returns).await?;
                 Answer::Done
             }
             Request::Remove { id, force, reports } => {
-                self.reporting(reports.then_some(stream), Box::pin(self.remove(id, force))).await?;
+                self.copies
+                    .reporting(reports.then_some(stream), Box::pin(self.changes.remove(id, force)))
+                    .await?;
                 Answer::Done
             }
             Request::Leave => {
-                self.exclude(Exclusion::Removed);
-                self.roster.save().await?;
+                self.member.exclude(Exclusion::Removed);
+                self.member.roster.save().await?;
                 Answer::Done
             }
             Request::Look { from, announcement } => {
-                Answer::Seen(self.answer_look(key, from, announcement).await)
+                Answer::Seen(self.survey.answer_look(key, from, announcement).await)
             }
             Request::Probe { node, versions } => {
-                self.check_joiner(versions)?;
-                self.peers
+                self.changes.check_joiner(versions)?;
+                self.member
+                    .peers
                     .connect(&node)
                     .await
                     .map_err(|_| MemberError::JoinerUnreachable(node.addresses.clone()))?;
                 Answer::Done
             }
             Request::HoldAll { applied, reports } => {
-                self.reach(applied, APPLIED_WITHIN).await?;
-                self.reporting(reports.then_some(stream), Box::pin(self.hold_all())).await?;
+                self.member.reach(applied, APPLIED_WITHIN).await?;
+                self.copies.reporting(reports.then_some(stream), Box::pin(self.copies.hold_all())).await?;
                 Answer::Done
             }
             Request::Rotate { phase, secret } => {
-                if !self.others().values().any(|node| node.key == key) {
+                if !self.member.others().values().any(|node| node.key == key) {
                     return Err(MemberError::NotAllowed("only a member can replace the secret"));
                 }
-                self.rotate(phase, Secret(secret)).await?;
+                self.changes.rotate(phase, Secret(secret)).await?;
                 Answer::Done
             }
             Request::Follow { applied } => {
-                self.reach(applied, SHOWN_WITHIN).await?;
+                self.member.reach(applied, SHOWN_WITHIN).await?;
                 Answer::Done
             }
             Request::Hold { repository, digests, applied } => {
                 let repository = RepositoryName::parse(&repository)
                     .map_err(|_| MemberError::Protocol("the request has an invalid repository name"))?;
-                self.reach(applied, APPLIED_WITHIN).await?;
-                self.hold(&repository, &digests).await?;
+                self.member.reach(applied, APPLIED_WITHIN).await?;
+                self.copies.hold(&repository, &digests).await?;
                 Answer::Done
             }
             Request::Has { digests, applied } => {
-                self.reach(applied, APPLIED_WITHIN).await?;
-                Answer::Lacks(lacking(&self.content, digests).await)
+                self.member.reach(applied, APPLIED_WITHIN).await?;
+                Answer::Lacks(lacking(&self.member.content, digests).await)
             }
             Request::Greet => Answer::Greeting(Greeting { joined: true, has_images: true }),
-            Request::FindUpload { id } => Answer::Upload(self.held_upload(&id).await),
-            Request::Uses { repository } => Answer::Uses(self.uses(&repository).await?),
-            Request::Wanted { content } => Answer::Wanted(self.wanted_here(content).await?),
+            Request::FindUpload { id } => Answer::Upload(self.copies.held_upload(&id).await),
+            Request::Uses { repository } => Answer::Uses(self.protection.uses(&repository).await?),
+            Request::Wanted { content } => Answer::Wanted(self.protection.wanted_here(content).await?),
             Request::Volumes(_)
             | Request::LayerPart(_)
             | Request::Read { .. }
@@ -286,18 +312,9 @@ impl Member {
         })
     }
 
-    /// Waits until this node has applied the entries up to `index`.
-    pub(crate) async fn reach(&self, index: u64, limit: Duration) -> Result<(), MemberError> {
-        let mut applied = self.replica.applied();
-        let reached = applied.wait_for(|applied| *applied >= index);
-        let reached = timeout(&*self.runtime.clock, limit, reached).await;
-        reached.map_err(|_| MemberError::BEHIND)?.map_err(|_| MemberError::STOPPING)?;
-        Ok(())
-    }
-
     /// Sends a blob, verified as it is for clients. A connection that ends early tells that it is damaged.
     async fn send_blob(&self, stream: &mut PeerStream, digest: &Digest, mut offset: u64) -> io::Result<()> {
-        let Some(content) = self.content.get() else {
+        let Some(content) = self.member.content.get() else {
             return message::send(stream, &Answer::from(MemberError::STARTING), &[]).await;
         };
         let blob = content.blobs.open(digest).await.map_err(io::Error::other)?;
@@ -310,7 +327,9 @@ impl Member {
             if piece.is_empty() {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            timeout(&*self.runtime.clock, STALL_MAX, stream.write_all(&piece)).await.map_err(stalled)??;
+            timeout(&*self.member.runtime.clock, STALL_MAX, stream.write_all(&piece))
+                .await
+                .map_err(stalled)??;
             offset += piece.len() as u64;
         }
         stream.flush().await
@@ -322,12 +341,12 @@ impl Member {
         previous: Option<LogId>,
         entries: &[Entry],
     ) -> Result<(), MemberError> {
-        let applied = self.raft.metrics().borrow_watched().last_applied;
+        let applied = self.member.raft.metrics().borrow_watched().last_applied;
         let replaces_applied = |id: LogId| {
             applied.is_some_and(|applied| id.index <= applied.index && id.leader_id > applied.leader_id)
         };
         if previous.into_iter().chain(entries.iter().map(|entry| entry.log_id)).any(replaces_applied) {
-            self.exclude(Exclusion::Diverged);
+            self.member.exclude(Exclusion::Diverged);
             return Err(Exclusion::Diverged.into());
         }
         let is_newer = |entry: &Entry| match &entry.payload {
@@ -335,9 +354,20 @@ impl Member {
             _ => false,
         };
         if entries.iter().any(is_newer) {
-            self.is_outdated.store(true, Ordering::Relaxed);
+            self.member.is_outdated.store(true, Ordering::Relaxed);
             return Err(MemberError::NotAllowed("this node needs a newer release"));
         }
+        Ok(())
+    }
+}
+
+impl RaftMember {
+    /// Waits until this node has applied the entries up to `index`.
+    pub(crate) async fn reach(&self, index: u64, limit: Duration) -> Result<(), MemberError> {
+        let mut applied = self.replica.applied();
+        let reached = applied.wait_for(|applied| *applied >= index);
+        let reached = timeout(&*self.runtime.clock, limit, reached).await;
+        reached.map_err(|_| MemberError::BEHIND)?.map_err(|_| MemberError::STOPPING)?;
         Ok(())
     }
 }

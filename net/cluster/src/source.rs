@@ -136,7 +136,7 @@ impl Source for ClusterSource {
         is_right: &(dyn for<'a> Fn(&'a Bytes) -> bool + Sync),
     ) -> Result<Option<Bytes>, SourceError> {
         let Some(member) = self.cluster.member() else { return Ok(None) };
-        member.fetch_layer_part(request, is_right).await
+        member.copies.fetch_layer_part(request, is_right).await
     }
 
     async fn tags(&self, _: &RequestContext) -> Result<Option<Vec<Tag>>, SourceError> {

@@ -1,18 +1,20 @@
 //! Members exchange announcements directly, because this must work without a quorum. The answers tell a member the
 //! addresses, releases and settings of the others, and whether it still belongs to the cluster.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 
 use crate::entry::Node;
-use crate::member::Member;
+use crate::jobs::FailedSurveys;
 use crate::member_error::MemberError;
 use crate::message::{Answer, Request, Seen};
 use crate::profile::{Announcement, Profile, Versions};
+use crate::raft_member::RaftMember;
 use crate::roster::Exclusion;
 
 /// The interval of surveys, which bounds how long a changed address or setting stays unknown.
@@ -32,34 +34,41 @@ fn proves_removal(seen: &Seen, applied: u64) -> bool {
     !seen.knows_you && seen.applied >= applied && (seen.leads || seen.announcement.is_some())
 }
 
-impl Member {
+/// Asks the other members who they are and what they know, and finds those that have moved.
+pub(crate) struct Survey {
+    pub(crate) member: Arc<RaftMember>,
+    pub(crate) seeds: Mutex<Vec<String>>,
+    pub(crate) failed_surveys: Mutex<FailedSurveys>,
+}
+
+impl Survey {
     /// Surveys until the stop, and logs each new problem once.
     pub(crate) async fn keep_surveying(self: Arc<Self>) {
         let mut reported = Vec::new();
-        while !self.stopping.is_requested() {
+        while !self.member.stopping.is_requested() {
             self.survey().await;
             let problems = self.problems();
             for problem in problems.iter().filter(|problem| !reported.contains(*problem)) {
                 tracing::warn!("{problem}");
             }
             reported = problems;
-            self.pause(SURVEY_EVERY).await;
+            self.member.pause(SURVEY_EVERY).await;
         }
     }
 
     /// Exchanges announcements with all other members.
     pub(crate) async fn survey(&self) {
         // In this order, so that `applied` includes the admission.
-        let (was_admitted, applied) = (self.is_admitted(), self.applied());
-        let others = self.others();
+        let (was_admitted, applied) = (self.member.is_admitted(), self.member.applied());
+        let others = self.member.others();
         let asking: Vec<_> = others.values().map(|node| self.announce_to(node).boxed()).collect();
         let answers = join_all(asking).await;
         let writable = answers.iter().map(|seen| seen.as_ref().is_some_and(|seen| seen.writable));
         let survey = others.keys().copied().zip(writable);
-        self.failed_surveys.lock().unwrap_or_else(PoisonError::into_inner).record(survey);
-        self.filling.on_survey(&answers);
+        self.failed_surveys.lock().record(survey);
+        self.member.filling.on_survey(&answers);
         // Records the end of the filling.
-        self.is_filling();
+        self.member.is_filling();
         let (mut committed, mut of_volumes, mut is_duplicate, mut silent) = (0, 0, false, Vec::new());
         for ((id, node), seen) in others.iter().zip(answers) {
             let Some(seen) = seen else {
@@ -67,7 +76,7 @@ impl Member {
                 continue;
             };
             if was_admitted && proves_removal(&seen, applied) {
-                self.exclude(Exclusion::Removed);
+                self.member.exclude(Exclusion::Removed);
             }
             is_duplicate |= seen.excludes_you == Some(Exclusion::Duplicate);
             if !seen.excluded {
@@ -76,27 +85,27 @@ impl Member {
             }
             self.note_profile(*id, seen.announcement.map(|announcement| announcement.profile));
         }
-        self.is_duplicate.store(is_duplicate, Ordering::Relaxed);
-        self.election_floor.set(self.exclusion().is_none().then_some(committed));
-        self.volumes.election_floor.set(self.exclusion().is_none().then_some(of_volumes));
+        self.member.is_duplicate.store(is_duplicate, Ordering::Relaxed);
+        self.member.election_floor.set(self.member.exclusion().is_none().then_some(committed));
+        self.member.volumes.election_floor.set(self.member.exclusion().is_none().then_some(of_volumes));
         if was_admitted && !silent.is_empty() {
             self.search(silent).await;
         }
-        let others = self.others();
-        let understood = others.keys().map(|id| self.versions_of(*id).records);
+        let others = self.member.others();
+        let understood = others.keys().map(|id| self.member.versions_of(*id).records);
         let understood = understood.fold(Versions::OWN.records, u8::min);
-        self.roster.update(|roster| {
+        self.member.roster.update(|roster| {
             roster.profiles.retain(|id, _| others.contains_key(id));
             if was_admitted {
                 roster.records_in_use = roster.records_in_use.max(understood);
             }
         });
-        if !self.stopping.is_requested()
-            && let Err(error) = self.roster.save().await
+        if !self.member.stopping.is_requested()
+            && let Err(error) = self.member.roster.save().await
         {
             tracing::warn!(%error, "cannot store the list of members");
         }
-        self.has_surveyed.store(true, Ordering::Relaxed);
+        self.member.has_surveyed.store(true, Ordering::Relaxed);
     }
 
     /// Announces this node to whoever listens at the addresses of silent members and at the seeds. That reaches members
@@ -108,28 +117,20 @@ impl Member {
         let asking: Vec<_> = places.iter().map(|place| self.announce_to(place).boxed()).collect();
         let mut answers = join_all(asking).await.into_iter().flatten();
         if answers.any(|seen| seen.excludes_you == Some(Exclusion::Superseded)) {
-            self.exclude(Exclusion::Superseded);
+            self.member.exclude(Exclusion::Superseded);
         }
     }
 
     /// Addresses at which the operator said that members listen.
     pub(crate) fn seeds(&self) -> Vec<Node> {
-        let seeds = self.seeds.lock().unwrap_or_else(PoisonError::into_inner);
+        let seeds = self.seeds.lock();
         seeds.iter().map(|address| Node::at(vec![address.clone()])).collect()
-    }
-
-    pub(crate) fn announcement(&self) -> Box<Announcement> {
-        let jobs = self.content.get().map(|content| (*content.registry.jobs().offers()).clone());
-        Box::new(Announcement {
-            node: self.node.clone(),
-            profile: Profile { jobs, ..Profile::clone(&self.profile()) },
-        })
     }
 
     /// The status and announcement of another node; `None` if it does not answer.
     async fn announce_to(&self, node: &Node) -> Option<Seen> {
-        let request = Request::Look { from: self.id, announcement: Some(self.announcement()) };
-        match self.peers.ask(node, &request, &[], ANSWER_MAX).await {
+        let request = Request::Look { from: self.member.id, announcement: Some(self.member.announcement()) };
+        match self.member.peers.ask(node, &request, &[], ANSWER_MAX).await {
             Ok(Answer::Seen(seen)) => Some(seen),
             _ => None,
         }
@@ -143,42 +144,87 @@ impl Member {
         announced: Option<Box<Announcement>>,
     ) -> Seen {
         // A node that was still empty during a recovery joins afterwards under the same id.
-        let was_left_behind = self.roster.get().superseded.contains(&from);
-        let mut excludes_you = (was_left_behind && !self.has_member(from)).then_some(Exclusion::Superseded);
+        let was_left_behind = self.member.roster.get().superseded.contains(&from);
+        let mut excludes_you =
+            (was_left_behind && !self.member.has_member(from)).then_some(Exclusion::Superseded);
         if let Some(announced) = announced
-            && let Some(known) = self.others().get(&from).filter(|known| known.key == key)
+            && let Some(known) = self.member.others().get(&from).filter(|known| known.key == key)
         {
             match self.note_addresses(known, &announced.node.addresses).await {
                 Ok(()) => self.note_profile(from, Some(announced.profile)),
                 Err(exclusion) => excludes_you = Some(exclusion),
             }
         }
-        let seen = self.look();
+        let seen = self.member.look();
         // Only a node that follows the cluster can say who is not in it.
-        let knows_you = !seen.writable || self.has_member(from);
+        let knows_you = !seen.writable || self.member.has_member(from);
         Seen { knows_you, excludes_you, ..seen }
     }
 
     /// Accepts the addresses that a member announces, unless another process with its key runs at the previous ones.
     pub(crate) async fn note_addresses(&self, known: &Node, addresses: &[String]) -> Result<(), Exclusion> {
-        if self.peers.announced(known).as_deref().unwrap_or(&known.addresses) != addresses {
-            let request = Request::Look { from: self.id, announcement: None };
-            if let Ok(Answer::Seen(seen)) = self.peers.ask(known, &request, &[], PREVIOUS_ADDRESS_MAX).await
+        if self.member.peers.announced(known).as_deref().unwrap_or(&known.addresses) != addresses {
+            let request = Request::Look { from: self.member.id, announcement: None };
+            if let Ok(Answer::Seen(seen)) =
+                self.member.peers.ask(known, &request, &[], PREVIOUS_ADDRESS_MAX).await
                 && seen.announcement.is_some_and(|running| running.node.addresses != addresses)
             {
                 return Err(Exclusion::Duplicate);
             }
         }
-        self.peers.set_announced(known, addresses);
+        self.member.peers.set_announced(known, addresses);
         Ok(())
     }
 
     /// `None` stands for a release that announces nothing, also after a downgrade.
     pub(crate) fn note_profile(&self, id: u64, profile: Option<Profile>) {
-        self.roster.update(|roster| match profile {
+        self.member.roster.update(|roster| match profile {
             Some(profile) => drop(roster.profiles.insert(id, profile)),
             None => drop(roster.profiles.remove(&id)),
         });
+    }
+
+    /// What the operator should correct, as sentences.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        if let Some(exclusion) = self.member.exclusion() {
+            return vec![exclusion.to_string()];
+        }
+        let mut problems = self.member.keyring.problems();
+        if self.member.is_outdated.load(Ordering::Relaxed) {
+            problems.push("the cluster uses records of a newer release: upgrade this node".to_owned());
+        }
+        for (id, node) in self.member.others() {
+            let differences = self
+                .member
+                .roster
+                .get()
+                .profiles
+                .get(&id)
+                .map(|other| self.member.profile().policy.differences(&other.policy));
+            match differences {
+                None => problems.push(format!(
+                    "the settings of {} are unknown until it runs this release: meanwhile, this node lets no image expire",
+                    node.label(id)
+                )),
+                Some(keys) if keys.is_empty() => {}
+                Some(keys) => problems.push(format!(
+                    "{} differs from this node in {}: give all members the same settings; meanwhile, content is kept if the settings of any member keep it",
+                    node.label(id),
+                    keys.join(", ")
+                )),
+            }
+        }
+        problems
+    }
+}
+
+impl RaftMember {
+    pub(crate) fn announcement(&self) -> Box<Announcement> {
+        let jobs = self.content.get().map(|content| (*content.registry.jobs().offers()).clone());
+        Box::new(Announcement {
+            node: self.node.clone(),
+            profile: Profile { jobs, ..Profile::clone(&self.profile()) },
+        })
     }
 
     /// What a member is known to understand.
@@ -203,38 +249,6 @@ impl Member {
             }
             None => Ok(()),
         }
-    }
-
-    /// What the operator should correct, as sentences.
-    pub(crate) fn problems(&self) -> Vec<String> {
-        if let Some(exclusion) = self.exclusion() {
-            return vec![exclusion.to_string()];
-        }
-        let mut problems = self.keyring.problems();
-        if self.is_outdated.load(Ordering::Relaxed) {
-            problems.push("the cluster uses records of a newer release: upgrade this node".to_owned());
-        }
-        for (id, node) in self.others() {
-            let differences = self
-                .roster
-                .get()
-                .profiles
-                .get(&id)
-                .map(|other| self.profile().policy.differences(&other.policy));
-            match differences {
-                None => problems.push(format!(
-                    "the settings of {} are unknown until it runs this release: meanwhile, this node lets no image expire",
-                    node.label(id)
-                )),
-                Some(keys) if keys.is_empty() => {}
-                Some(keys) => problems.push(format!(
-                    "{} differs from this node in {}: give all members the same settings; meanwhile, content is kept if the settings of any member keep it",
-                    node.label(id),
-                    keys.join(", ")
-                )),
-            }
-        }
-        problems
     }
 }
 

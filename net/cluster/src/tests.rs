@@ -252,7 +252,7 @@ async fn a_removed_node_goes_on_alone_also_when_it_was_away() {
 
     // It may not make itself a member again.
     let node = third.cluster.member().map(|member| member.node.clone()).unwrap_or_default();
-    let refused = first.cluster.member().unwrap().admit(third_id.parse().unwrap(), node, true).await;
+    let refused = first.cluster.member().unwrap().changes.admit(third_id.parse().unwrap(), node, true).await;
     assert!(refused.is_err_and(|why| why.to_string().contains("was removed")));
     // It finds out when it returns.
     let third = third.restart().await;

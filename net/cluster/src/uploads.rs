@@ -13,6 +13,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
 use crate::cluster::Cluster;
+use crate::copies::BlobCopies;
 use crate::entry::Node;
 use crate::member::Member;
 use crate::message::{Answer, Request};
@@ -59,10 +60,10 @@ impl UploadPeers for Cluster {
     }
 }
 
-impl Member {
+impl BlobCopies {
     /// The status of an upload of this node, for another one.
     pub(crate) async fn held_upload(&self, id: &str) -> Option<HeldUpload> {
-        Some(self.content.get()?.blobs.upload(&id.parse().ok()?).await.ok()?.into())
+        Some(self.member.content.get()?.blobs.upload(&id.parse().ok()?).await.ok()?.into())
     }
 
     pub(crate) async fn serve_upload(
@@ -70,7 +71,7 @@ impl Member {
         stream: &mut PeerStream,
         request: UploadRequest,
     ) -> io::Result<()> {
-        let own = self.content.get().map(|content| &*content.blobs);
-        shared_uploads::serve(own, &*self.runtime.clock, stream, request).await
+        let own = self.member.content.get().map(|content| &*content.blobs);
+        shared_uploads::serve(own, &*self.member.runtime.clock, stream, request).await
     }
 }

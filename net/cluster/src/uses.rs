@@ -12,9 +12,9 @@ use futures_util::future::try_join_all;
 
 use crate::cluster::Cluster;
 use crate::entry::Node;
-use crate::member::Member;
 use crate::member_error::MemberError;
 use crate::message::{Answer, Request};
+use crate::protection::Protection;
 
 /// How long a member may take to list the uses in a large repository.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
@@ -44,16 +44,16 @@ impl UsePeers for Cluster {
         let mut nodes = member.members().nodes;
         nodes.remove(&member.id);
         let asking: Vec<_> =
-            nodes.iter().map(|(id, node)| member.gather_uses(*id, node, repository)).collect();
+            nodes.iter().map(|(id, node)| member.protection.gather_uses(*id, node, repository)).collect();
         try_join_all(asking).await.map(drop).inspect_err(|error| failed.extend([error.member.clone()]))
     }
 }
 
-impl Member {
+impl Protection {
     /// Answers [`Request::Uses`].
     pub(crate) async fn uses(&self, repository: &RepositoryName) -> Result<Uses, MemberError> {
         let registry = self.attached_registry().ok_or(MemberError::STARTING)?;
-        Ok(registry.uses(repository).await?)
+        Ok(registry.retention().uses(repository).await?)
     }
 
     async fn gather_uses(
@@ -63,10 +63,10 @@ impl Member {
         repository: &RepositoryName,
     ) -> Result<(), UsesUnavailable> {
         let request = Request::Uses { repository: repository.clone() };
-        if self.understands(id, &request)
-            && let Ok(Answer::Uses(uses)) = self.peers.ask(node, &request, &[], ANSWER_MAX).await
+        if self.member.understands(id, &request)
+            && let Ok(Answer::Uses(uses)) = self.member.peers.ask(node, &request, &[], ANSWER_MAX).await
             && let Some(registry) = self.attached_registry()
-            && registry.merge_uses(repository, uses).await.is_ok()
+            && registry.retention().merge_uses(repository, uses).await.is_ok()
         {
             return Ok(());
         }
@@ -74,6 +74,6 @@ impl Member {
     }
 
     fn attached_registry(&self) -> Option<&InternalRegistry> {
-        self.content.get().map(|content| &content.registry)
+        self.member.content.get().map(|content| &content.registry)
     }
 }

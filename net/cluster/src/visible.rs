@@ -9,8 +9,8 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 
 use crate::entry::Node;
-use crate::member::Member;
 use crate::message::{Answer, Request};
+use crate::raft_member::RaftMember;
 
 /// How long an acknowledgement waits for the other nodes.
 pub(crate) const SHOWN_WITHIN: Duration = Duration::from_millis(500);
@@ -40,7 +40,7 @@ impl Default for Visible {
     }
 }
 
-impl Member {
+impl RaftMember {
     /// Waits until the other nodes show a change that this one has applied.
     pub(crate) async fn until_shown(&self, index: u64) {
         let mut shown = self.visible.shown.subscribe();

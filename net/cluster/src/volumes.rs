@@ -18,14 +18,16 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::{OnceCell, watch};
 
 use self::machine::VolumeMachine;
+
 pub use self::machine::saved_volumes;
 pub(crate) use self::membership::forget_group;
 pub(crate) use self::server::VolumeRequest;
 use crate::entry::{Members, Types};
 use crate::log::RaftLog;
 use crate::machine::Tickets;
-use crate::member::{Member, config};
 use crate::network::Network;
+use crate::raft_member::RaftMember;
+use crate::raft_member::config;
 use crate::rollback::ElectionFloor;
 
 /// The directory of the group in that of the cluster.
@@ -50,7 +52,7 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 /// The part of a member that serves volumes.
 pub(crate) struct MemberVolumes {
     directory: PathBuf,
-    attached: OnceLock<(Arc<Engine>, Weak<Member>)>,
+    attached: OnceLock<(Arc<Engine>, Weak<VolumeRaft>)>,
     group: OnceCell<Group>,
     pub(crate) election_floor: Arc<ElectionFloor>,
 }
@@ -106,29 +108,34 @@ impl Group {
     }
 }
 
-impl Member {
+/// Runs the second raft group, which orders the changes of volumes.
+pub(crate) struct VolumeRaft {
+    pub(crate) member: Arc<RaftMember>,
+}
+
+impl VolumeRaft {
     /// Makes the volumes of this node those of its cluster.
     pub(crate) async fn attach_volumes(self: &Arc<Self>, engine: Arc<Engine>) -> io::Result<()> {
-        if self.volumes.attached.set((engine.clone(), Arc::downgrade(self))).is_err() {
+        if self.member.volumes.attached.set((engine.clone(), Arc::downgrade(self))).is_err() {
             return Ok(());
         }
         engine.join(replicas::of(self)).await.map_err(io::Error::other)?;
-        let (disk, directory) = (self.runtime.disk.clone(), self.volumes.directory.clone());
+        let (disk, directory) = (self.member.runtime.disk.clone(), self.member.volumes.directory.clone());
         // The tables may not show the founding yet after a crash.
-        let has_log = self.runtime.blocking("volumes-look", move || disk.stat(&directory).is_ok());
+        let has_log = self.member.runtime.blocking("volumes-look", move || disk.stat(&directory).is_ok());
         if has_log.await.map_err(io::Error::other)? {
             self.start_volume_group().await?;
         }
-        self.runtime.spawn("cluster volumes", self.clone().keep_volume_group());
+        self.member.runtime.spawn("cluster volumes", self.clone().keep_volume_group());
         Ok(())
     }
 
     /// Starts the raft, unless it runs.
     async fn start_volume_group(&self) -> io::Result<&Group> {
         let (engine, member) =
-            self.volumes.attached.get().ok_or_else(|| io::Error::other("the node is starting"))?;
+            self.member.volumes.attached.get().ok_or_else(|| io::Error::other("the node is starting"))?;
         let start = async || {
-            let (runtime, directory) = (self.runtime.clone(), self.volumes.directory.clone());
+            let (runtime, directory) = (self.member.runtime.clone(), self.member.volumes.directory.clone());
             let (engine, tickets) = (engine.clone(), Arc::new(Tickets::default()));
             let waiting = tickets.clone();
             let open = move || {
@@ -137,11 +144,11 @@ impl Member {
                 Ok::<_, io::Error>((log, VolumeMachine::open(runtime, engine, &directory, waiting)?))
             };
             let (log, machine) =
-                self.runtime.blocking("volumes-open", open).await.map_err(io::Error::other)??;
+                self.member.runtime.blocking("volumes-open", open).await.map_err(io::Error::other)??;
             let network = Network {
-                runtime: self.runtime.clone(),
-                peers: self.peers.clone(),
-                election_floor: self.volumes.election_floor.clone(),
+                runtime: self.member.runtime.clone(),
+                peers: self.member.peers.clone(),
+                election_floor: self.member.volumes.election_floor.clone(),
                 ledger: None,
             };
             let config = Config {
@@ -152,22 +159,22 @@ impl Member {
                 ..Config::clone(&*config().map_err(io::Error::other)?)
             };
             let (applied, begun) = (machine.applied(), machine.begun.clone());
-            let raft = openraft::Raft::new(self.id, Arc::new(config), network, log.clone(), machine);
+            let raft = openraft::Raft::new(self.member.id, Arc::new(config), network, log.clone(), machine);
             let raft = Box::pin(raft).await.map_err(io::Error::other)?;
             if let Some(member) = member.upgrade() {
-                self.runtime.spawn("cluster volume log", member.cut_volume_log(applied.clone()));
+                self.member.runtime.spawn("cluster volume log", member.cut_volume_log(applied.clone()));
             }
             Ok(Group { raft, log, tickets, applied, begun, changing_members: tokio::sync::Mutex::default() })
         };
-        self.volumes.group.get_or_try_init(start).await
+        self.member.volumes.group.get_or_try_init(start).await
     }
 
     /// Keeps the log short. The newer half stays, for members that are a little behind.
     async fn cut_volume_log(self: Arc<Self>, mut applied: watch::Receiver<u64>) {
         let mut half = None;
-        while !self.stopping.is_requested() {
+        while !self.member.stopping.is_requested() {
             let index = *applied.borrow_and_update();
-            let group = self.volumes.group.get();
+            let group = self.member.volumes.group.get();
             let bytes = group.map_or(0, |group| group.log.bytes());
             let cut = if bytes >= CUT_AT_BYTES / 2 { *half.get_or_insert(index) } else { 0 };
             if let Some(group) = group.filter(|_| bytes >= CUT_AT_BYTES) {
@@ -175,7 +182,7 @@ impl Member {
                 // An error means that the raft has ended, which the next command reports.
                 let _ = group.raft.trigger().purge_log(cut).await;
                 half = Some(index);
-                self.pause(CUT_PAUSE).await;
+                self.member.pause(CUT_PAUSE).await;
             } else if applied.changed().await.is_err() {
                 return;
             }
@@ -186,20 +193,20 @@ impl Member {
     async fn save_volumes(&self, group: &Group, index: u64) -> bool {
         let is_saved =
             || group.raft.metrics().borrow_watched().snapshot.map_or(0, |saved| saved.index) >= index;
-        let until = self.runtime.clock.monotonic() + SAVE_MAX;
+        let until = self.member.runtime.clock.monotonic() + SAVE_MAX;
         // The raft ignores the request while it saves an earlier state.
         while !is_saved()
-            && self.runtime.clock.monotonic() < until
+            && self.member.runtime.clock.monotonic() < until
             && group.raft.trigger().snapshot().await.is_ok()
         {
-            self.runtime.clock.sleep(CUT_PAUSE).await;
+            self.member.runtime.clock.sleep(CUT_PAUSE).await;
         }
         is_saved()
     }
 
     /// Makes all durable that the engine has applied. Returns whether that was done in time.
     async fn save_applied_volumes(&self) -> bool {
-        match self.volumes.group.get() {
+        match self.member.volumes.group.get() {
             Some(group) => self.save_volumes(group, group.begun.load(Ordering::SeqCst)).await,
             None => !self.has_volume_group(),
         }
@@ -207,34 +214,39 @@ impl Member {
 
     /// Whether all members are known to read the patches of volumes.
     pub(crate) fn all_read_patches(&self) -> bool {
-        self.members().nodes.keys().all(|id| self.versions_of(*id).volumes >= 1)
+        self.member.members().nodes.keys().all(|id| self.member.versions_of(*id).volumes >= 1)
     }
 
     /// Lets the voter with the longest log lead, if this node does.
     pub(crate) async fn hand_volumes_over(&self) {
-        let Some(group) = self.volumes.group.get().filter(|group| group.leader() == Some(self.id)) else {
+        let Some(group) =
+            self.member.volumes.group.get().filter(|group| group.leader() == Some(self.member.id))
+        else {
             return;
         };
         let members = group.members();
-        let others = group.replicated().into_iter().filter(|(id, _)| *id != self.id && members.is_voter(*id));
+        let others =
+            group.replicated().into_iter().filter(|(id, _)| *id != self.member.id && members.is_voter(*id));
         if let Some((next, _)) = others.max_by_key(|(_, index)| *index)
             && group.raft.trigger().transfer_leader(next).await.is_ok()
         {
-            self.wait_until(HAND_OVER_MAX, || group.leader().is_some_and(|leader| leader != self.id)).await;
+            self.member
+                .wait_until(HAND_OVER_MAX, || group.leader().is_some_and(|leader| leader != self.member.id))
+                .await;
         }
     }
 
     /// The number of voters, once no change is under way.
     #[cfg(test)]
     pub(crate) fn volume_voters(&self) -> usize {
-        let voters = self.volumes.group.get().map(|group| group.members().voters).unwrap_or_default();
+        let voters = self.member.volumes.group.get().map(|group| group.members().voters).unwrap_or_default();
         if let [voters] = &voters[..] { voters.len() } else { 0 }
     }
 
     /// Ends the raft.
     pub(crate) async fn stop_volumes(&self) {
         // Waits for a start that is under way.
-        if let Ok(group) = self.volumes.group.get_or_try_init(async || Err(())).await
+        if let Ok(group) = self.member.volumes.group.get_or_try_init(async || Err(())).await
             && let Err(error) = group.raft.shutdown().await
         {
             tracing::warn!(%error, "the raft of volumes did not shut down cleanly");

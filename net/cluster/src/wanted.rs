@@ -7,16 +7,16 @@ use dockless_oci::{Digest, RepositoryName};
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 
-use crate::member::Member;
 use crate::member_error::MemberError;
 use crate::message::{Answer, Request};
+use crate::protection::Protection;
 
 /// How long a member may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 type Content = (RepositoryName, Digest);
 
-impl Member {
+impl Protection {
     /// See [`Membership::wanted_elsewhere`](dockless_registry::Membership::wanted_elsewhere). Absent and older members are
     /// not waited for, or nobody could free a full disk.
     pub(crate) async fn wanted_elsewhere(
@@ -24,10 +24,12 @@ impl Member {
         content: Vec<Content>,
         absent: &mut HashSet<u64>,
     ) -> HashSet<Content> {
-        let (request, mut others) = (Request::Wanted { content }, self.others());
-        others.retain(|id, _| self.understands(*id, &request) && !absent.contains(id));
-        let asking: Vec<_> =
-            others.values().map(|node| self.peers.ask(node, &request, &[], ANSWER_MAX).boxed()).collect();
+        let (request, mut others) = (Request::Wanted { content }, self.member.others());
+        others.retain(|id, _| self.member.understands(*id, &request) && !absent.contains(id));
+        let asking: Vec<_> = others
+            .values()
+            .map(|node| self.member.peers.ask(node, &request, &[], ANSWER_MAX).boxed())
+            .collect();
         let (answers, mut wanted) = (join_all(asking).await, HashSet::new());
         for ((id, node), answer) in others.iter().zip(answers) {
             if let Ok(Answer::Wanted(content)) = answer {
@@ -45,6 +47,14 @@ impl Member {
 
     /// Answers [`Request::Wanted`].
     pub(crate) async fn wanted_here(&self, content: Vec<Content>) -> Result<Vec<Content>, MemberError> {
-        Ok(self.content.get().ok_or(MemberError::STARTING)?.registry.wanted_here(content).await?)
+        Ok(self
+            .member
+            .content
+            .get()
+            .ok_or(MemberError::STARTING)?
+            .registry
+            .collector()
+            .wanted_here(content)
+            .await?)
     }
 }

@@ -147,7 +147,7 @@ pub(crate) fn target_for_guest(target: &Uri) -> Option<Uri> {
 impl Peers {
     /// Any repository of this node that has a blob.
     pub(crate) fn repository_with(&self, digest: &Digest) -> Option<RepositoryName> {
-        self.registry.snapshot().ok()?.blob_holders(digest, None, 1).ok()?.pop()
+        self.registry.stored().view().ok()?.blob_holders(digest, None, 1).ok()?.pop()
     }
 
     /// Whether a node must get nothing of a blob, although it takes part in its exchange: a guest without a permit.

@@ -161,8 +161,8 @@ impl JobOffers {
         else {
             return Response::unknown();
         };
-        match self.peers.registry.jobs().answer(JobRequest { kind: kind.to_owned(), repository, body }).await
-        {
+        let request = JobRequest { kind: kind.to_owned(), repository, body };
+        match self.peers.registry.jobs().answer(&member.node.to_string(), request).await {
             Ok(answer) => Response::json(&answer),
             Err(JobError::Refused) => Response::unknown(),
             Err(error) => Response::refusal(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),

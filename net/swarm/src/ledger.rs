@@ -20,7 +20,7 @@ pub(crate) fn must_exist(
     repository: &RepositoryName,
     digest: &Digest,
 ) -> Result<bool, Error> {
-    let view = registry.snapshot()?;
+    let view = registry.stored().view()?;
     if !view.tags_of(repository, digest, 1)?.is_empty() {
         return Ok(true);
     }
@@ -40,7 +40,7 @@ pub(crate) fn stated(
     repository: &RepositoryName,
     digest: &Digest,
 ) -> Option<(Digest, u64)> {
-    let view = registry.snapshot().ok()?;
+    let view = registry.stored().view().ok()?;
     let manifest = view.referenced_by(repository, digest).ok()??;
     let facts = view.facts(repository, &manifest).ok()??;
     let size = facts.references.iter().find(|reference| reference.digest == *digest)?.size;
@@ -49,7 +49,7 @@ pub(crate) fn stated(
 
 /// Whether this node has heard of one of the names, or of the repository.
 pub(crate) fn knows(registry: &Registry, repository: &RepositoryName, names: Option<&[Reference]>) -> bool {
-    let Ok(view) = registry.snapshot() else { return false };
+    let Ok(view) = registry.stored().view() else { return false };
     match names {
         Some(names) => {
             names.iter().any(|name| view.change(repository, name).is_ok_and(|change| change.is_some()))
@@ -64,7 +64,7 @@ pub(crate) fn is_only_cached(
     repository: &RepositoryName,
     digest: &Digest,
 ) -> Result<bool, Error> {
-    let view = registry.snapshot()?;
+    let view = registry.stored().view()?;
     Ok(view.manifest_head(repository, digest)?.is_some()
         && view.change(repository, &Reference::Digest(digest.clone()))?.is_none()
         && view.tags_of(repository, digest, 1)?.is_empty())

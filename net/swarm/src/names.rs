@@ -3,11 +3,13 @@
 //! A read or a change begins with a lookup, whose changes are merged into the ledger, unless a [`recent`] result or one
 //! of the [`leases`] still holds. [`serve`] answers the lookups of others, and [`absence`] decides between 404 and 503.
 //! A pull by digest asks nobody, so [`deletions`] are announced. [`links`] finds blobs that no manifest references yet.
-//! [`long_lists`] are read by jobs, and [`completeness`] decides whether a list may be served.
+//! [`long_lists`] are read by jobs, and [`completeness`] decides whether a list may be served. [`inventory`] finds
+//! what is left of a repository that is being deleted.
 
 mod absence;
 mod completeness;
 mod deletions;
+mod inventory;
 mod leases;
 mod links;
 mod long_lists;
@@ -285,7 +287,7 @@ impl NameResolver {
     /// Asks what became of the names of this node that other members were about to change.
     async fn ask_about_deletions(&self) {
         for (repository, name) in self.asked.take_done(self.peers.runtime.clock.monotonic()) {
-            let is_here = self.peers.registry.snapshot().and_then(|view| {
+            let is_here = self.peers.registry.stored().view().and_then(|view| {
                 Ok(match &name {
                     Reference::Digest(digest) => view.manifest_head(&repository, digest)?.is_some(),
                     Reference::Tag(tag) => view.tag(&repository, tag)?.is_some(),

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dockless_meta::event::Event;
-use dockless_meta::{LedgerError, View};
+use dockless_meta::{EventFollower, View};
 use dockless_oci::RepositoryName;
 use dockless_overlay::Purpose;
 use dockless_overlay::spread::Parts;
@@ -55,9 +55,6 @@ const PASSED_ON_AFTER: Duration = Duration::from_secs(1);
 
 /// How often a replica holder confirms everything again, because files can get lost.
 const CONFIRMED_EVERY: Duration = Duration::from_secs(6 * 3600);
-
-/// The number of events that are read at once.
-const PAGE: usize = 1_000;
 
 /// How long a push waits for `swarm.acknowledge` replicas, and how long if a member is still copying. Many proxies give
 /// up after a minute, and would hide the reason.
@@ -121,7 +118,7 @@ impl Replication {
             is_pure_cache,
             offered,
         });
-        replication.peers.registry.set_replica_holders(Arc::<Self>::downgrade(&replication));
+        replication.peers.registry.replicas().set_replica_holders(Arc::<Self>::downgrade(&replication));
         replication.peers.spawn("replication", replication.clone().maintain_replicas());
         replication.peers.spawn("surplus replicas", replication.clone().keep_evicting_surplus());
         replication.peers.spawn("state of replication", replication.clone().save_changes());
@@ -133,7 +130,7 @@ impl Replication {
         let clock = &*self.peers.runtime.clock;
         let mut saved_expiries = lock(&self.expiries).clone();
         let mut saved_spread = lock(&self.state.spread).clone();
-        if let Ok(view) = self.peers.registry.snapshot() {
+        if let Ok(view) = self.peers.registry.stored().view() {
             lock(&self.state.spread).retain(|name| view.repository_exists(name).unwrap_or(true));
         }
         loop {
@@ -205,7 +202,7 @@ impl Replication {
         if !self.needs_replicas(repository) {
             return Ok(());
         }
-        let index = self.peers.registry.snapshot()?.index();
+        let index = self.peers.registry.stored().view()?.index();
         lock(&self.state.tracker).note_change(repository, index, Duration::ZERO);
         self.state.progress.send_replace(());
         // The replica of a node that is leaving is not enough, and that of a cache does not count.
@@ -243,7 +240,7 @@ impl Replication {
     /// The repositories of this node with fewer than `swarm.copies` confirmed replicas on connected members.
     pub(crate) fn under_replicated(&self) -> Result<Vec<UnderReplicated>, Error> {
         self.track_changes(true)?;
-        let (members, view) = (self.locator.present(), self.peers.registry.snapshot()?);
+        let (members, view) = (self.locator.present(), self.peers.registry.stored().view()?);
         let mut missing = Vec::new();
         for (repository, tracked) in &lock(&self.state.tracker).repositories {
             let is_receiving = !self.state.senders(repository).is_empty();
@@ -287,18 +284,15 @@ impl Replication {
     fn track_changes(&self, lists: bool) -> Result<(), Error> {
         let mut tracker = lock(&self.state.tracker);
         let restored = self.peers.tags.take_restored();
-        let view = self.peers.registry.snapshot()?;
+        let view = self.peers.registry.stored().view()?;
         let at = self.peers.runtime.clock.monotonic() + PASSED_ON_AFTER;
         for repository in restored.iter().filter(|name| self.needs_replicas(name)) {
             tracker.note_change(repository, view.index(), Duration::ZERO);
         }
-        while let Some(read) = tracker.read.filter(|read| *read < view.index()) {
-            let events = match view.events(read, PAGE) {
-                Err(LedgerError::Trimmed { .. }) => {
-                    tracker.read = None;
-                    break;
-                }
-                events => events?,
+        while let Some(mut follower) = tracker.events.filter(|follower| !follower.is_at_end(&view)) {
+            let Ok(events) = follower.next_events(&view)? else {
+                tracker.events = None;
+                break;
             };
             for (index, event) in &events {
                 let Some(repository) = changed_repository(&view, event)? else { continue };
@@ -307,17 +301,17 @@ impl Replication {
                     tracker.note_change(repository, *index, at);
                 }
             }
-            tracker.read = Some(events.last().map_or(view.index(), |(index, _)| *index));
+            tracker.events = Some(follower);
         }
-        if lists || tracker.read.is_none() {
+        if lists || tracker.events.is_none() {
             for repository in
                 self.peers.sharing.shared_here()?.iter().filter(|name| self.needs_replicas(name))
             {
-                if tracker.read.is_none() || !tracker.repositories.contains_key(repository) {
+                if tracker.events.is_none() || !tracker.repositories.contains_key(repository) {
                     tracker.note_change(repository, view.index(), at);
                 }
             }
-            tracker.read = Some(view.index());
+            tracker.events = Some(EventFollower::after(view.index()));
         }
         Ok(())
     }
@@ -332,7 +326,7 @@ impl Replication {
 
     /// Whether a cache has nothing of a repository that it must hand over. If so, notes that.
     fn exempt(&self, repository: &RepositoryName) -> bool {
-        let Some(view) = self.peers.registry.snapshot().ok().filter(|_| self.is_pure_cache) else {
+        let Some(view) = self.peers.registry.stored().view().ok().filter(|_| self.is_pure_cache) else {
             return false;
         };
         if self.locator.has_own_changes(repository).unwrap_or(true) {

@@ -51,7 +51,10 @@ impl Swarm {
             let mut member = running.peers.discovery.member(node);
             // Without its description, private content would look absent to a member that has just connected.
             if running.peers.sharing.has_accounts()
-                && matches!(request.path.as_str(), "changes" | "deletions" | "links" | "replicas" | "summary")
+                && matches!(
+                    request.path.as_str(),
+                    "changes" | "deletions" | "linked" | "links" | "manifests" | "replicas" | "summary"
+                )
                 && member.as_ref().is_none_or(|member| member.protocol == 0)
             {
                 member = running.peers.discovery.reach(node).await;
@@ -104,14 +107,27 @@ impl Running {
             },
             "manifests" if reading => match readable {
                 Some(repository) => {
-                    let view = self.peers.registry.snapshot()?;
+                    let view = self.peers.registry.stored().view()?;
                     let is_offered = |digest: &Digest| {
-                        Ok(self.replication.offer_of(&view, &repository, digest)?.is_some())
+                        Ok(request.get("all").is_some()
+                            || self.replication.offer_of(&view, &repository, digest)?.is_some())
                     };
                     compat::protocol1::list_manifests(&view, &repository, request, is_offered)
                 }
                 None => Err(Error::NameUnknown),
             },
+            "linked" if reading => {
+                let blobs = self
+                    .peers
+                    .registry
+                    .stored()
+                    .view()?
+                    .blobs_of(&readable.ok_or(Error::NameUnknown)?, PAGE_MAX)?;
+                Ok(Response::json(&Names {
+                    names: blobs.iter().map(ToString::to_string).collect(),
+                    ..Names::default()
+                }))
+            }
             "uses" if member.is_some() || readable.is_some() => self.answer_uses(readable, request).await,
             "links" if reading => self.names.on_links_request(member, request).await,
             "deletions" if request.method == Method::POST => {
@@ -123,7 +139,7 @@ impl Running {
             },
             "holds" if reading => match readable {
                 Some(repository)
-                    if !self.peers.registry.snapshot()?.manifests(&repository, None, 1)?.is_empty() =>
+                    if !self.peers.registry.stored().view()?.manifests(&repository, None, 1)?.is_empty() =>
                 {
                     Ok(Response::json(&true))
                 }
@@ -145,7 +161,7 @@ impl Running {
             "manifest" if reading => {
                 let digest = request.get("digest").and_then(|digest| Digest::parse(digest).ok());
                 let (repository, digest) = readable.zip(digest).ok_or(Error::ManifestUnknown)?;
-                let record = self.peers.registry.snapshot()?.manifest_record(&repository, &digest)?;
+                let record = self.peers.registry.stored().view()?.manifest_record(&repository, &digest)?;
                 Ok(Response::Json(StatusCode::OK, record.ok_or(Error::ManifestUnknown)?.bytes.to_vec()))
             }
             "heartbeat" if request.method == Method::POST => {
@@ -222,7 +238,7 @@ impl Running {
         request: &Request,
     ) -> Result<Response, Error> {
         let after = request.get("after");
-        let mut page = self.peers.registry.snapshot()?.repositories(after, PAGE_MAX)?;
+        let mut page = self.peers.registry.stored().view()?.repositories(after, PAGE_MAX)?;
         let next = page.last().filter(|_| page.len() == PAGE_MAX).map(ToString::to_string);
         for source in &self.peers.engines {
             // A source that does not respond shares nothing at the moment.

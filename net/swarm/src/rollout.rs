@@ -50,7 +50,7 @@ impl Running {
             answers = join_all(members.iter().map(|member| self.reports.of(member.node, &layers))).await;
         }
 
-        let (view, mut stored) = (self.peers.registry.snapshot()?, Vec::new());
+        let (view, mut stored) = (self.peers.registry.stored().view()?, Vec::new());
         for digest in layers {
             if !view.blob_holders(&digest, None, 1)?.is_empty() {
                 stored.push(digest);

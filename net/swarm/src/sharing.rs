@@ -109,7 +109,7 @@ impl Sharing {
         &self,
         is_wanted: impl Fn(&RepositoryName) -> bool,
     ) -> Result<Vec<RepositoryName>, Error> {
-        let view = self.registry.snapshot()?;
+        let view = self.registry.stored().view()?;
         let (mut found, mut after) = (Vec::new(), None);
         loop {
             let page = view.repositories(after.as_deref(), PAGE)?;
@@ -125,14 +125,14 @@ impl Sharing {
         member: Option<&Member>,
         digest: &Digest,
     ) -> Result<Option<RepositoryName>, Error> {
-        let holders = self.registry.snapshot()?.blob_holders(digest, None, REPOSITORIES_MAX)?;
+        let holders = self.registry.stored().view()?.blob_holders(digest, None, REPOSITORIES_MAX)?;
         Ok(holders.into_iter().find(|name| self.may_read(member, name)))
     }
 
     /// Whether this node has content of a repository, or a digest in any repository that the member may read.
     pub(crate) fn has(&self, member: Option<&Member>, name: &Reference) -> Result<bool, Error> {
         let Reference::Digest(digest) = name else { return Ok(false) };
-        let view = self.registry.snapshot()?;
+        let view = self.registry.stored().view()?;
         let mut holders = view.blob_holders(digest, None, REPOSITORIES_MAX)?;
         holders.extend(view.manifest_holders(digest, REPOSITORIES_MAX)?);
         Ok(holders.iter().any(|repository| self.may_read(member, repository)))

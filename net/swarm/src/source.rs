@@ -124,7 +124,6 @@ impl Source for SwarmSource {
         Ok(if tags.is_empty() { None } else { Some(tags) })
     }
 
-    /// The owner of a node only sees the content of that node; `dockless ls --swarm` lists more.
     async fn repositories(&self, principal: &Principal) -> Result<Vec<RepositoryName>, SourceError> {
         Ok(self.page_of_repositories(principal, None, LISTED_MAX).await.unwrap_or_default().items)
     }
@@ -136,7 +135,8 @@ impl Source for SwarmSource {
         limit: usize,
     ) -> Option<Page<RepositoryName>> {
         Some(match self.swarm.running() {
-            Some(running) if *principal != Principal::Owner => {
+            // The members of an agent have only cached copies, which are not its owner's.
+            Some(running) if *principal != Principal::Owner || !running.peers.sharing.settings.is_agent => {
                 running.peers.page_of_repositories(last, limit).await
             }
             _ => Page::default(),

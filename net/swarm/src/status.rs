@@ -1,7 +1,7 @@
 //! The admin API for the swarm of a node: JSON below `/admin/v1/swarm`.
 
 use dockless_oci::{Digest, RepositoryName};
-use dockless_registry::{ListOf, PAGE_ITEMS_MAX, Page, TagConflict};
+use dockless_registry::{Caller, ListOf, Page, SearchTerms, TagConflict};
 use dockless_rest::nodes::{
     ContestedTag, Forget, Forgotten, JoinToken, Leave, Left, Membership, Merge, NameConflict, Provider,
     Providers, ReplicaCount, Resolve, Rotate, SwarmMember, SwarmMembers, SwarmRepositories, SwarmStatus,
@@ -105,20 +105,28 @@ impl Swarm {
             }
             "repositories" if reading => {
                 let running = self.running().ok_or(SwarmError::Alone)?;
-                let check = running.peers.registry.check_list(ListOf::Repositories).await;
-                let Page { items: mut names, next } =
-                    running.peers.page_of_repositories(None, LISTED_MAX).await;
-                if let Err(error) = check.finish() {
-                    return Ok(Some(Response::refusal(StatusCode::SERVICE_UNAVAILABLE, &error.to_string())));
-                }
+                let contents = running.peers.registry.contents();
+                let listed = contents
+                    .check(ListOf::Repositories, running.peers.page_of_repositories(None, LISTED_MAX));
+                let Page { items: mut names, next } = match listed.await.complete() {
+                    Ok((page, _)) => page,
+                    Err(error) => {
+                        return Ok(Some(Response::refusal(
+                            StatusCode::SERVICE_UNAVAILABLE,
+                            &error.to_string(),
+                        )));
+                    }
+                };
                 if next.is_some() {
                     let why =
                         "the swarm has too many repositories for one list: read `/v2/_catalog` page by page";
                     return Ok(Some(Response::refusal(StatusCode::UNPROCESSABLE_ENTITY, why)));
                 }
-                let mut last = None::<String>;
+                let (owner, terms, mut last) =
+                    (Caller::administrator(), SearchTerms::default(), None::<String>);
                 loop {
-                    let page = running.peers.registry.repositories(PAGE_ITEMS_MAX, last.as_deref()).await?;
+                    let page =
+                        running.peers.registry.stored().search(&owner, &terms, None, last.as_deref()).await?;
                     names.extend(page.items);
                     last = page.next;
                     if last.is_none() {
@@ -183,6 +191,7 @@ impl Swarm {
                 .collect(),
             tag_conflicts: peers
                 .registry
+                .replicas()
                 .tag_conflicts()?
                 .into_iter()
                 .take(CONFLICTS_MAX)
@@ -245,7 +254,7 @@ impl Running {
 
     /// The members that have a manifest or blob with this digest, including this node.
     async fn providers_of_digest(&self, digest: &Digest) -> Providers {
-        let own = self.peers.registry.snapshot().ok().is_some_and(|view| {
+        let own = self.peers.registry.stored().view().ok().is_some_and(|view| {
             view.blob_holders(digest, None, 1).is_ok_and(|holders| !holders.is_empty())
                 || view.manifest_holders(digest, 1).is_ok_and(|holders| !holders.is_empty())
         });
@@ -255,7 +264,7 @@ impl Running {
 
     /// The members that have content of a repository.
     async fn providers_of_repository(&self, repository: &RepositoryName) -> Providers {
-        let own = self.peers.registry.snapshot().ok().is_some_and(|view| {
+        let own = self.peers.registry.stored().view().ok().is_some_and(|view| {
             view.manifests(repository, None, 1).is_ok_and(|manifests| !manifests.is_empty())
         });
         let mut holders = self.locator.holders(repository).await;

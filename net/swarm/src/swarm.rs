@@ -25,6 +25,7 @@ use dockless_transport::{
 use tokio::sync::mpsc;
 
 use self::accounts::Announced;
+
 pub use self::merge::MergeError;
 use crate::accounts::{SharedAccounts, Store};
 use crate::client::{MemberClient, Sent};
@@ -400,7 +401,7 @@ impl Swarm {
             [member] => member.node,
             _ => return Err(SwarmError::Ambiguous(name.to_owned())),
         };
-        running.peers.registry.note_lost_uses().await?;
+        running.peers.registry.retention().note_lost_uses().await?;
         running.peers.note_departure(node);
         running.save_members(&self.state).await?;
         running.heartbeats.spread_departures().await;
@@ -442,7 +443,7 @@ impl Swarm {
         let (position, is_cache) = (position_of_node(&key.id()), self.settings.role == Role::Cache);
         let is_pure_cache = self.state.is_pure_cache(is_cache).await?;
         let remembered = self.state.members().await;
-        let was_member = !remembered.is_empty() || registry.snapshot()?.member()?.is_some();
+        let was_member = !remembered.is_empty() || registry.stored().view()?.member()?.is_some();
         self.enter_accounts(&token, &entry, was_member).await?;
         let announced = self.to_announce();
         if announced.has_logins {
@@ -620,7 +621,7 @@ impl Swarm {
             excluded.extend(named.iter().map(ToString::to_string));
         }
         if !excluded.is_empty() {
-            running.peers.registry.note_lost_uses().await?;
+            running.peers.registry.retention().note_lost_uses().await?;
         }
         let mut secret = [0; SECRET_BYTES];
         self.runtime.entropy.fill(&mut secret);

@@ -111,10 +111,10 @@ impl Running {
     ) -> Result<Response, Error> {
         let Some(repository) = readable else { return Ok(Response::json(&self.no_uses_since(0))) };
         if request.method != Method::POST {
-            return Ok(Response::json(&self.peers.registry.uses(&repository).await?));
+            return Ok(Response::json(&self.peers.registry.retention().uses(&repository).await?));
         }
         let uses = serde_json::from_slice(&request.body).map_err(|_| Error::NameUnknown)?;
-        self.peers.registry.merge_uses(&repository, uses).await?;
+        self.peers.registry.retention().merge_uses(&repository, uses).await?;
         Ok(Response::json(&true))
     }
 
@@ -132,11 +132,11 @@ impl Running {
     async fn announce_all_uses(&self) -> Result<(), Error> {
         let mut after = None;
         loop {
-            let page = self.peers.registry.snapshot()?.repositories(after.as_deref(), PAGE)?;
+            let page = self.peers.registry.stored().view()?.repositories(after.as_deref(), PAGE)?;
             let Some(last) = page.last() else { return Ok(()) };
             after = Some(last.to_string());
             for repository in &page {
-                let uses = self.peers.registry.uses(repository).await?;
+                let uses = self.peers.registry.retention().uses(repository).await?;
                 if !uses.manifests.is_empty() || uses.unknown_until_ms > 0 {
                     self.announce_uses(repository, &uses).await;
                 }
@@ -179,7 +179,7 @@ impl Running {
             self.peers.client.json(&member.node, &path(repository), ANSWER_MAX).await.ok().flatten()
         };
         let Some(uses) = uses else { return false };
-        self.peers.registry.merge_uses(repository, uses).await.is_ok()
+        self.peers.registry.retention().merge_uses(repository, uses).await.is_ok()
     }
 
     fn no_uses_since(&self, unknown_until_ms: u64) -> Uses {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use dockless_meta::{NameChange, SIGNATURE_BYTES, Stamp};
-use dockless_oci::{Digest, Reference, RepositoryName, hex};
+use dockless_oci::{Digest, Reference, RepositoryName, Tag, hex};
 use dockless_overlay::spread::Parts;
 use dockless_overlay::{Claim, Position};
 use dockless_registry::Attestation;
@@ -211,6 +211,10 @@ pub(crate) struct Offer {
     pub(crate) now_ms: u64,
     pub(crate) changes: Vec<Change>,
     pub(crate) manifests: Vec<OfferedManifest>,
+    /// The deleted tags among the changes, each with the image that has gone with it. The receiver may have copied that
+    /// image, and never seen the tag.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) released: Vec<(Tag, Digest)>,
     /// Of a spread repository, the only blobs to store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) parts: Option<Parts>,

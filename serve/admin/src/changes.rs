@@ -14,7 +14,7 @@ use super::{json, page};
 /// `GET changes?n=&after=`, newest first.
 pub(super) async fn changes(call: &Call<'_>) -> Result<Response<ResponseBody>, ApiError> {
     let (n, after) = page(&call.query)?;
-    let page = call.registry.changes(&call.caller, n, before(after)?).await?;
+    let page = call.registry.stored().changes(&call.caller, n, before(after)?).await?;
     let next = page.next.map(|next| next.to_string());
     json(&Changes { changes: page.changes.into_iter().map(row).collect(), next })
 }
@@ -26,7 +26,7 @@ pub fn history<'a>(
     tag: &'a Tag,
 ) -> BoxFuture<'a, Result<History, ApiError>> {
     Box::pin(async move {
-        let images = call.registry.tag_history(repository, tag).await?;
+        let images = call.registry.contents().tag_history(repository, tag).await?;
         if images.is_empty() {
             return Err(Error::ManifestUnknown.into());
         }

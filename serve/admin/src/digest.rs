@@ -17,7 +17,7 @@ const REPOSITORIES_MAX: usize = 200;
 
 /// `GET digests/<digest>`
 pub(super) async fn details(node: &Node<'_>, digest: &Digest) -> Result<DigestDetails, ApiError> {
-    let found = find(&node.registry.snapshot()?, digest).map_err(Error::from)?;
+    let found = find(&node.registry.stored().view()?, digest).map_err(Error::from)?;
     let Some((kind, size, repositories)) = found else {
         let message = "no repository on this node has this digest; `dockless swarm lookup` asks the other nodes of a swarm";
         let code = ErrorCode::BlobUnknown;

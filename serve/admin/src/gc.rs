@@ -1,4 +1,4 @@
-//! Garbage collection and its plan, pruning, deleting repositories, and moving blobs to another backend.
+//! Garbage collection and its plan, pruning, and deleting repositories.
 
 use std::time::Duration;
 
@@ -14,22 +14,21 @@ use dockless_registry::gc::{Cursor, Wait};
 use dockless_registry::{Error, Registry};
 use dockless_rest::repositories::RemovedRepository;
 use dockless_rest::storage::{
-    Collect, Collected, DataUsage, Deleted, Freed, KindUsage, Move, Moved, MovedBlobs, Plan, PlannedManifest,
-    Prune, Pruned, RetentionRule, Unused,
+    Collect, Collected, Deleted, Freed, Plan, PlannedManifest, Prune, Pruned, RetentionRule, Unused,
 };
 use http::Response;
 
 use super::{json, page, parse_body};
 
 /// How long one request collects: shorter than proxies wait. The next one goes on.
-const RUN_MAX: Duration = Duration::from_secs(20);
+pub(super) const RUN_MAX: Duration = Duration::from_secs(20);
 
 /// A body here is a few words.
-const BODY_BYTES_MAX: usize = 64 << 10;
+pub(super) const BODY_BYTES_MAX: usize = 64 << 10;
 
 /// `GET gc`
 pub(super) async fn outlook(registry: &Registry) -> Result<Response<ResponseBody>, ApiError> {
-    let space = registry.space().await?;
+    let space = registry.collector().space().await?;
     let freed = space.bytes.iter().map(|(&at_ms, &bytes)| Freed { at_ms, bytes }).collect();
     json(&Unused { bytes: space.bytes.values().sum(), files: space.files, freed })
 }
@@ -43,13 +42,14 @@ pub(super) async fn collect(
     let run = if bytes.is_empty() { Collect::default() } else { parse_body(&bytes)? };
     let cursor: Cursor = run.after.map(|after| parse_body(after.as_bytes())).transpose()?.unwrap_or_default();
     let wait = if run.now { Wait::None } else { Wait::Full };
-    let collected = registry.collect_from(cursor, wait, RUN_MAX).await;
-    let (done, cursor) = collected.map_err(|error| match (error, registry.deletion_problem()) {
-        (Error::Internal(_), Some(problem)) => {
-            Error::Unavailable(format!("garbage collection cannot delete unused blobs: {problem}"))
-        }
-        (error, _) => error,
-    })?;
+    let collected = registry.collector().collect_from(cursor, wait, RUN_MAX).await;
+    let (done, cursor) =
+        collected.map_err(|error| match (error, registry.collector().deletion_problem()) {
+            (Error::Internal(_), Some(problem)) => {
+                Error::Unavailable(format!("garbage collection cannot delete unused blobs: {problem}"))
+            }
+            (error, _) => error,
+        })?;
     let after = serde_json::to_string(&cursor).ok().filter(|_| !done.complete);
     let deleted = Deleted {
         tags: done.tags,
@@ -58,19 +58,12 @@ pub(super) async fn collect(
         files: done.files,
         bytes: done.bytes,
     };
-    json(&Collected { deleted, complete: done.complete, after, warning: registry.retention_problem() })
-}
-
-/// `POST storage/move`
-pub(super) async fn settle(
-    registry: &Registry,
-    body: &mut RequestBody,
-) -> Result<Response<ResponseBody>, ApiError> {
-    let bytes = body.collect(BODY_BYTES_MAX).await?;
-    let Move { after } = if bytes.is_empty() { Move::default() } else { parse_body(&bytes)? };
-    let done = registry.settle_blobs(after, RUN_MAX).await?;
-    let moved = MovedBlobs { blobs: done.blobs, bytes: done.bytes, damaged: done.damaged };
-    json(&Moved { moved, after: done.after, complete: done.complete })
+    json(&Collected {
+        deleted,
+        complete: done.complete,
+        after,
+        warning: registry.retention().retention_problem(),
+    })
 }
 
 /// `GET gc/plan?repository=&n=&after=`
@@ -78,7 +71,7 @@ pub(super) async fn plan(registry: &Registry, query: &Query) -> Result<Response<
     let (n, after) = page(query)?;
     let repository = super::repository(query.get("repository").unwrap_or_default())?;
     let after = after.map(|text| Digest::parse(text).map_err(|error| ApiError::digest(text, error)));
-    let planned = registry.plan(&repository, after.transpose()?.as_ref(), n).await?;
+    let planned = registry.collector().plan(&repository, after.transpose()?.as_ref(), n).await?;
     let manifests = planned.into_iter().map(|planned| PlannedManifest {
         repository: repository.clone(),
         digest: planned.digest,
@@ -86,15 +79,16 @@ pub(super) async fn plan(registry: &Registry, query: &Query) -> Result<Response<
         goes_at_ms: planned.goes_at_ms,
         reason: planned.reason,
     });
-    let rule =
-        registry.retention(&repository).as_ref().map(|Retention { repositories, keep }| RetentionRule {
+    let rule = registry.retention().rule_of(&repository).as_ref().map(|Retention { repositories, keep }| {
+        RetentionRule {
             repositories: repositories.clone(),
             keep_newest: keep.newest,
             keep_pushed_within_ms: keep.pushed_within.map(whole_ms),
             keep_pulled_within_ms: keep.pulled_within.map(whole_ms),
             keep_tags: keep.tags.clone(),
             untagged_after_ms: keep.untagged_for.map(whole_ms),
-        });
+        }
+    });
     json(&Plan { rule, manifests: manifests.collect() })
 }
 
@@ -108,25 +102,16 @@ pub(super) async fn prune(call: &mut Call<'_>) -> Result<Response<ResponseBody>,
     if keep.is_some() || older_than_ms.is_some() || untagged_ms.is_none() {
         let pushed_within = older_than_ms.map(Duration::from_millis);
         let keep = Keep { newest: keep.unwrap_or(0), pushed_within, ..Keep::default() };
-        let pruned = registry.prune(repository, keep, dry_run).await?;
+        let pruned = registry.retention().prune(repository, keep, dry_run).await?;
         (answer.removed, answer.kept) = (pruned.removed, pruned.kept);
     } else {
-        answer.kept = registry.snapshot()?.usage(repository).map_err(Error::from)?.tags;
+        answer.kept = registry.contents().repository(repository).await?.complete()?.0.tag_count()?;
     }
     if let Some(unused_for) = untagged_ms.map(Duration::from_millis) {
-        (answer.untagged, answer.bytes) = registry.prune_untagged(repository, unused_for, dry_run).await?;
+        (answer.untagged, answer.bytes) =
+            registry.retention().prune_untagged(repository, unused_for, dry_run).await?;
     }
     json(&answer)
-}
-
-/// `GET disk`
-pub(super) async fn disk(registry: &Registry) -> Result<Response<ResponseBody>, ApiError> {
-    let usage = registry.disk_usage().await?;
-    let kinds = usage.iter().map(|(content, &bytes)| {
-        let (kind, description) = content.names();
-        KindUsage { kind: kind.to_owned(), description: description.to_owned(), bytes }
-    });
-    json(&DataUsage { bytes: usage.values().sum(), kinds: kinds.collect() })
 }
 
 /// `DELETE repositories?name=`
@@ -135,7 +120,7 @@ pub(super) async fn remove_repository(
     query: &Query,
 ) -> Result<Response<ResponseBody>, ApiError> {
     let repository = super::repository(query.get("name").unwrap_or_default())?;
-    let removed = registry.delete_repository(&repository, RUN_MAX).await?;
+    let removed = registry.deleter().delete_repository(&repository, RUN_MAX).await?;
     json(&RemovedRepository {
         repository,
         manifests: removed.manifests,

@@ -5,18 +5,16 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
-use dockless_meta::View;
 use dockless_oci::manifest::{ManifestFacts, ParsedManifest, ReferenceFact, ReferenceKind};
 use dockless_oci::{Descriptor, Digest, Index, Reference, RepositoryName};
 use dockless_registry::scans::ImageScans;
-use dockless_registry::{Caller, Error, Manifest, Registry, RequestContext};
+use dockless_registry::{Caller, Completeness, Error, Manifest, Registry, RepositoryView, RequestContext};
 use dockless_rest::images::{About, Details, ReferenceRow, ReferrerRow};
 use dockless_runtime::BoxFuture;
 use serde_json::Value;
 
 use crate::about::about;
 use crate::image;
-use crate::image_size::image_size;
 
 /// The most entries of each list. `..._total` has the full number, where it is known.
 const ROWS_MAX: usize = 200;
@@ -36,27 +34,28 @@ pub fn details<'a>(
     call: &'a Call<'_>,
     repository: &'a RepositoryName,
     reference: &'a Reference,
-) -> BoxFuture<'a, Result<Details, ApiError>> {
+) -> BoxFuture<'a, Result<(Details, Completeness), ApiError>> {
     Box::pin(async move {
         let context = call.context(repository);
         let (gate, shown) = (call.gate().for_report(), read(call, &context, reference).await?);
-        let view = call.registry.snapshot()?;
-        let tags = view.tags_of(repository, &shown.digest, ROWS_MAX).map_err(Error::from)?;
-        let referrers = view.referrers(repository, &shown.digest, None, ROWS_MAX).map_err(Error::from)?;
+        let (view, completeness) =
+            call.registry.contents().repository_with_image(&context, &shown.digest).await?.with_gap();
+        let (tags, referrers) =
+            (view.tags_of(&shown.digest, ROWS_MAX)?, view.referrers(&shown.digest, ROWS_MAX)?);
         let platforms = platforms(&shown.bytes);
         let rows = shown.facts.references.iter().take(ROWS_MAX);
-        let references = rows.map(|fact| reference_row(&view, repository, fact, &platforms));
+        let references = rows.map(|fact| reference_row(&view, fact, &platforms));
         let references = references.collect::<Result<Vec<_>, _>>()?;
-        let image_size = image_size(&view, repository, &shown.digest)?;
+        let image_size = view.image_size(&shown.digest)?;
         // Open views keep disk space from being used again, and a configuration may come from afar.
         drop(view);
         let image = image::configuration(gate, &context, &shown.bytes).await;
-        let trust = call.registry.trust_report(&context, &shown.digest).await?;
+        let trust = call.registry.policy().trust_report(&context, &shown.digest).await?;
         let manifest: Value = serde_json::from_slice(&shown.bytes).unwrap_or_default();
-        let own = call.registry.image_scans(repository, &shown.digest).unwrap_or_default();
-        Ok(Details {
+        let own = call.registry.scans().image_scans(repository, &shown.digest).unwrap_or_default();
+        let details = Details {
             about: Box::pin(about(gate, &context, &manifest, image.as_ref(), &references)).await,
-            scans: Box::pin(call.registry.current_scan_summary(&context, &shown.digest)).await?,
+            scans: Box::pin(call.registry.scans().current_scan_summary(&context, &shown.digest)).await?,
             pulls: call.registry.pull_count(repository, Some(&shown.digest)),
             audience: call.access.audience(&call.caller, repository).await,
             repository: repository.clone(),
@@ -75,7 +74,8 @@ pub fn details<'a>(
             image,
             annotations: manifest.get("annotations").cloned().unwrap_or(Value::Null),
             manifest,
-        })
+        };
+        Ok((details, completeness))
     })
 }
 
@@ -100,15 +100,16 @@ pub fn summary<'a>(
             Err(Error::ManifestUnknown) => return Ok(None),
             found => found?.0,
         };
-        let references = {
-            let (view, platforms) = (registry.snapshot()?, platforms(&manifest.bytes));
-            let facts = view.facts(&context.repository, digest).map_err(Error::from)?.unwrap_or_default();
-            let entries =
-                facts.references.iter().filter(|fact| fact.kind == ReferenceKind::Manifest).take(ROWS_MAX);
-            entries
-                .map(|fact| reference_row(&view, &context.repository, fact, &platforms))
-                .collect::<Result<Vec<_>, _>>()?
-        };
+        let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type));
+        let (facts, mut platforms) =
+            (parsed.map(|parsed| parsed.facts).unwrap_or_default(), platforms(&manifest.bytes));
+        let mut references = Vec::new();
+        let entries = facts.references.into_iter().filter(|fact| fact.kind == ReferenceKind::Manifest);
+        for ReferenceFact { digest, kind, size, foreign } in entries.take(ROWS_MAX) {
+            let held = registry.contents().has_manifest(&context.repository, &digest).await?;
+            let platform = platforms.remove(&digest);
+            references.push(ReferenceRow { digest, size, foreign, kind, held, platform, image_size: None });
+        }
         let image = image::configuration(gate, context, &manifest.bytes).await;
         let parsed: Value = serde_json::from_slice(&manifest.bytes).unwrap_or_default();
         let about = Box::pin(about(gate, context, &parsed, image.as_ref(), &references)).await;
@@ -122,14 +123,9 @@ pub fn summary<'a>(
 
 /// Reads a manifest from the node or from a source.
 async fn read(call: &Call<'_>, context: &RequestContext, reference: &Reference) -> Result<Shown, Error> {
-    let is_stored = {
-        let view = call.registry.snapshot()?;
-        let digest = match reference {
-            Reference::Digest(digest) => Some(digest.clone()),
-            Reference::Tag(tag) => view.tag(&context.repository, tag)?,
-        };
-        digest.map(|digest| view.manifest_head(&context.repository, &digest)).transpose()?.flatten().is_some()
-    };
+    if !call.registry.is_mirrored(&context.repository) {
+        call.registry.reader().refresh(&context.repository, reference).await?;
+    }
     let (manifest, source) = call.gate().for_report().look_up(context, reference).await?;
     let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type))
         .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
@@ -139,7 +135,7 @@ async fn read(call: &Call<'_>, context: &RequestContext, reference: &Reference) 
         media_type,
         bytes,
         facts: parsed.facts,
-        source: (!is_stored).then(|| source.to_string()),
+        source: source.map(|source| source.to_string()),
     })
 }
 
@@ -159,20 +155,16 @@ fn platforms(index: &[u8]) -> BTreeMap<Digest, String> {
 }
 
 fn reference_row(
-    view: &View,
-    repository: &RepositoryName,
+    view: &RepositoryView,
     fact: &ReferenceFact,
     platforms: &BTreeMap<Digest, String>,
 ) -> Result<ReferenceRow, ApiError> {
     let digest = fact.digest.clone();
-    let (held, platform, image_size) = match fact.kind {
-        ReferenceKind::Blob => (view.blob(repository, &digest).map_err(Error::from)?.is_some(), None, None),
-        ReferenceKind::Manifest => (
-            has_manifest(view, repository, &digest)?,
-            platforms.get(&digest).cloned(),
-            image_size(view, repository, &digest)?,
-        ),
+    let (platform, image_size) = match fact.kind {
+        ReferenceKind::Blob => (None, None),
+        ReferenceKind::Manifest => (platforms.get(&digest).cloned(), view.image_size(&digest)?),
     };
+    let held = view.is_here(fact.kind, &digest)?;
     Ok(ReferenceRow {
         digest,
         size: fact.size,
@@ -182,8 +174,4 @@ fn reference_row(
         platform,
         image_size,
     })
-}
-
-fn has_manifest(view: &View, repository: &RepositoryName, digest: &Digest) -> Result<bool, ApiError> {
-    Ok(view.manifest_head(repository, digest).map_err(Error::from)?.is_some())
 }

@@ -10,7 +10,6 @@ pub mod files;
 mod gc;
 pub mod health;
 mod image;
-pub mod image_size;
 pub mod inspect;
 pub mod jobs;
 pub mod nodes;
@@ -25,6 +24,7 @@ pub mod scans;
 pub mod settings;
 mod sources;
 mod status;
+pub mod stored;
 pub mod volumes;
 
 use std::path::PathBuf;
@@ -180,7 +180,8 @@ pub fn answer<'a>(
             (Place::Tags(repository), &Method::POST) => repositories::set_tag(call, &repository).await,
             (Place::Tags(_), _) => Err(ApiError::wrong_method("GET, HEAD, POST")),
             (Place::Inspect(repository, reference), _) if reading => {
-                json(&Box::pin(inspect::details(call, &repository, &reference)).await?)
+                let (details, completeness) = inspect::details(call, &repository, &reference).await?;
+                repositories::checked(json(&details)?, completeness, false)
             }
             (Place::Files(repository, reference), _) if reading => {
                 let ((n, after), is_recursive) =
@@ -206,7 +207,8 @@ pub fn answer<'a>(
             }
             (Place::Overview, _) if reading => {
                 let name = repository(call.query.get("repository").unwrap_or_default())?;
-                json(&Box::pin(overview::overview(call, &name)).await?)
+                let (overview, completeness) = overview::overview(call, &name).await?;
+                repositories::checked(json(&overview)?, completeness, false)
             }
             (Place::Item(repository, item), &Method::DELETE) => {
                 repositories::remove(call, &repository, item).await
@@ -216,7 +218,7 @@ pub fn answer<'a>(
             }
             (Place::Item(..), _) => Err(ApiError::wrong_method("DELETE")),
             (Place::Digest(digest), _) if reading => json(&digest::details(node, &digest).await?),
-            (Place::Usage, _) if reading => repositories::usage(registry, &call.query),
+            (Place::Usage, _) if reading => stored::usage(registry, &call.query),
             (Place::Status, _) if reading => status::status(node).await,
             (Place::Settings, _) if reading => json(&settings::show(node, call).await?),
             (Place::Settings, &Method::POST) => settings::post(node, call).await,
@@ -232,12 +234,12 @@ pub fn answer<'a>(
             (Place::Plan, _) if reading => gc::plan(registry, &call.query).await,
             (Place::Prune, &Method::POST) => gc::prune(call).await,
             (Place::Prune, _) => Err(ApiError::wrong_method("POST")),
-            (Place::Disk, _) if reading => gc::disk(registry).await,
+            (Place::Disk, _) if reading => stored::disk(registry).await,
             (Place::Jobs, _) if reading => json(&jobs::list(node.runtime)),
             (Place::Gc, _) if reading => gc::outlook(registry).await,
             (Place::Gc, &Method::POST) => gc::collect(registry, call.body).await,
             (Place::Backup, &Method::POST) => status::backup(node).await,
-            (Place::Settle, &Method::POST) => gc::settle(registry, call.body).await,
+            (Place::Settle, &Method::POST) => stored::settle(registry, call.body).await,
             (Place::Backup | Place::Settle, _) => Err(ApiError::wrong_method("POST")),
             (Place::Gc, _) => Err(ApiError::wrong_method("GET, HEAD, POST")),
             (Place::Nodes(group, path), _) => {

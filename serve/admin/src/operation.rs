@@ -96,10 +96,8 @@ pub(super) static OPERATIONS: &[Operation] = &[
         requires: Requirement::List,
         query: &[
             parameter("q", "Words that the names must have, in any order"),
-            parameter(
-                "sort",
-                "`name`, or `size` for the largest first, without those that only sources have",
-            ),
+            parameter("sort", "`name`, or `size` for those of this node, the largest first"),
+            parameter("scope", "`registry`, or `node` to leave out what only other members of a swarm have"),
             N,
             AFTER,
         ],

@@ -43,7 +43,7 @@ pub(super) async fn answer(
             let pattern = pattern
                 .parse::<ImagePattern>()
                 .map_err(|error| ApiError::bad(ErrorCode::NameInvalid, error.to_string()))?;
-            let Matches { images, unlisted } = registry.matching_images(&pattern).await?;
+            let Matches { images, unlisted } = registry.prefetcher().matching_images(&pattern).await?;
             let images = images.into_iter().map(|(repository, tag)| Image { repository, tag }).collect();
             json(&Images { images, unlisted })
         }
@@ -52,7 +52,7 @@ pub(super) async fn answer(
             let reference = Reference::parse(&reference)
                 .map_err(|error| ApiError::bad(ErrorCode::TagInvalid, error.to_string()))?;
             let selection = Selection { platforms, referrers };
-            let plan = registry.plan_image(&repository, &reference, &selection).await?;
+            let plan = registry.prefetcher().plan_image(&repository, &reference, &selection).await?;
             let blobs = plan
                 .blobs
                 .into_iter()
@@ -67,7 +67,7 @@ pub(super) async fn answer(
         }
         Step::Blob => {
             let FetchBlob { repository, digest } = parse_body(&body)?;
-            let progress = registry.fetch_blob(&repository, &digest, REPORT_EVERY).await?;
+            let progress = registry.prefetcher().fetch_blob(&repository, &digest, REPORT_EVERY).await?;
             json(&BlobProgress { received: progress.received, done: progress.done })
         }
     }

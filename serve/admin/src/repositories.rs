@@ -1,4 +1,4 @@
-//! Lists and changes repositories and tags, and reports disk usage.
+//! Lists and changes repositories and tags.
 
 use std::collections::BTreeSet;
 
@@ -6,56 +6,51 @@ use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::lists::{warn_if_partial, warn_if_stale};
-use dockless_common::query::Query;
-use dockless_meta::{Usage, View};
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName, Tag};
 use dockless_registry::access::Action;
-use dockless_registry::{Error, ListCheck, ListOf, PullCount, Registry, SearchTerms};
-use dockless_rest::repositories::{
-    AdoptedBlob, NewTag, NodeUsage, Removed, Repositories, RepositoryRow, SetTag, TagRow, Tags, Totals,
-    Usage as DiskUsage,
+use dockless_registry::{
+    Completeness, Error, Freshness, ImageSummary, Page, PullCount, Registry, RepositoryView, SearchTerms,
 };
+use dockless_rest::repositories::{AdoptedBlob, NewTag, Removed, Repositories, SetTag, TagRow, Tags};
 use http::Response;
 
-use super::image_size::image_size;
-use super::{Item, json, page};
+use super::{Item, json, page, stored};
 
 /// The largest request body: names and digests.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
-/// Reads the usage of a repository.
-pub fn repository_row(name: &RepositoryName, view: &View) -> Result<RepositoryRow, Error> {
-    let held = view.repository_exists(name)?;
-    let Usage { manifests, tags, blobs, bytes } = view.usage(name)?;
-    Ok(RepositoryRow { name: name.clone(), held, manifests, tags, blobs, bytes })
-}
-
-fn tag_row(view: &View, repository: &RepositoryName, tag: Tag, hides: bool) -> Result<TagRow, Error> {
+fn tag_row(view: &RepositoryView, tag: Tag, hides: bool) -> Result<TagRow, Error> {
     let (digest, pushed_ms, size, scan, vulnerabilities) = Default::default();
     let pulls = Some(PullCount::default());
     let row = TagRow { tag, digest, pushed_ms, size, pulls, scan, vulnerabilities, hides: false };
-    let Some(digest) = view.tag(repository, &row.tag)? else { return Ok(row) };
-    let pushed_ms = view.tagged_since(repository, &row.tag, &digest)?;
-    let size = image_size(view, repository, &digest)?;
-    Ok(TagRow { digest: Some(digest), pushed_ms, size, hides, ..row })
+    let Some(digest) = view.tag(&row.tag)? else { return Ok(row) };
+    let pushed_ms = view.tagged_since(&row.tag, &digest)?;
+    Ok(TagRow { digest: Some(digest), pushed_ms, hides, ..row })
 }
 
-/// `GET repositories?q=&sort=&n=&after=`
+/// `GET repositories?q=&sort=&scope=&n=&after=`
 pub(super) async fn list(call: &Call<'_>) -> Result<Response<ResponseBody>, ApiError> {
     let (n, after) = page(&call.query)?;
     let terms = SearchTerms::new(call.query.get("q").unwrap_or_default());
-    let check = call.registry.check_catalog(&call.caller).await;
-    let found = match call.query.get("sort") {
-        None | Some("" | "name") => call.registry.search(&call.caller, &terms, Some(n), after).await?,
-        Some("size") => call.registry.largest(&call.caller, &terms, n, after).await?,
+    let is_of_node = match call.query.get("scope") {
+        None | Some("" | "registry") => false,
+        Some("node") => true,
+        Some(_) => return Err(ApiError::bad(ErrorCode::Unsupported, "`scope` is `registry` or `node`")),
+    };
+    let (found, completeness) = match call.query.get("sort") {
+        None | Some("" | "name") if is_of_node => {
+            (stored::by_name(call, &terms, n, after).await?, Ok(Freshness::Current))
+        }
+        None | Some("" | "name") => {
+            call.registry.contents().search(&call.caller, &terms, Some(n), after).await?.with_gap()
+        }
+        Some("size") => (stored::by_size(call, &terms, n, after).await?, Ok(Freshness::Current)),
         Some(_) => return Err(ApiError::bad(ErrorCode::Unsupported, "`sort` is `name` or `size`")),
     };
-    let view = call.registry.snapshot()?;
-    let rows: Vec<_> =
-        found.items.iter().map(|name| repository_row(name, &view)).collect::<Result<_, _>>()?;
+    let repositories = stored::repository_rows(call.registry, &found.items)?;
     checked(
-        json(&Repositories { repositories: rows, next: found.next })?,
-        check,
+        json(&Repositories { repositories, next: found.next })?,
+        completeness,
         terms != SearchTerms::default(),
     )
 }
@@ -67,9 +62,12 @@ pub(super) async fn tags(
 ) -> Result<Response<ResponseBody>, ApiError> {
     let (n, after) = page(&call.query)?;
     let filter = call.query.get("q").unwrap_or_default();
-    let order = match call.query.get("sort") {
-        Some("pushed") => TagOrder::Newest { filter },
-        None | Some("" | "name") if filter.is_empty() => TagOrder::Name,
+    let context = call.context(repository);
+    let listed = match call.query.get("sort") {
+        Some("pushed") => call.registry.contents().newest_tags(&context, filter, n, after).await?,
+        None | Some("" | "name") if filter.is_empty() => {
+            call.registry.contents().tags(&context, Some(n), after).await?
+        }
         _ => {
             return Err(ApiError::bad(
                 ErrorCode::Unsupported,
@@ -77,75 +75,56 @@ pub(super) async fn tags(
             ));
         }
     };
-    let check = call.registry.check_list(ListOf::Tags(repository.clone())).await;
-    let (tags, next) = tag_rows(call, repository, &check, order, n, after).await?;
-    checked(json(&Tags { repository: repository.clone(), tags, next })?, check, !filter.is_empty())
+    let (Page { items, next }, completeness) = listed.with_gap();
+    let tags = if completeness.is_err() && filter.is_empty() {
+        Vec::new()
+    } else {
+        tag_rows(call, repository, items).await?
+    };
+    checked(json(&Tags { repository: repository.clone(), tags, next })?, completeness, !filter.is_empty())
 }
 
 /// Refuses a list that may lack entries. The results of a search get a warning instead.
-fn checked(
+pub(super) fn checked(
     mut response: Response<ResponseBody>,
-    check: ListCheck,
+    completeness: Completeness,
     is_search: bool,
 ) -> Result<Response<ResponseBody>, ApiError> {
     if is_search {
-        warn_if_partial(response.headers_mut(), &check.finish());
+        warn_if_partial(response.headers_mut(), &completeness);
     } else {
-        warn_if_stale(response.headers_mut(), check.finish()?);
+        warn_if_stale(response.headers_mut(), completeness?);
     }
     Ok(response)
 }
 
-/// How tags are listed.
-#[derive(Clone, Copy)]
-pub enum TagOrder<'a> {
-    /// In byte order.
-    Name,
-    /// The newest first.
-    Newest {
-        /// Text that they must have.
-        filter: &'a str,
-    },
-}
-
-/// One page of the tags of a repository, and where the next one begins.
-pub async fn tag_rows(
+/// Describes tags that have just been listed.
+async fn tag_rows(
     call: &Call<'_>,
     repository: &RepositoryName,
-    check: &ListCheck,
-    order: TagOrder<'_>,
-    n: usize,
-    after: Option<&str>,
-) -> Result<(Vec<TagRow>, Option<String>), ApiError> {
-    let context = call.context(repository);
-    let page = match order {
-        TagOrder::Name => call.registry.tags(&context, Some(n), after).await,
-        TagOrder::Newest { filter } => call.registry.newest_tags(&context, filter, n, after).await,
-    };
-    let page = check.unless_behind(page)?;
-    let elsewhere: BTreeSet<_> = call.registry.tags_of_engines(&context).await.into_iter().collect();
-    let (view, name) = (call.registry.snapshot()?, repository.clone());
-    let rows = move || {
+    tags: Vec<Tag>,
+) -> Result<Vec<TagRow>, Error> {
+    let contents = call.registry.contents();
+    let of_engines: BTreeSet<_> =
+        contents.tags_of_engines(&call.context(repository)).await.into_iter().collect();
+    let (view, _) = contents.repository(repository).await?.with_gap();
+    let read = move || {
         let row = |tag: Tag| {
-            let hides = elsewhere.contains(&tag);
-            tag_row(&view, &name, tag, hides)
+            let hides = of_engines.contains(&tag);
+            tag_row(&view, tag, hides)
         };
-        page.items.into_iter().map(row).collect::<Result<Vec<_>, _>>()
+        tags.into_iter().map(row).collect::<Result<Vec<_>, _>>()
     };
-    let mut rows = call.runtime.blocking("list of tags", rows).await.map_err(Error::from)??;
+    let mut rows = call.runtime.blocking("list of tags", read).await??;
+    let images = rows.iter().filter_map(|row| row.digest.clone()).collect();
+    let summaries = contents.summaries(repository, &images).await?;
     for row in &mut rows {
         let Some(digest) = &row.digest else { continue };
         row.pulls = Some(call.registry.pull_count(repository, Some(digest)));
-        // Other members are not asked for the manifest.
-        if call.registry.snapshot()?.manifest_head(repository, digest).map_err(Error::from)?.is_some() {
-            match Box::pin(call.registry.scan_summary(&context, digest)).await {
-                Ok(summary) => (row.scan, row.vulnerabilities) = (summary.state, summary.vulnerabilities),
-                Err(Error::ManifestUnknown) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
+        let ImageSummary { size, scan, vulnerabilities } = summaries.get(digest).cloned().unwrap_or_default();
+        (row.size, row.scan, row.vulnerabilities) = (size, scan, vulnerabilities);
     }
-    Ok((rows, page.next))
+    Ok(rows)
 }
 
 /// `POST repositories/<name>/tags`
@@ -165,14 +144,13 @@ pub(super) async fn set_tag(
     }
     let digest = match (new.digest, new.from) {
         (Some(digest), None) => digest,
+        (None, Some(from)) if registry.is_mirrored(source) => {
+            let reference = Reference::Tag(from);
+            registry.reader().refresh(source, &reference).await?;
+            call.gate().for_report().look_up(&call.context(source), &reference).await?.0.digest
+        }
         (None, Some(from)) => {
-            let reference = Reference::Tag(from.clone());
-            registry.refresh(source, &reference).await?;
-            if registry.is_mirrored(source) {
-                call.gate().for_report().look_up(&call.context(source), &reference).await?.0.digest
-            } else {
-                registry.snapshot()?.tag(source, &from).map_err(Error::from)?.ok_or(Error::ManifestUnknown)?
-            }
+            registry.contents().stored_tag(source, &from).await?.ok_or(Error::ManifestUnknown)?.digest
         }
         _ => {
             return Err(wrong(
@@ -183,7 +161,7 @@ pub(super) async fn set_tag(
     if source != repository {
         call.gate().copy_manifest(&call.context(source), repository, &digest).await?;
     }
-    registry.set_tag(repository, &new.tag, &digest).await?;
+    registry.pusher().set_tag(repository, &new.tag, &digest).await?;
     json(&SetTag { repository: repository.clone(), tag: new.tag, digest })
 }
 
@@ -193,7 +171,7 @@ pub(super) async fn take_over(
     repository: &RepositoryName,
     digest: &Digest,
 ) -> Result<Response<ResponseBody>, ApiError> {
-    let size = registry.take_over(repository, digest).await?.ok_or(Error::BlobUnknown)?;
+    let size = registry.uploads().take_over(repository, digest).await?.ok_or(Error::BlobUnknown)?;
     json(&AdoptedBlob { repository: repository.clone(), digest: digest.clone(), size })
 }
 
@@ -204,29 +182,10 @@ pub(super) async fn remove(
     item: Item,
 ) -> Result<Response<ResponseBody>, ApiError> {
     match &item {
-        Item::Named(reference) => call.registry.delete(&call.context(repository), reference, None).await?,
-        Item::Blob(digest) => call.registry.delete_blob(repository, digest).await?,
+        Item::Named(reference) => {
+            call.registry.deleter().delete(&call.context(repository), reference, None).await?
+        }
+        Item::Blob(digest) => call.registry.deleter().delete_blob(repository, digest).await?,
     }
     json(&Removed { repository: repository.clone(), removed: true })
-}
-
-/// `GET usage[?repository=]`
-pub(super) fn usage(registry: &Registry, query: &Query) -> Result<Response<ResponseBody>, ApiError> {
-    let view = registry.snapshot()?;
-    if let Some(name) = query.get("repository") {
-        let repository = super::repository(name)?;
-        if !view.repository_exists(&repository).map_err(Error::from)? {
-            return Err(Error::NameUnknown.into());
-        }
-        return json(&DiskUsage::Repository(repository_row(&repository, &view)?));
-    }
-    let all = view.totals().map_err(Error::from)?;
-    let totals = Totals {
-        repositories: all.repositories,
-        manifests: all.manifests,
-        tags: all.tags,
-        blobs: all.blobs,
-        bytes: all.bytes,
-    };
-    json(&DiskUsage::Node(NodeUsage { totals, orphans: all.orphans }))
 }

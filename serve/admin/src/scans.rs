@@ -22,7 +22,7 @@ pub fn scans<'a>(
     Box::pin(async move {
         let context = call.context(repository);
         let digest = call.gate().for_report().look_up(&context, reference).await?.0.digest;
-        let summary = call.registry.current_scan_summary(&context, &digest).await?;
+        let summary = call.registry.scans().current_scan_summary(&context, &digest).await?;
         let given = |name: &str| call.query.get(name).map(str::trim).filter(|value| !value.is_empty());
         let (name, image) = (given("scan"), given("image"));
         let is_chosen = |row: &&ScanRow| {
@@ -64,7 +64,7 @@ async fn report(
         .map_err(|_| wrong("`after` must be the `next` of the previous page"))?;
     let sought = given("q").unwrap_or_default().to_lowercase();
     let mut found = match &scan.result {
-        Some(result) => call.registry.vulnerabilities(&context.repository, result).await?,
+        Some(result) => call.registry.scans().vulnerabilities(&context.repository, result).await?,
         None => Vec::new(),
     };
     found.retain(|one| {
@@ -73,7 +73,7 @@ async fn report(
     });
     let end = skipped.saturating_add(n.max(1));
     let next = (found.len() > end).then(|| end.to_string());
-    let rules = call.registry.policy_rules(&context.repository);
+    let rules = call.registry.policy().policy_rules(&context.repository);
     let now_ms = call.runtime.clock.unix_ms();
     let row = |vulnerability| VulnerabilityRow {
         refused: rules
@@ -112,7 +112,7 @@ pub fn request<'a>(
 ) -> BoxFuture<'a, Result<RequestedScans, ApiError>> {
     Box::pin(async move {
         let refused = |message: String| Err(ApiError::bad(ErrorCode::Unsupported, message));
-        if !call.registry.has_scans(repository) {
+        if !call.registry.scans().has_scans(repository) {
             return refused(format!("no `scan` in the configuration of this node covers {repository}"));
         }
         let context = call.context(repository);
@@ -124,7 +124,7 @@ pub fn request<'a>(
             .await?
             .0
             .digest;
-        match Box::pin(call.registry.rescan(&context, &digest)).await? {
+        match Box::pin(call.registry.scan_writer().rescan(&context, &digest)).await? {
             0 => refused(format!("only images are scanned, and {repository}@{digest} is not an image")),
             images => Ok(RequestedScans { repository: repository.clone(), digest, images }),
         }

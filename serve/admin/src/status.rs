@@ -4,8 +4,7 @@ use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::swarm::Group;
 use dockless_oci::ErrorCode;
-use dockless_registry::FrozenVolumes;
-use dockless_registry::{QuotaUse, ScrubStatus, SourceKind};
+use dockless_registry::{FrozenVolumes, QuotaUse, ScrubStatus, SourceKind};
 use dockless_rest::node::{DiskStatus, QuotaStatus, ScrubProgress, Status, UpstreamStatus};
 use dockless_rest::storage::{BackupSnapshot, BackupVolumes, MissingBlobs};
 use dockless_runtime::Impact;
@@ -18,7 +17,7 @@ use super::{Node, json, nodes};
 /// `GET status`
 pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, ApiError> {
     let ScrubStatus { began_ms, finished_ms, blobs, bytes, damaged, .. } =
-        node.registry.scrub_status().await?;
+        node.registry.stored().scrub_status().await?;
     let problems = problems::check(node, Engines::Asked).await?;
     let messages = |is_warning: bool| -> Vec<String> {
         let some = problems.iter().filter(|problem| (problem.kind.impact == Impact::Warning) == is_warning);
@@ -83,10 +82,16 @@ pub(super) async fn backup(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
         Some(volumes) => volumes.freeze_all().await?,
         None => FrozenVolumes::default(),
     };
-    let (snapshot, missing) = node.registry.write_snapshot(directory.clone()).await?;
+    let (snapshot, missing) = node.registry.stored().write_snapshot(directory.clone()).await?;
     let missing = missing.map(|missing| MissingBlobs { count: missing.count, digests: missing.digests });
     let volumes = frozen.map(|directory| BackupVolumes { directory, left_out });
-    json(&BackupSnapshot { directory, snapshot, has_bucket: node.registry.has_bucket(), missing, volumes })
+    json(&BackupSnapshot {
+        directory,
+        snapshot,
+        has_bucket: node.registry.stored().has_bucket(),
+        missing,
+        volumes,
+    })
 }
 
 /// `GET trust`

@@ -15,8 +15,7 @@ use dockless_registry::{Credentials, DELTA_SUFFIX, SIMILAR_SUFFIX};
 use futures_util::future::Either;
 use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
 
-use crate::SendError;
-use crate::{Agent, Answer, CONSENT_HOLDS, Chunks, copies, forward};
+use crate::{Agent, Answer, CONSENT_HOLDS, Chunks, SendError, copies, forward};
 
 /// The manifests of a layer that are looked at. With more, the cluster is asked, or the layer refused during an outage.
 const PARENTS_MAX: usize = 64;
@@ -108,7 +107,7 @@ impl Agent {
             // The copy of the tag is needed only while the cluster is down.
             let (registry, copy) = (call.registry.clone(), copy.clone());
             self.runtime.spawn("copy of a tag", async move {
-                let _ = registry.refresh(&copy, &Reference::Tag(tag)).await;
+                let _ = registry.reader().refresh(&copy, &Reference::Tag(tag)).await;
             });
         }
         match (&current, &known) {
@@ -258,7 +257,7 @@ impl Agent {
 
 /// The cached manifests that reference a blob or manifest.
 pub(crate) fn parents(call: &Call<'_>, copy: &RepositoryName, digest: &Digest) -> Vec<Digest> {
-    let view = call.registry.snapshot().ok();
+    let view = call.registry.stored().view().ok();
     view.and_then(|view| view.referencing(copy, digest, PARENTS_MAX).ok()).unwrap_or_default()
 }
 
@@ -273,7 +272,7 @@ fn is_about_deltas(endpoint: &Endpoint) -> bool {
 }
 
 fn has_copy(call: &Call<'_>, copy: &RepositoryName, digest: &Digest) -> bool {
-    call.registry.snapshot().is_ok_and(|view| {
+    call.registry.stored().view().is_ok_and(|view| {
         matches!(view.facts(copy, digest), Ok(Some(_))) || matches!(view.blob(copy, digest), Ok(Some(_)))
     })
 }

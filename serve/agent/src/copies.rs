@@ -63,7 +63,7 @@ pub(crate) fn tag(endpoint: &Endpoint) -> Option<Tag> {
 /// The digest that a request means: the one in it, or that of the agent's copy of its tag.
 pub(crate) fn digest(call: &Call<'_>, endpoint: &Endpoint, copy: &RepositoryName) -> Option<Digest> {
     match (tag(endpoint), endpoint) {
-        (Some(tag), _) => call.registry.snapshot().ok()?.tag(copy, &tag).ok()?,
+        (Some(tag), _) => call.registry.stored().view().ok()?.tag(copy, &tag).ok()?,
         (None, Endpoint::Manifest { reference: digest, .. } | Endpoint::Blob { digest, .. }) => {
             Digest::parse(digest).ok()
         }

@@ -89,7 +89,7 @@ fn path_to_check(call: &Call<'_>, endpoint: &Endpoint, copy: &RepositoryName) ->
         }
         Endpoint::Blob { digest, .. } => {
             let digest = parse(digest)?;
-            match call.registry.snapshot()?.referenced_by(copy, &digest).map_err(Error::from)? {
+            match call.registry.stored().view()?.referenced_by(copy, &digest).map_err(Error::from)? {
                 Some(manifest) => format!("manifests/{manifest}"),
                 None => format!("blobs/{digest}"),
             }

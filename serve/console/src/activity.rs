@@ -5,6 +5,7 @@ use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::{date, size};
 use dockless_oci::{Reference, RepositoryName};
+use dockless_registry::jobs::Topology;
 use dockless_registry::{Error, PastChange, Principal, PulledContent, PulledImage};
 use http::{Response, StatusCode};
 use maud::{Markup, html};
@@ -24,12 +25,15 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     let call = &visit.call;
     call.require_list()?;
     let after = call.query.get("after").filter(|after| !after.is_empty());
-    let listed = call.registry.changes(&call.caller, ROWS_MAX, before(after)?).await?;
+    let listed = call.registry.stored().changes(&call.caller, ROWS_MAX, before(after)?).await?;
     let pulls = if after.is_none() && call.may_see_state() { Some(pulls(visit).await?) } else { None };
     let content = html! {
         h1 { "Activity" }
         @if after.is_none() && call.may_see_state() { (super::replication::rules(visit)) }
         h2 { "Pushes and deletions" }
+        @if call.registry.jobs().workers().topology == Topology::Swarm {
+            p { "These have reached this node. Other members of the swarm may have seen more." }
+        }
         @if listed.changes.is_empty() {
             p { "There is nothing " @if after.is_some() { "more " } "that you may see." }
         } @else {

@@ -56,14 +56,14 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
 async fn side(visit: &Visit<'_>, name: ImageName, platform: Option<&str>) -> Result<Side, ApiError> {
     let call = &visit.call;
     call.require(&name.repository, Action::Pull)?;
-    let index = details(call, &name.repository, &name.reference).await?;
+    let index = details(call, &name.repository, &name.reference).await?.0;
     let known = index.references.iter().filter_map(|row| Some((row.platform.clone()?, &row.digest)));
     let known: BTreeMap<String, &Digest> = known.filter(|(name, _)| name != UNKNOWN_PLATFORM).collect();
     let chosen = platform.and_then(|name| known.get(name));
     let chosen = chosen.or_else(|| known.get("linux/amd64")).or_else(|| known.values().next());
     let shown: Details = match chosen {
-        Some(digest) => details(call, &name.repository, &Reference::Digest((*digest).clone())).await?,
-        None => details(call, &name.repository, &Reference::Digest(index.digest.clone())).await?,
+        Some(digest) => details(call, &name.repository, &Reference::Digest((*digest).clone())).await?.0,
+        None => details(call, &name.repository, &Reference::Digest(index.digest.clone())).await?.0,
     };
     let platforms = known.into_keys().collect();
     let image = shown.image.ok_or_else(|| {

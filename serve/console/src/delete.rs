@@ -64,7 +64,7 @@ impl Target {
     }
 }
 
-pub(super) fn ask(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
+pub(super) async fn ask(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
     let target = Target::read(&visit.call.query)?;
     visit.call.require(target.repository(), Action::Delete)?;
     let (field, name, back, consequence) = match &target {
@@ -77,7 +77,7 @@ pub(super) fn ask(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError>
             };
             ("image", image.to_string(), image.path(), consequence)
         }
-        Target::Selection(name, digests) => return ask_about_selection(visit, name, digests),
+        Target::Selection(name, digests) => return ask_about_selection(visit, name, digests).await,
         Target::Repository(name) => {
             ("repository", name.to_string(), repository_path(name), "All its tags and images are deleted.")
         }
@@ -100,27 +100,27 @@ pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>
     call.require(target.repository(), Action::Delete)?;
     match &target {
         Target::Image(ImageName { repository, reference }) => {
-            call.registry.delete(&call.context(repository), reference, None).await?;
+            call.registry.deleter().delete(&call.context(repository), reference, None).await?;
             Ok(see_other(&repository_path(repository)))
         }
         Target::Selection(name, digests) => Ok(Box::pin(delete_selection(visit, name, digests)).await),
         Target::Repository(name) => {
-            let removed = call.registry.delete_repository(name, RUN_MAX).await?;
+            let removed = call.registry.deleter().delete_repository(name, RUN_MAX).await?;
             let rest = || with_query("/delete", &[("repository", name.as_str())]);
             Ok(see_other(&if removed.complete { "/".to_owned() } else { rest() }))
         }
     }
 }
 
-fn ask_about_selection(
+async fn ask_about_selection(
     visit: &Visit<'_>,
     name: &RepositoryName,
     digests: &BTreeSet<Digest>,
 ) -> Result<Response<ResponseBody>, ApiError> {
-    let view = visit.call.registry.snapshot()?;
+    let (view, _) = visit.call.registry.contents().repository(name).await?.complete()?;
     // Tags are content, which only those who may pull get to see.
     let limit = if visit.call.caller.may(name, Action::Pull) { TAGS_MAX + 1 } else { 0 };
-    let images = digests.iter().map(|digest| Ok((digest, view.tags_of(name, digest, limit)?)));
+    let images = digests.iter().map(|digest| Ok((digest, view.tags_of(digest, limit)?)));
     let images = images.collect::<Result<Vec<_>, Error>>()?;
     let back = format!("{}#tags", repository_path(name));
     let content = html! {
@@ -159,7 +159,7 @@ async fn delete_selection(
 ) -> Response<ResponseBody> {
     let (context, mut deleted, mut kept) = (visit.call.context(name), Vec::new(), Vec::new());
     for digest in digests {
-        match visit.call.registry.delete(&context, &Reference::Digest(digest.clone()), None).await {
+        match visit.call.registry.deleter().delete(&context, &Reference::Digest(digest.clone()), None).await {
             Ok(()) | Err(Error::ManifestUnknown) => deleted.push(short(digest)),
             Err(error) => kept.push((digest, ApiError::from(error))),
         }

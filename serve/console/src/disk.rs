@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dockless_admin::repositories::repository_row;
+use dockless_admin::stored::repository_rows;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::{count, date, size};
@@ -26,11 +26,9 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     let call = &visit.call;
     call.require_list()?;
     let after = call.query.get("after").filter(|after| !after.is_empty());
-    let found = call.registry.largest(&call.caller, &SearchTerms::default(), ROWS_MAX, after).await?;
-    let view = call.registry.snapshot()?;
-    let rows = found.items.iter().map(|name| Ok((name, repository_row(name, &view)?)));
-    let rows = rows.collect::<Result<Vec<_>, Error>>()?;
-    drop(view);
+    let found =
+        call.registry.stored().largest(&call.caller, &SearchTerms::default(), ROWS_MAX, after).await?;
+    let rows: Vec<_> = found.items.iter().zip(repository_rows(call.registry, &found.items)?).collect();
     let node = if after.is_none() && call.may_see_state() { Some(node(visit).await?) } else { None };
     let largest = rows.iter().map(|(_, row)| row.bytes).max().unwrap_or(0);
     let content = html! {
@@ -41,7 +39,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
             p { "There is none " @if after.is_some() { "more " } "that you may see." }
         } @else {
             table {
-                caption { "The largest first. What several repositories hold counts in each of them." }
+                caption { "What this node stores, the largest first. What several repositories hold counts in each of them." }
                 thead { tr {
                     th scope="col" { "Repository" } th scope="col" class="number wide" { "Tags" }
                     th scope="col" class="number" { "Size" } th scope="col" { "Retention" }
@@ -77,13 +75,13 @@ const USAGE_WAIT: Duration = Duration::from_millis(500);
 /// The whole node: what it holds, what is free, and what will be freed.
 async fn node(visit: &Visit<'_>) -> Result<Markup, ApiError> {
     let registry = visit.call.registry;
-    let totals = registry.snapshot()?.totals().map_err(Error::from)?;
+    let totals = registry.stored().view()?.totals().map_err(Error::from)?;
     let asked = registry.clone();
     // It asks the disk, which may hang.
     let ask = move || (asked.disk(), asked.quotas());
     let (disk, quotas) = visit.call.runtime.blocking("disk space", ask).await.map_err(Error::from)?;
-    let space = registry.recent_space(FORECAST_WAIT).await?;
-    let usage = registry.recent_disk_usage(USAGE_WAIT).await?;
+    let space = registry.collector().recent_space(FORECAST_WAIT).await?;
+    let usage = registry.stored().recent_disk_usage(USAGE_WAIT).await?;
     let jobs = dockless_admin::jobs::list(visit.call.runtime).jobs;
     Ok(html! {
         p class="facts" {

@@ -9,7 +9,7 @@ use dockless_common::error::ApiError;
 use dockless_common::query::encode_into;
 use dockless_common::readable::{count, date};
 use dockless_oci::{Digest, RepositoryName};
-use dockless_registry::{Freshness, ListCheck};
+use dockless_registry::{Completeness, Freshness};
 use http::{Response, StatusCode};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
@@ -199,9 +199,9 @@ pub(super) fn short(digest: &Digest) -> &str {
 }
 
 /// A note above a list that may lack entries. A person can use the rest, so the page does not fail.
-pub(super) fn list_gap(check: ListCheck) -> Markup {
+pub(super) fn list_gap(completeness: &Completeness) -> Markup {
     html! {
-        @if check.finish() != Ok(Freshness::Current) {
+        @if *completeness != Ok(Freshness::Current) {
             p class="note bad" role="status" { "This list may be incomplete: members of the swarm that may have more do not answer." }
         }
     }

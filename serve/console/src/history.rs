@@ -76,6 +76,6 @@ pub(super) async fn send(
     let digest = form.get("digest").and_then(|text| Digest::parse(text).ok()).ok_or_else(unknown_form)?;
     let registry = visit.call.registry;
     registry.check_not_mirrored(&name.repository)?;
-    registry.set_tag(&name.repository, tag_of(name)?, &digest).await?;
+    registry.pusher().set_tag(&name.repository, tag_of(name)?, &digest).await?;
     Ok(see_other(&path(name)))
 }

@@ -14,7 +14,7 @@ use http::{Response, StatusCode};
 use maud::{Markup, html};
 
 use super::commands::pull_commands;
-use super::frame::{bar, page, repository_path, short, with_query};
+use super::frame::{bar, list_gap, page, repository_path, short, with_query};
 use super::repository::may_delete;
 use super::{ImageName, Visit, html as respond, overview, scans, trust};
 
@@ -24,7 +24,7 @@ pub(super) const UNKNOWN_PLATFORM: &str = "unknown/unknown";
 pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response<ResponseBody>, ApiError> {
     let call = &visit.call;
     call.require(&name.repository, Action::Pull)?;
-    let mut shown = details(call, &name.repository, &name.reference).await?;
+    let (mut shown, completeness) = details(call, &name.repository, &name.reference).await?;
     // ollama gives a model the config of an image, but it has neither files nor a platform.
     shown.image.take_if(|_| shown.about.kind == kind::OLLAMA_MODEL);
     // The node's own results and the requests for them are in the table of scans.
@@ -34,6 +34,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response
     let is_index = shown.references.iter().any(|row| row.kind == ReferenceKind::Manifest);
     let content = html! {
         h1 { a href=(repository_path(&name.repository)) { (name.repository) } (rest(name)) }
+        (list_gap(&completeness))
         p class="facts" {
             span class="name" { (shown.about.kind) }
             @if let Some(bytes) = shown.image_size { span { (size(bytes)) } }

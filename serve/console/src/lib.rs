@@ -291,7 +291,7 @@ async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<Respon
         Page::Files(name) => Box::pin(files::show(visit, &name)).await,
         Page::History(name) => Box::pin(history::show(visit, &name)).await,
         Page::Compare => Box::pin(compare::show(visit)).await,
-        Page::Delete => delete::ask(visit),
+        Page::Delete => Box::pin(delete::ask(visit)).await,
         Page::Login => Ok(login::show(visit)),
         Page::BeginOpenId => openid::begin(visit).await,
         Page::FinishOpenId => Ok(openid::finish(visit).await),

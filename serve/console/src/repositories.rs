@@ -48,9 +48,9 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     let filters = Filters::read(visit)?;
     let after = call.query.get("after").filter(|after| !after.is_empty());
     let limit = if filters.needs_checks() { CHECKED_MAX } else { ROWS_MAX };
-    let check = call.registry.check_catalog(&call.caller).await;
-    let found = call.registry.list(&call.caller, &filters.list, limit, after).await?;
-    let gap = list_gap(check);
+    let (found, completeness) =
+        call.registry.contents().list(&call.caller, &filters.list, limit, after).await?.with_gap();
+    let gap = list_gap(&completeness);
     // A list must not wait for sources, nor download from them.
     let local = call.registry.with_sources(Vec::new());
     let (mut rows, mut next) = (Vec::<Row>::new(), found.next);
@@ -110,7 +110,7 @@ async fn read(
         Some((_, digest)) => summary(local, &call.caller, &context, digest).await?,
         None => None,
     };
-    let usage = local.snapshot()?.usage(name).map_err(Error::from)?;
+    let usage = local.stored().view()?.usage(name).map_err(Error::from)?;
     Ok(Some(Row {
         visibility,
         tags: listed.tags.map_or(usage.tags, |tags| tags as u64),
@@ -125,7 +125,7 @@ async fn read(
 
 /// The tag that stands for a repository, if this node has its manifest.
 fn current(registry: &Registry, listed: &Listed) -> Result<Option<(Tag, Digest)>, Error> {
-    let (view, name) = (registry.snapshot()?, &listed.name);
+    let (view, name) = (registry.stored().view()?, &listed.name);
     let Some(tag) = describing_tag(&view, name, &listed.newest)? else { return Ok(None) };
     let Some(digest) = view.tag(name, &tag)? else { return Ok(None) };
     Ok(view.manifest_head(name, &digest)?.map(|_| (tag, digest)))

@@ -22,7 +22,8 @@ pub(super) async fn show(
     let call = &visit.call;
     call.require(name, Action::Pull)?;
     let (table, total) = Box::pin(tags::section(visit, name)).await?;
-    let shown = overview(call, name).await?;
+    // The table of tags has the note about a gap.
+    let (shown, _) = overview(call, name).await?;
     let current = shown.tag.as_ref().map(|tag| ImageName::tagged(name, tag));
     let kind = shown.current.as_ref().map_or(IMAGE, |details| &details.about.kind);
     let actions = visibility(visit, name, &shown.audience).await?;

@@ -66,7 +66,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     call.require(&name, Action::Pull)?;
     let after = call.query.get("after").filter(|after| !after.is_empty());
     let after = after.map(|text| text.parse().map_err(|error| ApiError::digest(text, error))).transpose()?;
-    let planned = call.registry.plan(&name, after.as_ref(), MANIFESTS_MAX).await?;
+    let planned = call.registry.collector().plan(&name, after.as_ref(), MANIFESTS_MAX).await?;
     let next = planned.last().filter(|_| planned.len() == MANIFESTS_MAX).map(|last| last.digest.to_string());
     let looked_at = planned.len() as u64;
     let mut going: Vec<_> = planned.into_iter().filter(|planned| planned.goes_at_ms.is_some()).collect();
@@ -74,7 +74,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     let choice = Choice::read(&call.query)?;
     let old_tags = if may_delete(visit, &name) {
         let preview = match choice.keep() {
-            Some(keep) => Some(call.registry.prune(&name, keep, true).await?),
+            Some(keep) => Some(call.registry.retention().prune(&name, keep, true).await?),
             None => None,
         };
         Some(form(&name, &choice, preview.as_ref()))
@@ -84,7 +84,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     let content = html! {
         h1 { "Retention of " (name) }
         p { a href=(repository_path(&name)) { "The repository" } }
-        (rule(call.registry.retention(&name).as_ref()))
+        (rule(call.registry.retention().rule_of(&name).as_ref()))
         h2 { "Deleted by itself" }
         @if going.is_empty() {
             p { "Nothing, as things are. " (count(looked_at, "manifest")) @if looked_at == 1 { " stays." } @else { " stay." } }
@@ -202,6 +202,6 @@ pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>
     let keep = Choice::read(&form)?.keep();
     let keep = keep
         .ok_or_else(|| ApiError::bad(ErrorCode::Unsupported, "the form does not say which tags to keep"))?;
-    visit.call.registry.prune(&name, keep, false).await?;
+    visit.call.registry.retention().prune(&name, keep, false).await?;
     Ok(see_other(&repository_path(&name)))
 }

@@ -31,7 +31,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response
     let (rows, settings) = (&shown.summary.scans, call.registry.settings());
     let may_request = call.caller.may(&name.repository, Action::Push)
         && !settings.read_only
-        && call.registry.has_scans(&name.repository);
+        && call.registry.scans().has_scans(&name.repository);
     let content = html! {
         div class="row apart" {
             h1 { "Scans of " a href=(name.path()) { (name.repository) (image::rest(name)) } }
@@ -90,7 +90,7 @@ pub(super) async fn of_row(
     context: &RequestContext,
     digest: &Digest,
 ) -> Result<ScanSummary, Error> {
-    match registry.scan_summary(context, digest).await {
+    match registry.scans().scan_summary(context, digest).await {
         Err(Error::ManifestUnknown) => Ok(ScanSummary::default()),
         summary => summary,
     }

@@ -2,14 +2,16 @@
 
 use std::collections::HashMap;
 
-use dockless_admin::image_size::image_size;
 use dockless_admin::inspect::{Summary, summary};
 use dockless_common::error::ApiError;
 use dockless_common::readable::size;
+use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_registry::kind::IMAGE;
 use dockless_registry::scans::ScanSummary;
-use dockless_registry::{Error, ListOf, Page, Registry, TrustReport, signature_subject};
+use dockless_registry::{
+    Error, ImageSummary, Page, Registry, RepositoryView, TrustReport, signature_subject,
+};
 use maud::{Markup, html};
 
 use super::frame::{ago, list_gap, repository_path, short, with_query};
@@ -38,11 +40,15 @@ struct Image {
     tags: Vec<(u64, Tag)>,
 }
 
+struct Row {
+    image: Image,
+    figures: ImageSummary,
+    facts: Option<Facts>,
+}
+
 /// What this node knows of an image that it has.
 struct Facts {
     summary: Summary,
-    bytes: Option<u64>,
-    scans: ScanSummary,
     trust: TrustReport,
 }
 
@@ -55,27 +61,29 @@ pub(super) async fn section(
     let call = &visit.call;
     let after = call.query.get("after").filter(|after| !after.is_empty());
     let filter = call.query.get("q").unwrap_or_default().trim();
-    let check = call.registry.check_list(ListOf::Tags(name.clone())).await;
-    let tags =
-        check.unless_behind(call.registry.newest_tags(&call.context(name), filter, READ_MAX, after).await)?;
-    let gap = list_gap(check);
+    let contents = call.registry.contents();
+    let (tags, completeness) =
+        contents.newest_tags(&call.context(name), filter, READ_MAX, after).await?.with_gap();
+    let gap = list_gap(&completeness);
     let is_whole = after.is_none() && filter.is_empty() && tags.next.is_none();
     let total =
         is_whole.then(|| tags.items.iter().filter(|tag| signature_subject(tag).is_none()).count() as u64);
-    // A list must not wait for sources, nor download from them.
-    let local = call.registry.with_sources(Vec::new());
     let read = {
-        let (registry, name, filter) = (local.clone(), name.clone(), filter.to_ascii_lowercase());
-        move || group(&registry, &name, tags, &filter)
+        let ((view, _), filter) = (contents.repository(name).await?.with_gap(), filter.to_ascii_lowercase());
+        move || group(&view, tags, &filter)
     };
     let Page { items, next } = call.runtime.blocking("tags by image", read).await.map_err(Error::from)??;
-    let mut rows = Vec::new();
+    // A list must not wait for sources, nor download from them.
+    let local = call.registry.with_sources(Vec::new());
+    let images = items.iter().filter_map(|image| image.digest.clone()).collect();
+    let (mut summaries, mut rows) = (contents.summaries(name, &images).await?, Vec::new());
     for image in items {
-        let facts = match &image.digest {
-            Some(digest) => Box::pin(facts(visit, &local, name, digest)).await?,
-            None => None,
-        };
-        rows.push((image, facts));
+        let mut row = Row { image, figures: ImageSummary::default(), facts: None };
+        if let Some(digest) = &row.image.digest {
+            row.figures = summaries.remove(digest).unwrap_or_default();
+            row.facts = Box::pin(facts(visit, &local, name, digest)).await?;
+        }
+        rows.push(row);
     }
     let path = repository_path(name);
     let content = html! {
@@ -90,7 +98,7 @@ pub(super) async fn section(
         @if rows.is_empty() {
             @if filter.is_empty() { p { "There are no " @if after.is_some() { "more " } "tags." } }
             @else { p { "No tag has “" (filter) "” in its name." } }
-        } @else if may_delete(visit, name) && rows.iter().any(|(image, _)| image.digest.is_some()) {
+        } @else if may_delete(visit, name) && rows.iter().any(|row| row.image.digest.is_some()) {
             form action="/delete" {
                 input type="hidden" name="from" value=(name);
                 (table(visit, name, &rows, true))
@@ -109,29 +117,25 @@ pub(super) async fn section(
 }
 
 /// Groups a page of tags by image. An image is listed where its first tag is, so it is on one page only. Blocks.
-fn group(
-    registry: &Registry,
-    name: &RepositoryName,
-    tags: Page<Tag>,
-    filter: &str,
-) -> Result<Page<Image>, Error> {
-    let view = registry.snapshot()?;
+fn group(view: &RepositoryView, tags: Page<Tag>, filter: &str) -> Result<Page<Image>, Error> {
     // A signature whose image is not in the repository keeps its row, as it could not be seen otherwise.
     let is_attached = |tag: &Tag| {
-        signature_subject(tag)
-            .is_some_and(|subject| view.manifest_head(name, &subject).is_ok_and(|head| head.is_some()))
+        signature_subject(tag).is_some_and(|subject| {
+            view.is_here(ReferenceKind::Manifest, &subject) == Ok(true)
+                || view.tags_of(&subject, 1).is_ok_and(|tags| !tags.is_empty())
+        })
     };
     let (mut items, mut firsts) = (Vec::<Image>::new(), HashMap::<Digest, Tag>::new());
     for tag in tags.items.into_iter().filter(|tag| !is_attached(tag)) {
-        let digest = view.tag(name, &tag)?;
+        let digest = view.tag(&tag)?;
         let mut all = vec![(0, tag.clone())];
         if let Some(digest) = &digest {
             if firsts.get(digest).is_some_and(|first| *first != tag) {
                 continue;
             }
-            let mut others = view.tags_of(name, digest, READ_MAX)?;
+            let mut others = view.tags_of(digest, READ_MAX)?;
             others.retain(|other| *other != tag && !is_attached(other));
-            let dated = |one: Tag| Ok::<_, Error>((view.tagged_since(name, &one, digest)?.unwrap_or(0), one));
+            let dated = |one: Tag| Ok::<_, Error>((view.tagged_since(&one, digest)?.unwrap_or(0), one));
             all = others.into_iter().chain([tag.clone()]).map(dated).collect::<Result<_, _>>()?;
             all.sort_by_cached_key(|(ms, one)| {
                 (one.as_str().to_ascii_lowercase().contains(filter), *ms, one.clone())
@@ -158,20 +162,16 @@ async fn facts(
     digest: &Digest,
 ) -> Result<Option<Facts>, ApiError> {
     let context = visit.call.context(name);
-    if local.snapshot()?.manifest_head(name, digest).map_err(Error::from)?.is_none() {
-        return Ok(None);
-    }
     let Some(summary) = summary(local, &visit.call.caller, &context, digest).await? else { return Ok(None) };
-    let trust = match local.trust_report(&context, digest).await {
+    let trust = match local.policy().trust_report(&context, digest).await {
         Err(Error::ManifestUnknown) => return Ok(None),
         report => report?,
     };
-    let bytes = image_size(&local.snapshot()?, name, digest)?;
-    Ok(Some(Facts { summary, bytes, scans: scans::of_row(local, &context, digest).await?, trust }))
+    Ok(Some(Facts { summary, trust }))
 }
 
-fn table(visit: &Visit<'_>, name: &RepositoryName, rows: &[(Image, Option<Facts>)], selects: bool) -> Markup {
-    let has_scans = rows.iter().flat_map(|(_, facts)| facts).any(|facts| facts.scans.state.is_some());
+fn table(visit: &Visit<'_>, name: &RepositoryName, rows: &[Row], selects: bool) -> Markup {
+    let has_scans = rows.iter().any(|row| row.figures.scan.is_some());
     html! {
         table class="cards tags" {
             thead { tr {
@@ -185,7 +185,7 @@ fn table(visit: &Visit<'_>, name: &RepositoryName, rows: &[(Image, Option<Facts>
                 th scope="col" { "Digest" }
             } }
             tbody {
-                @for (image, facts) in rows {
+                @for Row { image, figures, facts } in rows {
                     @let (pushed_ms, first) = &image.tags[0];
                     tr {
                         @if selects {
@@ -199,14 +199,14 @@ fn table(visit: &Visit<'_>, name: &RepositoryName, rows: &[(Image, Option<Facts>
                             (links(name, &image.tags))
                             @if let Some(facts) = facts { (trust::mark(&facts.trust)) }
                         }
-                        td class="platforms" { @if let Some(facts) = facts { (platforms(&facts.summary)) } }
-                        @if has_scans { td { @if let Some(facts) = facts { (scans::brief(&facts.scans)) } } }
+                        td class="platforms" { @if let Some(facts) = facts { (platforms(&facts.summary)) } @else if image.digest.is_some() { "elsewhere" } }
+                        @if has_scans { td { (scans::brief(&ScanSummary { state: figures.scan, vulnerabilities: figures.vulnerabilities.clone(), scans: Vec::new() })) } }
                         td class="number" {
                             @if let Some(digest) = &image.digest {
                                 (overview::pulls(visit.call.registry.pull_count(name, Some(digest)).count))
                             }
                         }
-                        td class="number" { @if let Some(bytes) = facts.as_ref().and_then(|facts| facts.bytes) { (size(bytes)) } }
+                        td class="number" { @if let Some(bytes) = figures.size { (size(bytes)) } }
                         td class="when" { @if *pushed_ms > 0 { (ago(visit, *pushed_ms)) } }
                         td class="digest" {
                             @match &image.digest {

@@ -15,11 +15,11 @@ use super::{Visit, html as respond};
 pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
     visit.call.require_list()?;
     let VolumeList { volumes, next } = list(&visit.node, &visit.call).await?;
-    let view = visit.call.registry.snapshot()?;
     let mut rows = Vec::new();
     for status in &volumes {
-        let usage = view.usage(&status.volume.name.repository()).map_err(dockless_registry::Error::from)?;
-        rows.push(row(status, usage.tags));
+        let (snapshots, _) =
+            visit.call.registry.contents().repository(&status.volume.name.repository()).await?.with_gap();
+        rows.push(row(status, snapshots.tag_count()?));
     }
     let content = html! {
         h1 { "Volumes" }

@@ -5,7 +5,7 @@ use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::lists::warn_if_partial;
 use dockless_common::reply;
-use dockless_registry::SearchTerms;
+use dockless_registry::{Freshness, Page, SearchTerms};
 use dockless_runtime::BoxFuture;
 use http::{Method, Response, StatusCode, header};
 use serde::Serialize;
@@ -45,20 +45,23 @@ pub fn answer<'a>(call: &'a Call<'_>) -> BoxFuture<'a, Result<Response<ResponseB
         }
         let query = call.query.get("q").unwrap_or_default();
         let n = call.query.page_size()?.map_or(RESULTS_MAX, |n| n.min(RESULTS_MAX));
-        let check = call.registry.check_catalog(&call.caller).await;
-        let found = if call.caller.may_list() {
-            call.registry.search(&call.caller, &SearchTerms::new(query), Some(n), None).await?.items
+        let (found, completeness) = if call.caller.may_list() {
+            call.registry
+                .contents()
+                .search(&call.caller, &SearchTerms::new(query), Some(n), None)
+                .await?
+                .with_gap()
         } else {
-            Vec::new()
+            (Page::default(), Ok(Freshness::Current))
         };
         let row =
             |name| Found { name, description: "", star_count: 0, is_official: false, is_automated: false };
-        let results: Vec<_> = found.iter().map(|name| row(name.as_str())).collect();
+        let results: Vec<_> = found.items.iter().map(|name| row(name.as_str())).collect();
         let answer = Answer { num_results: results.len(), query, results };
         let body = serde_json::to_vec(&answer).map_err(|error| ApiError::internal(&error.to_string()))?;
         let mut response = reply::json(StatusCode::OK, body);
         reply::set(response.headers_mut(), header::CACHE_CONTROL, "no-store");
-        warn_if_partial(response.headers_mut(), &check.finish());
+        warn_if_partial(response.headers_mut(), &completeness);
         Ok(response)
     })
 }

@@ -22,7 +22,7 @@ pub(super) struct NewBlob {
 impl NewBlob {
     /// Begins a blob of a repository. The caller must be allowed to push.
     pub(super) async fn begin(call: &Call<'_>, repository: &RepositoryName) -> Result<Self, ApiError> {
-        let upload = call.registry.begin_upload(&call.caller, repository, None).await?;
+        let upload = call.registry.uploads().begin_upload(&call.caller, repository, None).await?;
         let mut blob = Self {
             registry: call.registry.clone(),
             runtime: call.runtime.clone(),
@@ -31,7 +31,8 @@ impl NewBlob {
             id: Some(upload.id.clone()),
             writer: None,
         };
-        blob.writer = Some(call.registry.append(&call.caller, repository, &upload.id, Some(0)).await?);
+        blob.writer =
+            Some(call.registry.uploads().append(&call.caller, repository, &upload.id, Some(0)).await?);
         Ok(blob)
     }
 
@@ -49,7 +50,7 @@ impl NewBlob {
             writer.close().await?;
         }
         if let Some(id) = &self.id {
-            self.registry.finish(&self.caller, &self.repository, id, digest).await?;
+            self.registry.uploads().finish(&self.caller, &self.repository, id, digest).await?;
         }
         self.id = None;
         Ok(())
@@ -63,7 +64,7 @@ impl Drop for NewBlob {
             (self.registry.clone(), self.caller.clone(), self.repository.clone());
         self.runtime.spawn("upload cancel", async move {
             // It may already be gone, and will expire otherwise.
-            let _ = registry.cancel_upload(&caller, &repository, &id).await;
+            let _ = registry.uploads().cancel_upload(&caller, &repository, &id).await;
         });
     }
 }
@@ -74,5 +75,5 @@ pub(super) async fn store(
     repository: &RepositoryName,
     bytes: Vec<u8>,
 ) -> Result<Digest, ApiError> {
-    Ok(call.registry.store_blob(&call.caller, repository, bytes.into()).await?)
+    Ok(call.registry.uploads().store_blob(&call.caller, repository, bytes.into()).await?)
 }

@@ -25,6 +25,7 @@ use serde_json::{Value, json};
 use self::device::Device;
 use self::files::Files;
 use self::pieces::{Opener, Piece, needed_directories};
+
 pub(crate) use self::pins::CachedPin;
 use self::pins::Pins;
 use self::record::MountRecord;
@@ -89,7 +90,7 @@ impl Service {
                 .await??;
             for (held, record) in resumed.into_iter().zip(records) {
                 let pieces = record.as_ref().map(|record| &record.pieces[..]).unwrap_or_default();
-                let kept = service.registry.keep_span_directories(&needed_directories(pieces));
+                let kept = service.registry.indexer().keep_span_directories(&needed_directories(pieces));
                 let service = service.clone();
                 service.runtime.clone().spawn("mounted image", async move {
                     service.resume(held, record).await;
@@ -225,7 +226,7 @@ impl Service {
         let held = self.daemon.hold(&name, descriptor.into()).await?;
         lock(&self.mounted).insert(name, (record, opened.image.clone()));
         let (service, image) = (self.clone(), opened.image.clone());
-        let kept = self.registry.keep_span_directories(&needed_directories(&opened.pieces));
+        let kept = self.registry.indexer().keep_span_directories(&needed_directories(&opened.pieces));
         self.runtime.spawn("mounted image", async move {
             service.serve(held, &*files, Some(&image)).await;
             drop(kept);
@@ -318,7 +319,7 @@ async fn resolve(registry: &Registry, image: &str, architecture: Option<&str>) -
     let (context, reference) = (RequestContext::by_owner(&repository), reference.map_or_else(latest, Ok)?);
     let meant = match registry.encrypted_repository(&repository) {
         Some(_) => vec![context],
-        None => registry.meant(&context, Some(&reference)).await?,
+        None => registry.reader().meant(&context, Some(&reference)).await?,
     };
     let mut failure = None;
     for context in meant {

@@ -76,13 +76,14 @@ impl ObjectStore {
     /// Stores the blob that the manifests of all objects refer to.
     async fn put_empty_configuration(&self, place: &Place) -> S3Result<()> {
         let Place { caller, repository, .. } = place;
-        let begun = self.registry.begin_upload(caller, repository, Some(Algorithm::Sha256)).await;
+        let begun = self.registry.uploads().begin_upload(caller, repository, Some(Algorithm::Sha256)).await;
         let id = begun.map_err(of_registry)?.id;
-        let mut writer = self.registry.append(caller, repository, &id, Some(0)).await.map_err(of_registry)?;
+        let mut writer =
+            self.registry.uploads().append(caller, repository, &id, Some(0)).await.map_err(of_registry)?;
         writer.write(EMPTY_BYTES.into()).await.map_err(|error| of_registry(error.into()))?;
         writer.close().await.map_err(|error| of_registry(error.into()))?;
         let digest = Digest::sha256(EMPTY_BYTES);
-        self.registry.finish(caller, repository, &id, &digest).await.map_err(of_registry)?;
+        self.registry.uploads().finish(caller, repository, &id, &digest).await.map_err(of_registry)?;
         Ok(())
     }
 
@@ -156,9 +157,9 @@ impl ObjectStore {
             None => Some(BUCKETS_MAX),
         };
         let most = most.ok_or_else(|| s3_error!(InvalidArgument, "max-buckets must be at least 1"))?;
-        let check = self.registry.check_list(ListOf::Repositories).await;
-        let mut buckets = self.buckets(&caller).await?;
-        let freshness = check.finish().map_err(of_registry)?;
+        let listed = self.registry.contents().check(ListOf::Repositories, self.buckets(&caller)).await;
+        let (buckets, freshness) = listed.complete().map_err(of_registry)?;
+        let mut buckets = buckets?;
         buckets.retain(|(name, _)| name.starts_with(prefix) && *name > after);
         let more = buckets.len() > most;
         buckets.truncate(most);
@@ -176,7 +177,7 @@ impl ObjectStore {
 
     /// The buckets that a caller may read.
     pub(crate) async fn buckets(&self, caller: &Caller) -> S3Result<Vec<(String, Summary)>> {
-        let elsewhere = self.registry.repositories_of_members(NAMESPACE).await;
+        let elsewhere = self.registry.contents().repositories_of_members(NAMESPACE).await;
         let mut repositories: BTreeSet<RepositoryName> =
             elsewhere.into_iter().filter(|repository| name::bucket(repository).is_some()).collect();
         let view = self.view()?;
@@ -311,7 +312,8 @@ impl ObjectStore {
         if let Some(freshness) = *gathered {
             return Ok(freshness);
         }
-        Ok(*gathered.insert(self.registry.gather_objects(&place.repository).await.map_err(of_registry)?))
+        Ok(*gathered
+            .insert(self.registry.contents().gather_objects(&place.repository).await.map_err(of_registry)?))
     }
 }
 

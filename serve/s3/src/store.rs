@@ -115,7 +115,7 @@ pub(crate) fn caller<T>(request: &S3Request<T>) -> S3Result<Caller> {
 
 impl ObjectStore {
     pub(crate) fn view(&self) -> S3Result<View> {
-        self.registry.snapshot().map_err(of_registry)
+        self.registry.stored().view().map_err(of_registry)
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
@@ -147,7 +147,7 @@ impl ObjectStore {
         bucket: &str,
     ) -> S3Result<Option<Summary>> {
         let tag = name::tag(BUCKET, bucket, "");
-        let _ = self.registry.refresh(repository, &Reference::Tag(tag.clone())).await;
+        let _ = self.registry.reader().refresh(repository, &Reference::Tag(tag.clone())).await;
         let listed = self.view()?.objects(repository, BUCKET, bucket, b"", 1).map_err(of_ledger)?;
         if let Some(entry) = listed.first() {
             return Ok(Some(Summary::parse(&entry.summary)?));
@@ -188,10 +188,11 @@ impl ObjectStore {
         let mut before = None;
         loop {
             // Another node of a swarm may have a newer one; if none answers, what is here counts.
-            let _ = self.registry.refresh(&context.repository, &reference).await;
+            let _ = self.registry.reader().refresh(&context.repository, &reference).await;
             let target = self.view()?.tag(&context.repository, tag).map_err(of_ledger)?;
             if target.is_none() || target == before {
                 self.registry
+                    .reader()
                     .confirm_absent(&context.repository, Some(&reference))
                     .await
                     .map_err(of_registry)?;
@@ -220,7 +221,7 @@ impl ObjectStore {
         only_if: Option<TagCondition>,
     ) -> S3Result<()> {
         let tag = name::tag(class, &record.name, version);
-        let _ = self.registry.refresh(&place.repository, &Reference::Tag(tag.clone())).await;
+        let _ = self.registry.reader().refresh(&place.repository, &Reference::Tag(tag.clone())).await;
         let before = self.view()?.tag(&place.repository, &tag).map_err(of_ledger)?;
         let request = PutRequest {
             reference: Reference::Tag(tag),
@@ -232,7 +233,7 @@ impl ObjectStore {
         place.gate(&self.registry).put_record(&place.context(), request).await.map_err(of_registry)?;
         if let Some(before) = before {
             // If this fails, garbage collection removes it later.
-            if let Err(error) = self.registry.delete_manifest(&place.repository, &before).await {
+            if let Err(error) = self.registry.deleter().delete_manifest(&place.repository, &before).await {
                 tracing::debug!(%error, "cannot delete the replaced version of an object yet");
             }
         }
@@ -241,7 +242,7 @@ impl ObjectStore {
 
     /// Removes a record; false if it was gone already.
     pub(crate) async fn remove(&self, place: &Place, digest: &Digest) -> S3Result<bool> {
-        match self.registry.delete_manifest(&place.repository, digest).await {
+        match self.registry.deleter().delete_manifest(&place.repository, digest).await {
             Ok(()) => Ok(true),
             Err(Error::ManifestUnknown) => Ok(false),
             Err(error) => Err(of_registry(error)),

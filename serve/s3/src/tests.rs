@@ -211,7 +211,7 @@ async fn an_empty_object_has_no_blob_and_a_replaced_one_is_gone() {
         assert_eq!(node.get("/photos/a").await.expect(200, "").text(), body);
     }
     let repository = RepositoryName::parse("s3/photos").unwrap();
-    let usage = node.registry.snapshot().unwrap().usage(&repository).unwrap();
+    let usage = node.registry.stored().view().unwrap().usage(&repository).unwrap();
     assert_eq!(usage.manifests, 2, "the bucket and the newest object");
 }
 

@@ -79,7 +79,7 @@ impl Drop for Unfinished {
         let (registry, Place { caller, repository, .. }) = (self.registry.clone(), self.place.clone());
         self.runtime.spawn("upload cancel", async move {
             // It may already be gone, and will expire otherwise.
-            let _ = registry.cancel_upload(&caller, &repository, &id).await;
+            let _ = registry.uploads().cancel_upload(&caller, &repository, &id).await;
         });
     }
 }
@@ -177,14 +177,16 @@ impl ObjectStore {
             // An empty object has no blob.
             None if small.is_empty() => None,
             None => {
-                let stored = self.registry.store_blob(&place.caller, &place.repository, small.freeze());
+                let stored =
+                    self.registry.uploads().store_blob(&place.caller, &place.repository, small.freeze());
                 Some(Piece { digest: stored.await.map_err(of_registry)?, size })
             }
             Some((mut unfinished, writer)) => {
                 writer.close().await.map_err(|error| of_registry(error.into()))?;
                 let digest = sha256.finish();
                 if let Some(id) = unfinished.id.clone() {
-                    let finished = self.registry.finish(&place.caller, &place.repository, &id, &digest).await;
+                    let finished =
+                        self.registry.uploads().finish(&place.caller, &place.repository, &id, &digest).await;
                     finished.map_err(of_registry)?;
                 }
                 unfinished.id = None;
@@ -197,14 +199,15 @@ impl ObjectStore {
     async fn begin(&self, place: &Place) -> S3Result<(Unfinished, Box<dyn dockless_registry::UploadWriter>)> {
         let Place { caller, repository, .. } = place;
         let hint = Some(Algorithm::Sha256);
-        let upload = self.registry.begin_upload(caller, repository, hint).await.map_err(of_registry)?;
+        let upload =
+            self.registry.uploads().begin_upload(caller, repository, hint).await.map_err(of_registry)?;
         let unfinished = Unfinished {
             registry: self.registry.clone(),
             runtime: self.runtime.clone(),
             place: place.clone(),
             id: Some(upload.id.clone()),
         };
-        let writer = self.registry.append(caller, repository, &upload.id, Some(0)).await;
+        let writer = self.registry.uploads().append(caller, repository, &upload.id, Some(0)).await;
         Ok((unfinished, writer.map_err(of_registry)?))
     }
 }

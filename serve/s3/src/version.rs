@@ -203,7 +203,11 @@ impl ObjectStore {
         let tags: Vec<Tag> = version.clone().into_iter().filter(|_| together).collect();
         let digest = self.put_record(place, &record, object, tags, only_if).await?;
         if let Some(version) = version.filter(|_| !together) {
-            self.registry.set_tag(&place.repository, &version, &digest).await.map_err(of_registry)?;
+            self.registry
+                .pusher()
+                .set_tag(&place.repository, &version, &digest)
+                .await
+                .map_err(of_registry)?;
         }
         if !enabled {
             let older = self.null_version(place, &record.name).await?.map(|entry| entry.digest);
@@ -220,7 +224,7 @@ impl ObjectStore {
         if self.view()?.tag(&place.repository, &tag).map_err(of_ledger)?.is_some() {
             return Ok(());
         }
-        self.registry.set_tag(&place.repository, &tag, &found.digest).await.map_err(of_registry)
+        self.registry.pusher().set_tag(&place.repository, &tag, &found.digest).await.map_err(of_registry)
     }
 
     /// Replaces the record of one version by another one with the same data.
@@ -325,7 +329,7 @@ impl ObjectStore {
         let versions = self.versions(place, key, &[], 2).await?;
         let Some(next) = versions.into_iter().find(|entry| entry.digest != *latest) else { return Ok(()) };
         let tag = name::tag(OBJECT, key, "");
-        self.registry.set_tag(&place.repository, &tag, &next.digest).await.map_err(of_registry)
+        self.registry.pusher().set_tag(&place.repository, &tag, &next.digest).await.map_err(of_registry)
     }
 
     pub(crate) async fn versioning(

@@ -42,7 +42,7 @@ pub(super) async fn answer(call: &mut Call<'_>, endpoint: &Endpoint, name: Upstr
     if let Err(error) = &answer
         && !explicit
         && error.status != StatusCode::UNAUTHORIZED
-        && !call.registry.has_repository(&full)?
+        && !call.registry.stored().has_repository(&full)?
     {
         // A name that the upstream lacks must look like a private one, and a client that pushes needs the challenge.
         call.require(asked, Action::Pull)?;
@@ -62,7 +62,7 @@ async fn is_own(call: &Call<'_>, endpoint: &Endpoint, asked: &RepositoryName) ->
         Endpoint::Blob { digest, .. } => Digest::parse(digest).ok().map(Reference::Digest),
         _ => None,
     };
-    let meant = call.registry.meant(&call.context(asked), reference.as_ref()).await?;
+    let meant = call.registry.reader().meant(&call.context(asked), reference.as_ref()).await?;
     Ok(meant.first().is_none_or(|context| context.repository == *asked))
 }
 

@@ -50,10 +50,10 @@ pub(super) async fn get(
     let (registry, wanted) = (call.registry, &digest);
     if *call.method == Method::HEAD {
         if call.caller.may(repository, Action::Push) {
-            call.registry.want_everywhere(repository, &digest).await?;
+            call.registry.collector().want_everywhere(repository, &digest).await?;
         }
         let read = |context: RequestContext| -> BoxFuture<'_, _> {
-            Box::pin(async move { registry.blob_size(&context, wanted).await })
+            Box::pin(async move { registry.reader().blob_size(&context, wanted).await })
         };
         let size = meant::look_for(call, repository, &digest, read).await?;
         return Ok(head(call, &digest, size));
@@ -230,9 +230,9 @@ pub(super) async fn delete(call: &Call<'_>, repository: &RepositoryName, digest:
     let digest = super::digest(digest)?;
     if conditions::of_change(call)?.is_some_and(|condition| !condition.holds(Some(&digest))) {
         // Deleting an unknown blob is `404`, whatever the condition says.
-        call.registry.blob_size(&call.context(repository), &digest).await?;
+        call.registry.reader().blob_size(&call.context(repository), &digest).await?;
         return Err(conditions::failed());
     }
-    call.registry.delete_blob(repository, &digest).await?;
+    call.registry.deleter().delete_blob(repository, &digest).await?;
     Ok(reply::empty(StatusCode::ACCEPTED))
 }

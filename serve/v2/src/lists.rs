@@ -6,7 +6,7 @@ use dockless_common::lists::warn_if_stale;
 use dockless_common::reply;
 use dockless_oci::{RepositoryName, Tag};
 use dockless_registry::access::Action;
-use dockless_registry::{Error, Freshness, ListOf, Page, Registry, RequestContext};
+use dockless_registry::{Error, Freshness, Page, Registry, RequestContext, SearchTerms};
 use dockless_runtime::BoxFuture;
 use http::{Response, StatusCode, header};
 use serde::Serialize;
@@ -42,10 +42,7 @@ pub(super) async fn read_tags(
     n: Option<usize>,
     last: Option<&str>,
 ) -> Result<(Page<Tag>, Freshness), Error> {
-    let check = registry.check_list(ListOf::Tags(context.repository.clone())).await;
-    let page = check.unless_behind(registry.all_tags(context, n, last).await);
-    let freshness = check.finish()?;
-    Ok((page?, freshness))
+    registry.contents().all_tags(context, n, last).await?.complete()
 }
 
 /// The response with a page of tags.
@@ -63,15 +60,15 @@ pub(super) fn tag_page(
 /// `GET /v2/_catalog`
 pub(super) async fn catalog(call: &Call<'_>) -> Answer {
     call.require_list()?;
-    let check = call.registry.check_catalog(&call.caller).await;
-    let mut page =
-        call.registry.catalog(&call.caller, call.query.page_size()?, call.query.get("last")).await?;
+    let (terms, n, last) = (SearchTerms::default(), call.query.page_size()?, call.query.get("last"));
+    let (mut page, freshness) =
+        call.registry.contents().search(&call.caller, &terms, n, last).await?.complete()?;
     if call.query.get("stored") == Some("true") {
         page.items.retain(|repository| call.registry.holds_own_images(repository));
     }
     let names: Vec<String> = page.items.iter().map(ToString::to_string).collect();
     let body = json(&Catalog { repositories: &names });
-    Ok(page_response(call, "/v2/_catalog", body, page.next.as_deref(), check.finish()?))
+    Ok(page_response(call, "/v2/_catalog", body, page.next.as_deref(), freshness))
 }
 
 /// A page with a `Link` to the next one, which keeps all other parameters.

@@ -35,14 +35,14 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
         if let Reference::Digest(digest) = &reference
             && call.caller.may(repository, Action::Push)
         {
-            call.registry.want_everywhere(repository, digest).await?;
+            call.registry.collector().want_everywhere(repository, digest).await?;
         }
         if let Some(asked) = call.header(header::HeaderName::from_static(STORED_HEADER)) {
             return Box::pin(stored(call, repository, wanted, asked == WITH_EARLIER)).await;
         }
         let read = |context: RequestContext| -> BoxFuture<'_, _> {
             Box::pin(async move {
-                let freshness = registry.refresh(&context.repository, wanted).await?;
+                let freshness = registry.reader().refresh(&context.repository, wanted).await?;
                 Ok((gate.manifest_head(&context, wanted, &call.client()).await?, freshness))
             })
         };
@@ -65,7 +65,7 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
     }
     let read = |context: RequestContext| -> BoxFuture<'_, _> {
         Box::pin(async move {
-            let freshness = registry.refresh(&context.repository, wanted).await?;
+            let freshness = registry.reader().refresh(&context.repository, wanted).await?;
             Ok((gate.manifest(&context, wanted, call.client()).await?, freshness))
         })
     };
@@ -93,10 +93,11 @@ async fn stored(
 ) -> Answer {
     let registry = call.registry;
     let digest = match reference {
-        Reference::Tag(tag) => registry.stored_tag(repository, tag).await?.map(|image| image.digest),
+        Reference::Tag(tag) => {
+            registry.contents().stored_tag(repository, tag).await?.map(|image| image.digest)
+        }
         Reference::Digest(digest) => {
-            let head = registry.snapshot()?.manifest_head(repository, digest).map_err(Error::from)?;
-            head.map(|_| digest.clone())
+            registry.contents().has_manifest(repository, digest).await?.then(|| digest.clone())
         }
     };
     let digest = digest.ok_or(Error::ManifestUnknown)?;
@@ -108,7 +109,7 @@ async fn stored(
     reply::set_digest(response.headers_mut(), &head.digest);
     reply::set(response.headers_mut(), header::CACHE_CONTROL, "no-store");
     if let (true, Reference::Tag(tag)) = (with_earlier, reference) {
-        let history = registry.tag_history(repository, tag).await?;
+        let history = registry.contents().tag_history(repository, tag).await?;
         let earlier: Vec<_> =
             history.iter().skip(1).take(EARLIER_MAX).map(|one| one.digest.as_str()).collect();
         reply::set(
@@ -183,7 +184,7 @@ pub(super) async fn put(call: &mut Call<'_>, repository: &RepositoryName, refere
     let context = call.context(repository);
     let request = PutRequest { reference, tags, content_type, bytes, if_match };
     call.gate().mount_meant(&context, &request).await?;
-    let done: PutDone = call.registry.put_manifest_at(&context, request, pushed_ms).await?;
+    let done: PutDone = call.registry.pusher().put_manifest_at(&context, request, pushed_ms).await?;
     // After `docker build --push`, buildx has the engine read the manifest to learn its digest.
     if call.header(header::USER_AGENT).is_some_and(|agent| agent.starts_with("docker/")) {
         call.gate().allow_read_back(&context, &done.digest, &call.client()).await;
@@ -243,6 +244,6 @@ pub(super) async fn delete(call: &Call<'_>, repository: &RepositoryName, referen
         Err(ReferenceError::Tag(_)) => return Err(Error::ManifestUnknown.into()),
     };
     let only_if = conditions::of_change(call)?;
-    call.registry.delete(&call.context(repository), &reference, only_if).await?;
+    call.registry.deleter().delete(&call.context(repository), &reference, only_if).await?;
     Ok(reply::empty(StatusCode::ACCEPTED))
 }

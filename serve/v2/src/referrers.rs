@@ -7,7 +7,6 @@ use dockless_oci::index::referrers_index;
 use dockless_oci::media_type::OCI_INDEX;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::access::Action;
-use dockless_registry::{Freshness, ListOf};
 use http::{HeaderValue, StatusCode, header};
 
 use super::Answer;
@@ -21,17 +20,8 @@ pub(super) async fn list(call: &Call<'_>, repository: &RepositoryName, digest: &
     let artifact_types: Vec<String> = artifact_types.map(|value| value.replace(' ', "+")).collect();
     let after = call.query.get("last").map(super::digest).transpose()?;
     let after: Option<&Digest> = after.as_ref();
-    let check = call.registry.check_list(ListOf::Referrers(repository.clone(), subject.clone())).await;
-    let gathered = call.registry.gather_referrers(repository, &subject).await;
-    let mut freshness = check.finish()?;
-    let page = call.registry.referrers(repository, &subject, &artifact_types, after)?;
-    if page.descriptors.is_empty() {
-        gathered?;
-        call.registry.confirm_absent(repository, None).await?;
-    } else if gathered.is_err() {
-        // During an outage of another registry, the referrers that are here are served.
-        freshness = Freshness::Stale;
-    }
+    let (page, freshness) =
+        call.registry.contents().referrers(repository, &subject, &artifact_types, after).await?;
     let mut response = reply::content(StatusCode::OK, OCI_INDEX, referrers_index(&page.descriptors).into());
     let headers = response.headers_mut();
     reply::set(headers, header::CACHE_CONTROL, "no-cache");

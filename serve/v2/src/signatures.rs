@@ -82,7 +82,7 @@ impl Signatures {
             ApiError::bad(ErrorCode::Unsupported, message)
         })?;
         let context = call.context(&self.repository);
-        call.registry.add_gpg_signature(&call.caller, &context, &self.digest, content).await?;
+        call.registry.pusher().add_gpg_signature(&call.caller, &context, &self.digest, content).await?;
         Ok(reply::empty(StatusCode::CREATED))
     }
 }

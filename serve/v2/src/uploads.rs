@@ -36,7 +36,7 @@ pub(super) async fn begin(call: &mut Call<'_>, repository: &RepositoryName) -> A
         None => None,
         Some(text) => Some(Algorithm::parse(text).map_err(|error| ApiError::digest(text, error))?),
     };
-    let status = call.registry.begin_upload(&call.caller, repository, hint).await?;
+    let status = call.registry.uploads().begin_upload(&call.caller, repository, hint).await?;
     Ok(going_on(StatusCode::ACCEPTED, repository, &status.id, 0))
 }
 
@@ -57,7 +57,7 @@ async fn mounted(
 /// `POST ?digest=`: the whole blob in one request.
 async fn at_once(call: &mut Call<'_>, repository: &RepositoryName, digest: &Digest) -> Answer {
     let hint = Some(digest.algorithm());
-    let upload = call.registry.begin_upload(&call.caller, repository, hint).await?;
+    let upload = call.registry.uploads().begin_upload(&call.caller, repository, hint).await?;
     let mut unfinished = Unfinished {
         registry: call.registry.clone(),
         runtime: call.runtime.clone(),
@@ -84,7 +84,7 @@ impl Drop for Unfinished {
         let (registry, caller) = (self.registry.clone(), self.caller.clone());
         self.runtime.spawn("upload cancel", async move {
             // It may already be gone, and will expire otherwise.
-            let _ = registry.cancel_upload(&caller, &repository, &id).await;
+            let _ = registry.uploads().cancel_upload(&caller, &repository, &id).await;
         });
     }
 }
@@ -123,14 +123,14 @@ pub(super) async fn finish(call: &mut Call<'_>, repository: &RepositoryName, id:
 pub(super) async fn status(call: &Call<'_>, repository: &RepositoryName, id: &str) -> Answer {
     let id = known(call, repository, id)?;
     let status: UploadStatus =
-        call.registry.upload(&call.caller, repository, &id).await.map_err(denied(call))?;
+        call.registry.uploads().upload(&call.caller, repository, &id).await.map_err(denied(call))?;
     Ok(going_on(StatusCode::NO_CONTENT, repository, &id, status.offset))
 }
 
 /// `DELETE <location>`. Needs only the right to push. podman cancels each upload that it gets instead of a mount.
 pub(super) async fn cancel(call: &Call<'_>, repository: &RepositoryName, id: &str) -> Answer {
     let id = known(call, repository, id)?;
-    call.registry.cancel_upload(&call.caller, repository, &id).await.map_err(denied(call))?;
+    call.registry.uploads().cancel_upload(&call.caller, repository, &id).await.map_err(denied(call))?;
     Ok(reply::empty(StatusCode::NO_CONTENT))
 }
 
@@ -183,7 +183,8 @@ async fn receive(
     at: Option<u64>,
     expected: Option<u64>,
 ) -> Result<u64, ApiError> {
-    let mut writer = call.registry.append(&call.caller, repository, id, at).await.map_err(denied(call))?;
+    let mut writer =
+        call.registry.uploads().append(&call.caller, repository, id, at).await.map_err(denied(call))?;
     let mut received = 0;
     while let Some(bytes) = call.body.next().await.transpose()? {
         received += bytes.len() as u64;
@@ -212,7 +213,7 @@ async fn receive(
 async fn refused(call: &Call<'_>, repository: &RepositoryName, id: &UploadId, error: StoreError) -> ApiError {
     if matches!(error, StoreError::Refused(_) | StoreError::DiskFull) {
         // If it cannot be cancelled, it expires.
-        let _ = call.registry.cancel_upload(&call.caller, repository, id).await;
+        let _ = call.registry.uploads().cancel_upload(&call.caller, repository, id).await;
     }
     error.into()
 }
@@ -224,7 +225,7 @@ async fn seal(
     id: &UploadId,
     digest: &Digest,
 ) -> Result<(), ApiError> {
-    call.registry.finish(&call.caller, repository, id, digest).await.map_err(denied(call))?;
+    call.registry.uploads().finish(&call.caller, repository, id, digest).await.map_err(denied(call))?;
     Ok(())
 }
 

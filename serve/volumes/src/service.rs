@@ -19,12 +19,11 @@ use dockless_volume::{
 };
 
 use crate::local::{CONNECTION_PREFIX, Host, IMAGE_OPTION, Local, canonical, on_disk};
-use crate::lock;
 use crate::metrics::Metrics;
 use crate::mount_table::MountTable;
 use crate::programs::Programs;
 use crate::request::{CreateRequest, Source};
-use crate::users;
+use crate::{lock, users};
 
 /// The ticks between two looks at the mount table, which is long on a host with many containers.
 const TICKS_PER_TABLE: u32 = 3;
@@ -361,9 +360,9 @@ impl VolumeService {
         let is_other_name = |other: &Snapshot| other.digest == snapshot.digest && other.name != snapshot.name;
         let removed = match reference {
             Reference::Tag(tag) if self.snapshots(&snapshot.volume).await?.iter().any(is_other_name) => {
-                self.registry.delete_tag(repository, tag).await
+                self.registry.deleter().delete_tag(repository, tag).await
             }
-            _ => self.registry.delete_manifest(repository, &snapshot.digest).await,
+            _ => self.registry.deleter().delete_manifest(repository, &snapshot.digest).await,
         };
         removed.map_err(|error| Error::Failed(format!("cannot remove {}: {error}", snapshot.name)))
     }

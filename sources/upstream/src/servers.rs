@@ -228,6 +228,14 @@ impl Servers {
                 Either::Right(chunks) => Ok(request.body(shared_body(chunks.clone())).send().await),
             };
             match sent {
+                // Another server may have room. An upload that has begun stays here, so only the next one goes there.
+                Ok(Ok(answer)) if is_full(&answer) => {
+                    let is_begun = *method != Method::POST && target.contains("/blobs/uploads/");
+                    if is_stream || is_begun || number + 1 >= origins.len() {
+                        return Ok(answer);
+                    }
+                    last = Ok(answer);
+                }
                 Ok(Ok(answer)) if is_stream || !is_temporary(answer.status()) => {
                     attempt.is_answered = true;
                     return Ok(answer);
@@ -248,6 +256,12 @@ impl Servers {
 fn url(origin: &str, target: &str) -> Option<Url> {
     let url = Url::parse(&format!("{origin}{target}")).ok()?;
     (Some(url.path()) == target.split('?').next()).then_some(url)
+}
+
+/// A full disk is the only reason for a 413 that may pass.
+fn is_full(answer: &Response) -> bool {
+    answer.status() == StatusCode::PAYLOAD_TOO_LARGE
+        && answer.headers().contains_key(http::header::RETRY_AFTER)
 }
 
 fn is_temporary(status: StatusCode) -> bool {

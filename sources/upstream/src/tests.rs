@@ -5,5 +5,6 @@ mod fixture;
 mod lists;
 mod logins;
 mod mock;
+mod servers;
 mod tags;
 mod transfers;

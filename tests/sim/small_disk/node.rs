@@ -78,8 +78,8 @@ impl Node {
             names: None,
             metrics: &MetricRegistry::new(),
         });
-        registry.set_replica_holders(Arc::<Origin>::downgrade(&swarm));
-        registry.start_indexing();
+        registry.replicas().set_replica_holders(Arc::<Origin>::downgrade(&swarm));
+        registry.indexer().start_indexing();
         runtime.spawn("watch", runtime.budget.clone().watch());
         let settings = dockless_volume::Settings::new(data.join("volumes"));
         let volumes = Engine::open(runtime.clone(), settings, false).await.unwrap();
@@ -95,7 +95,7 @@ impl Node {
     }
 
     pub(super) async fn used_by(&self, kinds: &[DiskContent]) -> u64 {
-        let usage = self.registry.disk_usage().await.unwrap();
+        let usage = self.registry.stored().disk_usage().await.unwrap();
         kinds.iter().filter_map(|kind| usage.get(kind)).sum()
     }
 
@@ -103,15 +103,15 @@ impl Node {
     pub(super) async fn push(&self, image: &Image, tag: &str) -> Result<(), Error> {
         let (registry, caller, own) = (&self.registry, Caller::anonymous(), OWN.parse().unwrap());
         for blob in image.layers.iter().chain([&image.config]) {
-            let id = registry.begin_upload(&caller, &own, None).await?.id;
+            let id = registry.uploads().begin_upload(&caller, &own, None).await?.id;
             let upload = async {
-                let mut writer = registry.append(&caller, &own, &id, None).await?;
+                let mut writer = registry.uploads().append(&caller, &own, &id, None).await?;
                 writer.write(blob.bytes.clone()).await?;
                 writer.close().await?;
-                registry.finish(&caller, &own, &id, &blob.digest).await
+                registry.uploads().finish(&caller, &own, &id, &blob.digest).await
             };
             if let Err(error) = upload.await {
-                registry.cancel_upload(&caller, &own, &id).await?;
+                registry.uploads().cancel_upload(&caller, &own, &id).await?;
                 return Err(error);
             }
         }
@@ -126,7 +126,11 @@ impl Node {
             bytes: image.manifest.bytes.clone(),
             if_match: None,
         };
-        self.registry.put_manifest(&RequestContext::by_owner(&OWN.parse().unwrap()), request).await.map(drop)
+        self.registry
+            .pusher()
+            .put_manifest(&RequestContext::by_owner(&OWN.parse().unwrap()), request)
+            .await
+            .map(drop)
     }
 
     pub(super) async fn open(&self, repository: &RepositoryName, blob: &Content) -> Blob {
@@ -141,7 +145,7 @@ impl Node {
             true => Reference::parse(digest.hex()).unwrap(),
             false => Reference::Digest(digest.clone()),
         };
-        self.registry.refresh(repository, &reference).await.unwrap();
+        self.registry.reader().refresh(repository, &reference).await.unwrap();
         let pulled = self.registry.owner_gate().manifest(&context, &reference, ClientInfo::default()).await;
         assert_eq!(pulled.unwrap().0.bytes, image.manifest.bytes);
     }
@@ -175,6 +179,6 @@ impl Node {
     }
 
     pub(super) fn stores(&self, repository: &RepositoryName, image: &Image) -> bool {
-        self.registry.snapshot().unwrap().blob(repository, &image.layers[0].digest).unwrap().is_some()
+        self.registry.stored().view().unwrap().blob(repository, &image.layers[0].digest).unwrap().is_some()
     }
 }

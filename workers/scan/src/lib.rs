@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_meta::LedgerError;
+use dockless_meta::EventFollower;
 use dockless_meta::event::Event;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName};
 use dockless_registry::access::Pattern;
@@ -31,9 +31,6 @@ use crate::queue::{Asked, Queue};
 
 /// How often new pushes are looked for. It costs microseconds.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-
-/// Events that are read at once.
-const EVENTS_MAX: usize = 1_000;
 
 /// Manifests that a sweep visits, or repositories that it skips, before it looks for pushes again.
 const SWEPT_AT_ONCE: usize = 100;
@@ -137,7 +134,7 @@ impl Scanner {
             let (mut scanners, mut has_shared_key, mut key_id) = (Vec::new(), false, None);
             loop {
                 let plan = self.plan();
-                has_shared_key = has_shared_key || self.registry.share_scan_key().await.is_ok();
+                has_shared_key = has_shared_key || self.registry.scan_writer().share_scan_key().await.is_ok();
                 if !plan.is_active() {
                     // The first sweep finds what happened meanwhile.
                     seen = None;
@@ -151,7 +148,7 @@ impl Scanner {
                     let is_complete = self.follow(&plan, &mut seen).await?;
                     // The work of a lost member is found by a sweep.
                     let before = std::mem::replace(&mut scanners, plan.scanners());
-                    let current = replacement_key_id(&self.registry.snapshot()?)?;
+                    let current = replacement_key_id(&self.registry.stored().view()?)?;
                     let key_id_before = std::mem::replace(&mut key_id, current);
                     if !is_complete || before != scanners || key_id_before != key_id {
                         (sweep, sweep_at) = (Sweep::default(), Duration::ZERO);
@@ -192,18 +189,14 @@ impl Scanner {
         true
     }
 
-    /// Handles the events after the command `seen`; returns false if some were missed.
-    async fn follow(&self, plan: &Plan, seen: &mut Option<u64>) -> Result<bool, Error> {
-        let view = self.registry.snapshot()?;
-        let events = match seen.filter(|seen| *seen <= view.index()).map(|seen| view.events(seen, EVENTS_MAX))
-        {
-            None | Some(Err(LedgerError::Trimmed { .. })) => {
-                *seen = Some(view.index());
-                return Ok(false);
-            }
-            Some(events) => events?,
+    /// Handles the next events; returns false if some were missed.
+    async fn follow(&self, plan: &Plan, follower: &mut Option<EventFollower>) -> Result<bool, Error> {
+        let view = self.registry.stored().view()?;
+        let Some(Ok(events)) = follower.as_mut().map(|follower| follower.next_events(&view)).transpose()?
+        else {
+            *follower = Some(EventFollower::after(view.index()));
+            return Ok(false);
         };
-        *seen = Some(events.last().map_or(view.index(), |(index, _)| *index));
         drop(view);
         for (_, event) in events {
             match event {
@@ -223,7 +216,8 @@ impl Scanner {
                     self.visit(&repository, &subject, Cause::Routine).await;
                 }
                 Event::BlobLinked { repository, digest, .. } if plan.covers(&repository) => {
-                    let users = self.registry.snapshot()?.referencing(&repository, &digest, USERS_MAX)?;
+                    let users =
+                        self.registry.stored().view()?.referencing(&repository, &digest, USERS_MAX)?;
                     for user in users {
                         self.visit(&repository, &user, Cause::Completed).await;
                     }
@@ -242,13 +236,15 @@ impl Scanner {
         image: &Digest,
         referrer: &Digest,
     ) -> Result<(), Error> {
-        let facts = self.registry.snapshot()?.facts(repository, referrer)?.unwrap_or_default();
+        let facts = self.registry.stored().view()?.facts(repository, referrer)?.unwrap_or_default();
         match facts.artifact_type.as_deref() {
             Some(REQUEST_TYPE) => drop(self.visit(repository, image, Cause::Routine).await),
             Some(RESULT_TYPE) if !self.is_replayed(plan, repository, image, referrer)? => {}
             // The scan may fall to a member that has not seen the push.
-            Some(RESULT_TYPE) if self.registry.shares_scans() => {
-                if let Err(error) = self.registry.rescan(&RequestContext::by_owner(repository), image).await {
+            Some(RESULT_TYPE) if self.registry.scans().shares_scans() => {
+                if let Err(error) =
+                    self.registry.scan_writer().rescan(&RequestContext::by_owner(repository), image).await
+                {
                     tracing::warn!(%repository, %image, %error, "cannot request a scan after an old result was pushed");
                 }
             }
@@ -266,15 +262,15 @@ impl Scanner {
         image: &Digest,
         referrer: &Digest,
     ) -> Result<bool, Error> {
-        let Ok(scans) = self.registry.image_scans(repository, image) else { return Ok(false) };
+        let Ok(scans) = self.registry.scans().image_scans(repository, image) else { return Ok(false) };
         let result = scans.results.iter().find(|(digest, _)| digest == referrer);
         if result.is_none() && !scans.tagged.contains(referrer) {
             return Ok(false);
         }
-        if self.registry.shares_scans() {
+        if self.registry.scans().shares_scans() {
             // A copy from another member has no change of this node, which is the only kind without a signature.
             let change =
-                self.registry.snapshot()?.change(repository, &Reference::Digest(referrer.clone()))?;
+                self.registry.stored().view()?.change(repository, &Reference::Digest(referrer.clone()))?;
             return Ok(change.is_some_and(|change| change.signature.is_none()));
         }
         let is_own =
@@ -285,7 +281,7 @@ impl Scanner {
     /// Continues a sweep until a program has run; returns whether manifests are left.
     async fn sweep(&self, plan: &Plan, sweep: &mut Sweep) -> Result<bool, Error> {
         for _ in 0..SWEPT_AT_ONCE {
-            let view = self.registry.snapshot()?;
+            let view = self.registry.stored().view()?;
             let (repository, after) = match sweep.at.take() {
                 Some((repository, digest)) => (repository, Some(digest)),
                 None => match view.repositories(sweep.done.as_ref().map(RepositoryName::as_str), 1)?.pop() {
@@ -316,7 +312,7 @@ impl Scanner {
     }
 
     fn holds(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
-        Ok(self.registry.snapshot()?.manifest_head(repository, digest)?.is_some())
+        Ok(self.registry.stored().view()?.manifest_head(repository, digest)?.is_some())
     }
 
     /// Runs the scans of a manifest that are due; returns whether it tried one. The next sweep repeats what fails.
@@ -348,7 +344,7 @@ impl Scanner {
             duties.iter().filter(concerns).filter(|duty| self.is_due(&duty.scan, known, cause)).collect()
         };
         let (mut before, is_asked) =
-            (self.registry.image_scans(repository, digest)?, matches!(cause, Cause::Asked(_)));
+            (self.registry.scans().image_scans(repository, digest)?, matches!(cause, Cause::Asked(_)));
         // Looking up a manifest that was evicted would fetch it again.
         let is_wanted = is_asked || !before.requests.is_empty() || self.holds(repository, digest)?;
         if !is_wanted || (!is_asked && due(&before).is_empty()) {
@@ -356,10 +352,10 @@ impl Scanner {
         }
         let context = RequestContext::by_owner(repository);
         let manifest = self.registry.look_up(&context, &Reference::Digest(digest.clone())).await?;
-        let is_runnable = self.registry.is_runnable(&context, &manifest).await;
+        let is_runnable = self.registry.classifier().is_runnable(&context, &manifest).await;
         if is_runnable {
-            self.registry.gather_scans(repository, digest).await;
-            before = self.registry.image_scans(repository, digest)?;
+            self.registry.scans().gather_scans(repository, digest).await;
+            before = self.registry.scans().image_scans(repository, digest)?;
             let mut own = Vec::new();
             for duty in due(&before) {
                 match duty.member.as_ref().filter(|_| !is_asked) {
@@ -377,13 +373,13 @@ impl Scanner {
             layout::clear(&self.runtime, &self.directory).await?;
             scanned?;
         }
-        let after = self.registry.image_scans(repository, digest)?;
+        let after = self.registry.scans().image_scans(repository, digest)?;
         let is_done = |request: &&Digest| {
             !is_runnable || duties.iter().all(|duty| after.has_answered(&duty.scan.name, request))
         };
         let done: Vec<&Digest> = superseded(&after).chain(before.requests.iter().filter(is_done)).collect();
         for old in done {
-            match self.registry.delete_manifest(repository, old).await {
+            match self.registry.deleter().delete_manifest(repository, old).await {
                 Ok(()) | Err(Error::ManifestUnknown | Error::TagImmutable) => {}
                 Err(error) => return Err(error),
             }
@@ -427,7 +423,7 @@ impl Scanner {
                 layout::write(&self.runtime, &self.registry, context, manifest.clone(), &self.directory);
             let result = match written.await {
                 Ok(()) => {
-                    let before = self.registry.image_scans(repository, &image.digest)?;
+                    let before = self.registry.scans().image_scans(repository, &image.digest)?;
                     let had_report =
                         before.completed(&scan.name).is_some_and(|result| result.table.is_some());
                     let result = program::run(
@@ -455,12 +451,16 @@ impl Scanner {
                 None => tracing::info!(%repository, %digest, scan = scan.name, outcome, "scanned an image"),
             }
             // A result would bring back a repository that was deleted meanwhile.
-            if !self.registry.snapshot()?.repository_exists(repository)? {
+            if !self.registry.stored().view()?.repository_exists(repository)? {
                 return Err(Error::ManifestUnknown);
             }
-            let stored = self.registry.store_scan(repository, &image, &scan.name, result, requests).await;
+            let stored = self
+                .registry
+                .scan_writer()
+                .store_scan(repository, &image, &scan.name, result, requests)
+                .await;
             // Also after an error: a swarm keeps a result of which too few members have confirmed a copy.
-            let results = self.registry.image_scans(repository, digest)?.results;
+            let results = self.registry.scans().image_scans(repository, digest)?.results;
             if let Some((newest, _)) = results.into_iter().find(|(_, result)| result.name == scan.name) {
                 self.stored.insert(newest, ());
             }

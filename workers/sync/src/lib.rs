@@ -83,7 +83,7 @@ fn is_chosen(workers: &Workers, job: &str) -> bool {
 async fn fetch(registry: &Registry, patterns: &[ImagePattern], selection: &Selection) -> Option<Problem> {
     let mut problem = None;
     for pattern in patterns {
-        let Matches { images, unlisted } = match registry.matching_images(pattern).await {
+        let Matches { images, unlisted } = match registry.prefetcher().matching_images(pattern).await {
             Ok(found) => found,
             Err(error) => {
                 tracing::warn!(images = pattern.repositories.as_str(), %error, "cannot list the images to fetch");
@@ -100,7 +100,7 @@ async fn fetch(registry: &Registry, patterns: &[ImagePattern], selection: &Selec
             problem = Some(INCOMPLETE.with(error));
         }
         for (repository, tag) in images {
-            match registry.prefetch(&repository, &Reference::Tag(tag.clone()), selection).await {
+            match registry.prefetcher().prefetch(&repository, &Reference::Tag(tag.clone()), selection).await {
                 Ok(0) => {}
                 Ok(bytes) => tracing::info!(%repository, %tag, bytes, "fetched an image"),
                 Err(Error::ManifestUnknown) => {

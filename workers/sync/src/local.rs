@@ -7,8 +7,8 @@ use bytes::Bytes;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
     BlobStream, BlobUpload, Caller, CopyEndpoint, DeltaAnswer, DeltaRequest, Error, Freshness,
-    InternalRegistry, ListOf, Manifest, PAGE_ITEMS_MAX, PutRequest, RequestContext, SourceError,
-    TagCondition, UploadId, signature_subject,
+    InternalRegistry, Manifest, PutRequest, RequestContext, SourceError, TagCondition, UploadId,
+    signature_subject,
 };
 use dockless_runtime::async_trait;
 use futures_util::stream::{self, StreamExt as _};
@@ -49,7 +49,7 @@ impl LocalRegistry {
     ) -> Result<(), SourceError> {
         let (registry, repository, id) = (&self.registry, &upload.repository, id_of(upload)?);
         let mut writer =
-            registry.append(&self.caller, repository, &id, Some(offset)).await.map_err(failed)?;
+            registry.uploads().append(&self.caller, repository, &id, Some(offset)).await.map_err(failed)?;
         let mut received = Ok(());
         while let Some(next) = bytes.next().await {
             match next {
@@ -63,7 +63,12 @@ impl LocalRegistry {
         // Also after a failure of the source, so that the next attempt continues here.
         writer.close().await.map_err(failed)?;
         received?;
-        registry.finish(&self.caller, repository, &id, &upload.digest).await.map(drop).map_err(failed)
+        registry
+            .uploads()
+            .finish(&self.caller, repository, &id, &upload.digest)
+            .await
+            .map(drop)
+            .map_err(failed)
     }
 }
 
@@ -96,7 +101,7 @@ impl CopyEndpoint for LocalRegistry {
     }
 
     async fn check(&self) -> Result<(), SourceError> {
-        self.registry.snapshot().map(drop).map_err(failed)
+        self.registry.stored().view().map(drop).map_err(failed)
     }
 
     fn incomplete_lists(&self) -> u64 {
@@ -104,33 +109,24 @@ impl CopyEndpoint for LocalRegistry {
     }
 
     async fn repositories(&self) -> Result<Vec<RepositoryName>, SourceError> {
-        let (mut all, mut last) = (Vec::new(), None::<String>);
-        let check = self.registry.check_list(ListOf::Repositories).await;
-        loop {
-            let page = self.registry.repositories(PAGE_ITEMS_MAX, last.as_deref()).await.map_err(failed)?;
-            all.extend(page.items.into_iter().filter(|one| self.registry.holds_own_images(one)));
-            let Some(next) = page.next else {
-                self.note_list(check.finish() == Ok(Freshness::Current));
-                return Ok(all);
-            };
-            last = Some(next);
-        }
+        let (mut all, completeness) =
+            self.registry.contents().repositories().await.map_err(failed)?.with_gap();
+        self.note_list(completeness == Ok(Freshness::Current));
+        all.retain(|repository| self.registry.holds_own_images(repository));
+        Ok(all)
     }
 
     async fn tags(&self, repository: &RepositoryName) -> Result<Option<Vec<Tag>>, SourceError> {
         let (context, mut all, mut last) = (RequestContext::by_owner(repository), Vec::new(), None::<String>);
-        let check = self.registry.check_list(ListOf::Tags(repository.clone())).await;
         loop {
-            let Some(page) =
-                found(check.unless_behind(self.registry.tags(&context, None, last.as_deref()).await))?
+            let Some(page) = found(self.registry.contents().tags(&context, None, last.as_deref()).await)?
             else {
                 return Ok(None);
             };
+            let (page, completeness) = page.with_gap();
+            self.note_list(completeness == Ok(Freshness::Current));
             all.extend(page.items);
-            let Some(next) = page.next else {
-                self.note_list(check.finish() == Ok(Freshness::Current));
-                return Ok(Some(all));
-            };
+            let Some(next) = page.next else { return Ok(Some(all)) };
             last = Some(next);
         }
     }
@@ -143,20 +139,20 @@ impl CopyEndpoint for LocalRegistry {
         is_stored: bool,
     ) -> Result<Option<Digest>, SourceError> {
         match reference {
-            Reference::Tag(tag) => match self.registry.stored_tag(repository, tag).await {
+            Reference::Tag(tag) => match self.registry.contents().stored_tag(repository, tag).await {
                 // An absent member must not hold up every image. The next comparison finds its signatures.
                 Err(Error::Unavailable(_)) if !is_stored && signature_subject(tag).is_some() => Ok(None),
                 stored => Ok(stored.map_err(failed)?.map(|image| image.digest)),
             },
             Reference::Digest(digest) => {
-                let head = self.registry.snapshot().map_err(failed)?.manifest_head(repository, digest);
-                Ok(head.map_err(failed)?.map(|_| digest.clone()))
+                let is_pushed = self.registry.contents().has_manifest(repository, digest).await;
+                Ok(is_pushed.map_err(failed)?.then(|| digest.clone()))
             }
         }
     }
 
     async fn earlier(&self, repository: &RepositoryName, tag: &Tag) -> Result<Vec<Digest>, SourceError> {
-        let history = self.registry.tag_history(repository, tag).await.map_err(failed)?;
+        let history = self.registry.contents().tag_history(repository, tag).await.map_err(failed)?;
         Ok(history.into_iter().filter(|image| image.until_ms.is_some()).map(|image| image.digest).collect())
     }
 
@@ -175,15 +171,7 @@ impl CopyEndpoint for LocalRegistry {
         repository: &RepositoryName,
         subject: &Digest,
     ) -> Result<Option<Vec<Descriptor>>, SourceError> {
-        self.registry.gather_referrers(repository, subject).await.map_err(failed)?;
-        let (mut all, mut after) = (Vec::new(), None);
-        loop {
-            let page = self.registry.referrers(repository, subject, &[], after.as_ref()).map_err(failed)?;
-            // Annotations can be large, and are not needed.
-            all.extend(page.descriptors.into_iter().map(|one| Descriptor { annotations: None, ..one }));
-            let Some(next) = page.next else { return Ok(Some(all)) };
-            after = Some(next);
-        }
+        self.registry.contents().available_referrers(repository, subject).await.map(Some).map_err(failed)
     }
 
     async fn blob_size(
@@ -192,11 +180,18 @@ impl CopyEndpoint for LocalRegistry {
         digest: &Digest,
     ) -> Result<Option<u64>, SourceError> {
         if self.is_target
-            && self.registry.snapshot().map_err(failed)?.blob(repository, digest).map_err(failed)?.is_none()
+            && self
+                .registry
+                .stored()
+                .view()
+                .map_err(failed)?
+                .blob(repository, digest)
+                .map_err(failed)?
+                .is_none()
         {
             return Ok(None);
         }
-        found(self.registry.blob_size(&RequestContext::by_owner(repository), digest).await)
+        found(self.registry.reader().blob_size(&RequestContext::by_owner(repository), digest).await)
     }
 
     async fn read_blob(
@@ -267,7 +262,8 @@ impl CopyEndpoint for LocalRegistry {
         if self.registry.gate(&self.caller).mount(repository, digest, from).await.map_err(failed)? {
             return Ok(None);
         }
-        let upload = self.registry.begin_upload(&self.caller, repository, Some(digest.algorithm())).await;
+        let upload =
+            self.registry.uploads().begin_upload(&self.caller, repository, Some(digest.algorithm())).await;
         let location = upload.map_err(failed)?.id.as_str().to_owned();
         Ok(Some(BlobUpload { repository: repository.clone(), digest: digest.clone(), location, from: None }))
     }
@@ -283,12 +279,12 @@ impl CopyEndpoint for LocalRegistry {
 
     async fn upload_offset(&self, upload: &mut BlobUpload) -> Option<u64> {
         let id = id_of(upload).ok()?;
-        Some(self.registry.upload(&self.caller, &upload.repository, &id).await.ok()?.offset)
+        Some(self.registry.uploads().upload(&self.caller, &upload.repository, &id).await.ok()?.offset)
     }
 
     async fn cancel(&self, upload: &BlobUpload) {
         if let Ok(id) = id_of(upload) {
-            drop(self.registry.cancel_upload(&self.caller, &upload.repository, &id).await);
+            drop(self.registry.uploads().cancel_upload(&self.caller, &upload.repository, &id).await);
         }
     }
 
@@ -309,7 +305,12 @@ impl CopyEndpoint for LocalRegistry {
             bytes: manifest.bytes.clone(),
             if_match: only_if,
         };
-        match self.registry.put_manifest_at(&RequestContext::by_owner(repository), request, pushed_ms).await {
+        match self
+            .registry
+            .pusher()
+            .put_manifest_at(&RequestContext::by_owner(repository), request, pushed_ms)
+            .await
+        {
             Err(Error::TagChanged) => Ok(false),
             done => done.map(|_| true).map_err(failed),
         }
@@ -323,7 +324,7 @@ impl CopyEndpoint for LocalRegistry {
     ) -> Result<(), SourceError> {
         let (context, name) = (RequestContext::by_owner(repository), Reference::Tag(tag.clone()));
         let only_if = Some(TagCondition::MatchOneOf(vec![digest.clone()]));
-        match self.registry.delete(&context, &name, only_if).await {
+        match self.registry.deleter().delete(&context, &name, only_if).await {
             Err(Error::TagChanged) => Ok(()),
             deleted => found(deleted).map(drop),
         }

@@ -220,6 +220,14 @@ fn only_some_crates_may_use_servers_and_clients() {
 }
 
 #[test]
+fn serving_code_cannot_take_this_node_for_the_registry() {
+    for code in ["fn a() { b.stored().view(); }", "fn a() { b.with_sources(c); }"] {
+        let (path, text) = ("serve/api/src/lib.rs", format!("//! A.\n{code}\n"));
+        refused(&[(path, &text)], &format!("{path}:2"), "Registry::contents");
+    }
+}
+
+#[test]
 fn serving_code_cannot_leave_the_gate() {
     for (code, rule) in [
         ("use dockless_registry::InternalRegistry;", "Gate"),

@@ -44,11 +44,21 @@ impl<T> Serialize for Received<T> {
 
 /// Names and tags need no escaping in URLs.
 impl AdminClient {
-    /// All repositories, sorted by name.
+    /// All repositories of the registry, sorted by name.
     pub(crate) async fn repositories(&mut self) -> Result<Vec<RepositoryRow>, Failure> {
+        self.repositories_in("registry").await
+    }
+
+    /// Those of the node and of its engines.
+    pub(crate) async fn repositories_of_node(&mut self) -> Result<Vec<RepositoryRow>, Failure> {
+        self.repositories_in("node").await
+    }
+
+    async fn repositories_in(&mut self, scope: &str) -> Result<Vec<RepositoryRow>, Failure> {
         let (mut all, mut after) = (Vec::new(), String::new());
         loop {
-            let page: Repositories = self.get(&format!("repositories?n={PAGE_ITEMS}&after={after}")).await?;
+            let page: Repositories =
+                self.get(&format!("repositories?scope={scope}&n={PAGE_ITEMS}&after={after}")).await?;
             all.extend(page.repositories);
             match page.next {
                 Some(next) => after = next,

@@ -8,8 +8,8 @@ use dockless_config::failure::{Exit, Failure};
 use dockless_delta::{Encoder, Input, Wanted};
 use dockless_oci::digest::Hasher;
 use dockless_oci::layout::blob_path;
-use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
-use dockless_oci::{Descriptor, Digest, ImageManifest, Reference, RepositoryName};
+use dockless_oci::manifest::ParsedManifest;
+use dockless_oci::{Descriptor, Digest, ImageManifest, ImageWalk, Reference, RepositoryName};
 use dockless_registry::{Manifest, similar_layers};
 
 use crate::admin_client::AdminClient;
@@ -55,12 +55,13 @@ impl Earlier {
                 let (message, hint) = (format!("there is no image `{target}`"), "`dockless tags` lists them");
                 return Err(Failure { exit: Exit::NotFound, message, hint: Some(hint.to_owned()) });
             };
-            let references = ParsedManifest::parse(&top.bytes, Some(&top.media_type))
-                .map(|parsed| parsed.facts.references);
-            earlier.add(number, target, &top);
-            for platform in references.iter().flatten().filter(|part| part.kind == ReferenceKind::Manifest) {
-                if let Some(manifest) = client.manifest(repository, platform.digest.as_str()).await? {
-                    earlier.add(number, target, &manifest);
+            let mut walk = ImageWalk::new(top.digest);
+            while let Some(digest) = walk.next() {
+                let Some(manifest) = client.manifest(repository, digest.as_str()).await? else { continue };
+                earlier.add(number, target, &manifest);
+                // What is left out here is exported whole.
+                if let Ok(parsed) = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type)) {
+                    walk.add_entries(&parsed.facts.references);
                 }
             }
         }

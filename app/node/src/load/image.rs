@@ -1,22 +1,22 @@
 //! Collects the manifests and blobs of a tag, to load them into an engine.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use dockless_engines::{Load, LoadManifest};
 use dockless_meta::view::View;
 use dockless_meta::{Ledger, ManifestRecord};
-use dockless_oci::manifest::ReferenceKind;
-use dockless_oci::{Digest, ImageManifest, Index, Platform, RepositoryName, Tag, media_type};
+use dockless_oci::{
+    Digest, IMAGE_MANIFESTS_MAX, ImageManifest, ImageWalk, Index, Platform, RepositoryName, Tag, media_type,
+};
 use dockless_registry::{Manifest, RequestContext};
 use dockless_store::BlobStore;
 
 /// Media types of configs that engines can run. Other artifacts, such as charts and signatures, are not loaded.
 const CONFIGS: [&str; 2] = [media_type::OCI_CONFIG, media_type::DOCKER_CONFIG];
 
-/// The maximum number of manifests in an image, and of their bytes, which are all in memory at once. The largest real
-/// indexes have a few dozen manifests of a few KiB.
-const MANIFESTS_MAX: usize = 512;
+/// The maximum size of the manifests of an image, which are all in memory at once. The largest real indexes have a few
+/// dozen manifests of a few KiB.
 const MANIFESTS_BYTES_MAX: usize = 64 << 20;
 
 /// Why an image is not loaded.
@@ -27,12 +27,14 @@ pub(crate) enum Failed {
     Superseded,
     /// Engines of this machine cannot run it.
     #[error("it is not an image for this machine")]
-    Other,
+    OtherPlatform,
     /// The node does not have all of it.
     #[error("{0} is not here")]
     Missing(Digest),
     /// It has too many manifests.
-    #[error("it has more than {MANIFESTS_MAX} manifests, or more than {MANIFESTS_BYTES_MAX} bytes of them")]
+    #[error(
+        "it has more than {IMAGE_MANIFESTS_MAX} manifests, or more than {MANIFESTS_BYTES_MAX} bytes of them"
+    )]
     TooLarge,
     #[error("{0}")]
     Broken(String),
@@ -56,7 +58,7 @@ pub(crate) fn image(
     let (target, listed) = manifests(&view, repository, digest)?;
     let image = image_in(&target, &listed)?;
     if !CONFIGS.contains(&image.config.media_type.as_str()) {
-        return Err(Failed::Other);
+        return Err(Failed::OtherPlatform);
     }
     Ok(Load {
         context: RequestContext::by_owner(repository),
@@ -75,23 +77,18 @@ fn manifests(
     repository: &RepositoryName,
     digest: &Digest,
 ) -> Result<(LoadManifest, Vec<LoadManifest>), Failed> {
-    let held = |digest: &Digest| view.manifest_record(repository, digest).map_err(broken);
-    let target = loaded(held(digest)?.ok_or_else(|| Failed::Missing(digest.clone()))?);
-    let (mut listed, mut seen) = (Vec::new(), HashSet::from([digest.clone()]));
-    let (mut next, mut bytes) = (VecDeque::from(children(&target)), target.manifest.bytes.len());
-    while let Some(digest) = next.pop_front() {
-        let Some(record) = seen.insert(digest.clone()).then(|| held(&digest)).transpose()?.flatten() else {
-            continue;
-        };
-        let child = loaded(record);
-        bytes += child.manifest.bytes.len();
-        if listed.len() + 1 == MANIFESTS_MAX || bytes > MANIFESTS_BYTES_MAX {
+    let (mut walk, mut found, mut bytes) = (ImageWalk::new(digest.clone()), VecDeque::new(), 0);
+    while let Some(next) = walk.next() {
+        let Some(record) = view.manifest_record(repository, &next).map_err(broken)? else { continue };
+        walk.add_entries(&record.facts.references);
+        bytes += record.bytes.len();
+        if walk.check().is_err() || bytes > MANIFESTS_BYTES_MAX {
             return Err(Failed::TooLarge);
         }
-        next.extend(children(&child));
-        listed.push(child);
+        found.push_back(loaded(record));
     }
-    Ok((target, listed))
+    let target = found.pop_front().ok_or_else(|| Failed::Missing(digest.clone()))?;
+    Ok((target, found.into()))
 }
 
 fn loaded(record: ManifestRecord) -> LoadManifest {
@@ -99,25 +96,20 @@ fn loaded(record: ManifestRecord) -> LoadManifest {
     LoadManifest { manifest: Manifest { digest, media_type, bytes }, references: facts.references }
 }
 
-fn children(entry: &LoadManifest) -> Vec<Digest> {
-    let manifests = entry.references.iter().filter(|reference| reference.kind == ReferenceKind::Manifest);
-    manifests.map(|reference| reference.digest.clone()).collect()
-}
-
 /// The image of a tag, or the one for this machine if the tag points to an index.
 fn image_in(target: &LoadManifest, listed: &[LoadManifest]) -> Result<ImageManifest, Failed> {
     let manifest = if media_type::is_index(&target.manifest.media_type) {
-        let digest = ours(&target.manifest.bytes).ok_or(Failed::Other)?;
+        let digest = own_platform(&target.manifest.bytes).ok_or(Failed::OtherPlatform)?;
         let found = listed.iter().find(|entry| entry.manifest.digest == digest);
         &found.ok_or(Failed::Missing(digest))?.manifest
     } else {
         &target.manifest
     };
-    serde_json::from_slice(&manifest.bytes).map_err(|_| Failed::Other)
+    serde_json::from_slice(&manifest.bytes).map_err(|_| Failed::OtherPlatform)
 }
 
 /// The image in an index that engines of this machine can run.
-fn ours(index: &[u8]) -> Option<Digest> {
+fn own_platform(index: &[u8]) -> Option<Digest> {
     let index: Index = serde_json::from_slice(index).ok()?;
     index.find(std::env::consts::OS, Platform::own_architecture()).cloned()
 }
@@ -222,22 +214,18 @@ mod tests {
         let repository = Repository::new();
         let other = repository.put(&manifest("other")).await;
         let target = repository.put(&index(&[(&other, "s390x")])).await;
-        assert!(matches!(repository.image(&target), Err(Failed::Other)));
+        assert!(matches!(repository.image(&target), Err(Failed::OtherPlatform)));
         let missing = Digest::sha256(b"missing");
         let target = repository.put(&index(&[(&missing, HERE)])).await;
         assert!(matches!(repository.image(&target), Err(Failed::Missing(digest)) if digest == missing));
         let mut chart = manifest("chart");
         chart["config"]["mediaType"] = "application/vnd.cncf.helm.config.v1+json".into();
         let target = repository.put(&chart).await;
-        assert!(matches!(repository.image(&target), Err(Failed::Other)));
-        let mut many = Vec::new();
-        for number in 0..MANIFESTS_MAX {
-            many.push(repository.put(&manifest(&number.to_string())).await);
-        }
-        let entries: Vec<_> = many.iter().map(|digest| (digest, HERE)).collect();
-        let target = repository.put(&index(&entries[1..])).await;
-        assert_eq!(repository.image(&target).unwrap().listed.len(), MANIFESTS_MAX - 1);
-        let target = repository.put(&index(&entries)).await;
+        assert!(matches!(repository.image(&target), Err(Failed::OtherPlatform)));
+        let many: Vec<_> =
+            (0..IMAGE_MANIFESTS_MAX).map(|number| Digest::sha256(&number.to_le_bytes())).collect();
+        let target =
+            repository.put(&index(&many.iter().map(|digest| (digest, HERE)).collect::<Vec<_>>())).await;
         assert!(matches!(repository.image(&target), Err(Failed::TooLarge)));
     }
 
@@ -249,10 +237,10 @@ mod tests {
         };
         let plain = json!({ "digest": Digest::sha256(b"plain"), "size": 1 });
         let others = [plain, entry("elsewhere", "plan9", HERE), entry("signature", "unknown", "unknown")];
-        let chosen = |entries: &[Value]| ours(json!({ "manifests": entries }).to_string().as_bytes());
+        let chosen = |entries: &[Value]| own_platform(json!({ "manifests": entries }).to_string().as_bytes());
         assert_eq!(chosen(&others), None);
         let all = [&others[..], &[entry("this", "linux", HERE), entry("later", "linux", HERE)]].concat();
         assert_eq!(chosen(&all), Some(Digest::sha256(b"this")));
-        assert_eq!(ours(b"[]"), None);
+        assert_eq!(own_platform(b"[]"), None);
     }
 }

@@ -43,7 +43,7 @@ fn names(in_force: &InForce) -> Vec<String> {
 async fn repositories_below(live: &LiveSettings, name: &str) -> Result<Vec<RepositoryName>, LedgerError> {
     let prefix = format!("{name}/");
     let mut all = live.ledger.view()?.repositories(Some(&prefix), NAMED_MAX)?;
-    all.extend(live.registry.repositories_of_members(&prefix).await);
+    all.extend(live.registry.contents().repositories_of_members(&prefix).await);
     all.retain(|repository| repository.as_str().starts_with(&prefix));
     Ok(all)
 }

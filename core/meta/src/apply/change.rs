@@ -2,6 +2,7 @@
 
 use dockless_oci::Reference;
 use dockless_oci::digest::Digest;
+use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::name::{RepositoryName, Tag};
 
 use super::counts::Counts;
@@ -11,7 +12,7 @@ use crate::change::{Member, NameChange, Stamp};
 use crate::command::Command;
 use crate::event::Event;
 use crate::rows::change::{self as row, ChangeRow};
-use crate::rows::{key, meta};
+use crate::rows::{self, key, meta};
 use crate::tables::{Row, Table, TableError, TableRead, TableWrite};
 
 /// The number of changes that one `ForgetDeletions` looks at, which takes some milliseconds.
@@ -81,6 +82,7 @@ pub(super) fn merge(
     for change in changes {
         let NameChange { repository, name, target, stamp, accounts, signature } = change;
         if newest(tables, repository, name)?.is_some_and(|known| known >= *stamp) {
+            release_if_untagged(tables, change, time_ms)?;
             continue;
         }
         let mut counts = Counts::default();
@@ -108,6 +110,28 @@ pub(super) fn merge(
         put(tables, repository, name, &row)?;
     }
     Ok(Ok(events))
+}
+
+/// A tag that arrives after its own deletion releases its image, as it would have in the right order. Otherwise the
+/// image would count as pushed without a tag, and stay much longer.
+fn release_if_untagged(
+    tables: &mut dyn TableWrite,
+    late: &NameChange,
+    time_ms: u64,
+) -> Result<(), TableError> {
+    let NameChange { repository, name: name @ Reference::Tag(_), target: Some(digest), .. } = late else {
+        return Ok(());
+    };
+    let Some(deletion) = find(tables, repository, name)?.filter(|known| known.target.is_none()) else {
+        return Ok(());
+    };
+    let push = find(tables, repository, &Reference::Digest(digest.clone()))?;
+    let listed = tables.get(Table::Unused, &key::of_unused(ReferenceKind::Manifest, repository, digest))?;
+    let cause = listed.map(|value| rows::decode_unused(&value)).transpose()?.map(|(_, cause)| cause);
+    if cause == Some(UnusedCause::Pushed) && push.is_none_or(|push| push.stamp < deletion.stamp) {
+        unused::list_manifest(tables, repository, digest, time_ms, UnusedCause::Released)?;
+    }
+    Ok(())
 }
 
 /// `ForgetDeletions`.

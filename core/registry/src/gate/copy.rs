@@ -1,7 +1,6 @@
 //! Copying an image from one repository to another. Blobs are linked, not copied.
 
-use std::collections::HashSet;
-
+use dockless_meta::ImageParts;
 use dockless_meta::command::{Command, PutManifest, Rejection};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName};
@@ -34,7 +33,7 @@ impl<'a> Gate<'a> {
             let copy = ImageCopy { source: self.for_source(), from, repository };
             copy.source.require(&from.repository, Action::Pull)?;
             copy.check_all(digest).await?;
-            self.registry.fetch_parts(from, digest).await?;
+            self.registry.reader.fetch_parts(from, digest).await?;
             // The policy applies to the fetched platforms too.
             copy.check_all(digest).await?;
             copy.copy(digest.clone(), DEPTH_MAX).await
@@ -51,14 +50,15 @@ struct ImageCopy<'a> {
 impl ImageCopy<'_> {
     /// Checks all manifests of an image first, so that a refused copy changes nothing.
     async fn check_all(&self, digest: &Digest) -> Result<(), Error> {
-        let (mut open, mut seen) = (vec![(digest.clone(), DEPTH_MAX)], HashSet::new());
-        while let Some((digest, depth)) = open.pop() {
-            let facts = self.source.registry.local.view()?.facts(&self.from.repository, &digest)?;
-            let Some(facts) = facts.filter(|_| seen.insert(digest.clone())) else { continue };
+        let mut manifests = Vec::new();
+        let view = self.source.registry.local.view()?;
+        view.walk_image(&self.from.repository, digest, ImageParts::Entries, |digest, facts| {
+            manifests.extend(facts.map(|_| digest));
+            Ok::<_, Error>(())
+        })??;
+        drop(view);
+        for digest in manifests {
             self.source.admit_manifest(self.from, &Reference::Digest(digest.clone()), &digest).await?;
-            let entries =
-                facts.references.into_iter().filter(|one| one.kind == ReferenceKind::Manifest && depth > 0);
-            open.extend(entries.map(|entry| (entry.digest, depth - 1)));
         }
         Ok(())
     }
@@ -70,15 +70,17 @@ impl ImageCopy<'_> {
                 registry.local.view()?.manifest_record(from, &digest)?.ok_or(Error::ManifestUnknown)?;
             let reference = Reference::Digest(digest.clone());
             self.source.admit_manifest(self.from, &reference, &digest).await?;
-            for rule in registry.policy_rules(repository) {
+            for rule in registry.policy.policy_rules(repository) {
                 let (media_type, bytes) = (record.media_type.clone(), record.bytes.clone());
                 let manifest = Manifest { digest: digest.clone(), media_type, bytes };
-                registry.apply_to_push(&rule, self.from, &manifest, repository, &reference).await?;
+                registry.policy.apply_to_push(&rule, self.from, &manifest, repository, &reference).await?;
             }
             for (digest, kind) in registry.local.missing_references(repository, &record.facts).await? {
                 let copied = match kind {
                     ReferenceKind::Blob => self.copy_blob(digest).await,
-                    ReferenceKind::Manifest if depth == 0 => continue,
+                    ReferenceKind::Manifest if depth == 0 => Err(Error::ManifestInvalid(format!(
+                        "the image has more than {DEPTH_MAX} levels of indexes"
+                    ))),
                     ReferenceKind::Manifest => self.copy(digest, depth - 1).await,
                 };
                 match copied {
@@ -98,9 +100,9 @@ impl ImageCopy<'_> {
                 immutable_tags: false,
                 require_references: registry.settings().require_blobs,
             };
-            registry.commit(put).await?;
+            registry.pusher.commit(put).await?;
             let Some(depth) = depth.checked_sub(1) else { return Ok(()) };
-            for (holder, tag) in registry.signature_holders(from, &digest)? {
+            for (holder, tag) in registry.reader.signature_holders(from, &digest)? {
                 match self.copy(holder.clone(), depth).await {
                     // Only other members of the swarm have it, or it is a refused image that poses as a signature.
                     Err(Error::ManifestUnknown | Error::Denied(_)) => continue,
@@ -109,7 +111,7 @@ impl ImageCopy<'_> {
                 if let Some(tag) = tag
                     && registry.local.view()?.tag(repository, &tag)?.is_none()
                 {
-                    registry.set_tag(repository, &tag, &holder).await?;
+                    registry.pusher.set_tag(repository, &tag, &holder).await?;
                 }
             }
             Ok(())

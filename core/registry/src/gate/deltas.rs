@@ -72,8 +72,11 @@ impl<'a> Gate<'a> {
             let base = base.filter(|base| matches!(local.patchable_size(repository, base), Ok(Some(_))));
             let base = base.ok_or_else(|| invalid("the base of the delta is not available"))?;
             let base = local.blob(repository, &base).await?.0.into_blob();
-            let mut writer =
-                self.registry.append(self.caller, repository, upload, Some(first.target.start)).await?;
+            let mut writer = self
+                .registry
+                .uploads
+                .append(self.caller, repository, upload, Some(first.target.start))
+                .await?;
             let (received, mut rebuilt) =
                 (windows.iter().map(|window| window.to_bytes().len() as u64).sum(), 0);
             for window in windows {

@@ -34,7 +34,7 @@ impl<'a> Gate<'a> {
                 None => (context, reference.clone()),
             };
             self.require(&context.repository, self.permission)?;
-            self.registry.refresh(&context.repository, &reference).await?;
+            self.registry.reader.refresh(&context.repository, &reference).await?;
             let mut manifest = self.manifest(context, &reference, ClientInfo::default()).await?.0;
             if media_type::is_index(&manifest.media_type) {
                 let architecture = architecture.unwrap_or(Platform::own_architecture());
@@ -91,7 +91,7 @@ impl<'a> Gate<'a> {
             Ok(self
                 .registry
                 .layers
-                .open_image(&self.registry.layer_source(context), image, otherwise)
+                .open_image(&self.registry.reader.layer_source(context), image, otherwise)
                 .await?)
         })
     }
@@ -107,7 +107,7 @@ impl<'a> Gate<'a> {
             if self.caller.principal() != Principal::Owner {
                 return Err(Error::Denied("only the owner of the node may resume a mount".to_owned()));
             }
-            let source = self.registry.layer_source(&RequestContext::by_owner(&image.repository));
+            let source = self.registry.reader.layer_source(&RequestContext::by_owner(&image.repository));
             Ok(self.registry.layers.reopen_image(&source, image, directories).await?)
         })
     }
@@ -127,7 +127,7 @@ impl<'a> Gate<'a> {
                 return Ok(None);
             }
             self.admit_blob(context, digest).await?;
-            let blob = registry.layers.blob_in_spans(&registry.layer_source(context), digest).await;
+            let blob = registry.layers.blob_in_spans(&registry.reader.layer_source(context), digest).await;
             Ok(blob.map(|blob| BlobContent { size: blob.size, body: BlobBody::File(blob) }))
         })
     }
@@ -141,7 +141,7 @@ impl<'a> Gate<'a> {
     ) -> BoxFuture<'a, Result<Bytes, Error>> {
         Box::pin(async move {
             self.admit_blob(context, digest).await?;
-            let source = self.registry.layer_source(context);
+            let source = self.registry.reader.layer_source(context);
             self.registry.layers.find_part(&source, digest, part).await?.ok_or(Error::BlobUnknown)
         })
     }

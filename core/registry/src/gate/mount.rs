@@ -42,7 +42,7 @@ impl<'a> Gate<'a> {
     ) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(async move {
             self.registry.local.writable()?;
-            self.registry.require_push(self.caller, repository)?;
+            self.registry.uploads.require_push(self.caller, repository)?;
             let mounted = self.try_mount(repository, digest, from).await?;
             self.registry.local.statistics.mount(mounted);
             if mounted {
@@ -58,7 +58,7 @@ impl<'a> Gate<'a> {
         digest: &Digest,
         from: Option<&RepositoryName>,
     ) -> Result<bool, Error> {
-        let held = self.registry.want_everywhere(repository, digest).await.is_ok()
+        let held = self.registry.collector.want_everywhere(repository, digest).await.is_ok()
             && self.registry.local.view()?.blob(repository, digest)?.is_some();
         let candidates = match from {
             _ if held => Vec::new(),
@@ -112,7 +112,7 @@ impl<'a> Gate<'a> {
         if from.is_some_and(|from| !self.caller.may(from, Action::Pull)) {
             return None;
         }
-        let links = self.registry.links_elsewhere(digest, from).await;
+        let links = self.registry.replicas.links_elsewhere(digest, from).await;
         let mut candidates: BTreeSet<_> = links.into_iter().map(|link| link.repository).collect();
         candidates.retain(|candidate| self.caller.may(candidate, Action::Pull));
         for candidate in candidates.into_iter().take(CANDIDATES_MAX) {
@@ -140,7 +140,7 @@ impl<'a> Gate<'a> {
         matches!(self.for_source().blob_refusal(from, digest).await, Ok(None))
     }
 
-    /// Like [`Registry::meant`](crate::Registry::meant), for a client that checks whether it must upload a blob. A blob
+    /// Like [`Reader::meant`](crate::Reader::meant), for a client that checks whether it must upload a blob. A blob
     /// of a mirrored image counts as existing if [`Gate::mount_meant`] will add it to the pushed repository.
     pub fn meant_by_pusher(
         self,
@@ -166,7 +166,7 @@ impl<'a> Gate<'a> {
         request: &'a PutRequest,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            self.registry.require_push(self.caller, &context.repository)?;
+            self.registry.uploads.require_push(self.caller, &context.repository)?;
             let name = self.registry.mirror.upstream_name(context).filter(|name| !name.explicit);
             let Some(UpstreamName { repository, .. }) = name else { return Ok(()) };
             let upstream = RequestContext { repository, namespace: None, ..context.clone() };

@@ -91,7 +91,7 @@ impl Gate<'_> {
     /// Lets an engine read the manifest that it has just pushed, but no blob. Its request looks like a pull, so it is
     /// recognised by its user, address and program.
     pub async fn allow_read_back(self, context: &RequestContext, digest: &Digest, client: &ClientInfo) {
-        if !self.registry.policy_rules(&context.repository).is_empty()
+        if !self.registry.policy.policy_rules(&context.repository).is_empty()
             && let Some(push) = Push::new(context, digest, client)
         {
             let until = self.registry.local.runtime.clock.monotonic() + READ_BACK_WITHIN;

@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dockless_meta::{Keeper, View};
+use dockless_meta::{ImageParts, Keeper, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName};
 
-use super::PAGE;
 use super::uses::UseTracker;
 use crate::error::Error;
 use crate::page::scan;
@@ -56,23 +55,16 @@ impl CachedImage {
         root: &Digest,
     ) -> Result<Self, Error> {
         let (mut manifests, mut blobs, mut used_ms) = (BTreeSet::new(), BTreeMap::new(), 0);
-        let mut waiting = vec![root.clone()];
-        while let Some(digest) = waiting.pop() {
-            let Some(facts) = view.facts(repository, &digest)? else { continue };
-            if !manifests.insert(digest.clone()) {
-                continue;
-            }
+        // Manifests beyond the limit of a walk become images of their own once these are gone.
+        let _ = view.walk_image(repository, root, ImageParts::EntriesAndReferrers, |digest, facts| {
+            let Some(facts) = facts else { return Ok(()) };
             used_ms = used_ms.max(last_use(view, uses, repository, &digest)?);
-            waiting
-                .extend(view.referrers(repository, &digest, None, PAGE)?.into_iter().map(|one| one.digest));
-            for reference in facts.references {
-                if reference.kind == ReferenceKind::Manifest {
-                    waiting.push(reference.digest);
-                } else if let Some(size) = view.blob(repository, &reference.digest)? {
-                    blobs.insert(reference.digest, size);
-                }
+            manifests.insert(digest);
+            for blob in facts.references.into_iter().filter(|one| one.kind == ReferenceKind::Blob) {
+                blobs.extend(view.blob(repository, &blob.digest)?.map(|size| (blob.digest, size)));
             }
-        }
+            Ok::<_, Error>(())
+        })?;
         Ok(Self { repository: repository.clone(), root: root.clone(), manifests, blobs, used_ms })
     }
 
@@ -82,7 +74,7 @@ impl CachedImage {
 }
 
 /// When a manifest, or the image that it signs, was last pulled, tagged or copied.
-pub(super) fn last_use(
+pub(crate) fn last_use(
     view: &View,
     uses: &UseTracker,
     repository: &RepositoryName,

@@ -173,7 +173,7 @@ impl<'a> Forecast<'a> {
     ) -> Result<Option<(Unused, u64)>, Error> {
         let Some(unused) = self.view.unused_since(kind, repository, digest)? else { return Ok(None) };
         let pulled_ms = match kind {
-            ReferenceKind::Manifest => self.uses.last_use(self.view, repository, digest)?,
+            ReferenceKind::Manifest => self.uses.last_pull(self.view, repository, digest)?,
             ReferenceKind::Blob => 0,
         };
         Ok(Some((unused, pulled_ms)))

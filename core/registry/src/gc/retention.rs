@@ -69,6 +69,7 @@ pub(crate) struct Pruner {
 }
 
 impl Pruner {
+    /// The caller has fetched the tags of the other members.
     pub(crate) async fn prune(
         &self,
         repository: &RepositoryName,
@@ -81,7 +82,6 @@ impl Pruner {
         if !self.local.view()?.repository_exists(repository)? {
             return Err(Error::NameUnknown);
         }
-        self.mirror.names.refresh_list(repository).await?;
         let mut evaluated = self.evaluate(repository, keep, HashSet::new(), u64::MAX).await?;
         self.keep_signatures_of_others(repository, &mut evaluated, &mut Inquiry::default()).await?;
         let (kept, going): (Vec<_>, Vec<_>) =
@@ -146,6 +146,9 @@ impl Pruner {
         collected: HashSet<Digest>,
         inquiry: &mut Inquiry,
     ) -> Result<Vec<EvaluatedTag>, Error> {
+        if self.mirror.names.leaves_retention_to_others(repository) && !self.mirror.is_mirrored(repository) {
+            return Ok(Vec::new());
+        }
         let rule = self.local.settings().retention_of(repository, self.mirror.is_mirrored(repository));
         let Some(Retention { keep, .. }) = &rule else {
             return self.orphaned_signatures(repository, collected, inquiry).await;
@@ -375,7 +378,7 @@ fn evaluate(
             _ if keep.pulled_within.is_none() => return Ok(None),
             // Only a member with the manifest knows the platforms whose uses count.
             _ if view.manifest_head(repository, digest)?.is_none() => "its image is on other members",
-            _ if within(uses.last_use(&view, repository, digest)?, keep.pulled_within) => "pulled lately",
+            _ if within(uses.last_pull(&view, repository, digest)?, keep.pulled_within) => "pulled lately",
             _ => return Ok(None),
         }))
     };

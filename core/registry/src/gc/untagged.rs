@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use dockless_meta::{CHANGES_MAX, Command, Member, NameChange, Stamp, Unused, UnusedCause};
 use dockless_oci::manifest::ReferenceKind;
-use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_oci::{Digest, ImageWalk, Reference, RepositoryName, Tag};
 
 use super::{COLLECTION_JOB, GarbageCollector, PAGE, Run, Wait, millis, push_pause};
 use crate::error::Error;
 use crate::mirror::Mirror;
 use crate::page::scan;
 use crate::settings::is_bucket;
+use crate::source::RequestContext;
 
 impl GarbageCollector {
     pub(crate) async fn prune_untagged(
@@ -40,10 +41,15 @@ impl GarbageCollector {
                 "{error}, so it is unknown which manifests it uses: start, upgrade or remove it"
             )));
         }
-        if member.is_some() {
-            self.require_all_tags(mirror, repository).await?;
+        if member.is_some() && !mirror.names.refresh_completely(repository).await {
+            let why = "a member of the swarm does not answer, so it is unknown which manifests have a tag: try again";
+            return Err(Error::Unavailable(why.to_owned()));
         }
         let mut due = run.untagged(repository, unused_for)?;
+        if member.is_some() && !due.is_empty() {
+            self.fetch_tagged_manifests(mirror, repository).await?;
+            due = run.untagged(repository, unused_for)?;
+        }
         let mut listed: Vec<Digest> = due.iter().map(|unused| unused.digest.clone()).collect();
         if dry_run {
             return Ok((listed, 0));
@@ -74,22 +80,37 @@ impl GarbageCollector {
         Ok((listed, run.done.bytes))
     }
 
-    /// Refuses unless this member of a swarm knows everything that the tags of a repository keep.
-    async fn require_all_tags(&self, mirror: &Mirror, repository: &RepositoryName) -> Result<(), Error> {
-        if !mirror.names.refresh_completely(repository).await {
-            let why = "a member of the swarm does not answer, so it is unknown which manifests have a tag: try again";
-            return Err(Error::Unavailable(why.to_owned()));
-        }
+    /// Gives this member of a swarm all manifests below the tags of a repository, because they may keep untagged ones.
+    async fn fetch_tagged_manifests(
+        &self,
+        mirror: &Arc<Mirror>,
+        repository: &RepositoryName,
+    ) -> Result<(), Error> {
         let view = self.local.view()?;
-        for row in scan(|after: Option<&(Tag, _)>, limit| {
+        let tags = scan(|after: Option<&(Tag, _)>, limit| {
             view.tags(repository, after.map(|(tag, _)| tag.as_str()), limit)
-        }) {
-            let (tag, digest) = row?;
-            if view.manifest_head(repository, &digest)?.is_none() {
-                return Err(Error::Unavailable(format!(
-                    "this member does not have the image of {repository}:{tag}, which may use untagged manifests: prune \
-                     on a member that keeps a replica of the repository"
-                )));
+        });
+        let images = tags.map(|row| row.map(|(_, digest)| digest)).collect::<Result<BTreeSet<_>, _>>()?;
+        drop(view);
+        let context = RequestContext::by_owner(repository);
+        for image in images {
+            let mut walk = ImageWalk::new(image.clone());
+            while let Some(digest) = walk.next() {
+                if self.local.view()?.manifest_head(repository, &digest)?.is_none() {
+                    match mirror.find_manifest(&context, &Reference::Digest(digest.clone())).await {
+                        // A platform that was never pushed.
+                        Err(Error::ManifestUnknown) if digest != image => continue,
+                        Ok(_) | Err(Error::ManifestUnknown) => {}
+                        Err(error) => return Err(error),
+                    }
+                }
+                let Some(facts) = self.local.view()?.facts(repository, &digest)? else {
+                    return Err(Error::Unavailable(format!(
+                        "this member cannot get {repository}@{digest}, which has a tag and may use untagged manifests: try again"
+                    )));
+                };
+                walk.add_entries(&facts.references);
+                walk.check()?;
             }
         }
         Ok(())
@@ -111,7 +132,7 @@ impl Run<'_> {
             let is_being_pushed = unused.cause == UnusedCause::Pushed
                 && (unused.since_ms > pushed_ms || is_uploading || is_bucket(repository))
                 || self.gc.wanted.last(repository, &digest) > pushed_ms;
-            let used_ms = unused.since_ms.max(self.gc.uses.log.last_use(&view, repository, &digest)?);
+            let used_ms = unused.since_ms.max(self.gc.uses.log.last_pull(&view, repository, &digest)?);
             let is_used = !unused_for.is_zero() && used_ms.saturating_add(millis(unused_for)) > self.now_ms;
             if is_being_pushed || is_used || view.keeper(repository, &digest)?.is_some() {
                 continue;

@@ -10,8 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dockless_meta::View;
-use dockless_oci::manifest::ReferenceKind;
+use dockless_meta::{ImageParts, View};
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::disk::{read_file, write_all_at, write_file_durable};
 use dockless_runtime::{Disk, OpenMode};
@@ -34,9 +33,6 @@ const FILE_BYTES_MAX: usize = 128 << 20;
 /// The limits of the time within which further uses of a manifest are not recorded.
 const RESOLUTION_MIN: Duration = Duration::from_millis(100);
 const RESOLUTION_MAX: Duration = Duration::from_secs(3600);
-
-/// The maximum number of manifests of one image that are visited. An index has a few dozen.
-const PARTS_MAX: usize = 10_000;
 
 /// Marks a copy of a data directory as unaware of all uses before its first start. Blocks.
 ///
@@ -120,7 +116,7 @@ impl UseLog {
     }
 
     /// The latest time at which an image may have been used, including uses that an earlier entry covers.
-    pub(super) fn last_use(
+    pub(super) fn last_pull(
         &self,
         view: &View,
         repository: &RepositoryName,
@@ -138,19 +134,12 @@ impl UseLog {
         image: &Digest,
     ) -> Result<u64, Error> {
         let mut last_ms = self.table().unknown_until_ms;
-        let (mut waiting, mut seen) = (vec![image.clone()], HashSet::new());
-        while let Some(digest) = waiting.pop() {
+        // A pull of an index with more entries than a walk visits is recorded for the index itself.
+        let _ = view.walk_image(repository, image, ImageParts::Entries, |digest, _| {
             let logged_ms = self.table().get(repository, &digest);
             last_ms = last_ms.max(logged_ms.max(view.pulled(repository, &digest)?).unwrap_or(0));
-            for part in view.facts(repository, &digest)?.unwrap_or_default().references {
-                if part.kind == ReferenceKind::Manifest
-                    && seen.len() < PARTS_MAX
-                    && seen.insert(part.digest.clone())
-                {
-                    waiting.push(part.digest);
-                }
-            }
-        }
+            Ok::<_, Error>(())
+        })?;
         Ok(last_ms)
     }
 

@@ -51,8 +51,8 @@ pub trait UsePeers: Send + Sync {
     /// Tells other members about uses, as far as they can be reached.
     async fn announce(&self, repository: &RepositoryName, uses: &Uses);
 
-    /// Asks every member for its [`uses`](crate::Registry::uses) and passes the responses to
-    /// [`merge_uses`](crate::Registry::merge_uses). Members in `failed` are not asked, and those that fail now are added, so
+    /// Asks every member for its [`uses`](crate::RetentionRules::uses) and passes the responses to
+    /// [`merge_uses`](crate::RetentionRules::merge_uses). Members in `failed` are not asked, and those that fail now are added, so
     /// that a collection waits for each of them only once.
     ///
     /// # Errors

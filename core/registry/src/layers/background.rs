@@ -3,7 +3,7 @@
 use std::collections::{HashSet, VecDeque};
 use std::time::Duration;
 
-use dockless_meta::LedgerError;
+use dockless_meta::EventFollower;
 use dockless_meta::event::Event;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, media_type};
 use dockless_store::Sharing;
@@ -11,13 +11,11 @@ use dockless_trust::encryption;
 
 use super::is_image_config;
 use crate::error::Error;
-use crate::registry::Registry;
+use crate::layers::Indexer;
 use crate::source::RequestContext;
 
 /// How often the ledger is checked for new images. It costs microseconds.
 const POLL: Duration = Duration::from_millis(500);
-/// Events that are read at once.
-const EVENTS_MAX: usize = 1_000;
 /// A mirror or a replica gets the manifest first. Its layers are waited for this long, and are otherwise indexed when
 /// they are needed.
 const LAYERS_WITHIN: Duration = Duration::from_secs(30 * 60);
@@ -31,29 +29,29 @@ struct Waiting {
     until: Duration,
 }
 
-impl Registry {
+impl Indexer {
     /// Starts indexing and trimming. The mounts of the previous node must keep their directories before.
     pub fn start_indexing(&self) {
         self.layers.allow_trimming();
-        let (registry, stopping) = (self.clone(), self.local.stopping());
-        let after = self.local.view().map_or(0, |view| view.index());
+        let (indexer, stopping) = (self.clone(), self.local.stopping());
+        let events = EventFollower::after(self.local.view().map_or(0, |view| view.index()));
         self.local.runtime.spawn("index layers", async move {
             tokio::select! {
                 () = stopping.requested() => {}
-                _ = futures_util::future::join(registry.keep_indexing(after), registry.layers.keep_trimming(&*registry.local)) => {}
+                _ = futures_util::future::join(indexer.keep_indexing(events), indexer.layers.keep_trimming(&*indexer.local)) => {}
             }
         });
     }
 
-    async fn keep_indexing(&self, mut after: u64) {
+    async fn keep_indexing(&self, mut events: EventFollower) {
         if let Err(error) = self.publish_all_soci_indexes().await {
             tracing::warn!(%error, "listing the images that need a SOCI index failed; older images get none until the next start");
         }
         let mut waiting = VecDeque::new();
-        while self.settings().index.background || !self.settings().index.soci.is_empty() {
+        while self.local.settings().index.background || !self.local.settings().index.soci.is_empty() {
             self.local.runtime.clock.sleep(POLL).await;
             self.local.pushed.close_expired();
-            if let Err(error) = self.find_new_images(&mut after, &mut waiting).await {
+            if let Err(error) = self.find_new_images(&mut events, &mut waiting).await {
                 tracing::debug!(%error, "listing new images to index failed; retrying");
             }
             let mut done = HashSet::new();
@@ -66,14 +64,13 @@ impl Registry {
         }
     }
 
-    async fn find_new_images(&self, after: &mut u64, waiting: &mut VecDeque<Waiting>) -> Result<(), Error> {
-        let (events, newest) =
-            self.local.view().map(|view| (view.events(*after, EVENTS_MAX), view.index()))?;
-        let events = match events {
-            Err(LedgerError::Trimmed { .. }) => Vec::new(),
-            events => events?,
-        };
-        *after = events.last().map_or(newest, |(index, _)| *index);
+    async fn find_new_images(
+        &self,
+        follower: &mut EventFollower,
+        waiting: &mut VecDeque<Waiting>,
+    ) -> Result<(), Error> {
+        // The layers of missed images are indexed when they are needed.
+        let events = follower.next_events(&self.local.view()?)?.unwrap_or_default();
         for (_, event) in events {
             let Event::ManifestPut { repository, digest, subject: None, .. } = event else { continue };
             if crate::settings::is_bucket(&repository) {
@@ -104,11 +101,13 @@ impl Registry {
     /// Indexes the layers that are here, and leaves the others in the list. `done` has those of other images.
     async fn index_image(&self, image: &mut Waiting, done: &mut HashSet<(RepositoryName, Digest)>) {
         let (repository, layers) = (&image.repository, std::mem::take(&mut image.layers));
-        let is_wanted = self.settings().index.background || self.has_soci_view(repository);
-        if !is_wanted || self.pulled_from_sources.get(&(repository.clone(), image.digest.clone())).is_some() {
+        let is_wanted = self.local.settings().index.background || self.has_soci_view(repository);
+        if !is_wanted
+            || self.reader.pulled_from_sources.get(&(repository.clone(), image.digest.clone())).is_some()
+        {
             return;
         }
-        let source = self.layer_source(&RequestContext::by_owner(repository));
+        let source = self.reader.layer_source(&RequestContext::by_owner(repository));
         for layer in layers {
             let key = (repository.clone(), layer.digest.clone());
             if done.contains(&key) {
@@ -122,7 +121,9 @@ impl Registry {
             // They ask for its index when they need it.
             let is_shared =
                 self.local.blobs.sharing(&layer.digest) != Sharing::Own && !self.has_soci_view(repository);
-            if (self.is_mirrored(repository) || is_shared) && !self.local.index_duties.has(&layer.digest) {
+            if (self.mirror.is_mirrored(repository) || is_shared)
+                && !self.local.index_duties.has(&layer.digest)
+            {
                 continue;
             }
             let indexed = self.layers.index_layer(&source, &layer).await;

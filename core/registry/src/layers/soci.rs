@@ -10,8 +10,8 @@ use serde::Serialize;
 
 use crate::access::Caller;
 use crate::error::Error;
+use crate::layers::Indexer;
 use crate::push::PutRequest;
-use crate::registry::Registry;
 use crate::source::RequestContext;
 
 const ARTIFACT_TYPE: &str = "application/vnd.amazon.soci.index.v1+json";
@@ -32,18 +32,18 @@ struct SociIndex {
     annotations: BTreeMap<&'static str, &'static str>,
 }
 
-impl Registry {
+impl Indexer {
     /// A mirror shows what its upstream registry has, and nothing else.
     pub(super) fn has_soci_view(&self, repository: &RepositoryName) -> bool {
-        self.settings().index.soci.iter().any(|pattern| pattern.matches(repository.as_str()))
-            && !self.is_mirrored(repository)
-            && !self.settings().read_only
+        self.local.settings().index.soci.iter().any(|pattern| pattern.matches(repository.as_str()))
+            && !self.mirror.is_mirrored(repository)
+            && !self.local.settings().read_only
     }
 
     /// For the images from before the view was switched on.
     pub(super) async fn publish_all_soci_indexes(&self) -> Result<(), Error> {
         let mut last = None::<RepositoryName>;
-        while !self.settings().index.soci.is_empty() {
+        while !self.local.settings().index.soci.is_empty() {
             let page = self.local.view()?.repositories(last.as_ref().map(RepositoryName::as_str), PAGE)?;
             let Some(end) = page.last().cloned() else { break };
             for repository in page.iter().filter(|repository| self.has_soci_view(repository)) {
@@ -73,11 +73,16 @@ impl Registry {
 
     async fn try_to_publish(&self, repository: &RepositoryName, image: &Digest) -> Result<(), Error> {
         let Some(layers) = self.layers_of(repository, image).await else { return Ok(()) };
-        if !self.referrers(repository, image, &[ARTIFACT_TYPE.to_owned()], None)?.descriptors.is_empty() {
+        if !self
+            .reader
+            .referrers(repository, image, &[ARTIFACT_TYPE.to_owned()], None)?
+            .descriptors
+            .is_empty()
+        {
             return Ok(());
         }
         let context = RequestContext::by_owner(repository);
-        let source = self.layer_source(&context);
+        let source = self.reader.layer_source(&context);
         let (caller, mut ztocs) = (Caller::administrator(), Vec::new());
         let is_gzip = |layer: &&Descriptor| {
             matches!(layer.media_type.as_str(), media_type::OCI_LAYER_GZIP | media_type::DOCKER_LAYER)
@@ -85,7 +90,7 @@ impl Registry {
         for layer in layers.iter().filter(is_gzip).filter(|layer| layer.size >= LAYER_BYTES_MIN) {
             let Some(ztoc) = self.layers.ztoc(&source, &layer.digest).await? else { continue };
             let (size, digest) =
-                (ztoc.len() as u64, self.store_blob(&caller, repository, ztoc.into()).await?);
+                (ztoc.len() as u64, self.uploads.store_blob(&caller, repository, ztoc.into()).await?);
             let annotations = [
                 ("com.amazon.soci.image-layer-digest".to_owned(), layer.digest.to_string()),
                 ("com.amazon.soci.image-layer-mediaType".to_owned(), layer.media_type.clone()),
@@ -99,7 +104,7 @@ impl Registry {
             return Ok(());
         }
         let subject = self.local.manifest_head(repository, &Reference::Digest(image.clone()))?;
-        let config = self.store_blob(&caller, repository, Bytes::from_static(b"{}")).await?;
+        let config = self.uploads.store_blob(&caller, repository, Bytes::from_static(b"{}")).await?;
         let manifest = SociIndex {
             schema_version: 2,
             media_type: media_type::OCI_MANIFEST,
@@ -117,6 +122,6 @@ impl Registry {
             bytes,
             if_match: None,
         };
-        self.store_manifest(&context, request, None, &[]).await.map(drop)
+        self.pusher.store_manifest(&context, request, None, &[]).await.map(drop)
     }
 }

@@ -119,12 +119,13 @@ impl Mirror {
     /// `next` of the page, and perhaps others. Sources that fail are left out.
     pub(crate) async fn repositories(
         &self,
+        asked: fn(SourceKind) -> bool,
         principal: &Principal,
         last: Option<&str>,
         limit: usize,
     ) -> Page<RepositoryName> {
         let (sources, mut all, mut unpaged) = (self.sources(), Page::default(), Vec::new());
-        for tracked in sources.iter() {
+        for tracked in sources.iter().filter(|tracked| asked(tracked.traits.kind)) {
             match tracked.source.page_of_repositories(principal, last, limit).await {
                 Some(page) => {
                     all.items.extend(page.items);

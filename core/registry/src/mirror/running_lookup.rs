@@ -181,6 +181,7 @@ impl<T: Send + 'static> RunningLookup<T> {
                 } else {
                     tracked.answered(took, "yes")
                 }
+                tracked.note_served(&self.key.context.repository);
                 self.won = Some(content);
                 Ok(Answer::Good)
             }
@@ -222,12 +223,16 @@ impl<T: Send + 'static> RunningLookup<T> {
         let was_denied = self.problems.iter().any(|(_, error)| matches!(error, SourceError::Denied(_)));
         let denied = was_denied.then(|| self.key.context.principal.clone());
         // That other sources lack the content of an upstream registry does not mean that it is gone there.
-        let mut upstreams =
-            self.sources.iter().filter(|one| one.source.upstream().is_some() || one.is_moved_in());
+        let is_tag = matches!(self.key.reference, Reference::Tag(_));
+        let mut upstreams = self.sources.iter().filter(|one| {
+            one.source.upstream().is_some()
+                || one.is_moved_in()
+                || is_tag && one.may_have_tags_of(&self.key.context.repository)
+        });
         let is_unproven =
             upstreams.any(|tracked| self.problems.iter().any(|(label, _)| *label == tracked.traits.label));
         // An engine refuses a tag only if it has the image.
-        let is_withheld = matches!(self.key.reference, Reference::Tag(_))
+        let is_withheld = is_tag
             && self.problems.iter().any(|(label, error)| {
                 let mut engines = self.sources.iter().filter(|one| one.traits.kind == SourceKind::Engine);
                 matches!(error, SourceError::Refused(_)) && engines.any(|one| one.traits.label == *label)

@@ -4,13 +4,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use dockless_oci::RepositoryName;
+use dockless_runtime::Lru;
 use dockless_runtime::metric::{Counter, Family};
 
 use super::absence::Absences;
 use super::health::{Availability, Health};
 use super::lock;
 use super::lookup::LookupKey;
-use crate::source::{Source, SourceError, SourceTraits};
+use crate::source::{Source, SourceError, SourceKind, SourceTraits};
 
 /// How long a source is not asked for a blob that was damaged there, and is asked last for one that could not be read.
 /// Clients try again within this time.
@@ -18,6 +19,9 @@ const DAMAGE_HOLDS: Duration = Duration::from_secs(60);
 
 /// The number of answers, by source and kind of answer.
 pub(super) type Answers = Family<[(&'static str, String); 2], Counter>;
+
+/// The repositories of the registry beside this node that are remembered.
+const SERVED_MAX: usize = 10_000;
 
 /// A source of a node.
 pub(super) struct TrackedSource {
@@ -32,6 +36,8 @@ pub(super) struct TrackedSource {
     /// Content that could not be read.
     unreadable: Mutex<Absences>,
     answers: Answers,
+    /// The repositories that the registry beside this node has served.
+    served: Lru<RepositoryName, ()>,
 }
 
 /// The permission to check whether a source is back. One request has it at a time.
@@ -55,12 +61,24 @@ impl TrackedSource {
             damages: Mutex::default(),
             unreadable: Mutex::default(),
             answers,
+            served: Lru::new(SERVED_MAX),
         })
     }
 
     /// Whether the source may have content of this repository.
     pub(super) fn is_asked_about(&self, repository: &RepositoryName) -> bool {
         self.source.is_present() && self.source.upstream().is_none_or(|upstream| upstream.owns(repository))
+    }
+
+    pub(super) fn note_served(&self, repository: &RepositoryName) {
+        if self.traits.kind == SourceKind::Beside {
+            self.served.insert(repository.clone(), ());
+        }
+    }
+
+    /// Whether no other source can say that a tag does not exist. Other repositories stay usable during an outage.
+    pub(super) fn may_have_tags_of(&self, repository: &RepositoryName) -> bool {
+        self.served.get(repository).is_some()
     }
 
     /// Locks its health. Must not be held across an await.

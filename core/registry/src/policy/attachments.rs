@@ -11,7 +11,7 @@ use serde::de::IgnoredAny;
 use super::Wanted;
 use crate::content::Manifest;
 use crate::error::Error;
-use crate::registry::Registry;
+use crate::policy::classifier::Classifier;
 use crate::signature_tag::signature_subject;
 use crate::source::RequestContext;
 
@@ -122,7 +122,7 @@ pub(super) fn key_schemes(layer: &Descriptor) -> Vec<&str> {
     names.filter_map(|(name, _)| name.strip_prefix("org.opencontainers.image.enc.keys.")).collect()
 }
 
-impl Registry {
+impl Classifier {
     /// Whether a manifest belongs to another one, has no tag of an image, and cannot run.
     pub(super) async fn is_attachment(
         &self,
@@ -163,7 +163,7 @@ impl Registry {
         digest: &Digest,
         bytes_left: &mut u64,
     ) -> Result<bool, Error> {
-        if let Some(known) = self.policy.texts.get(digest) {
+        if let Some(known) = self.caches.texts.get(digest) {
             return Ok(known);
         }
         let content = match self.mirror.open_blob(context, digest).await {
@@ -178,7 +178,7 @@ impl Registry {
             is_text = bytes.iter().all(|byte| *byte >= b' ' || byte.is_ascii_whitespace());
             offset += bytes.len() as u64;
         }
-        self.policy.texts.insert(digest.clone(), is_text);
+        self.caches.texts.insert(digest.clone(), is_text);
         Ok(is_text)
     }
 }

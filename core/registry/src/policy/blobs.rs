@@ -6,7 +6,7 @@ use super::attachments::{Layers, is_empty_config};
 use super::evidence::ASKED_MAX;
 use super::{Finding, PolicyRule, PolicyViolation, REFUSED_FOR, Reach, Wanted};
 use crate::error::Error;
-use crate::registry::Registry;
+use crate::policy::TrustPolicy;
 use crate::source::RequestContext;
 
 /// The users that are read to see whether a blob is a config. A config is the config of nearly all its users.
@@ -17,7 +17,7 @@ const USERS_PER_TURN: usize = 64;
 
 /// A search for a user that is served.
 struct Search<'a> {
-    registry: &'a Registry,
+    policy: &'a TrustPolicy,
     rule: &'a PolicyRule,
     context: &'a RequestContext,
     blob: &'a Digest,
@@ -27,7 +27,7 @@ struct Search<'a> {
     failure: Option<Error>,
 }
 
-impl Registry {
+impl TrustPolicy {
     /// Why an enforced rule refuses a blob, if it does.
     pub(crate) async fn blob_refusal(
         &self,
@@ -37,13 +37,13 @@ impl Registry {
     ) -> Result<Option<PolicyViolation>, Error> {
         let (repository, clock) = (&context.repository, &self.local.runtime.clock);
         let key = (repository.clone(), blob.clone());
-        let mut search = Search { registry: self, rule, context, blob, reason: None, failure: None };
-        if search.any_is_served(self.policy.parents.get(&key).as_slice(), Reach::Ledger).await {
+        let mut search = Search { policy: self, rule, context, blob, reason: None, failure: None };
+        if search.any_is_served(self.caches.parents.get(&key).as_slice(), Reach::Ledger).await {
             return Ok(None);
         }
         let ledger_index = self.local.view()?.index();
         let key = (key.0, key.1, rule.id);
-        let known = self.policy.refused_blobs.get(&key);
+        let known = self.caches.refused_blobs.get(&key);
         if let Some((violation, ..)) =
             known.filter(|known| known.1 == ledger_index && clock.monotonic() < known.2)
         {
@@ -65,7 +65,7 @@ impl Registry {
         }
         let violation = PolicyViolation::new(rule, &format!("the blob {blob} of {repository}"), &reason);
         let holds_until = clock.monotonic() + REFUSED_FOR;
-        self.policy.refused_blobs.insert(key, (violation.clone(), ledger_index, holds_until));
+        self.caches.refused_blobs.insert(key, (violation.clone(), ledger_index, holds_until));
         Ok(Some(violation))
     }
 
@@ -89,17 +89,17 @@ impl Registry {
 impl Search<'_> {
     /// Whether any user is served: first by what the ledger has, then with the manifests and signatures of sources.
     async fn run(&mut self) -> Result<bool, Error> {
-        let (registry, repository) = (self.registry, &self.context.repository);
-        if self.any_is_served(&registry.parents_of(repository, self.blob)?, Reach::Ledger).await {
+        let (policy, repository) = (self.policy, &self.context.repository);
+        if self.any_is_served(&policy.parents_of(repository, self.blob)?, Reach::Ledger).await {
             return Ok(true);
         }
-        if !registry.mirror.is_empty() {
-            let discovered = registry.discover_parents(self.context, self.blob).await;
+        if !policy.mirror.is_empty() {
+            let discovered = policy.discover_parents(self.context, self.blob).await;
             let mut users = discovered.unwrap_or_else(|error| {
                 self.failure.get_or_insert(error);
                 Vec::new()
             });
-            users.extend(registry.parents_of(repository, self.blob)?);
+            users.extend(policy.parents_of(repository, self.blob)?);
             let asked = &users[..users.len().min(ASKED_MAX)];
             if self.any_is_served(&users, Reach::Ledger).await
                 || self.any_is_served(asked, Reach::Sources).await
@@ -109,7 +109,7 @@ impl Search<'_> {
         }
         let confirmed = match self.failure.take() {
             Some(error) => Err(error),
-            None => registry.mirror.confirm_absent(repository, None).await,
+            None => policy.mirror.confirm_absent(repository, None).await,
         };
         confirmed.map(|()| false).map_err(|error| {
             let blob = self.blob;
@@ -131,7 +131,7 @@ impl Search<'_> {
             match self.is_served_with(user, reach).await {
                 Ok(true) => {
                     let key = (self.context.repository.clone(), self.blob.clone());
-                    self.registry.policy.parents.insert(key, user.clone());
+                    self.policy.caches.parents.insert(key, user.clone());
                     return true;
                 }
                 Ok(false) | Err(Error::ManifestUnknown) => {}
@@ -142,8 +142,8 @@ impl Search<'_> {
     }
 
     async fn is_served_with(&mut self, user: &Digest, reach: Reach) -> Result<bool, Error> {
-        let (registry, context) = (self.registry, self.context);
-        let decision = registry.evaluate(self.rule, context, user, Wanted::ForBlob, reach).await?;
+        let (policy, context) = (self.policy, self.context);
+        let decision = policy.evaluate(self.rule, context, user, Wanted::ForBlob, reach).await?;
         let is_image = match &decision.finding {
             Finding::Violation(reason) => {
                 self.reason.get_or_insert_with(|| format!("{user} is refused: {reason}"));
@@ -151,7 +151,7 @@ impl Search<'_> {
             }
             Finding::Signed(_) => true,
             Finding::Exempt => {
-                registry.is_runnable(context, &registry.read_manifest(context, user).await?).await
+                policy.classifier.is_runnable(context, &policy.read_manifest(context, user).await?).await
             }
             Finding::Attachment => false,
         };
@@ -161,7 +161,7 @@ impl Search<'_> {
 
     /// Saves reading all users of a large artifact's chunks. A blob that is not in the store may be anything.
     async fn may_be_json(&self) -> bool {
-        let Ok((content, _)) = self.registry.local.blob(&self.context.repository, self.blob).await else {
+        let Ok((content, _)) = self.policy.local.blob(&self.context.repository, self.blob).await else {
             return true;
         };
         let Ok(start) = content.read(0).await else { return true };
@@ -169,18 +169,18 @@ impl Search<'_> {
     }
 
     async fn is_config_of_image(&self) -> Result<bool, Error> {
-        let (registry, context) = (self.registry, self.context);
+        let (policy, context) = (self.policy, self.context);
         if is_empty_config(self.blob) || !self.may_be_json().await {
             return Ok(false);
         }
-        for user in registry.parents_of(&context.repository, self.blob)? {
-            let manifest = match registry.read_manifest(context, &user).await {
+        for user in policy.parents_of(&context.repository, self.blob)? {
+            let manifest = match policy.read_manifest(context, &user).await {
                 Err(Error::ManifestUnknown) => continue,
                 found => found?,
             };
             if Layers::of(&manifest).has_config(self.blob)
-                && registry.is_runnable(context, &manifest).await
-                && !registry.is_attachment(context, &manifest, Wanted::Digest).await?
+                && policy.classifier.is_runnable(context, &manifest).await
+                && !policy.classifier.is_attachment(context, &manifest, Wanted::Digest).await?
             {
                 return Ok(true);
             }

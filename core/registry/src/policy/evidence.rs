@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use dockless_meta::view::View;
 use dockless_oci::manifest::{ParsedManifest, ReferenceFact, ReferenceKind};
-use dockless_oci::{Digest, Reference, RepositoryName, Tag, media_type};
+use dockless_oci::{Digest, Reference, RepositoryName, media_type};
 use dockless_trust::signatures::{self, Checked, SIGNATURE_BYTES_MAX, SIGNATURES_MAX, Trust};
 
 use super::{PolicyMode, PolicyRule, Reach, VALID_FOR, Verification, Wanted};
 use crate::content::{Manifest, Origin};
 use crate::error::Error;
 use crate::names::Freshness;
-use crate::registry::Registry;
+use crate::policy::TrustPolicy;
+use crate::reader::Holder;
 use crate::signature_tag::signature_subject;
 use crate::source::RequestContext;
 
@@ -43,9 +44,6 @@ pub(super) struct Proof {
     pub holds_until: Duration,
 }
 
-/// A manifest with signatures, and its tag unless it is a referrer.
-type Holder = (Digest, Option<Tag>);
-
 impl Proof {
     /// Whether the signature has not been deleted.
     pub(super) fn is_held(&self, view: &View) -> Result<bool, Error> {
@@ -72,7 +70,7 @@ struct Search {
     failure: Option<Error>,
 }
 
-impl Registry {
+impl TrustPolicy {
     /// A trusted signature that covers `digest`, or else the signatures that were refused. `entries` are those of
     /// an index.
     pub(super) async fn find_proof(
@@ -97,7 +95,7 @@ impl Registry {
                 // Only its use keeps the signature of an engine's image from garbage collection.
                 if self.local.view()?.manifest_head(repository, &image)?.is_none() {
                     let holder = &proof.holder.0;
-                    self.note_use(&proof.repository, &Reference::Digest(holder.clone()), holder).await;
+                    self.reader.note_use(&proof.repository, &Reference::Digest(holder.clone()), holder).await;
                 }
                 return Ok(Ok(proof));
             }
@@ -154,7 +152,7 @@ impl Registry {
     ) -> Result<(), Error> {
         let tagged = async {
             let Some(tag) = signatures::cosign_tag(image) else { return Ok(()) };
-            match self.refresh(repository, &Reference::Tag(tag)).await {
+            match self.reader.refresh(repository, &Reference::Tag(tag)).await {
                 Ok(Freshness::Stale) => {
                     Err(Error::Unavailable("the upstream registry does not answer".to_owned()))
                 }
@@ -164,7 +162,7 @@ impl Registry {
             }
         };
         let (tagged, referring) =
-            futures_util::future::join(tagged, self.gather_referrers(repository, image)).await;
+            futures_util::future::join(tagged, self.reader.gather_referrers(repository, image)).await;
         tagged.and(referring)
     }
 
@@ -175,13 +173,13 @@ impl Registry {
         }
         let name =
             proof.holder.1.clone().map_or_else(|| Reference::Digest(proof.holder.0.clone()), Reference::Tag);
-        let (this, repository) = (self.clone(), proof.repository.clone());
+        let (reader, repository) = (self.reader.clone(), proof.repository.clone());
         self.local.runtime.spawn("signature refresh", async move {
             // The next decision sees the result in the ledger.
             if matches!(name, Reference::Tag(_)) {
-                let _ = this.refresh(&repository, &name).await;
+                let _ = reader.refresh(&repository, &name).await;
             } else {
-                this.mirror.names.refresh(&repository, Some(&[name])).await;
+                reader.mirror.names.refresh(&repository, Some(&[name])).await;
             }
         });
     }
@@ -195,7 +193,7 @@ impl Registry {
         search: &mut Search,
     ) -> Option<Proof> {
         for place in places {
-            let holders = self.signature_holders(&place.repository, image);
+            let holders = self.reader.signature_holders(&place.repository, image);
             for holder in holders.map_err(|error| search.failure.get_or_insert(error).clone()).ok()? {
                 match self.verify_holder(Some(rule), place, image, &holder.0).await {
                     Ok((checked, holds_until)) if checked.iter().any(Checked::is_valid) => {
@@ -213,21 +211,6 @@ impl Registry {
         None
     }
 
-    /// The manifests in the ledger that may hold signatures of `image`.
-    pub(crate) fn signature_holders(
-        &self,
-        repository: &RepositoryName,
-        image: &Digest,
-    ) -> Result<Vec<Holder>, Error> {
-        let tag = signatures::cosign_tag(image);
-        let tagged = tag.as_ref().map(|tag| self.local.view()?.tag(repository, tag).map_err(Error::from));
-        let mut holders = Vec::from_iter(tagged.transpose()?.flatten().map(|digest| (digest, tag)));
-        let referrers = self.referrers(repository, image, &[], None)?.descriptors;
-        let signatures = referrers.into_iter().filter(signatures::may_be_signature).take(SIGNATURES_MAX);
-        holders.extend(signatures.map(|referrer| (referrer.digest, None)));
-        Ok(holders)
-    }
-
     /// Verifies the signatures in the manifest `holder`. Reading them from a source stores them on this node.
     pub(super) async fn verify_holder(
         &self,
@@ -241,7 +224,7 @@ impl Registry {
             (context.repository.clone(), (image.clone(), holder.clone()), rule.map_or(0, |rule| rule.id)),
         );
         if let Some(known) =
-            self.policy.verifications.get(&key).filter(|known| runtime.clock.monotonic() < known.1)
+            self.caches.verifications.get(&key).filter(|known| runtime.clock.monotonic() < known.1)
         {
             return Ok(known);
         }
@@ -271,7 +254,7 @@ impl Registry {
             );
         }
         let (cost, verification) = (checked.len().max(1) as u64, (checked.into(), holds_until));
-        self.policy.verifications.insert_with_cost(key, verification.clone(), cost);
+        self.caches.verifications.insert_with_cost(key, verification.clone(), cost);
         Ok(verification)
     }
 
@@ -281,7 +264,7 @@ impl Registry {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<Vec<Digest>, Error> {
-        let mut parents = Vec::from_iter(self.policy.parents.get(&(repository.clone(), digest.clone())));
+        let mut parents = Vec::from_iter(self.caches.parents.get(&(repository.clone(), digest.clone())));
         parents.extend(self.local.view()?.referencing(repository, digest, PARENTS_MAX)?);
         Ok(parents)
     }
@@ -310,8 +293,8 @@ impl Registry {
         let references = parsed.map(|parsed| parsed.facts.references).unwrap_or_default();
         for used in references.iter().take(REFERENCES_MAX) {
             let key = (repository.clone(), used.digest.clone());
-            if is_served || self.policy.parents.get(&key).is_none() {
-                self.policy.parents.insert(key, manifest.digest.clone());
+            if is_served || self.caches.parents.get(&key).is_none() {
+                self.caches.parents.insert(key, manifest.digest.clone());
             }
         }
         references
@@ -326,10 +309,10 @@ impl Registry {
     ) -> Result<Vec<Digest>, Error> {
         let repository = &context.repository;
         // An upstream registry may have thousands of tags, and counts each request.
-        if self.is_mirrored(repository) {
+        if self.mirror.is_mirrored(repository) {
             return Ok(Vec::new());
         }
-        let mut open: Vec<_> = match self.tags(context, None, None).await {
+        let mut open: Vec<_> = match self.contents.tag_page(context, None, None).await {
             Err(Error::NameUnknown) => return Ok(Vec::new()),
             tags => tags?
                 .items

@@ -12,7 +12,7 @@ use super::attachments::{Layers, key_schemes};
 use super::evidence::signature_places;
 use super::{Finding, PolicyMode, PolicyRule, Reach, Wanted};
 use crate::error::Error;
-use crate::registry::Registry;
+use crate::policy::TrustPolicy;
 use crate::source::RequestContext;
 
 /// The entries of an index whose layers are counted.
@@ -76,7 +76,7 @@ pub struct Encryption {
     pub schemes: BTreeSet<String>,
 }
 
-impl Registry {
+impl TrustPolicy {
     /// Reports on a manifest. Sources are asked for signatures only if a rule needs one.
     pub fn trust_report<'a>(
         &'a self,
@@ -119,7 +119,7 @@ impl Registry {
             for (image, place) in
                 Vec::from_iter(images.iter().flat_map(|image| std::iter::repeat(image).zip(&places)))
             {
-                for (holder, _) in self.signature_holders(&place.repository, image)? {
+                for (holder, _) in self.reader.signature_holders(&place.repository, image)? {
                     // The verdict names a source that fails.
                     let Ok((checked, _)) = self.verify_holder(rule, place, image, &holder).await else {
                         continue;

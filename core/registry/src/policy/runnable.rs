@@ -9,13 +9,13 @@ use serde::de::IgnoredAny;
 use super::attachments::{Layers, TEXT_BYTES_MAX};
 use crate::content::Manifest;
 use crate::error::Error;
-use crate::registry::Registry;
+use crate::policy::classifier::Classifier;
 use crate::source::RequestContext;
 
 /// The largest config that is read. A manifest with a larger one counts as runnable.
 const CONFIG_BYTES_MAX: usize = 4 << 20;
 
-impl Registry {
+impl Classifier {
     /// Whether a manifest is an image that an engine could run, or that cannot be told. An index is none.
     pub fn is_runnable<'a>(
         &'a self,
@@ -27,12 +27,12 @@ impl Registry {
                 return false;
             }
             let key = (context.repository.clone(), manifest.digest.clone());
-            if let Some(known) = self.policy.runnable.get(&key) {
+            if let Some(known) = self.caches.runnable.get(&key) {
                 return known;
             }
             // The missing blob may arrive later.
             let Ok(runs) = Box::pin(self.examine_content(context, manifest)).await else { return true };
-            self.policy.runnable.insert(key, runs);
+            self.caches.runnable.insert(key, runs);
             runs
         })
     }
@@ -55,7 +55,7 @@ impl Registry {
                 return Ok(true);
             }
             if !self.is_text(context, &layer.digest, &mut bytes_left).await? {
-                return self.blob_size(context, &layer.digest).await.map(|_| true);
+                return self.reader.blob_size(context, &layer.digest).await.map(|_| true);
             }
         }
         Ok(parts.layers().is_empty())

@@ -6,7 +6,7 @@ use dockless_oci::{Digest, RepositoryName};
 
 use super::VALID_FOR;
 use crate::error::Error;
-use crate::registry::Registry;
+use crate::policy::TrustPolicy;
 use crate::scans::{ScanResult, ScanRow, ScanState, Vulnerability};
 use crate::settings::ScanPolicy;
 use crate::source::RequestContext;
@@ -30,7 +30,7 @@ impl ScanPolicy {
     }
 }
 
-impl Registry {
+impl TrustPolicy {
     /// Why the scans of a manifest do not meet the policy.
     pub(super) async fn scan_violation(
         &self,
@@ -43,12 +43,12 @@ impl Registry {
             ((context.repository.clone(), digest.clone(), rule_id), self.local.runtime.clock.monotonic());
         let index = self.local.view()?.index();
         if let Some((reason, ..)) =
-            self.policy.scanned.get(&key).filter(|known| known.1 == index && now < known.2)
+            self.caches.scanned.get(&key).filter(|known| known.1 == index && now < known.2)
         {
             return Ok(reason);
         }
         let reason = Box::pin(self.examine_scans(rule_id, policy, context, digest)).await?.map(Arc::from);
-        self.policy.scanned.insert(key, (reason.clone(), index, now + VALID_FOR));
+        self.caches.scanned.insert(key, (reason.clone(), index, now + VALID_FOR));
         Ok(reason)
     }
 
@@ -60,12 +60,12 @@ impl Registry {
         digest: &Digest,
     ) -> Result<Option<String>, Error> {
         let repository = &context.repository;
-        let rows = self.current_scan_summary(context, digest).await?.scans;
+        let rows = self.scans.current_scan_summary(context, digest).await?.scans;
         // The member with the scanner may be away since this node started.
-        let may_have_scans = self.has_scans(repository) || !self.jobs.workers().knows_all_offers();
+        let may_have_scans = self.scans.has_scans(repository) || !self.jobs.workers().knows_all_offers();
         if rows.is_empty() || !may_have_scans {
             let manifest = self.read_manifest(context, digest).await?;
-            let is_refused = !policy.serve_unscanned && self.is_runnable(context, &manifest).await;
+            let is_refused = !policy.serve_unscanned && self.classifier.is_runnable(context, &manifest).await;
             return Ok(is_refused.then(|| "no `scan` of this node covers its repository".to_owned()));
         }
         for ScanRow { name, digest: image, platform, result, error, held, .. } in &rows {
@@ -113,10 +113,10 @@ impl Registry {
         let lowest = policy.refuse_severity.filter(|lowest| worst >= Some(lowest));
         let Some((lowest, table)) = lowest.zip(result.table.clone()) else { return Ok(None) };
         let (key, clock) = ((repository.clone(), table, rule_id), &self.local.runtime.clock);
-        if let Some((reason, _)) = self.policy.tables.get(&key).filter(|known| clock.monotonic() < known.1) {
+        if let Some((reason, _)) = self.caches.tables.get(&key).filter(|known| clock.monotonic() < known.1) {
             return Ok(reason);
         }
-        let mut refused = self.vulnerabilities(repository, result).await?;
+        let mut refused = self.scans.vulnerabilities(repository, result).await?;
         refused.retain(|vulnerability| policy.refuses(vulnerability, clock.unix_ms()));
         let mut named: Vec<_> =
             refused.iter().take(NAMED_MAX).map(|one| format!("{} in {}", one.id, one.package)).collect();
@@ -130,7 +130,7 @@ impl Registry {
                 named.join(", ")
             ))
         });
-        self.policy.tables.insert(key, (reason.clone(), clock.monotonic() + VALID_FOR));
+        self.caches.tables.insert(key, (reason.clone(), clock.monotonic() + VALID_FOR));
         Ok(reason)
     }
 }

@@ -9,14 +9,15 @@ use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::BoxFuture;
 
 use crate::error::Error;
+use crate::gc::cached_image::last_use;
 use crate::gc::{due_ms, millis};
 use crate::page::scan;
-use crate::registry::Registry;
+use crate::replica::Replicas;
 
 /// Manifests that are read at once.
 const PAGE: usize = 1_000;
 
-/// The maximum number of tags that are read to find the latest one of a manifest.
+/// The maximum number of tags that are read to find the signatures of a manifest.
 const TAGS_MAX: usize = 100;
 
 /// The maximum number of indexes and subjects above a manifest that are followed. With more, it counts as kept.
@@ -33,7 +34,7 @@ pub struct Lifetime {
     pub until_ms: u64,
 }
 
-impl Registry {
+impl Replicas {
     /// How long garbage collection keeps a manifest; `None` for no limit. The grace period after a deletion only counts
     /// if the manifest is still pulled.
     pub fn lifetime(
@@ -57,7 +58,7 @@ impl Registry {
                     let until_ms = if is_deleted {
                         Some(used_ms)
                     } else {
-                        due_ms(&self.settings(), &self.mirror, &unused, used_ms)
+                        due_ms(&self.local.settings(), &self.mirror, &unused, used_ms)
                     };
                     return Ok(until_ms.map(|until_ms| Lifetime { root, used_ms, until_ms }));
                 }
@@ -78,7 +79,7 @@ impl Registry {
         let (mut idle, mut used) = (BTreeSet::new(), Vec::new());
         for digest in scan(|after, limit| view.manifests(repository, after, limit)) {
             let digest = digest?;
-            if last_use(&view, repository, &digest)? <= before_ms {
+            if last_use(&view, &self.gc.uses, repository, &digest)? <= before_ms {
                 idle.insert(digest);
             } else {
                 used.push(digest);
@@ -144,15 +145,4 @@ fn related(view: &View, repository: &RepositoryName, digest: &Digest) -> Result<
     let tags = view.tags(repository, Some(&prefix[..prefix.len() - 1]), TAGS_MAX)?.into_iter();
     related.extend(tags.filter(|(tag, _)| tag.as_str().starts_with(&prefix)).map(|(_, signature)| signature));
     Ok(related)
-}
-
-/// When a manifest was last pushed, copied, tagged or pulled here; 0 if unknown.
-fn last_use(view: &View, repository: &RepositoryName, digest: &Digest) -> Result<u64, Error> {
-    let listed =
-        view.unused_since(ReferenceKind::Manifest, repository, digest)?.map(|unused| unused.since_ms);
-    let mut last = listed.max(view.pulled(repository, digest)?);
-    for tag in view.tags_of(repository, digest, TAGS_MAX)? {
-        last = last.max(view.tagged_since(repository, &tag, digest)?);
-    }
-    Ok(last.unwrap_or(0))
 }

@@ -87,7 +87,7 @@ impl TagGuard {
     /// # Errors
     /// The ledger cannot be read.
     pub fn new(registry: InternalRegistry, is_cache: bool) -> Result<Arc<Self>, Error> {
-        let rules = RuleAges::load(&registry.snapshot()?, registry.local.runtime.clock.unix_ms())?;
+        let rules = RuleAges::load(&registry.stored.view()?, registry.local.runtime.clock.unix_ms())?;
         Ok(Arc::new(Self { registry, is_cache, rules: rules.into(), restored: Mutex::default() }))
     }
 
@@ -140,7 +140,7 @@ impl TagGuard {
         rules: &RuleAges,
         received: &[ReceivedChange],
     ) -> Result<Plan, Error> {
-        let view = self.registry.snapshot()?;
+        let view = self.registry.stored.view()?;
         let Some(member) = view.member()? else { return Ok(Plan::default()) };
         let (tags, plan) = Default::default();
         let mut planner = Planner { guard: self, view, member, rules, repository, tags, plan };
@@ -165,7 +165,7 @@ impl TagGuard {
         if self.is_cache || !self.registry.settings().is_immutable(&change.repository, tag) {
             return None;
         }
-        let conflict = TagConflict::find(&self.registry.snapshot().ok()?, &change.repository, tag).ok()?;
+        let conflict = TagConflict::find(&self.registry.stored.view().ok()?, &change.repository, tag).ok()?;
         Some(match conflict.filter(|conflict| change.target.as_ref() == Some(&conflict.kept)) {
             Some(mut conflict) => {
                 Attestation { pushed_ms: conflict.pushed_ms, rejected: conflict.rejected.pop() }
@@ -303,27 +303,6 @@ impl Planner<'_> {
         conflict.reject(rejected);
         self.plan.conflicts.insert(tag.clone(), conflict);
         Ok(())
-    }
-}
-
-impl Registry {
-    /// Whether an immutable tag of a swarm points to a manifest already. Pushing it again must then be no change, or
-    /// the tag would lose against a push that was made after its first one.
-    pub(crate) fn is_immutably_tagged(
-        &self,
-        repository: &RepositoryName,
-        tag: &Tag,
-        digest: &Digest,
-    ) -> bool {
-        let is_tagged = || -> Result<bool, Error> {
-            let view = self.local.view()?;
-            let known = view.member()?.zip(view.change(repository, &Reference::Tag(tag.clone()))?);
-            // Members with logins ignore a change from before this node had them.
-            Ok(known.is_some_and(|(member, known)| {
-                known.target.as_ref() == Some(digest) && known.accounts == member.accounts
-            }))
-        };
-        self.settings().is_immutable(repository, tag) && is_tagged().unwrap_or(false)
     }
 }
 

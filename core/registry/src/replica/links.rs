@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use dockless_meta::{Command, Member, NameChange, Stamp, UnusedCause, View};
+use dockless_meta::{Command, NameChange, UnusedCause, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::{BoxFuture, timeout};
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 use crate::internal::InternalRegistry;
-use crate::registry::Registry;
+use crate::replica::Replicas;
 use crate::source::RequestContext;
 
 /// The number of repositories that are named for a blob.
@@ -56,12 +56,12 @@ impl InternalRegistry {
             let view = self.local.view()?;
             repositories
                 .iter()
-                .filter_map(|repository| self.link(&view, repository, digest).transpose())
+                .filter_map(|repository| self.replicas.link(&view, repository, digest).transpose())
                 .collect()
         })
     }
 
-    /// Like [`Registry::replicate_blob`], for a blob of a manifest that this node has. A replica that is being made
+    /// Like [`Replicas::replicate_blob`], for a blob of a manifest that this node has. A replica that is being made
     /// while both are deleted must not bring the blob back.
     pub fn replicate_layer<'a>(
         &'a self,
@@ -74,7 +74,7 @@ impl InternalRegistry {
                 return Err(Error::BlobUnknown);
             }
             let before = self.local.view()?.change(repository, &name)?;
-            self.replicate_blob(context, digest).await?;
+            self.replicas.replicate_blob(context, digest).await?;
             let after = self.local.view()?.change(repository, &name)?;
             if after != before && after.is_some_and(|change| change.target.is_none()) {
                 let unlink = Command::UnlinkBlob { repository: repository.clone(), digest: digest.clone() };
@@ -88,8 +88,8 @@ impl InternalRegistry {
     }
 }
 
-impl Registry {
-    fn link(
+impl Replicas {
+    pub(crate) fn link(
         &self,
         view: &View,
         repository: &RepositoryName,
@@ -115,52 +115,6 @@ impl Registry {
     ) -> Vec<BlobLink> {
         let Some(names) = &self.mirror.names.0 else { return Vec::new() };
         names.links(digest, repository).await
-    }
-
-    /// Deletes a blob from a repository on all members, unless a manifest on one of them references it.
-    pub(crate) async fn delete_blob_everywhere(
-        &self,
-        Member { node, accounts }: Member,
-        repository: &RepositoryName,
-        digest: &Digest,
-    ) -> Result<(), Error> {
-        let name = Reference::Digest(digest.clone());
-        let mut links = self.links_elsewhere(digest, Some(repository)).await;
-        links.extend(self.link(&self.local.view()?, repository, digest)?);
-        if links.is_empty() {
-            return self.mirror.unless_unreachable(repository, Some(&name), Err(Error::BlobUnknown)).await;
-        }
-        self.mirror.names.before_change(repository, Vec::new(), Some(digest)).await?;
-        let view = self.local.view()?;
-        let parents = links.iter().filter_map(|link| link.referenced_by.clone());
-        for by in parents.chain(view.referenced_by(repository, digest)?) {
-            if view
-                .change(repository, &Reference::Digest(by.clone()))?
-                .is_none_or(|known| known.target.is_some())
-            {
-                return Err(Error::BlobReferenced { by });
-            }
-        }
-        let known = view.change(repository, &name)?;
-        // The same bytes may be a manifest too, which the tombstone would delete.
-        let is_manifest = known.as_ref().is_some_and(|known| known.target.is_some())
-            || view.manifest_head(repository, digest)?.is_some();
-        drop(view);
-        match self.unlink_blob(repository, digest).await {
-            Err(Error::BlobUnknown) if !is_manifest => {}
-            unlinked => unlinked?,
-        }
-        if !is_manifest {
-            let earlier = links.iter().map(|link| link.used_ms).chain(known.map(|known| known.stamp.time_ms));
-            let time_ms = earlier
-                .map(|at_ms| at_ms.saturating_add(1))
-                .fold(self.local.runtime.clock.unix_ms(), u64::max);
-            let (repository, stamp) = (repository.clone(), Stamp { time_ms, node });
-            let tombstone = NameChange { repository, name, target: None, stamp, accounts, signature: None };
-            self.local.submit(Command::MergeChanges { changes: vec![tombstone] }).await??;
-        }
-        self.mirror.names.deleted(repository).await;
-        Ok(())
     }
 
     /// Removes the blobs that merged tombstones name, unless they are referenced or were pushed again since.

@@ -11,7 +11,8 @@ use serde_json::json;
 
 use crate::access::Pattern;
 use crate::jobs::{Jobs, Offer, Topology, Worker, Workers};
-use crate::registry::Registry;
+use crate::scans::ScanResults;
+use crate::settings::Settings;
 
 /// The name of the job. Its details are [`OfferedScan`]s.
 pub const SCAN_JOB: &str = "scan";
@@ -48,27 +49,28 @@ pub fn offered_scans(workers: &Workers) -> Vec<(&Worker, OfferedScan)> {
 
 /// The names of the scans that the images of a repository get.
 pub(super) fn names_of_scans(
-    registry: &Registry,
+    settings: &Settings,
     workers: &Workers,
     repository: &RepositoryName,
 ) -> BTreeSet<String> {
-    let mut names: BTreeSet<_> = registry.settings().scans_of(repository).map(str::to_owned).collect();
+    let mut names: BTreeSet<_> = settings.scans_of(repository).map(str::to_owned).collect();
     let offered = offered_scans(workers).into_iter().map(|(_, scan)| scan);
     names.extend(offered.filter(|scan| scan.repositories.matches(repository.as_str())).map(|scan| scan.name));
     names
 }
 
-impl Registry {
+impl ScanResults {
     /// Whether this node or a member scans the images of a repository.
     #[must_use]
     pub fn has_scans(&self, repository: &RepositoryName) -> bool {
-        !names_of_scans(self, &self.jobs.workers(), repository).is_empty()
+        !names_of_scans(&self.local.settings(), &self.jobs.workers(), repository).is_empty()
     }
 
     /// Whether the trust policy judges the images of a repository by their scans.
     #[must_use]
     pub fn requires_scans(&self, repository: &RepositoryName) -> bool {
-        self.settings()
+        self.local
+            .settings()
             .policy
             .iter()
             .any(|rule| rule.scans.is_some() && rule.repositories.matches(repository.as_str()))

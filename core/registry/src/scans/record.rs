@@ -16,7 +16,7 @@ use super::{KEY_PURPOSE, KEY_ROW, REPLACEMENT_PURPOSE};
 use crate::access::{Caller, seal};
 use crate::error::Error;
 use crate::push::PutRequest;
-use crate::registry::Registry;
+use crate::scans::{ScanResults, ScanWriter};
 use crate::shared_rows::{SharedKeys, key_row, keys_in};
 use crate::source::RequestContext;
 
@@ -186,13 +186,17 @@ fn sealed(
     is_own.then(|| serde_json::from_str(record).ok())?
 }
 
-impl Registry {
+impl ScanResults {
     /// The results that a member of this registry wrote for an image.
     ///
     /// [`Error::Denied`] if the image has so many referrers that some were not read.
     pub fn image_scans(&self, repository: &RepositoryName, image: &Digest) -> Result<ImageScans, Error> {
-        let page =
-            self.referrers(repository, image, &[RESULT_TYPE.to_owned(), REQUEST_TYPE.to_owned()], None)?;
+        let page = self.reader.referrers(
+            repository,
+            image,
+            &[RESULT_TYPE.to_owned(), REQUEST_TYPE.to_owned()],
+            None,
+        )?;
         if page.next.is_some() {
             return Err(Error::Denied("it has too many referrers to find its scans; delete some".to_owned()));
         }
@@ -243,7 +247,9 @@ impl Registry {
             })
         })
     }
+}
 
+impl ScanWriter {
     /// Adds the result of the scan `name` to an image; returns the digest of its manifest. `requests` are those from
     /// before the run.
     pub fn store_scan<'a>(
@@ -281,8 +287,11 @@ impl Registry {
             }
             let [log, table] = digests;
             // It must be the newest, also if the clock of an earlier leader was ahead.
-            let earliest_ms =
-                self.image_scans(repository, &image.digest)?.latest(name).map_or(0, |last| last.at_ms + 1);
+            let earliest_ms = self
+                .scans
+                .image_scans(repository, &image.digest)?
+                .latest(name)
+                .map_or(0, |last| last.at_ms + 1);
             let at_ms = self.local.runtime.clock.unix_ms().max(earliest_ms);
             let (name, output) = (name.to_owned(), output.digest);
             let result =
@@ -305,7 +314,7 @@ impl Registry {
         repository: &RepositoryName,
         image: &Descriptor,
     ) -> Result<(), Error> {
-        let scans = self.image_scans(repository, &image.digest)?;
+        let scans = self.scans.image_scans(repository, &image.digest)?;
         let is_begun = |request: &Digest| scans.answered.iter().any(|(_, answered)| answered == request);
         if scans.requests.iter().all(is_begun) {
             // In a swarm, a manifest that was deleted before could be taken for the old one.
@@ -323,7 +332,11 @@ impl Registry {
         bytes: Bytes,
     ) -> Result<Descriptor, Error> {
         let size = bytes.len() as u64;
-        Ok(Descriptor::new(kind, self.store_blob(&Caller::administrator(), repository, bytes).await?, size))
+        Ok(Descriptor::new(
+            kind,
+            self.uploads.store_blob(&Caller::administrator(), repository, bytes).await?,
+            size,
+        ))
     }
 
     async fn attach(
@@ -355,7 +368,7 @@ impl Registry {
             bytes,
             if_match: None,
         };
-        Ok(self.put_manifest(&RequestContext::by_owner(repository), request).await?.digest)
+        Ok(self.pusher.put_manifest(&RequestContext::by_owner(repository), request).await?.digest)
     }
 
     /// Shares the key of this ledger's seals, if it has one, so that its results count on the other members of a swarm.
@@ -364,7 +377,7 @@ impl Registry {
             let key = key(&self.local.view()?)?;
             let is_replaced = replacement_key_id(&self.local.view()?)?.is_some();
             match key.filter(|_| !is_replaced) {
-                Some(key) => SharedKeys::of(self).add(KEY_PURPOSE, &key).await,
+                Some(key) => SharedKeys(&self.local).add(KEY_PURPOSE, &key).await,
                 None => Ok(()),
             }
         })

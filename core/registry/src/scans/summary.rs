@@ -1,8 +1,8 @@
 //! What the scans say about an image, or about all platforms of an index.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::HashMap;
 
-use dockless_oci::{Descriptor, Digest, Index, Reference, media_type};
+use dockless_oci::{Descriptor, Digest, ImageWalk, Index, Reference, media_type};
 use dockless_runtime::BoxFuture;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -13,11 +13,8 @@ use super::vulnerability::Counts;
 use crate::content::Manifest;
 use crate::error::Error;
 use crate::policy::entries_of;
-use crate::registry::Registry;
+use crate::scans::{ScanResults, ScanWriter};
 use crate::source::RequestContext;
-
-/// The most manifests of an index that are read. Further ones count as not scanned.
-const MANIFESTS_MAX: usize = 200;
 
 /// The platform under which BuildKit lists attestations.
 const NO_PLATFORM: &str = "unknown/unknown";
@@ -62,7 +59,7 @@ struct Runnable {
     descriptor: Option<Descriptor>,
 }
 
-impl Registry {
+impl ScanResults {
     /// The scans of a manifest that the repository or a source has.
     pub fn scan_summary<'a>(
         &'a self,
@@ -72,7 +69,7 @@ impl Registry {
         Box::pin(async move {
             let repository = &context.repository;
             let workers = self.jobs.workers();
-            let configured = names_of_scans(self, &workers, repository);
+            let configured = names_of_scans(&self.local.settings(), &workers, repository);
             let mut summary = ScanSummary::default();
             if configured.is_empty() && keys(&self.local.view()?)?.is_empty() {
                 return Ok(summary);
@@ -116,7 +113,7 @@ impl Registry {
         })
     }
 
-    /// Like [`Registry::scan_summary`], after the results that other members of a swarm have were fetched.
+    /// Like [`ScanResults::scan_summary`], after the results that other members of a swarm have were fetched.
     pub fn current_scan_summary<'a>(
         &'a self,
         context: &'a RequestContext,
@@ -132,56 +129,34 @@ impl Registry {
         })
     }
 
-    /// Asks for new scans of an image, or of all platforms of an index; returns the number of images.
-    pub fn rescan<'a>(
-        &'a self,
-        context: &'a RequestContext,
-        digest: &'a Digest,
-    ) -> BoxFuture<'a, Result<usize, Error>> {
-        Box::pin(async move {
-            let mut requested = 0;
-            for Runnable { digest, descriptor, .. } in self.runnables(context, digest).await? {
-                let descriptor = match descriptor {
-                    Some(descriptor) => descriptor,
-                    None => match self.find_manifest(context, &Reference::Digest(digest)).await {
-                        Err(Error::ManifestUnknown) => continue,
-                        found => describe(&found?),
-                    },
-                };
-                self.request_scan(&context.repository, &descriptor).await?;
-                requested += 1;
-            }
-            Ok(requested)
-        })
-    }
-
     /// The images in a manifest. Sources are not asked for the entries of an index.
-    async fn runnables(&self, context: &RequestContext, digest: &Digest) -> Result<Vec<Runnable>, Error> {
-        let (mut found, mut seen) = (Vec::new(), HashSet::from([digest.clone()]));
-        let (mut open, mut read) = (VecDeque::from([(digest.clone(), None::<String>)]), 0);
-        while let Some((digest, platform)) = open.pop_front() {
-            let reference = Reference::Digest(digest.clone());
-            read += 1;
-            let manifest = match read {
-                1 => self.find_manifest(context, &reference).await,
-                ..=MANIFESTS_MAX => {
-                    self.local.manifest(&context.repository, &reference).await.map(|found| found.0)
-                }
-                _ => Err(Error::ManifestUnknown),
+    async fn runnables(&self, context: &RequestContext, root: &Digest) -> Result<Vec<Runnable>, Error> {
+        let (mut found, mut walk, mut platforms) = (Vec::new(), ImageWalk::new(root.clone()), HashMap::new());
+        while let Some(digest) = walk.next() {
+            let (reference, platform) = (Reference::Digest(digest.clone()), platforms.remove(&digest));
+            let manifest = if digest == *root {
+                self.reader.find_manifest(context, &reference).await
+            } else {
+                self.local.manifest(&context.repository, &reference).await.map(|found| found.0)
             };
             match manifest {
                 Ok(index) if media_type::is_index(&index.media_type) => {
-                    let listed = serde_json::from_slice::<Index>(&index.bytes).map(|index| index.manifests);
-                    let listed = listed.unwrap_or_default();
-                    for entry in entries_of(&index).into_iter().filter(|entry| seen.insert(entry.clone())) {
-                        let stated = listed.iter().take(MANIFESTS_MAX).find(|one| one.digest == entry);
-                        open.push_back((
-                            entry,
-                            stated.and_then(|one| Some(one.platform.as_ref()?.to_string())),
-                        ));
+                    for entry in serde_json::from_slice::<Index>(&index.bytes).unwrap_or_default().manifests {
+                        if let Some(stated) = entry.platform {
+                            platforms.entry(entry.digest).or_insert_with(|| stated.to_string());
+                        }
                     }
+                    // An entry beyond the limit of the walk counts as not scanned.
+                    let left_out = entries_of(&index)
+                        .into_iter()
+                        .find(|entry| !walk.add(entry) && walk.check().is_err());
+                    found.extend(left_out.map(|digest| Runnable {
+                        digest,
+                        platform: None,
+                        descriptor: None,
+                    }));
                 }
-                Ok(image) if self.is_runnable(context, &image).await => {
+                Ok(image) if self.classifier.is_runnable(context, &image).await => {
                     found.push(Runnable { digest, platform, descriptor: Some(describe(&image)) });
                 }
                 Ok(_) => {}
@@ -191,6 +166,31 @@ impl Registry {
             }
         }
         Ok(found)
+    }
+}
+
+impl ScanWriter {
+    /// Asks for new scans of an image, or of all platforms of an index; returns the number of images.
+    pub fn rescan<'a>(
+        &'a self,
+        context: &'a RequestContext,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<usize, Error>> {
+        Box::pin(async move {
+            let mut requested = 0;
+            for Runnable { digest, descriptor, .. } in self.scans.runnables(context, digest).await? {
+                let descriptor = match descriptor {
+                    Some(descriptor) => descriptor,
+                    None => match self.reader.find_manifest(context, &Reference::Digest(digest)).await {
+                        Err(Error::ManifestUnknown) => continue,
+                        found => describe(&found?),
+                    },
+                };
+                self.request_scan(&context.repository, &descriptor).await?;
+                requested += 1;
+            }
+            Ok(requested)
+        })
     }
 }
 

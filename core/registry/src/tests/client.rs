@@ -113,7 +113,7 @@ impl Client {
     }
 
     async fn put_request(&self, repository: usize, request: PutRequest) -> Result<(), Error> {
-        self.registry.put_manifest(&context(REPOSITORIES[repository]), request).await.map(drop)
+        self.registry.pusher().put_manifest(&context(REPOSITORIES[repository]), request).await.map(drop)
     }
 
     async fn put(
@@ -154,7 +154,7 @@ impl Client {
 
     async fn set_tag(&self, repository: usize, at: usize, number: usize) -> Vec<(Value, Effect)> {
         let digest = manifest_digest(number);
-        match self.registry.set_tag(&name(REPOSITORIES[repository]), &tag(TAGS[at]), &digest).await {
+        match self.registry.pusher().set_tag(&name(REPOSITORIES[repository]), &tag(TAGS[at]), &digest).await {
             Ok(()) => vec![
                 (Value::Manifest(repository, number), Effect::Is(Some(0))),
                 (Value::Tag(repository, at), Effect::Set(number)),
@@ -175,17 +175,21 @@ impl Client {
     }
 
     async fn delete_tag(&self, repository: usize, at: usize) -> Vec<(Value, Effect)> {
-        let effect = match self.registry.delete_tag(&name(REPOSITORIES[repository]), &tag(TAGS[at])).await {
-            Ok(()) => Effect::Clear,
-            Err(Error::ManifestUnknown) => Effect::Is(None),
-            Err(error) => panic!("{error:?} to a delete"),
-        };
+        let effect =
+            match self.registry.deleter().delete_tag(&name(REPOSITORIES[repository]), &tag(TAGS[at])).await {
+                Ok(()) => Effect::Clear,
+                Err(Error::ManifestUnknown) => Effect::Is(None),
+                Err(error) => panic!("{error:?} to a delete"),
+            };
         vec![(Value::Tag(repository, at), effect)]
     }
 
     async fn delete_manifest(&self, repository: usize, number: usize) -> Vec<(Value, Effect)> {
-        let deleted =
-            self.registry.delete_manifest(&name(REPOSITORIES[repository]), &manifest_digest(number)).await;
+        let deleted = self
+            .registry
+            .deleter()
+            .delete_manifest(&name(REPOSITORIES[repository]), &manifest_digest(number))
+            .await;
         let (own, of_tags) = match deleted {
             Ok(()) => (Effect::Clear, Effect::ClearIf(number)),
             Err(Error::ManifestUnknown) => (Effect::Is(None), Effect::IsNot(number)),
@@ -227,7 +231,8 @@ impl Client {
 
     async fn delete_blob(&self, repository: usize, blob: usize) -> Vec<(Value, Effect)> {
         let digest = Digest::sha256(BLOBS[blob]);
-        let effect = match self.registry.delete_blob(&name(REPOSITORIES[repository]), &digest).await {
+        let effect = match self.registry.deleter().delete_blob(&name(REPOSITORIES[repository]), &digest).await
+        {
             Ok(()) => Effect::Clear,
             Err(Error::BlobUnknown) => Effect::Is(None),
             Err(Error::BlobReferenced { .. }) => Effect::IsSome,

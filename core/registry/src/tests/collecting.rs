@@ -19,7 +19,7 @@ const LONG: Duration = Duration::from_secs(60);
 
 impl Machine {
     pub(super) fn collect(&self, wait: Wait) -> Collected {
-        let done = self.run(self.registry.collect(wait, LONG)).unwrap();
+        let done = self.run(self.registry.collector().collect(wait, LONG)).unwrap();
         assert!(done.complete);
         done
     }
@@ -38,15 +38,15 @@ impl Machine {
 
     /// Whether a repository contains a manifest. Does not count as a pull, which would keep it longer.
     pub(super) fn holds(&self, repository: &str, digest: &Digest) -> bool {
-        self.registry.snapshot().unwrap().manifest_head(&name(repository), digest).unwrap().is_some()
+        self.registry.stored().view().unwrap().manifest_head(&name(repository), digest).unwrap().is_some()
     }
 
     fn delete_manifest(&self, repository: &str, digest: &Digest) {
-        self.run(self.registry.delete_manifest(&name(repository), digest)).unwrap();
+        self.run(self.registry.deleter().delete_manifest(&name(repository), digest)).unwrap();
     }
 
     fn delete_tag(&self, repository: &str, text: &str) {
-        self.run(self.registry.delete_tag(&name(repository), &tag(text))).unwrap();
+        self.run(self.registry.deleter().delete_tag(&name(repository), &tag(text))).unwrap();
     }
 }
 
@@ -133,7 +133,11 @@ fn blobs_of_an_unfinished_push_are_removed() {
         let upload = machine.begin(&Caller::anonymous(), "a", b"half of");
         machine.simulation.run_for(26 * HOUR);
         assert!(!machine.has_file(b"abandoned"));
-        assert!(machine.run(machine.registry.upload(&Caller::anonymous(), &name("a"), &upload.id)).is_err());
+        assert!(
+            machine
+                .run(machine.registry.uploads().upload(&Caller::anonymous(), &name("a"), &upload.id))
+                .is_err()
+        );
     });
 }
 
@@ -154,7 +158,7 @@ fn manifests_of_an_index_and_referrers_are_kept() {
             machine.put("a", Digest::sha256(&signature).as_str(), &signature).unwrap();
         }
         machine.simulation.run_for(40 * 24 * HOUR);
-        let held = || machine.registry.snapshot().unwrap().manifests(&name("a"), None, 9).unwrap().len();
+        let held = || machine.registry.stored().view().unwrap().manifests(&name("a"), None, 9).unwrap().len();
         assert_eq!(held(), 5);
         machine.delete_manifest("a", &digest);
         machine.simulation.run_for(26 * HOUR);
@@ -169,7 +173,7 @@ fn without_waiting_only_blobs_of_running_pushes_are_kept() {
         let old = machine.push_image("a", "v1", b"old");
         machine.delete_manifest("a", &old);
         machine.push_blob("b", b"just pushed");
-        assert!(machine.registry.want(&name("a"), &Digest::sha256(b"{}")).is_ok());
+        assert!(machine.registry.collector().want(&name("a"), &Digest::sha256(b"{}")).is_ok());
         let done = machine.collect(Wait::None);
         assert_eq!((done.manifests, done.blobs, done.files, done.bytes), (0, 1, 1, 3));
         assert!(!machine.has_file(b"old") && machine.has_file(b"{}") && machine.has_file(b"just pushed"));
@@ -189,15 +193,15 @@ fn in_a_cluster_a_push_cancels_the_removal_by_another_node() {
     machine.simulation.run_for(20 * HOUR);
     let digest = Digest::sha256(b"layer");
     let listed = || {
-        let view = machine.registry.snapshot().unwrap();
+        let view = machine.registry.stored().view().unwrap();
         view.unused_since(ReferenceKind::Blob, &name("a"), &digest).unwrap()
     };
     let Unused { repository, digest: blob, kind, since_ms, .. } = listed().unwrap();
-    machine.run(machine.registry.want_everywhere(&name("a"), &digest)).unwrap();
+    machine.run(machine.registry.collector().want_everywhere(&name("a"), &digest)).unwrap();
     assert!(listed().unwrap().since_ms > since_ms);
     let remove = Command::RemoveUnused { repository, digest: blob, kind, since_ms };
     assert_eq!(machine.run(machine.registry.local.submit(remove)).unwrap(), Ok(Vec::new()));
-    assert!(machine.registry.snapshot().unwrap().blob(&name("a"), &digest).unwrap().is_some());
+    assert!(machine.registry.stored().view().unwrap().blob(&name("a"), &digest).unwrap().is_some());
 }
 
 #[test]
@@ -206,7 +210,7 @@ fn a_blob_that_a_push_asked_for_is_kept_for_a_day() {
         let old = machine.push_image("a", "v1", b"layer");
         machine.delete_manifest("a", &old);
         machine.simulation.run_for(20 * HOUR);
-        assert!(machine.registry.want(&name("a"), &Digest::sha256(b"layer")).is_ok());
+        assert!(machine.registry.collector().want(&name("a"), &Digest::sha256(b"layer")).is_ok());
         machine.simulation.run_for(23 * HOUR);
         assert!(machine.has_file(b"layer") && !machine.has_file(b"{}"));
         machine.simulation.run_for(3 * HOUR);
@@ -242,17 +246,19 @@ fn the_predicted_space_is_freed() {
         machine.push_image("b", "v1", b"kept in b");
         machine.push_blob("a", b"kept in b");
         machine.delete_manifest("a", &removed);
-        machine.run(machine.registry.delete_blob(&name("a"), &Digest::sha256(b"kept in b"))).unwrap();
+        machine
+            .run(machine.registry.deleter().delete_blob(&name("a"), &Digest::sha256(b"kept in b")))
+            .unwrap();
         machine.push_blob("c", b"loose");
-        machine.run(machine.registry.delete_blob(&name("c"), &Digest::sha256(b"loose"))).unwrap();
-        let space = machine.run(machine.registry.space()).unwrap();
+        machine.run(machine.registry.deleter().delete_blob(&name("c"), &Digest::sha256(b"loose"))).unwrap();
+        let space = machine.run(machine.registry.collector().space()).unwrap();
         let bytes: Vec<u64> = space.bytes.values().copied().collect();
         assert_eq!((space.files, &bytes[..]), (3, &[12, 10][..]), "after a day, and after 30");
         machine.simulation.run_for(26 * HOUR);
         assert_eq!(machine.metric("dockless_gc_freed_bytes_total "), 12);
         machine.simulation.run_for(30 * 24 * HOUR);
         assert_eq!(machine.metric("dockless_gc_freed_bytes_total "), 22);
-        assert_eq!(machine.run(machine.registry.space()).unwrap().files, 0);
+        assert_eq!(machine.run(machine.registry.collector().space()).unwrap().files, 0);
     });
 }
 
@@ -266,8 +272,8 @@ fn a_push_never_loses_blobs_that_it_did_not_send() {
         machine.delete_manifest("a", &old);
         let (registry, digest) = (&machine.registry, Digest::sha256(b"layer"));
         let push = async {
-            let here = match registry.want(&name("a"), &digest) {
-                Ok(()) => registry.blob_size(&context("a"), &digest).await.is_ok(),
+            let here = match registry.collector().want(&name("a"), &digest) {
+                Ok(()) => registry.reader().blob_size(&context("a"), &digest).await.is_ok(),
                 Err(error) => {
                     assert_eq!(error, Error::BlobUnknown);
                     false
@@ -277,7 +283,7 @@ fn a_push_never_loses_blobs_that_it_did_not_send() {
                 push_blob(registry, "a", b"layer", &digest).await.unwrap();
             }
         };
-        let (collected, ()) = machine.run(join(registry.collect(Wait::None, LONG), push));
+        let (collected, ()) = machine.run(join(registry.collector().collect(Wait::None, LONG), push));
         collected.unwrap();
         machine.put("a", "v1", &image(&[b"layer"], json!({}))).unwrap();
         assert_eq!(machine.blob("a", &digest).unwrap(), &b"layer"[..], "seed {seed}");
@@ -295,9 +301,9 @@ fn content_in_use_exists_while_the_collector_checks_it() {
         let clock = machine.simulation.runtime().clock.clone();
         let ask = async {
             clock.sleep(Duration::from_micros(100 * seed)).await;
-            registry.want(&name("a"), &digest)
+            registry.collector().want(&name("a"), &digest)
         };
-        let (collected, asked) = machine.run(join(registry.collect(Wait::None, LONG), ask));
+        let (collected, asked) = machine.run(join(registry.collector().collect(Wait::None, LONG), ask));
         assert_eq!(collected, Ok(Collected { complete: true, ..Collected::default() }));
         assert_eq!(asked, Ok(()), "seed {seed}");
     }
@@ -306,7 +312,7 @@ fn content_in_use_exists_while_the_collector_checks_it() {
 #[test]
 fn a_read_only_registry_removes_nothing() {
     let machine = Machine::memory(Settings { read_only: true, ..Settings::default() });
-    let collected = machine.run(machine.registry.collect(Wait::None, LONG));
+    let collected = machine.run(machine.registry.collector().collect(Wait::None, LONG));
     assert_eq!(collected, Err(Error::ReadOnly));
     assert_eq!(machine.put("a", "v1", &image_of("x")), Err(Error::ReadOnly));
 }
@@ -322,8 +328,9 @@ fn runs_without_any_time_complete_a_collection_by_their_cursor() {
     machine.delete_manifest("z", &image);
     let (mut cursor, mut runs) = (Cursor::default(), 0);
     loop {
-        let (done, next) =
-            machine.run(machine.registry.collect_from(cursor, Wait::None, Duration::ZERO)).unwrap();
+        let (done, next) = machine
+            .run(machine.registry.collector().collect_from(cursor, Wait::None, Duration::ZERO))
+            .unwrap();
         (cursor, runs) = (next, runs + 1);
         assert!(runs < 20, "it does not advance: {cursor:?}");
         if done.complete {

@@ -22,16 +22,16 @@ fn changes(machine: &Machine) -> Vec<Result<(), Error>> {
     };
     machine.run(async {
         vec![
-            registry.begin_upload(&caller, &repository, None).await.map(drop),
-            registry.append(&caller, &repository, &id, None).await.map(drop),
-            registry.finish(&caller, &repository, &id, &digest).await.map(drop),
-            registry.cancel_upload(&caller, &repository, &id).await,
+            registry.uploads().begin_upload(&caller, &repository, None).await.map(drop),
+            registry.uploads().append(&caller, &repository, &id, None).await.map(drop),
+            registry.uploads().finish(&caller, &repository, &id, &digest).await.map(drop),
+            registry.uploads().cancel_upload(&caller, &repository, &id).await,
             registry.gate(&caller).mount(&repository, &digest, None).await.map(drop),
-            registry.put_manifest(&context("a"), request).await.map(drop),
-            registry.set_tag(&repository, &tag("v1"), &digest).await,
-            registry.delete_tag(&repository, &tag("v1")).await,
-            registry.delete_manifest(&repository, &digest).await,
-            registry.delete_blob(&repository, &digest).await,
+            registry.pusher().put_manifest(&context("a"), request).await.map(drop),
+            registry.pusher().set_tag(&repository, &tag("v1"), &digest).await,
+            registry.deleter().delete_tag(&repository, &tag("v1")).await,
+            registry.deleter().delete_manifest(&repository, &digest).await,
+            registry.deleter().delete_blob(&repository, &digest).await,
         ]
     })
 }

@@ -116,7 +116,7 @@ impl Machine {
 
     /// Starts an upload and appends bytes.
     pub(super) fn begin(&self, caller: &Caller, repository: &str, bytes: &[u8]) -> UploadStatus {
-        let upload = self.run(self.registry.begin_upload(caller, &name(repository), None)).unwrap();
+        let upload = self.run(self.registry.uploads().begin_upload(caller, &name(repository), None)).unwrap();
         self.append(caller, &upload, 0, bytes).unwrap();
         upload
     }
@@ -130,7 +130,7 @@ impl Machine {
         bytes: &[u8],
     ) -> Result<u64, Error> {
         self.run(async {
-            let append = self.registry.append(caller, &upload.repository, &upload.id, Some(at));
+            let append = self.registry.uploads().append(caller, &upload.repository, &upload.id, Some(at));
             let mut writer = append.await?;
             writer.write(Bytes::copy_from_slice(bytes)).await?;
             Ok(writer.close().await?)
@@ -144,11 +144,11 @@ impl Machine {
         id: &UploadId,
         digest: &Digest,
     ) -> Result<u64, Error> {
-        self.run(self.registry.finish(caller, &name(repository), id, digest))
+        self.run(self.registry.uploads().finish(caller, &name(repository), id, digest))
     }
 
     pub(super) fn blob_size(&self, repository: &str, digest: &Digest) -> Result<u64, Error> {
-        self.run(self.registry.blob_size(&context(repository), digest))
+        self.run(self.registry.reader().blob_size(&context(repository), digest))
     }
 
     /// The bytes of a blob, or the error.
@@ -187,7 +187,7 @@ impl Machine {
             bytes: Bytes::copy_from_slice(bytes),
             if_match,
         };
-        self.run(self.registry.put_manifest(&context(repository), request))
+        self.run(self.registry.pusher().put_manifest(&context(repository), request))
     }
 
     /// The bytes of a manifest, or the error.
@@ -207,7 +207,7 @@ impl Machine {
     }
 
     pub(super) fn tags(&self, repository: &str) -> Vec<String> {
-        let page = self.run(self.registry.tags(&context(repository), None, None)).unwrap();
+        let page = self.run(self.registry.contents().tag_page(&context(repository), None, None)).unwrap();
         page.items.iter().map(ToString::to_string).collect()
     }
 
@@ -285,13 +285,13 @@ pub(super) async fn push_blob(
 ) -> Result<u64, Error> {
     let (caller, repository) = (Caller::anonymous(), name(repository));
     let hint = Some(digest.algorithm()).filter(|algorithm| *algorithm != Algorithm::Sha256);
-    let upload = registry.begin_upload(&caller, &repository, hint).await?;
-    let mut writer = registry.append(&caller, &repository, &upload.id, None).await?;
+    let upload = registry.uploads().begin_upload(&caller, &repository, hint).await?;
+    let mut writer = registry.uploads().append(&caller, &repository, &upload.id, None).await?;
     for part in bytes.chunks(100_000) {
         writer.write(Bytes::copy_from_slice(part)).await?;
     }
     writer.close().await?;
-    registry.finish(&caller, &repository, &upload.id, digest).await
+    registry.uploads().finish(&caller, &repository, &upload.id, digest).await
 }
 
 pub(super) fn path(part: &str) -> PathBuf {

@@ -17,7 +17,7 @@ fn tags_are_paged_in_byte_order() {
         }
         let all = ["1", "B", "_z", "a", "a-b", "a.b", "b"];
         let check = |n: Option<usize>, last: Option<&str>, expected: &[&str], more: bool| {
-            let page = machine.run(machine.registry.tags(&context("a"), n, last)).unwrap();
+            let page = machine.run(machine.registry.contents().tag_page(&context("a"), n, last)).unwrap();
             let items: Vec<String> = page.items.iter().map(ToString::to_string).collect();
             assert_eq!(items, expected);
             assert_eq!(page.next, items.last().filter(|_| more).cloned());
@@ -31,7 +31,10 @@ fn tags_are_paged_in_byte_order() {
         check(Some(7), None, &all, false);
         check(Some(0), None, &[], false);
         check(Some(usize::MAX), Some("zzz"), &[], false);
-        assert_eq!(machine.run(machine.registry.tags(&context("b"), None, None)), Err(Error::NameUnknown));
+        assert_eq!(
+            machine.run(machine.registry.contents().tag_page(&context("b"), None, None)),
+            Err(Error::NameUnknown)
+        );
     });
 }
 
@@ -55,19 +58,28 @@ fn a_page_is_limited_and_tells_whether_more_items_exist() {
             bytes: image_of("x").into(),
             if_match: None,
         };
-        machine.run(machine.registry.put_manifest(&context("a"), request)).unwrap();
+        machine.run(machine.registry.pusher().put_manifest(&context("a"), request)).unwrap();
     }
-    let page = machine.run(machine.registry.tags(&context("a"), Some(usize::MAX), None)).unwrap();
+    let page =
+        machine.run(machine.registry.contents().tag_page(&context("a"), Some(usize::MAX), None)).unwrap();
     assert_eq!((page.items.len(), page.next), (PAGE_ITEMS_MAX, None));
     machine.put("a", "z", &image_of("x")).unwrap();
-    let page = machine.run(machine.registry.tags(&context("a"), None, None)).unwrap();
+    let page = machine.run(machine.registry.contents().tag_page(&context("a"), None, None)).unwrap();
     assert_eq!((page.items.len(), page.next.as_deref()), (PAGE_ITEMS_MAX, Some("x")));
 }
 
 fn catalog(machine: &Machine, caller: &Caller, n: usize) -> Vec<String> {
     let (mut names, mut last) = (Vec::new(), None);
     loop {
-        let page = machine.run(machine.registry.catalog(caller, Some(n), last.as_deref())).unwrap();
+        let page = machine
+            .run(machine.registry.stored().search_with(
+                |_| true,
+                caller,
+                &SearchTerms::default(),
+                Some(n),
+                last.as_deref(),
+            ))
+            .unwrap();
         assert!(page.items.len() <= n);
         names.extend(page.items.iter().map(ToString::to_string));
         match page.next {
@@ -107,17 +119,40 @@ fn the_catalog_shows_what_the_caller_may_see() {
         );
         check(&lister(&["**/b", "b"]), &["a/b", "b", "team/b"]);
         check(&lister(&["nothing/**"]), &[]);
-        let page = machine.run(machine.registry.catalog(&Caller::anonymous(), None, Some("team"))).unwrap();
+        let page = machine
+            .run(machine.registry.stored().search_with(
+                |_| true,
+                &Caller::anonymous(),
+                &SearchTerms::default(),
+                None,
+                Some("team"),
+            ))
+            .unwrap();
         assert_eq!(page.items[0].as_str(), "team-x/a");
         assert!(
             machine
-                .run(machine.registry.catalog(&Caller::anonymous(), Some(0), None))
+                .run(machine.registry.stored().search_with(
+                    |_| true,
+                    &Caller::anonymous(),
+                    &SearchTerms::default(),
+                    Some(0),
+                    None
+                ))
                 .unwrap()
                 .items
                 .is_empty()
         );
         let blind = Caller::with_rules(Some("bob"), Vec::new());
-        assert!(matches!(machine.run(machine.registry.catalog(&blind, None, None)), Err(Error::Denied(_))));
+        assert!(matches!(
+            machine.run(machine.registry.stored().search_with(
+                |_| true,
+                &blind,
+                &SearchTerms::default(),
+                None,
+                None
+            )),
+            Err(Error::Denied(_))
+        ));
     });
 }
 
@@ -132,7 +167,8 @@ fn a_catalog_page_that_ends_early_skips_no_name() {
         let (mut names, mut last) = (Vec::new(), None);
         loop {
             let (caller, terms) = (Caller::anonymous(), SearchTerms::default());
-            let page = machine.registry.catalog_page(&caller, &terms, 2, last.as_deref(), looked_at_max);
+            let page =
+                machine.registry.stored().catalog_page(&caller, &terms, 2, last.as_deref(), looked_at_max);
             let page = page.unwrap();
             assert!(page.items.len() <= 2);
             names.extend(page.items.iter().map(ToString::to_string));
@@ -160,7 +196,11 @@ fn referrers(machine: &Machine, subject: &Digest, artifact_type: Option<&str>) -
     let artifact_types: Vec<String> = artifact_type.into_iter().map(str::to_owned).collect();
     let (mut all, mut after) = (Vec::new(), None);
     loop {
-        let page = machine.registry.referrers(&name("a"), subject, &artifact_types, after.as_ref()).unwrap();
+        let page = machine
+            .registry
+            .reader()
+            .referrers(&name("a"), subject, &artifact_types, after.as_ref())
+            .unwrap();
         assert_eq!(page.filtered, artifact_type.is_some());
         let bytes = serde_json::to_vec(&page.descriptors).unwrap().len();
         assert!(bytes <= REFERRERS_PAGE_BYTES_MAX || page.descriptors.len() == 1);
@@ -205,7 +245,7 @@ fn referrers_are_listed_with_their_own_type_and_annotations() {
         let filtered = referrers(machine, &subject, Some("application/x-sbom"));
         assert_eq!(filtered.iter().map(|d| &d.digest).collect::<Vec<_>>(), [&Digest::sha256(&typed)]);
         assert_eq!(referrers(machine, &subject, Some("application/x-none")), []);
-        machine.run(machine.registry.delete_manifest(&name("a"), &Digest::sha256(&typed))).unwrap();
+        machine.run(machine.registry.deleter().delete_manifest(&name("a"), &Digest::sha256(&typed))).unwrap();
         assert_eq!(referrers(machine, &subject, None).len(), 2);
     });
 }
@@ -253,10 +293,11 @@ fn pages_of_referrers_are_limited_and_complete() {
         expected.sort();
         let listed = referrers(machine, &subject, None);
         assert_eq!(listed.into_iter().map(|descriptor| descriptor.digest).collect::<Vec<_>>(), expected);
-        let first = machine.registry.referrers(&name("a"), &subject, &[], None).unwrap();
+        let first = machine.registry.reader().referrers(&name("a"), &subject, &[], None).unwrap();
         assert!(first.next.is_some() && first.descriptors.len() < 15);
         let none = "application/x-none";
-        let skipped = machine.registry.referrers(&name("a"), &subject, &[none.to_owned()], None).unwrap();
+        let skipped =
+            machine.registry.reader().referrers(&name("a"), &subject, &[none.to_owned()], None).unwrap();
         assert!(skipped.next.is_some(), "filtered entries count towards the limit");
         assert_eq!(referrers(machine, &subject, Some(none)), []);
     });

@@ -69,10 +69,10 @@ fn an_invalid_manifest_is_rejected_with_a_reason() {
         bytes: image_of("x").into(),
         if_match: None,
     };
-    let refused = machine.run(machine.registry.put_manifest(&context("a"), request));
+    let refused = machine.run(machine.registry.pusher().put_manifest(&context("a"), request));
     assert!(matches!(refused, Err(Error::ManifestInvalid(message)) if message.contains(OCI_MANIFEST)));
     assert_eq!(
-        machine.run(machine.registry.tags(&context("a"), None, None)),
+        machine.run(machine.registry.contents().tag_page(&context("a"), None, None)),
         Err(Error::NameUnknown),
         "nothing was stored"
     );
@@ -88,7 +88,7 @@ fn put_tags(machine: &Machine, reference: &str, tags: &[&str], bytes: &[u8]) -> 
         bytes: Bytes::copy_from_slice(bytes),
         if_match: None,
     };
-    let done = machine.run(machine.registry.put_manifest(&context("a"), request))?;
+    let done = machine.run(machine.registry.pusher().put_manifest(&context("a"), request))?;
     Ok(done.tags.iter().map(ToString::to_string).collect())
 }
 
@@ -154,7 +154,7 @@ fn a_condition_applies_to_all_tags_of_a_put() {
             bytes: three.clone().into(),
             if_match: Some(condition),
         };
-        machine.run(machine.registry.put_manifest(&context("a"), request)).map(drop)
+        machine.run(machine.registry.pusher().put_manifest(&context("a"), request)).map(drop)
     };
     let both = TagCondition::MatchOneOf(vec![first.clone(), second]);
     assert_eq!(put(&["v1", "v2"], TagCondition::MatchOneOf(vec![first])), Err(Error::TagChanged));
@@ -182,8 +182,8 @@ fn a_concurrent_delete_never_removes_required_content() {
         };
         let repository = name("a");
         let (put, deleted) = machine.run(join(
-            machine.registry.put_manifest(&context("a"), request),
-            machine.registry.delete_blob(&repository, &config),
+            machine.registry.pusher().put_manifest(&context("a"), request),
+            machine.registry.deleter().delete_blob(&repository, &config),
         ));
         assert_ne!(put.is_ok(), deleted.is_ok(), "seed {seed}: {put:?} {deleted:?}");
         outcomes[usize::from(put.is_ok())] += 1;
@@ -268,9 +268,9 @@ fn a_tag_can_only_point_to_a_manifest_of_its_repository() {
     on_both(|machine| {
         let bytes = image_of("x");
         let digest = machine.put("a", "v1", &bytes).unwrap().digest;
-        machine.run(machine.registry.set_tag(&name("a"), &tag("latest"), &digest)).unwrap();
+        machine.run(machine.registry.pusher().set_tag(&name("a"), &tag("latest"), &digest)).unwrap();
         assert_eq!(machine.manifest("a", "latest").unwrap(), bytes);
-        let elsewhere = machine.run(machine.registry.set_tag(&name("b"), &tag("v1"), &digest));
+        let elsewhere = machine.run(machine.registry.pusher().set_tag(&name("b"), &tag("v1"), &digest));
         assert_eq!(elsewhere, Err(Error::ManifestUnknown));
     });
 }
@@ -291,17 +291,21 @@ fn immutable_tags_are_set_once() {
     machine.put("a", "latest", &two).unwrap();
     machine.put("b", "v1", &one).unwrap();
     machine.put("b", "v1", &two).unwrap();
-    let moved = machine.run(machine.registry.set_tag(&name("a"), &tag("v1"), &Digest::sha256(&two)));
+    let moved = machine.run(machine.registry.pusher().set_tag(&name("a"), &tag("v1"), &Digest::sha256(&two)));
     assert_eq!(moved, Err(Error::TagImmutable));
     assert_eq!(put_tags(&machine, "latest", &["v1", "v2"], &two), Err(Error::TagImmutable));
     assert_eq!(machine.tags("a"), ["latest", "v1"], "all tags are set, or none");
     assert_eq!(put_tags(&machine, "latest", &["v1", "v2"], &one).unwrap(), ["latest", "v1", "v2"]);
-    let delete = |reference: &str| machine.run(machine.registry.delete_tag(&name("a"), &tag(reference)));
+    let delete =
+        |reference: &str| machine.run(machine.registry.deleter().delete_tag(&name("a"), &tag(reference)));
     assert_eq!(delete("v1"), Err(Error::TagImmutable));
     assert_eq!(delete("v3"), Err(Error::ManifestUnknown));
     assert_eq!(delete("latest"), Ok(()));
-    assert_eq!(machine.run(machine.registry.delete_manifest(&name("a"), &first)), Err(Error::TagImmutable));
-    machine.run(machine.registry.delete_manifest(&name("a"), &Digest::sha256(&two))).unwrap();
+    assert_eq!(
+        machine.run(machine.registry.deleter().delete_manifest(&name("a"), &first)),
+        Err(Error::TagImmutable)
+    );
+    machine.run(machine.registry.deleter().delete_manifest(&name("a"), &Digest::sha256(&two))).unwrap();
     assert_eq!(machine.manifest("a", "v1").unwrap(), one);
 }
 
@@ -319,7 +323,7 @@ fn an_immutable_tag_keeps_the_media_type_of_its_manifest() {
             bytes: bytes.clone(),
             if_match: None,
         };
-        machine.run(machine.registry.put_manifest(&context("a"), request)).map(drop)
+        machine.run(machine.registry.pusher().put_manifest(&context("a"), request)).map(drop)
     };
     put("latest", "application/vnd.one+json").unwrap();
     put(digest.as_str(), "application/vnd.two+json").expect("no immutable tag points to it");
@@ -357,7 +361,7 @@ fn concurrent_puts_never_move_an_immutable_tag() {
                     if_match: None,
                 };
                 let registry = machine.registry.clone();
-                async move { registry.put_manifest(&context("a"), request).await }
+                async move { registry.pusher().put_manifest(&context("a"), request).await }
             };
             futures_util::future::join_all((0..6).map(put)).await
         });

@@ -80,7 +80,7 @@ fn all_repositories_are_searched_for_a_blob_to_mount() {
 fn a_deleted_blob_is_not_mounted() {
     on_both(|machine| {
         let digest = machine.push_blob("a", b"layer");
-        machine.run(machine.registry.delete_blob(&name("a"), &digest)).unwrap();
+        machine.run(machine.registry.deleter().delete_blob(&name("a"), &digest)).unwrap();
         check(machine, &Caller::anonymous(), "b", &digest, Some("a"), Ok(false));
         check(machine, &Caller::anonymous(), "b", &digest, None, Ok(false));
     });

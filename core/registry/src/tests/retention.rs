@@ -120,24 +120,24 @@ impl UsePeers for Unreachable {
 fn an_unreachable_member_pauses_expiry_but_not_pulls_or_deletes() {
     let machine = Machine::memory(Settings { gc_untagged_after: Some(DAY), ..Settings::default() });
     let member = Arc::new(Unreachable::default());
-    machine.registry.share_uses_with(&[member.clone() as Arc<dyn UsePeers>]);
+    machine.registry.retention().share_uses_with(&[member.clone() as Arc<dyn UsePeers>]);
     let [untagged, deleted] = ["1", "2"].map(|text| machine.put("a", "v", &image_of(text)).unwrap().digest);
-    machine.run(machine.registry.delete_tag(&name("a"), &tag("v"))).unwrap();
+    machine.run(machine.registry.deleter().delete_tag(&name("a"), &tag("v"))).unwrap();
     head(&machine, untagged.as_str());
     machine.simulation.run_for(3 * DAY);
     assert!(machine.holds("a", &untagged) && !machine.holds("a", &deleted));
-    assert!(machine.registry.retention_problem().unwrap().contains("the member b"));
+    assert!(machine.registry.retention().retention_problem().unwrap().contains("the member b"));
     member.is_back.store(true, Ordering::Relaxed);
     machine.collect(Wait::Full);
     assert!(!machine.holds("a", &untagged));
-    assert_eq!(machine.registry.retention_problem(), None);
+    assert_eq!(machine.registry.retention().retention_problem(), None);
 }
 
 #[test]
 fn only_what_had_expired_at_the_last_report_of_an_absent_member_is_removed() {
     let machine = Machine::memory(Settings { gc_untagged_after: Some(DAY), ..Settings::default() });
     let member = Arc::new(Unreachable::default());
-    machine.registry.share_uses_with(&[member.clone() as Arc<dyn UsePeers>]);
+    machine.registry.retention().share_uses_with(&[member.clone() as Arc<dyn UsePeers>]);
     let put = |text| machine.put("a", "v", &image_of(text)).unwrap().digest;
     let (early, late) = (put("1"), put("2"));
     machine.simulation.run_for(2 * DAY);
@@ -173,11 +173,12 @@ fn untagged_manifests_are_not_pruned_while_a_member_of_the_swarm_is_away() {
         .run(machine.registry.set_member(Some(Member { node: NodeId([2; 32]), accounts: false })))
         .unwrap();
     let member = Arc::new(Unreachable::default());
-    machine.registry.share_uses_with(&[member.clone() as Arc<dyn UsePeers>]);
+    machine.registry.retention().share_uses_with(&[member.clone() as Arc<dyn UsePeers>]);
     let [untagged, _] = ["1", "2"].map(|text| machine.put("a", "v", &image_of(text)).unwrap().digest);
     machine.simulation.run_for(DAY / 2);
     let repository = name("a");
-    let prune = || machine.run(machine.registry.prune_untagged(&repository, Duration::ZERO, false));
+    let prune =
+        || machine.run(machine.registry.retention().prune_untagged(&repository, Duration::ZERO, false));
     assert!(matches!(prune(), Err(Error::Unavailable(why)) if why.contains("the member b")));
     assert!(machine.holds("a", &untagged));
     member.is_back.store(true, Ordering::Relaxed);
@@ -216,7 +217,10 @@ fn objects_are_immutable_only_by_rules_that_name_buckets() {
         let machine = Machine::memory(Settings { immutable_tags, ..Settings::default() });
         machine.put("s3/b", &version, &image_of("1")).unwrap();
         assert_eq!(machine.put("s3/b", &version, &image_of("2")).map(drop), expected);
-        assert_eq!(machine.run(machine.registry.delete_tag(&name("s3/b"), &tag(&version))), expected);
+        assert_eq!(
+            machine.run(machine.registry.deleter().delete_tag(&name("s3/b"), &tag(&version))),
+            expected
+        );
     }
 }
 
@@ -228,10 +232,15 @@ fn compaction_keeps_the_uses_of_held_images() {
     let others = (0..30_000_u32).map(|number| Digest::sha256(&number.to_le_bytes()));
     let manifests = others.chain([used]).map(|digest| (digest, 5)).collect();
     machine
-        .run(machine.registry.merge_uses(&name("a"), Uses { now_ms: 9, unknown_until_ms: 0, manifests }))
+        .run(
+            machine
+                .registry
+                .retention()
+                .merge_uses(&name("a"), Uses { now_ms: 9, unknown_until_ms: 0, manifests }),
+        )
         .unwrap();
     let machine = machine.power_cycle(2, by_use());
-    assert_eq!(machine.run(machine.registry.uses(&name("a"))).unwrap().manifests.len(), 1);
+    assert_eq!(machine.run(machine.registry.retention().uses(&name("a"))).unwrap().manifests.len(), 1);
     machine.collect(Wait::Full);
     assert_eq!(machine.tags("a"), ["used"]);
 }
@@ -269,7 +278,7 @@ fn pushing_the_same_image_again_renews_its_tag() {
     machine.simulation.run_for(DAY);
     machine.put("a", "nightly", &image_of("nightly")).unwrap();
     let promoted = Digest::sha256(&image_of("promoted"));
-    machine.run(machine.registry.set_tag(&name("a"), &tag("promoted"), &promoted)).unwrap();
+    machine.run(machine.registry.pusher().set_tag(&name("a"), &tag("promoted"), &promoted)).unwrap();
     machine.simulation.run_for(DAY + DAY / 2);
     machine.collect(Wait::Full);
     assert_eq!(machine.tags("a"), ["nightly", "promoted"]);
@@ -287,10 +296,12 @@ fn a_push_that_races_with_retention_keeps_its_tag() {
         let (clock, registry) = (machine.simulation.runtime().clock, &machine.registry);
         let pushing = async {
             clock.sleep(Duration::from_micros(100 * seed)).await;
-            registry.set_tag(&repository, &reference, &digest).await
+            registry.pusher().set_tag(&repository, &reference, &digest).await
         };
-        let (pruned, pushed) = machine
-            .run(futures_util::future::join(registry.prune(&repository, keep.clone(), false), pushing));
+        let (pruned, pushed) = machine.run(futures_util::future::join(
+            registry.retention().prune(&repository, keep.clone(), false),
+            pushing,
+        ));
         assert!(pruned.is_ok() && pushed.is_ok(), "seed {seed}: {pruned:?} {pushed:?}");
         assert_eq!(machine.tags("a"), ["nightly"], "seed {seed}");
     }

@@ -24,9 +24,11 @@ fn results_that_were_sealed_before_a_replacement_of_the_keys_do_not_count() {
             log: Bytes::new(),
             vulnerabilities: None,
         };
-        machine.run(registry.store_scan(&repository, &subject, "packages", result, &[])).unwrap();
+        machine
+            .run(registry.scan_writer().store_scan(&repository, &subject, "packages", result, &[]))
+            .unwrap();
     };
-    let results = || registry.image_scans(&repository, &subject.digest).unwrap().results.len();
+    let results = || registry.scans().image_scans(&repository, &subject.digest).unwrap().results.len();
     scan();
     assert_eq!(results(), 1);
 

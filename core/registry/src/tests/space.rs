@@ -36,15 +36,15 @@ fn concurrent_uploads_cannot_exceed_a_quota_together() {
         let first = machine.begin(&caller, "a", &[1; 600]);
         let second = machine.begin(&caller, "a", &[2; 300]);
         is_refused(machine.append(&caller, &second, 300, &[2; 200]));
-        machine.run(machine.registry.cancel_upload(&caller, &name("a"), &first.id)).unwrap();
+        machine.run(machine.registry.uploads().cancel_upload(&caller, &name("a"), &first.id)).unwrap();
         assert_eq!(machine.append(&caller, &second, 300, &[2; 600]), Ok(900), "{pattern}");
         machine.finish(&caller, "a", &second.id, &Digest::sha256(&[2; 900])).unwrap();
         let third = machine.begin(&caller, "a", &[3; 100]);
-        is_refused(machine.run(machine.registry.begin_upload(&caller, &name("a"), None)));
+        is_refused(machine.run(machine.registry.uploads().begin_upload(&caller, &name("a"), None)));
         let uses = machine.registry.quotas().unwrap();
         assert!((900..=1_000).contains(&uses[0].used), "{uses:?}");
-        machine.run(machine.registry.cancel_upload(&caller, &name("a"), &third.id)).unwrap();
-        machine.run(machine.registry.delete_blob(&name("a"), &Digest::sha256(&[2; 900]))).unwrap();
+        machine.run(machine.registry.uploads().cancel_upload(&caller, &name("a"), &third.id)).unwrap();
+        machine.run(machine.registry.deleter().delete_blob(&name("a"), &Digest::sha256(&[2; 900]))).unwrap();
         assert_eq!(machine.registry.quotas().unwrap()[0].used, 0);
         let again = machine.begin(&caller, "a", &[4; 1_000]);
         machine.finish(&caller, "a", &again.id, &Digest::sha256(&[4; 1_000])).unwrap();
@@ -57,7 +57,7 @@ fn a_quota_ignores_expired_uploads_and_other_repositories() {
     let machine = Machine::memory(limited("team/**", 1_000, false));
     let caller = Caller::anonymous();
     machine.begin(&caller, "team/a", &[1; 1_000]);
-    is_refused(machine.run(machine.registry.begin_upload(&caller, &name("team/b"), None)));
+    is_refused(machine.run(machine.registry.uploads().begin_upload(&caller, &name("team/b"), None)));
     machine.begin(&caller, "other", &[1; 5_000]);
     machine.simulation.run_for(2 * DAY);
     machine.begin(&caller, "team/b", &[1; 1_000]);
@@ -71,7 +71,11 @@ fn the_patterns_of_a_quota_share_it_and_count_a_repository_once() {
     machine.push_blob("free", &[3; 2_000]);
     machine.simulation.run_for(Duration::from_secs(60));
     assert_eq!(machine.registry.quotas().unwrap()[0].used, 1_000);
-    is_refused(machine.run(machine.registry.begin_upload(&Caller::anonymous(), &name("team/b"), None)));
+    is_refused(machine.run(machine.registry.uploads().begin_upload(
+        &Caller::anonymous(),
+        &name("team/b"),
+        None,
+    )));
 }
 
 #[test]
@@ -85,7 +89,7 @@ fn a_mount_counts_for_its_repository_but_not_for_the_node() {
         assert_eq!(mounted, Ok(true));
         let again = machine.run(machine.registry.gate(&caller).mount(&name("c"), &digest, Some(&name("a"))));
         assert_eq!(again, Ok(true));
-        let more = machine.run(machine.registry.begin_upload(&caller, &name("b"), None));
+        let more = machine.run(machine.registry.uploads().begin_upload(&caller, &name("b"), None));
         assert!(more.is_err(), "{pattern}: the quota is exhausted in both cases, {fits}");
     }
 }
@@ -125,7 +129,7 @@ fn retention_rules_determine_which_tags_are_kept() {
     assert_eq!(machine.tags("ci/app"), ["fixed", "new-1", "new-2", "v1"]);
     assert_eq!(machine.tags("other").len(), 4);
     assert_eq!(machine.tags("ci/bucket"), ["new-1", "new-2", &object], "rules are for images");
-    let left = machine.registry.snapshot().unwrap().manifests(&name("ci/app"), None, 99).unwrap();
+    let left = machine.registry.stored().view().unwrap().manifests(&name("ci/app"), None, 99).unwrap();
     assert_eq!(left.len(), 4, "the images of removed tags must be removed, too");
 }
 
@@ -152,14 +156,14 @@ fn pruning_keeps_the_newest_tags_and_supports_a_dry_run() {
         }
         let keep = |newest, days: u32| Keep { newest, pushed_within: Some(days * DAY), ..Keep::default() };
         let prune = |keep, dry_run| {
-            let pruned = machine.run(machine.registry.prune(&name("a"), keep, dry_run)).unwrap();
+            let pruned = machine.run(machine.registry.retention().prune(&name("a"), keep, dry_run)).unwrap();
             (pruned.removed.len(), pruned.kept)
         };
         assert_eq!(prune(keep(2, 0), true), (3, 2));
         assert_eq!(machine.tags("a").len(), 5, "nothing was removed");
         assert_eq!(prune(keep(1, 4), false), (2, 3));
         assert_eq!(machine.tags("a"), ["t2", "t3", "t4"]);
-        let unknown = machine.run(machine.registry.prune(&name("none"), keep(1, 1), true));
+        let unknown = machine.run(machine.registry.retention().prune(&name("none"), keep(1, 1), true));
         assert_eq!(unknown, Err(Error::NameUnknown));
     });
 }
@@ -173,11 +177,11 @@ fn a_repository_is_removed_with_everything_in_it() {
         let manifest = image(&[b"layer"], json!({}));
         machine.put("a", "v1", &manifest).unwrap();
         machine.put("b", "v1", &manifest).unwrap();
-        let removed = machine.run(machine.registry.delete_repository(&name("a"), DAY)).unwrap();
+        let removed = machine.run(machine.registry.deleter().delete_repository(&name("a"), DAY)).unwrap();
         assert_eq!((removed.manifests, removed.blobs, removed.complete), (1, 3, true));
-        assert!(!machine.registry.snapshot().unwrap().repository_exists(&name("a")).unwrap());
+        assert!(!machine.registry.stored().view().unwrap().repository_exists(&name("a")).unwrap());
         assert!(machine.manifest("b", "v1").is_ok());
-        let again = machine.run(machine.registry.delete_repository(&name("a"), DAY));
+        let again = machine.run(machine.registry.deleter().delete_repository(&name("a"), DAY));
         assert_eq!(again, Err(Error::NameUnknown));
     });
 }
@@ -189,8 +193,8 @@ fn the_forecast_contains_all_manifests() {
     let moved = machine.put("a", "latest", &image_of("moved")).unwrap().digest;
     machine.put("a", "latest", &image_of("latest")).unwrap();
     let removed = machine.put("a", "gone", &image_of("removed")).unwrap().digest;
-    machine.run(machine.registry.delete_tag(&name("a"), &tag("gone"))).unwrap();
-    let plan = machine.run(machine.registry.plan(&name("a"), None, 99)).unwrap();
+    machine.run(machine.registry.deleter().delete_tag(&name("a"), &tag("gone"))).unwrap();
+    let plan = machine.run(machine.registry.collector().plan(&name("a"), None, 99)).unwrap();
     let now_ms = machine.simulation.runtime().clock.unix_ms();
     let fate = |digest: &Digest| {
         let planned = plan.iter().find(|planned| planned.digest == *digest).unwrap();
@@ -221,18 +225,18 @@ fn a_damaged_blob_is_reported_until_it_is_pushed_again() {
     damage(&machine, &damaged);
     machine.lose_file(&lost);
     machine.simulation.run_for(Duration::from_secs(700));
-    let status = machine.run(machine.registry.scrub_status()).unwrap();
+    let status = machine.run(machine.registry.stored().scrub_status()).unwrap();
     let mut expected = vec![damaged.clone(), lost.clone()];
     expected.sort_unstable();
     assert_eq!((status.damaged, status.blobs, status.finished_ms.is_some()), (expected, 1, true));
     assert_eq!(machine.blob_size("a", &damaged), Err(Error::BlobUnknown), "so that clients push it again");
     assert!(machine.blob_size("a", &whole).is_ok());
     let machine = machine.power_cycle(8, settings());
-    let status = machine.run(machine.registry.scrub_status()).unwrap();
+    let status = machine.run(machine.registry.stored().scrub_status()).unwrap();
     assert!(status.damaged.contains(&damaged), "the damage must be known after a restart");
     machine.push_blob("a", b"damaged by the disk");
     machine.push_blob("a", b"lost by the disk");
-    assert_eq!(machine.run(machine.registry.scrub_status()).unwrap().damaged, []);
+    assert_eq!(machine.run(machine.registry.stored().scrub_status()).unwrap().damaged, []);
     assert_eq!(machine.blob("a", &damaged).unwrap(), &b"damaged by the disk"[..]);
 }
 
@@ -245,11 +249,11 @@ fn the_scrub_goes_on_behind_a_blob_that_cannot_be_opened() {
     machine.simulation.disk().create_dir_all(&blob_file(&first)).unwrap();
     machine.simulation.run_for(Duration::from_secs(700));
     assert_eq!(
-        machine.run(machine.registry.scrub_status()).unwrap().finished_ms,
+        machine.run(machine.registry.stored().scrub_status()).unwrap().finished_ms,
         None,
         "it may be an outage"
     );
     machine.simulation.run_for(Duration::from_secs(1300));
-    let status = machine.run(machine.registry.scrub_status()).unwrap();
+    let status = machine.run(machine.registry.stored().scrub_status()).unwrap();
     assert_eq!((status.blobs, status.finished_ms.is_some()), (2, true));
 }

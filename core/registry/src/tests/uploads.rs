@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use dockless_meta::LedgerError;
+use dockless_oci::{Algorithm, Digest};
+use dockless_runtime::Disk as _;
+use dockless_runtime::simulation::{Fault, Simulation};
 use futures_util::future::join;
 
 use super::fixture::{Machine, blob_file, context, name, on_both, push_blob};
 use crate::access::Action;
 use crate::tests::fixture::image;
 use crate::*;
-use dockless_oci::{Algorithm, Digest};
-use dockless_runtime::Disk as _;
-use dockless_runtime::simulation::{Fault, Simulation};
 
 fn anyone() -> Caller {
     Caller::anonymous()
@@ -55,7 +55,7 @@ fn an_upload_with_wrong_bytes_is_rejected_and_removed() {
         let Error::DigestInvalid(message) = error else { panic!("{error:?}") };
         assert!(message.contains(Digest::sha256(b"bytes and more").as_str()), "{message}");
         assert_eq!(machine.blob("a", &Digest::sha256(b"bytes")), Err(Error::BlobUnknown));
-        let gone = machine.run(machine.registry.upload(&anyone(), &name("a"), &upload.id));
+        let gone = machine.run(machine.registry.uploads().upload(&anyone(), &name("a"), &upload.id));
         assert_eq!(gone, Err(Error::BlobUploadUnknown));
         assert_eq!(machine.metric("dockless_uploads_total{step=\"mismatched\"}"), 1);
     });
@@ -93,17 +93,19 @@ fn an_upload_is_only_visible_to_its_user_and_repository() {
     let digest = Digest::sha256(b"x");
     for (caller, repository) in [(&bob, "a"), (&alice, "b"), (&anyone(), "a")] {
         let repository_name = name(repository);
-        let asked = machine.run(machine.registry.upload(caller, &repository_name, &upload.id));
+        let asked = machine.run(machine.registry.uploads().upload(caller, &repository_name, &upload.id));
         assert_eq!(asked, Err(Error::BlobUploadUnknown));
         assert_eq!(machine.finish(caller, repository, &upload.id, &digest), Err(Error::BlobUploadUnknown));
-        let append = machine.run(machine.registry.append(caller, &repository_name, &upload.id, None));
+        let append =
+            machine.run(machine.registry.uploads().append(caller, &repository_name, &upload.id, None));
         assert_eq!(append.err(), Some(Error::BlobUploadUnknown));
-        let cancel = machine.run(machine.registry.cancel_upload(caller, &repository_name, &upload.id));
+        let cancel =
+            machine.run(machine.registry.uploads().cancel_upload(caller, &repository_name, &upload.id));
         assert_eq!(cancel, Err(Error::BlobUploadUnknown));
     }
     assert_eq!(machine.finish(&alice, "a", &upload.id, &digest), Ok(1));
     let reader = Caller::with_rules(Some("carol"), vec![Rule { actions: vec![Action::Pull], ..all }]);
-    let refused = machine.run(machine.registry.begin_upload(&reader, &name("a"), None));
+    let refused = machine.run(machine.registry.uploads().begin_upload(&reader, &name("a"), None));
     assert!(matches!(refused, Err(Error::Denied(message)) if message.contains("carol may not push to a")));
 }
 
@@ -118,13 +120,13 @@ fn an_expired_token_is_only_valid_for_its_open_upload() {
     let later = push(now + 500, now + 1_500, true);
     let denied = Err(Error::Denied("the token has expired: ask for a new one".into()));
     let ask = |caller: &Caller, id: &UploadId| {
-        machine.run(machine.registry.upload(caller, &name("a"), id)).map(|status| status.offset)
+        machine.run(machine.registry.uploads().upload(caller, &name("a"), id)).map(|status| status.offset)
     };
     assert_eq!(ask(&later, &upload.id), denied, "issued after the upload was started");
     assert_eq!(ask(&later, &UploadId::random(&*machine.simulation.runtime().entropy)), denied);
     let in_time = push(now, now + 1_000, true);
     assert_eq!(ask(&in_time, &upload.id), Ok(1));
-    let begun = machine.run(machine.registry.begin_upload(&in_time, &name("a"), None));
+    let begun = machine.run(machine.registry.uploads().begin_upload(&in_time, &name("a"), None));
     assert!(matches!(begun, Err(Error::Denied(_))), "an expired token must not start an upload");
     assert_eq!(machine.append(&in_time, &upload, 1, b"y"), Ok(2));
     assert_eq!(machine.finish(&in_time, "a", &upload.id, &Digest::sha256(b"xy")), Ok(2));
@@ -134,7 +136,7 @@ fn an_expired_token_is_only_valid_for_its_open_upload() {
 fn a_cancelled_upload_is_unknown() {
     on_both(|machine| {
         let upload = machine.begin(&anyone(), "a", b"x");
-        machine.run(machine.registry.cancel_upload(&anyone(), &name("a"), &upload.id)).unwrap();
+        machine.run(machine.registry.uploads().cancel_upload(&anyone(), &name("a"), &upload.id)).unwrap();
         assert_eq!(
             machine.finish(&anyone(), "a", &upload.id, &Digest::sha256(b"x")),
             Err(Error::BlobUploadUnknown)
@@ -151,8 +153,8 @@ fn two_uploads_of_one_digest_finish_concurrently() {
         let (first, second) = (machine.begin(&anyone(), "a", &bytes), machine.begin(&anyone(), "b", &bytes));
         let (caller, (a, b)) = (anyone(), (name("a"), name("b")));
         let both = join(
-            machine.registry.finish(&caller, &a, &first.id, &digest),
-            machine.registry.finish(&caller, &b, &second.id, &digest),
+            machine.registry.uploads().finish(&caller, &a, &first.id, &digest),
+            machine.registry.uploads().finish(&caller, &b, &second.id, &digest),
         );
         assert_eq!(machine.run(both), (Ok(200_000), Ok(200_000)));
         assert_eq!(machine.blob("a", &digest).unwrap(), bytes);
@@ -257,7 +259,7 @@ fn idle_uploads_expire() {
         machine.simulation.run_for(Duration::from_secs(20 * 3600));
         let young = machine.begin(&anyone(), "a", b"young");
         let known = |upload: &UploadStatus| {
-            machine.run(machine.registry.upload(&anyone(), &name("a"), &upload.id)).is_ok()
+            machine.run(machine.registry.uploads().upload(&anyone(), &name("a"), &upload.id)).is_ok()
         };
         assert!(known(&old) && known(&young));
         machine.simulation.run_for(Duration::from_secs(5 * 3600));
@@ -276,7 +278,7 @@ fn an_upload_continues_after_a_restart() {
     let upload = machine.begin(&anyone(), "a", b"first ");
     machine.simulation.kill();
     let machine = Machine::durable(Simulation::with_disk(2, machine.simulation.disk()), Settings::default());
-    let status = machine.run(machine.registry.upload(&anyone(), &name("a"), &upload.id)).unwrap();
+    let status = machine.run(machine.registry.uploads().upload(&anyone(), &name("a"), &upload.id)).unwrap();
     let rest = &b"first second"[usize::try_from(status.offset).unwrap()..];
     assert_eq!(machine.append(&anyone(), &upload, status.offset, rest), Ok(12));
     assert_eq!(machine.finish(&anyone(), "a", &upload.id, &Digest::sha256(b"first second")), Ok(12));
@@ -292,7 +294,7 @@ fn an_error_does_not_prevent_removing_other_expired_uploads() {
     disk.fail_with(disk.operations(), Fault::Eio);
     machine.simulation.run_for(Duration::from_secs(600));
     let known = |upload: &UploadStatus| {
-        machine.run(machine.registry.upload(&anyone(), &name("a"), &upload.id)).is_ok()
+        machine.run(machine.registry.uploads().upload(&anyone(), &name("a"), &upload.id)).is_ok()
     };
     assert_eq!(uploads.iter().filter(|upload| known(upload)).count(), 1);
     machine.simulation.run_for(Duration::from_secs(600));

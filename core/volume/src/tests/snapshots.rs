@@ -90,7 +90,7 @@ fn clone_of(snapshot: &SnapshotName) -> NewVolume {
 async fn snapshots_are_incremental_and_outlive_the_volume_and_garbage_collection() {
     let registry = registry(dockless_registry::Settings { gc_grace: Duration::ZERO, ..Default::default() });
     let (_directory, engine, device) = node(&registry).await;
-    let stored = || registry.snapshot().unwrap().totals().unwrap().bytes / MIB;
+    let stored = || registry.stored().view().unwrap().totals().unwrap().bytes / MIB;
     let one = engine.snapshot(&name("v"), &tag("one")).await.unwrap();
     fill(&*device, 3).await.unwrap();
     let two = engine.snapshot(&name("v"), &tag("two")).await.unwrap();
@@ -103,7 +103,7 @@ async fn snapshots_are_incremental_and_outlive_the_volume_and_garbage_collection
     assert_eq!(sample(&engine, "v").await, [1, 2, 3, 0, 0]);
     engine.remove(&name("v"), false).await.unwrap();
     engine.storage.collect().await.unwrap();
-    registry.collect(Wait::None, Duration::from_secs(60)).await.unwrap();
+    registry.collector().collect(Wait::None, Duration::from_secs(60)).await.unwrap();
     assert_eq!(engine.create(clone_of(&two.name)).await.unwrap().size, 64 * MIB);
     assert_eq!(sample(&engine, "clone").await, [1, 2, 3, 4, 0]);
 }
@@ -129,7 +129,7 @@ async fn only_unchanged_snapshots_of_trusted_nodes_are_accepted() {
         let (reference, content_type) = (pushed.reference.clone(), Some(index.media_type.clone()));
         let request =
             PutRequest { reference, tags: Vec::new(), content_type, bytes: text.into(), if_match: None };
-        registry.put_manifest(&RequestContext::by_owner(&pushed.repository), request).await.unwrap();
+        registry.pusher().put_manifest(&RequestContext::by_owner(&pushed.repository), request).await.unwrap();
         maker.create(clone_of(&pushed)).await.unwrap_err().to_string()
     };
     assert!(push("v", text.replace("67108864", "67108865")).await.contains("no valid signature"));
@@ -154,8 +154,10 @@ async fn volumes_and_images_share_a_quota() {
     assert!(matches!(engine.resize(&name("v"), 96 * MIB).await, Err(Error::Full(_))));
     engine.create(new_volume("w", 16 * MIB)).await.unwrap();
     assert_eq!(registry.quotas().unwrap()[0].used, 80 * MIB);
-    let pushed =
-        registry.store_blob(&Caller::administrator(), &name("x").repository(), vec![1; 2 << 20].into()).await;
+    let pushed = registry
+        .uploads()
+        .store_blob(&Caller::administrator(), &name("x").repository(), vec![1; 2 << 20].into())
+        .await;
     assert!(matches!(pushed, Err(dockless_registry::Error::QuotaExceeded(_))));
 }
 
@@ -215,7 +217,7 @@ async fn snapshots_and_backups_have_the_patches() {
     live.snapshot(&name("v"), &tag("one")).await.unwrap();
     device.write(MIB, vec![9; 4096].into()).await.unwrap();
     let snapshot = live.snapshot(&name("v"), &tag("two")).await.unwrap();
-    registry.collect(Wait::None, Duration::from_secs(60)).await.unwrap();
+    registry.collector().collect(Wait::None, Duration::from_secs(60)).await.unwrap();
     let (disk, directory) = (Runtime::real().disk, tempfile::tempdir().unwrap());
     let other = engine(&registry, &directory, vec![live.storage.key().public()]).await;
     other.create(clone_of(&snapshot.name)).await.unwrap();

@@ -33,7 +33,9 @@ async fn the_leader_gives_no_vote_to_a_node_that_it_cannot_reach() {
         key: "ab".to_owned(),
         ..entry::Node::at(vec![silent.local_addr().unwrap().to_string()])
     };
-    assert!(member(&first).admit(7, node, false).await.unwrap_err().to_string().contains("cannot reach"));
+    assert!(
+        member(&first).changes.admit(7, node, false).await.unwrap_err().to_string().contains("cannot reach")
+    );
     assert_eq!(member(&first).members().nodes.len(), 1);
     first.set("after", "one").await;
 }
@@ -51,7 +53,7 @@ async fn a_member_stays_when_one_that_is_behind_does_not_know_it() {
     assert!(!member(&behind).has_member(member(&new).id));
     // As if it had just lost its leader, so that it answers with confidence.
     member(&behind).note_agreement();
-    member(&new).survey().await;
+    member(&new).survey.survey().await;
     assert_eq!(member(&new).exclusion(), None);
     assert!(new.submit(sample::put("r", "alone", &["v"])).await.is_err());
 }
@@ -80,23 +82,23 @@ async fn a_record_is_used_only_when_all_members_understand_it() {
     let vote = Vote { leader_id: term, committed: true }.into();
     let append = Request::Append { vote, previous: Some(previous), committed: Some(next) };
     leader.peers.ask(&follower.node, &append, &[entry.into()], LIMIT).await.unwrap();
-    assert!(follower.problems().iter().any(|problem| problem.contains("upgrade this node")));
+    assert!(follower.survey.problems().iter().any(|problem| problem.contains("upgrade this node")));
     second.set("after", "two").await;
 
     // What a member announced stays in force while it is away.
     third.cluster.ledger().stop().await.unwrap();
-    leader.survey().await;
+    leader.survey.survey().await;
     let mut profile = crate::profile::Profile::clone(&older.profile());
     profile.versions.records = 3;
-    assert!(leader.check_joiner(profile.versions).is_err());
-    leader.note_profile(older.id, Some(profile));
-    leader.survey().await;
+    assert!(leader.changes.check_joiner(profile.versions).is_err());
+    leader.survey.note_profile(older.id, Some(profile));
+    leader.survey.survey().await;
     let of_version_4 = || Command::ChangeAccounts { changes: Vec::new() };
     assert!(first.submit(of_version_4()).await.unwrap_err().to_string().contains("upgrade all members"));
     first.set("meanwhile", "three").await;
     drop(older);
     let _upgraded = third.restart().await;
-    leader.survey().await;
+    leader.survey.survey().await;
     first.submit(of_version_4()).await.unwrap();
 }
 
@@ -104,9 +106,9 @@ async fn a_record_is_used_only_when_all_members_understand_it() {
 async fn an_interrupted_rotation_keeps_the_members_connected_and_is_reported() {
     let [first, second, third] = leader_first().await;
     for node in [&first, &second, &third] {
-        member(node).rotate(Phase::Stage, Secret([9; 32])).await.unwrap();
+        member(node).changes.rotate(Phase::Stage, Secret([9; 32])).await.unwrap();
     }
-    member(&first).rotate(Phase::Commit, Secret([9; 32])).await.unwrap();
+    member(&first).changes.rotate(Phase::Commit, Secret([9; 32])).await.unwrap();
     let third = third.restart().await;
     third.set("meanwhile", "two").await;
     first.has("meanwhile", "two").await;
@@ -123,13 +125,18 @@ async fn a_member_supports_no_log_that_lacks_applied_entries() {
     first.set("acknowledged", "two").await;
     second.has("acknowledged", "two").await;
     let follower = member(&second);
-    follower.survey().await;
+    follower.survey.survey().await;
     let last = Position::from(follower.log.last().unwrap());
     let earlier = Position { index: last.index - 1, ..last };
     assert!(follower.election_floor.check(Some(last.into())).is_ok());
     assert!(follower.election_floor.check(Some(earlier.into())).is_err());
     // A later leader has written another entry in the place of an applied one.
-    assert!(follower.check_entries(Some(Position { term: last.term + 1, ..earlier }.into()), &[]).is_err());
+    assert!(
+        follower
+            .responder
+            .check_entries(Some(Position { term: last.term + 1, ..earlier }.into()), &[])
+            .is_err()
+    );
     assert_eq!(follower.exclusion(), Some(Exclusion::Diverged));
     assert!(second.cluster.ledger().check().is_err());
 }

@@ -117,7 +117,7 @@ async fn three_hosts() -> ([Host; 3], Arc<dyn Device>) {
     first.node.cluster.create().await.unwrap();
     let (second, third) = (Host::joining(&first).await, Host::joining(&first).await);
     let hosts = [first, second, third];
-    let votes_everywhere = |host: &Host| host.node.cluster.member().unwrap().volume_voters() == 3;
+    let votes_everywhere = |host: &Host| host.node.cluster.member().unwrap().volume_raft.volume_voters() == 3;
     until("the group of volumes lacks a member", || hosts.iter().all(votes_everywhere)).await;
     (hosts, device)
 }
@@ -222,19 +222,19 @@ async fn volumes_are_refused_while_a_member_has_an_older_release() {
     let (second, third) = (Host::joining(&first).await, Host::joining(&first).await);
     let (member, id) = (first.node.cluster.member().unwrap(), third.id());
     third.stop().await;
-    member.survey().await;
-    member.note_profile(id, None);
+    member.survey.survey().await;
+    member.survey.note_profile(id, None);
     assert!(
         matches!(first.create().await, Err(Error::Unsupported(why)) if why.contains("upgrade all members"))
     );
     let _third = third.restart().await;
     until("the upgrade is not noticed", || member.versions_of(id) == Versions::OWN).await;
-    second.node.cluster.member().unwrap().survey().await;
+    second.node.cluster.member().unwrap().survey.survey().await;
     second.create().await.unwrap();
-    assert!(member.check_joiner(Versions::BASELINE).unwrap_err().to_string().contains("has volumes"));
+    assert!(member.changes.check_joiner(Versions::BASELINE).unwrap_err().to_string().contains("has volumes"));
     let without_patches = Versions { volumes: 0, ..Versions::OWN };
-    member.survey().await;
-    assert!(member.check_joiner(without_patches).unwrap_err().to_string().contains("has volumes"));
+    member.survey.survey().await;
+    assert!(member.changes.check_joiner(without_patches).unwrap_err().to_string().contains("has volumes"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -17,10 +17,10 @@ use openraft::ChangeMembers;
 
 use super::{Group, VolumeRequest};
 use crate::entry::{Members, Node};
-use crate::ledger::RaftLedger;
-use crate::member::Member;
 use crate::member_error::MemberError;
 use crate::message::Request;
+use crate::proposer::Proposer;
+use crate::volumes::VolumeRaft;
 
 /// The key of the row. The record format is frozen, so it is in the table that holds the accounts.
 const FOUNDERS: &str = "volumes/founders";
@@ -63,40 +63,42 @@ fn voters_of(members: Members) -> BTreeMap<u64, Node> {
     nodes
 }
 
-impl Member {
+impl VolumeRaft {
     /// Whether the cluster has a group of volumes. That is assumed if the ledger cannot be read.
     pub(crate) fn has_volume_group(&self) -> bool {
-        self.volumes.group.initialized() || !matches!(row(&self.replica.view()), Ok(None))
+        self.member.volumes.group.initialized() || !matches!(row(&self.member.replica.view()), Ok(None))
     }
 
     /// Refuses while a member may know nothing of volumes.
     pub(super) fn check_volume_releases(&self) -> Result<(), MemberError> {
         let request = Request::Volumes(VolumeRequest::Found);
-        match self.members().nodes.iter().find(|(id, _)| !self.understands(**id, &request)) {
+        match self.member.members().nodes.iter().find(|(id, _)| !self.member.understands(**id, &request)) {
             Some((id, node)) => Err(MemberError::Outdated { what: "volumes need", member: node.label(*id) }),
             None => Ok(()),
         }
     }
 
     /// Makes the voters the first members of the group, unless it exists.
-    pub(super) async fn found_volume_group(self: &Arc<Self>) -> Result<(), MemberError> {
-        if !self.leads() {
-            return self.ask_leader(&Request::Volumes(VolumeRequest::Found)).await;
+    pub(super) async fn found_volume_group(&self) -> Result<(), MemberError> {
+        if !self.member.leads() {
+            return self.member.ask_leader(&Request::Volumes(VolumeRequest::Found)).await;
         }
-        let _alone = self.changing_members.lock().await;
+        let _alone = self.member.changing_members.lock().await;
         self.check_volume_releases()?;
-        let founders = serde_json::to_string(&voters_of(self.members())).map_err(io::Error::from)?;
+        let founders = serde_json::to_string(&voters_of(self.member.members())).map_err(io::Error::from)?;
         // It is refused if the row exists.
-        let founded = RaftLedger(self.clone()).submit(change_row(None, Some(founders))).await;
+        let founded = Proposer(&self.member).propose(&change_row(None, Some(founders)), None).await;
         Ok(founded.map(drop)?)
     }
 
     /// Starts the raft once the group is founded. Returns whether it runs.
     pub(super) async fn enter_volume_group(&self) -> io::Result<bool> {
-        let Some(founders) = row(&self.replica.view()).map_err(io::Error::other)? else { return Ok(false) };
+        let Some(founders) = row(&self.member.replica.view()).map_err(io::Error::other)? else {
+            return Ok(false);
+        };
         let founders: BTreeMap<u64, Node> = serde_json::from_str(&founders)?;
         let group = self.start_volume_group().await?;
-        if founders.contains_key(&self.id) && group.log.last().is_none() {
+        if founders.contains_key(&self.member.id) && group.log.last().is_none() {
             // It is refused if another founder has reached this one first.
             let _ = group.raft.initialize(founders).await;
         }
@@ -104,39 +106,41 @@ impl Member {
     }
 
     pub(super) async fn keep_volume_group(self: Arc<Self>) {
-        let (mut applied, reporter) = (self.replica.applied(), self.runtime.reporter());
-        while !self.stopping.is_requested() {
+        let (mut applied, reporter) = (self.member.replica.applied(), self.member.runtime.reporter());
+        while !self.member.stopping.is_requested() {
             let entered = self.enter_volume_group().await;
             reporter.record(&UNAVAILABLE, &entered);
             match entered {
                 Ok(true) => break,
                 Ok(false) => tokio::select! {
-                    () = self.stopping.requested() => {}
+                    () = self.member.stopping.requested() => {}
                     changed = applied.changed() => if changed.is_err() { return },
                 },
-                Err(_) => self.pause(30 * COMPARE_EVERY).await,
+                Err(_) => self.member.pause(30 * COMPARE_EVERY).await,
             }
         }
-        while !self.stopping.is_requested() {
-            if self.leads() && !self.volume_members_match() {
-                let _alone = self.changing_members.lock().await;
+        while !self.member.stopping.is_requested() {
+            if self.member.leads() && !self.volume_members_match() {
+                let _alone = self.member.changing_members.lock().await;
                 self.align_volume_members().await;
             }
-            self.pause(COMPARE_EVERY).await;
+            self.member.pause(COMPARE_EVERY).await;
         }
     }
 
     fn volume_members_match(&self) -> bool {
-        let voters = voters_of(self.members());
+        let voters = voters_of(self.member.members());
         let wanted = Members { voters: vec![voters.keys().copied().collect()], nodes: voters };
-        self.volumes.group.get().is_none_or(|group| group.members() == wanted)
+        self.member.volumes.group.get().is_none_or(|group| group.members() == wanted)
     }
 
     /// Asks the leader of the group to take the voters of the ledger. The caller holds the lock for changes of members.
     pub(crate) async fn align_volume_members(&self) {
         if !self.volume_members_match()
             && let Err(why) = self
-                .ask_volume_leader(VolumeRequest::SetMembers(voters_of(self.members()).into_iter().collect()))
+                .ask_volume_leader(VolumeRequest::SetMembers(
+                    voters_of(self.member.members()).into_iter().collect(),
+                ))
                 .await
         {
             tracing::debug!(%why, "cannot update the members of the raft group of volumes; retrying");
@@ -146,17 +150,19 @@ impl Member {
     /// Takes a node out of the group. Unless `force` is set, it must not hold a lease. The caller holds the lock for
     /// changes of members.
     pub(crate) async fn remove_volume_member(&self, id: u64, force: bool) -> Result<(), MemberError> {
-        let Some(engine) = self.volumes.engine().filter(|_| self.has_volume_group()) else { return Ok(()) };
+        let Some(engine) = self.member.volumes.engine().filter(|_| self.has_volume_group()) else {
+            return Ok(());
+        };
         if let Some(volume) = engine.held_by(id).first().filter(|_| !force) {
             return Err(MemberError::VolumeInUse(volume.to_string()));
         }
-        let until = self.runtime.clock.monotonic() + REMOVED_WITHIN;
+        let until = self.member.runtime.clock.monotonic() + REMOVED_WITHIN;
         loop {
             match self.ask_volume_leader(VolumeRequest::RemoveMember(id)).await {
-                Err(why) if self.runtime.clock.monotonic() > until => {
+                Err(why) if self.member.runtime.clock.monotonic() > until => {
                     return Err(MemberError::StillInVolumeGroup(Box::new(why)));
                 }
-                Err(_) => self.pause(COMPARE_EVERY / 4).await,
+                Err(_) => self.member.pause(COMPARE_EVERY / 4).await,
                 Ok(()) => return Ok(()),
             }
         }
@@ -164,9 +170,9 @@ impl Member {
 
     /// Sends a request to all members, because this node may not be in the group yet. Only its leader takes it.
     async fn ask_volume_leader(&self, request: VolumeRequest) -> Result<(), MemberError> {
-        let (others, sent) = (self.others(), Request::Volumes(request.clone()));
+        let (others, sent) = (self.member.others(), Request::Volumes(request.clone()));
         let here = self.answer_volumes(request, Vec::new()).map(|answer| answer.map(drop)).boxed();
-        let asking = others.values().map(|node| self.peers.order(node, &sent, 4 * CHANGE_MAX).boxed());
+        let asking = others.values().map(|node| self.member.peers.order(node, &sent, 4 * CHANGE_MAX).boxed());
         select_ok(asking.chain([here]).collect::<Vec<_>>()).await.map(drop)
     }
 
@@ -184,7 +190,7 @@ impl Member {
             let has_state = |id: &u64| replicated.iter().any(|(other, at)| other == id && *at >= index);
             wanted.keys().copied().filter(|id| members.is_voter(*id) || has_state(id)).collect()
         };
-        let is_complete = self.wait_until(CHANGE_MAX, || ready().len() == wanted.len()).await;
+        let is_complete = self.member.wait_until(CHANGE_MAX, || ready().len() == wanted.len()).await;
         let learners = members
             .nodes
             .keys()
@@ -205,7 +211,7 @@ impl Member {
 
     /// As the leader of the group, removes a node.
     pub(super) async fn drop_volume_member(&self, group: &Group, id: u64) -> Result<(), MemberError> {
-        if id == self.id {
+        if id == self.member.id {
             self.hand_volumes_over().await;
             return Err(MemberError::NotReady("the leadership must pass to another node first"));
         }
@@ -223,34 +229,35 @@ impl Member {
         change: ChangeMembers<u64, Node>,
     ) -> Result<u64, MemberError> {
         let changed =
-            timeout(&*self.runtime.clock, CHANGE_MAX, group.raft.change_membership(change, false)).await;
+            timeout(&*self.member.runtime.clock, CHANGE_MAX, group.raft.change_membership(change, false))
+                .await;
         let changed =
             changed.map_err(|_| MemberError::NotReady("the members did not confirm the change in time"))?;
         Ok(changed.map_err(MemberError::raft)?.log_id.index)
     }
 
-    /// Makes sure that the log has an entry, after which [`Member::force_volume_members`] can append one.
+    /// Makes sure that the log has an entry, after which [`VolumeRaft::force_volume_members`] can append one.
     pub(crate) async fn prepare_volume_recovery(&self) -> io::Result<()> {
-        if self.volumes.engine().is_some()
+        if self.member.volumes.engine().is_some()
             && self.enter_volume_group().await?
-            && let Some(group) = self.volumes.group.get()
+            && let Some(group) = self.member.volumes.group.get()
         {
             if group.log.last().is_none() {
                 group
                     .raft
-                    .initialize(BTreeMap::from([(self.id, self.node.clone())]))
+                    .initialize(BTreeMap::from([(self.member.id, self.member.node.clone())]))
                     .await
                     .map_err(io::Error::other)?;
             }
-            self.wait_until(CHANGE_MAX, || group.log.last().is_some()).await;
+            self.member.wait_until(CHANGE_MAX, || group.log.last().is_some()).await;
         }
         Ok(())
     }
 
     /// Makes these the members without agreement, after the stop.
     pub(crate) async fn force_volume_members(&self, members: Members) -> io::Result<()> {
-        match self.volumes.group.get() {
-            Some(group) => group.log.force_members(self.id, members).await,
+        match self.member.volumes.group.get() {
+            Some(group) => group.log.force_members(self.member.id, members).await,
             None => Ok(()),
         }
     }

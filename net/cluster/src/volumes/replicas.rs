@@ -15,10 +15,10 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 
 use super::{Group, VolumeRequest};
 use crate::entry::{Members, Node, Proposal};
-use crate::member::Member;
 use crate::member_error::MemberError;
 use crate::message::{APPLIED_WITHIN, Answer, Request};
 use crate::peers::Repeat;
+use crate::volumes::VolumeRaft;
 
 /// Work that takes longer than the first of these goes on only while a quorum answers within the second.
 const CHECK_AFTER: Duration = Duration::from_millis(200);
@@ -38,13 +38,13 @@ const HEDGE_AFTER: Duration = Duration::from_millis(300);
 
 struct ClusterReplicas {
     id: u64,
-    member: Weak<Member>,
+    raft: Weak<VolumeRaft>,
     /// The member that had the last file.
     likeliest: AtomicU64,
 }
 
-pub(super) fn of(member: &Arc<Member>) -> Arc<dyn Replicas> {
-    Arc::new(ClusterReplicas { id: member.id, member: Arc::downgrade(member), likeliest: AtomicU64::new(0) })
+pub(super) fn of(raft: &Arc<VolumeRaft>) -> Arc<dyn Replicas> {
+    Arc::new(ClusterReplicas { id: raft.member.id, raft: Arc::downgrade(raft), likeliest: AtomicU64::new(0) })
 }
 
 fn unavailable(why: impl std::fmt::Display) -> Error {
@@ -52,12 +52,12 @@ fn unavailable(why: impl std::fmt::Display) -> Error {
 }
 
 impl ClusterReplicas {
-    fn running(&self) -> Result<Arc<Member>, Error> {
-        let member = self.member.upgrade().filter(|member| !member.stopping.is_requested());
-        let member = member.ok_or_else(|| unavailable("the node is stopping: try again in a moment"))?;
-        match member.exclusion() {
+    fn running(&self) -> Result<Arc<VolumeRaft>, Error> {
+        let raft = self.raft.upgrade().filter(|raft| !raft.member.stopping.is_requested());
+        let raft = raft.ok_or_else(|| unavailable("the node is stopping: try again in a moment"))?;
+        match raft.member.exclusion() {
             Some(exclusion) => Err(unavailable(exclusion)),
-            None => Ok(member),
+            None => Ok(raft),
         }
     }
 }
@@ -80,22 +80,23 @@ where
     false
 }
 
-impl Member {
+impl VolumeRaft {
     /// Runs work for at most `limit`. An election is waited for, but without a quorum it ends within a second.
     async fn with_quorum<T>(
         &self,
         limit: Duration,
         work: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        let clock = &*self.runtime.clock;
+        let clock = &*self.member.runtime.clock;
         let until = clock.monotonic() + limit;
         let watch = async {
-            while clock.monotonic() < until && !self.stopping.is_requested() {
+            while clock.monotonic() < until && !self.member.stopping.is_requested() {
                 clock.sleep(CHECK_AFTER).await;
-                let members = self.members();
-                let answers =
-                    quorum_of(&members, |_, node| self.look_at(node).map(|seen| seen.is_some()).boxed())
-                        .boxed();
+                let members = self.member.members();
+                let answers = quorum_of(&members, |_, node| {
+                    self.member.look_at(node).map(|seen| seen.is_some()).boxed()
+                })
+                .boxed();
                 if timeout(clock, QUORUM_WITHIN, answers).await != Ok(true) {
                     return "the cluster has no quorum, which volumes need: start the unreachable nodes, and try again";
                 }
@@ -112,7 +113,7 @@ impl Member {
     /// The group, which is founded if it does not exist.
     async fn volume_group(self: &Arc<Self>) -> Result<&Group, Error> {
         loop {
-            if let Some(group) = self.volumes.group.get() {
+            if let Some(group) = self.member.volumes.group.get() {
                 return Ok(group);
             }
             if !self.has_volume_group() {
@@ -121,7 +122,7 @@ impl Member {
                     tracing::debug!(%why, "cannot create the raft group of volumes; retrying");
                 }
             }
-            self.runtime.clock.sleep(RETRY_AFTER).await;
+            self.member.runtime.clock.sleep(RETRY_AFTER).await;
         }
     }
 
@@ -131,7 +132,7 @@ impl Member {
         is_repeatable: bool,
     ) -> Result<Outcome, Error> {
         let (group, mut number) = (self.volume_group().boxed().await?, [0; 8]);
-        self.runtime.entropy.fill(&mut number);
+        self.member.runtime.entropy.fill(&mut number);
         let proposal = Proposal { ticket: u64::from_le_bytes(number), record };
         let mut ticket = group.tickets.ticket(proposal.ticket);
         loop {
@@ -153,7 +154,7 @@ impl Member {
             };
             let replaced = async {
                 while group.leader() == leader {
-                    self.runtime.clock.sleep(RETRY_AFTER).await;
+                    self.member.runtime.clock.sleep(RETRY_AFTER).await;
                 }
             };
             // An offer is not given up for an outcome, because that would close its connection.
@@ -166,7 +167,7 @@ impl Member {
             if let Some(outcome) = ticket.outcome.try_recv().ok().or(outcome) {
                 return Ok(outcome);
             }
-            self.runtime.clock.sleep(RETRY_AFTER).await;
+            self.member.runtime.clock.sleep(RETRY_AFTER).await;
         }
     }
 
@@ -177,13 +178,18 @@ impl Member {
         leader: u64,
         proposal: &Proposal,
     ) -> Result<(u64, Option<Outcome>), MemberError> {
-        if leader == self.id {
-            return Ok((group.append(self.id, proposal.clone()).await?, None));
+        if leader == self.member.id {
+            return Ok((group.append(self.member.id, proposal.clone()).await?, None));
         }
         let node =
             group.members().nodes.remove(&leader).ok_or(MemberError::NotReady("the leader is not known"))?;
         let request = Request::Volumes(VolumeRequest::Propose { ticket: proposal.ticket });
-        match self.peers.ask(&node, &request, std::slice::from_ref(&proposal.record), APPLIED_WITHIN).await? {
+        match self
+            .member
+            .peers
+            .ask(&node, &request, std::slice::from_ref(&proposal.record), APPLIED_WITHIN)
+            .await?
+        {
             Answer::Applied { index, outcome } => Ok((index, Some(outcome))),
             other => Err(MemberError::unexpected(other)),
         }
@@ -191,13 +197,13 @@ impl Member {
 
     async fn fetch_from(&self, node: &Node, file: ChunkId) -> Result<Bytes, MemberError> {
         let request = Request::Volumes(VolumeRequest::Fetch(file));
-        let answer = self.peers.exchange(node, &request, &[], APPLIED_WITHIN, Repeat::Allowed).await;
+        let answer = self.member.peers.exchange(node, &request, &[], APPLIED_WITHIN, Repeat::Allowed).await;
         let bytes = match answer? {
             (Answer::Refused { why }, _) => return Err(MemberError::Refused(why)),
             (_, mut parts) => parts.pop().unwrap_or_default(),
         };
         let verify = move || (Digest::sha256(&bytes) == file.digest()).then_some(bytes);
-        let verified = self.runtime.blocking("volumes-verify", verify).await.ok().flatten();
+        let verified = self.member.runtime.blocking("volumes-verify", verify).await.ok().flatten();
         verified.ok_or(MemberError::Protocol("the chunk that it sent has the wrong digest"))
     }
 }
@@ -209,15 +215,15 @@ impl Replicas for ClusterReplicas {
     }
 
     fn all_read_patches(&self) -> bool {
-        self.member.upgrade().is_some_and(|member| member.all_read_patches())
+        self.raft.upgrade().is_some_and(|raft| raft.all_read_patches())
     }
 
     fn has_catalog(&self) -> bool {
-        self.member.upgrade().is_some_and(|member| member.has_volume_group())
+        self.raft.upgrade().is_some_and(|raft| raft.has_volume_group())
     }
 
     fn lacks_catalog(&self) -> bool {
-        self.member.upgrade().is_some_and(|member| member.has_volume_group() && member.volumes.applied() == 0)
+        self.raft.upgrade().is_some_and(|raft| raft.has_volume_group() && raft.member.volumes.applied() == 0)
     }
 
     async fn save_state(&self) -> Result<(), Error> {
@@ -226,35 +232,37 @@ impl Replicas for ClusterReplicas {
     }
 
     async fn submit(&self, command: Bytes, is_repeatable: bool) -> Result<Outcome, Error> {
-        let member = self.running()?;
-        member.with_quorum(COMMAND_MAX, member.submit_to_volumes(command, is_repeatable).boxed()).await
+        let raft = self.running()?;
+        raft.with_quorum(COMMAND_MAX, raft.submit_to_volumes(command, is_repeatable).boxed()).await
     }
 
     async fn catch_up(&self, nothing: Bytes) -> Result<(), Error> {
-        let member = self.running()?;
+        let raft = self.running()?;
         let follows = async {
-            while member.check().is_err() && !member.has_volume_group() {
-                member.runtime.clock.sleep(RETRY_AFTER).await;
+            while raft.member.check().is_err() && !raft.has_volume_group() {
+                raft.member.runtime.clock.sleep(RETRY_AFTER).await;
             }
             Ok(())
         };
-        member.with_quorum(COMMAND_MAX, follows).await?;
-        if member.has_volume_group() { self.submit(nothing, false).await.map(drop) } else { Ok(()) }
+        raft.with_quorum(COMMAND_MAX, follows).await?;
+        if raft.has_volume_group() { self.submit(nothing, false).await.map(drop) } else { Ok(()) }
     }
 
     async fn spread(&self, files: &[ChunkId]) -> Result<(), Error> {
-        let member = self.running()?;
-        let members = member.volumes.group.get().map(Group::members).unwrap_or_default();
+        let raft = self.running()?;
+        let members = raft.member.volumes.group.get().map(Group::members).unwrap_or_default();
         let request = Request::Volumes(VolumeRequest::Hold {
             files: files.to_vec(),
-            applied: member.volumes.applied(),
+            applied: raft.member.volumes.applied(),
         });
-        let (member, request) = (&member, &request);
+        let (raft, request) = (&raft, &request);
         let held = quorum_of(&members, |id, node| {
             async move {
                 // This node has made them durable before.
-                while id != member.id && member.peers.order(node, request, TRANSFER_MAX).await.is_err() {
-                    member.runtime.clock.sleep(CHECK_AFTER).await;
+                while id != raft.member.id
+                    && raft.member.peers.order(node, request, TRANSFER_MAX).await.is_err()
+                {
+                    raft.member.runtime.clock.sleep(CHECK_AFTER).await;
                 }
                 true
             }
@@ -263,22 +271,22 @@ impl Replicas for ClusterReplicas {
         let held = held.map(|held| {
             held.then_some(()).ok_or_else(|| unavailable("the node does not have the volumes yet"))
         });
-        member.with_quorum(TRANSFER_MAX, held.boxed()).await
+        raft.with_quorum(TRANSFER_MAX, held.boxed()).await
     }
 
     async fn fetch(&self, file: ChunkId) -> Result<Bytes, Error> {
-        let member = self.running()?;
-        let mut others: Vec<_> = member.others().into_iter().collect();
+        let raft = self.running()?;
+        let mut others: Vec<_> = raft.member.others().into_iter().collect();
         others.sort_by_key(|(id, _)| *id == self.likeliest.load(Ordering::Relaxed));
-        let member = &*member;
+        let raft = &*raft;
         let (mut asking, mut problems) = (FuturesUnordered::new(), Vec::new());
         loop {
             asking.extend(
-                others.pop().map(|(id, node)| {
-                    async move { (member.fetch_from(&node, file).await, id, node) }.boxed()
-                }),
+                others
+                    .pop()
+                    .map(|(id, node)| async move { (raft.fetch_from(&node, file).await, id, node) }.boxed()),
             );
-            match timeout(&*member.runtime.clock, HEDGE_AFTER, asking.next()).await {
+            match timeout(&*raft.member.runtime.clock, HEDGE_AFTER, asking.next()).await {
                 Ok(Some((Ok(bytes), id, _))) => {
                     self.likeliest.store(id, Ordering::Relaxed);
                     return Ok(bytes);
@@ -296,12 +304,12 @@ impl Replicas for ClusterReplicas {
     }
 
     async fn call(&self, id: u64, name: &VolumeName, token: u64, request: Bytes) -> Result<Bytes, Error> {
-        let member = self.running()?;
+        let raft = self.running()?;
         let failed =
             |why: &str| unavailable(format!("the lease holder of the volume {name} does not answer: {why}"));
-        let node = member.others().remove(&id).ok_or_else(|| failed("it is no longer a member"))?;
+        let node = raft.member.others().remove(&id).ok_or_else(|| failed("it is no longer a member"))?;
         let call = Request::Volumes(VolumeRequest::Call { name: name.clone(), token });
-        match member.peers.exchange(&node, &call, &[request], TRANSFER_MAX, Repeat::Never).await {
+        match raft.member.peers.exchange(&node, &call, &[request], TRANSFER_MAX, Repeat::Never).await {
             Ok((Answer::LeaseLost, _)) => Err(Error::LeaseLost(name.clone())),
             Ok((Answer::Refused { why }, _)) => Err(failed(&why)),
             Ok((_, mut parts)) => parts.pop().ok_or_else(|| failed("its response is empty")),

@@ -12,10 +12,11 @@ use serde::{Deserialize, Serialize};
 use super::{CUT_AT_BYTES, Group};
 use crate::entry::{LogId, Node, Proposal, decode_entry};
 use crate::machine::State;
-use crate::member::{ANSWERED_WITHIN, Member};
 use crate::member_error::MemberError;
 use crate::message::{APPLIED_WITHIN, Answer, Request};
+use crate::raft_member::ANSWERED_WITHIN;
 use crate::server::answer_raft;
+use crate::volumes::VolumeRaft;
 
 /// A leader takes no commands while its log has this many bytes, as it may while it sends them to a slow member.
 const LOG_BYTES_MAX: usize = 3 * CUT_AT_BYTES;
@@ -61,7 +62,7 @@ impl Group {
     }
 }
 
-impl Member {
+impl VolumeRaft {
     /// Waits until this node has applied the entries of the group up to `index`.
     pub(super) async fn reach_volumes(
         &self,
@@ -71,7 +72,7 @@ impl Member {
     ) -> Result<(), MemberError> {
         let mut applied = group.applied.clone();
         let reached =
-            timeout(&*self.runtime.clock, limit, applied.wait_for(|applied| *applied >= index)).await;
+            timeout(&*self.member.runtime.clock, limit, applied.wait_for(|applied| *applied >= index)).await;
         reached.map_err(|_| MemberError::BEHIND)?.map(drop).map_err(|_| MemberError::STOPPING)
     }
 
@@ -80,17 +81,21 @@ impl Member {
         request: VolumeRequest,
         parts: Vec<Bytes>,
     ) -> Result<(Answer, Vec<Bytes>), MemberError> {
-        if let Some(exclusion) = self.exclusion() {
+        if let Some(exclusion) = self.member.exclusion() {
             return Err(MemberError::ReceiverExcluded(exclusion));
         }
-        let (engine, member) = self.volumes.attached.get().ok_or(MemberError::STARTING)?;
+        let (engine, member) = self.member.volumes.attached.get().ok_or(MemberError::STARTING)?;
         let group = || {
-            self.volumes.group.get().ok_or(MemberError::NotReady("the node does not have the volumes yet"))
+            self.member
+                .volumes
+                .group
+                .get()
+                .ok_or(MemberError::NotReady("the node does not have the volumes yet"))
         };
         let led = || {
             group()
                 .ok()
-                .filter(|group| group.is_led_by(self.id))
+                .filter(|group| group.is_led_by(self.member.id))
                 .ok_or(MemberError::NotReady("the volumes have no leader at present"))
         };
         let part = || parts.first().cloned().ok_or(MemberError::Protocol("the request has no content"));
@@ -106,7 +111,7 @@ impl Member {
                 }
                 request => {
                     let entries = parts.iter().map(decode_entry).collect::<Result<Vec<_>, _>>()?;
-                    answer_raft(&group()?.raft, &self.volumes.election_floor, request, entries).await?
+                    answer_raft(&group()?.raft, &self.member.volumes.election_floor, request, entries).await?
                 }
             },
             VolumeRequest::Found => {
@@ -123,8 +128,8 @@ impl Member {
             }
             VolumeRequest::Propose { ticket } => {
                 let mut waiting = led()?.tickets.ticket(ticket);
-                let appended = led()?.append(self.id, Proposal { ticket, record: part()? });
-                let index = timeout(&*self.runtime.clock, APPLIED_WITHIN, appended)
+                let appended = led()?.append(self.member.id, Proposal { ticket, record: part()? });
+                let index = timeout(&*self.member.runtime.clock, APPLIED_WITHIN, appended)
                     .await
                     .map_err(|_| MemberError::NotReady("the command was not committed in time"))??;
                 let outcome: Outcome = waiting.outcome.try_recv().map_err(|_| {

@@ -42,7 +42,7 @@ pub(crate) async fn inspect(
         if serves(peers, member, &format!("/v2/{repository}/manifests/{digest}")).await? {
             receipt.manifests.insert(digest.clone());
         }
-        let blobs = blobs_of(&peers.registry.snapshot()?, repository, digest)?;
+        let blobs = blobs_of(&peers.registry.stored().view()?, repository, digest)?;
         for blob in &blobs - &receipt.blobs {
             if serves(peers, member, &format!("/v2/{repository}/blobs/{blob}")).await? {
                 receipt.blobs.insert(blob);
@@ -87,12 +87,14 @@ async fn copy_whole(
     digest: &Digest,
 ) -> Result<(), ReplicationError> {
     if let Err(error) = peers.registry.copy_image(repository, digest).await {
-        let change = peers.registry.snapshot()?.change(repository, &Reference::Digest(digest.clone()))?;
+        let change =
+            peers.registry.stored().view()?.change(repository, &Reference::Digest(digest.clone()))?;
         return if change.is_some_and(|change| change.target.is_none()) { Ok(()) } else { Err(error.into()) };
     }
-    let blobs = blobs_of(&peers.registry.snapshot()?, repository, digest)?;
+    let blobs = blobs_of(&peers.registry.stored().view()?, repository, digest)?;
     for blob in blobs {
-        if let Err(error) = peers.registry.replicate_blob(&RequestContext::by_owner(repository), &blob).await
+        if let Err(error) =
+            peers.registry.replicas().replicate_blob(&RequestContext::by_owner(repository), &blob).await
             && serves(peers, sender, &format!("/v2/{repository}/blobs/{blob}")).await?
         {
             return Err(error.into());

@@ -1,7 +1,7 @@
 //! Kademlia provider records, by which releases without directories announce and find the repositories of a large
 //! swarm.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ pub(crate) async fn announce(peers: Arc<Peers>) {
             continue;
         }
         let had = std::mem::take(&mut announced);
-        let mut offered = peers.engine_repositories().await;
+        let mut offered = peers.engine_repositories(BTreeSet::new()).await;
         offered.extend(peers.sharing.shared_here().unwrap_or_default());
         for repository in offered {
             let now = clock.monotonic();

@@ -1,5 +1,6 @@
 //! Fetches a manifest from other members.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dockless_oci::{Algorithm, Digest, Reference, RepositoryName};
@@ -28,8 +29,12 @@ impl Downloader {
         let digest = if let Reference::Digest(digest) = reference { Some(digest) } else { None };
         // The ledger already has the changes of other members. A tag that it knows as deleted stays deleted, although
         // some members may not know that yet. Any other tag can only be one of an engine.
-        let view =
-            self.peers.registry.snapshot().map_err(|error| SourceError::Unavailable(error.to_string()))?;
+        let view = self
+            .peers
+            .registry
+            .stored()
+            .view()
+            .map_err(|error| SourceError::Unavailable(error.to_string()))?;
         if digest.is_none() && view.change(repository, reference).is_ok_and(|change| change.is_some()) {
             return Ok(None);
         }
@@ -40,9 +45,14 @@ impl Downloader {
         }) || !self.peers.mirrors_of(repository).is_empty();
         let path = format!("/v2/{repository}/manifests/{reference}");
         let is_hurried = self.is_hurried(repository);
+        // The images of an engine have no replicas, so no other member can say that they do not exist.
+        let lacks_engine = AtomicBool::new(false);
         let ask = async |member: &Member| {
             let asking = self.peers.client.get(&member.node, &path, MANIFEST_MAX);
             let answer = self.ask(member, repository, asking).await;
+            if answer.is_err() && self.locator.offers_from_engine(&member.node, repository) {
+                lacks_engine.store(true, Ordering::Relaxed);
+            }
             let Some((head, bytes)) = answer.map_err(|error| unavailable(member, &error))? else {
                 return Ok(None);
             };
@@ -90,7 +100,7 @@ impl Downloader {
             self.names.lookup_failed(digest);
         }
         match failed {
-            Some(error) if !absent => Err(error),
+            Some(error) if !absent || digest.is_none() && lacks_engine.load(Ordering::Relaxed) => Err(error),
             _ => Ok(None),
         }
     }

@@ -96,8 +96,7 @@ impl Locator {
     /// What this node has of a repository.
     pub(crate) fn claim(&self, repository: &RepositoryName) -> Option<Claim> {
         let of_engine = lock(&self.claims.of_engines).contains(repository).then_some(Claim::Engine);
-        let usage = self.peers.registry.snapshot().and_then(|view| Ok(view.usage(repository)?));
-        let has_images = usage.is_ok_and(|usage| usage.manifests > 0);
+        let has_images = self.has_images(repository);
         if self.peers.registry.is_mirrored(repository) {
             return of_engine.max(has_images.then_some(Claim::Copy));
         }
@@ -123,12 +122,20 @@ impl Locator {
         of_engine.max(has_images.then_some(if is_alone { Claim::Replica } else { Claim::Copy }))
     }
 
-    /// Whether this node keeps a repository as a replica holder or as its writer, and has not just pulled from it.
+    /// Whether this node keeps a repository as a replica holder or as its writer, and has not just pulled or deleted.
     pub(crate) fn has_replica(&self, repository: &RepositoryName) -> bool {
         match self.claim(repository) {
             Some(Claim::Replica) => self.replicas.role_in(repository).is_holder,
-            claim => claim == Some(Claim::Original),
+            Some(Claim::Original) => {
+                self.replicas.role_in(repository).is_holder || self.has_images(repository)
+            }
+            _ => false,
         }
+    }
+
+    fn has_images(&self, repository: &RepositoryName) -> bool {
+        let usage = self.peers.registry.stored().view().and_then(|view| Ok(view.usage(repository)?));
+        usage.is_ok_and(|usage| usage.manifests > 0)
     }
 
     /// Whether a tag or manifest of a repository was last changed on this node.
@@ -136,7 +143,7 @@ impl Locator {
         let mut own: Vec<NodeId> = self.peers.retired_keys.iter().map(|key| key.id()).collect();
         own.push(self.peers.discovery.id());
         let is_own = |change: &NameChange| own.contains(&change.stamp.node);
-        let view = self.peers.registry.snapshot()?;
+        let view = self.peers.registry.stored().view()?;
         let (mut name, mut digest) = (Some(None), Some(None));
         for _ in 0..SEARCHED_MAX / PAGE {
             if let Some(after) = name.take() {
@@ -198,7 +205,8 @@ impl Locator {
             let mut changed = std::mem::take(&mut *lock(&self.claims.changed));
             if listed_at.is_none_or(|at| at + LIST_EVERY <= now) {
                 listed_at = Some(now);
-                let of_engines = self.peers.engine_repositories().await;
+                let before = lock(&self.claims.of_engines).clone();
+                let of_engines = self.peers.engine_repositories(before).await;
                 changed.extend(
                     self.peers
                         .sharing

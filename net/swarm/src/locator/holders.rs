@@ -187,6 +187,25 @@ impl Locator {
         self.listed_holders(repository, Some(Claim::Engine)).await
     }
 
+    /// The members that say that they have a replica of a repository, nearest first, and then its writers.
+    pub(crate) async fn replica_holders(&self, repository: &RepositoryName) -> Vec<NodeId> {
+        let found = self.locate(repository).await;
+        let claimed = |claim: Claim| {
+            let nodes = found.holders.iter().filter(|(_, claimed)| **claimed == claim).map(|(node, _)| *node);
+            self.members_of(nodes.collect())
+        };
+        let mut members = [claimed(Claim::Replica), claimed(Claim::Original)].concat();
+        let silent = self.peers.statuses.silent();
+        members.sort_by_key(|member| silent.contains(&member.node));
+        members.iter().map(|member| member.node).collect()
+    }
+
+    /// Whether the last lookup has found that a member offers a repository from an engine or the registry beside it.
+    pub(crate) fn offers_from_engine(&self, node: &NodeId, repository: &RepositoryName) -> bool {
+        let found = self.located_within(repository, KNOWN_FOR);
+        found.is_some_and(|found| found.holders.get(node) == Some(&Claim::Engine))
+    }
+
     /// Members that may be receiving a blob of a repository, or have it: those that were seen with it, then any near
     /// ones.
     pub(crate) async fn exchange_partners(&self, repository: &RepositoryName) -> Vec<Member> {
@@ -238,15 +257,17 @@ impl Locator {
         }
     }
 
-    async fn listed_holders(&self, repository: &RepositoryName, least: Option<Claim>) -> Vec<Member> {
-        let recent =
-            self.located_within(repository, ANSWERS_REUSED_FOR).filter(|found| found.lease.is_none());
-        let found = match recent {
+    async fn locate(&self, repository: &RepositoryName) -> Arc<Findings> {
+        match self.located_within(repository, ANSWERS_REUSED_FOR).filter(|found| found.lease.is_none()) {
             Some(found) => found,
             None => {
                 Arc::new(self.look_up(LookupRequest::new(repository, Some(&[]), Purpose::Locate)).await.found)
             }
-        };
+        }
+    }
+
+    async fn listed_holders(&self, repository: &RepositoryName, least: Option<Claim>) -> Vec<Member> {
+        let found = self.locate(repository).await;
         let mut members = self.holders_in(repository, &found, least).await;
         if self.unregistered(|_| false).len() > ASKED_MAX {
             let mut providers = compat::provider_records::find(&self.peers, repository).await;

@@ -230,7 +230,8 @@ impl Locator {
         let claim = if purpose == Purpose::Change { self.claim(repository) } else { claim };
         let tag = subject.read_tag();
         let announcement = tag.and_then(|tag| self.announcement(repository, tag));
-        let change = tag.and_then(|tag| self.peers.registry.snapshot().ok()?.change(repository, tag).ok()?);
+        let change =
+            tag.and_then(|tag| self.peers.registry.stored().view().ok()?.change(repository, tag).ok()?);
         let change = change.map(|change| change.stamp);
         let reply = Reply { counts, claim, listing, away, change, announcement, ..Reply::default() };
         // Members that were just lost tell the lookup that the entry may be gone.

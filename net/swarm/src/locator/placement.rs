@@ -49,7 +49,7 @@ impl Locator {
         repository: &RepositoryName,
         members: &Members,
     ) -> Result<Placement, Error> {
-        let view = self.peers.registry.snapshot()?;
+        let view = self.peers.registry.stored().view()?;
         let (mut changes, _) = view.changes(repository, None, SAMPLE)?;
         for digest in view.manifests(repository, None, SAMPLE)? {
             changes.extend(view.change(repository, &Reference::Digest(digest))?);

@@ -94,7 +94,7 @@ impl NameResolver {
             return false;
         }
         let Some(tag) = self.evidence.last_tags.get(&(repository.clone(), node)) else { return false };
-        let view = self.peers.registry.snapshot();
+        let view = self.peers.registry.stored().view();
         let is_unknown = view.is_ok_and(|view| matches!(view.change(repository, &tag), Ok(None)));
         is_unknown && self.locator.replicas().role_in(repository).is_holder
     }
@@ -114,7 +114,7 @@ impl NameResolver {
             return Ok(());
         }
         let digest = match name {
-            Some(Reference::Tag(tag)) => self.peers.registry.snapshot()?.tag(repository, tag)?,
+            Some(Reference::Tag(tag)) => self.peers.registry.stored().view()?.tag(repository, tag)?,
             Some(Reference::Digest(digest)) => Some(digest.clone()),
             None => None,
         };
@@ -124,7 +124,7 @@ impl NameResolver {
             Some((at, coverage)) if now < at + REUSED_FOR => coverage,
             _ => self.read_names(repository, name.as_ref().map(std::slice::from_ref)).await.coverage,
         };
-        let view = self.peers.registry.snapshot()?;
+        let view = self.peers.registry.stored().view()?;
         let change = name.as_ref().map(|name| view.change(repository, name)).transpose()?.flatten();
         // A blob that was deleted and pushed again keeps its tombstone.
         let is_layer = |digest| ledger::is_layer(&view, repository, digest);

@@ -41,7 +41,7 @@ impl NameResolver {
     }
 
     fn take_tombstones(&self, repository: &RepositoryName) -> Vec<NameChange> {
-        let Ok(view) = self.peers.registry.snapshot() else { return Vec::new() };
+        let Ok(view) = self.peers.registry.stored().view() else { return Vec::new() };
         let tombstone = |digest: &Digest| {
             let change = view.change(repository, &Reference::Digest(digest.clone())).ok()?;
             change.filter(|change| change.target.is_none())
@@ -89,7 +89,7 @@ impl NameResolver {
         let Ok(changes) = serde_json::from_slice(body) else {
             return Ok(Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid list of deletions"));
         };
-        let is_here = self.peers.registry.snapshot()?.repository_exists(repository)?;
+        let is_here = self.peers.registry.stored().view()?.repository_exists(repository)?;
         if is_here || !self.locator.replicas().senders(repository).is_empty() {
             let mut tombstones = self.peers.accepted(&self.peers.member(sender), repository, changes);
             tombstones.retain(|change| change.target.is_none());

@@ -78,13 +78,17 @@ impl RecentQueries {
         let mut memory = lock(&self.0);
         memory.pushing.retain(|_, at| now < *at + PUSHING_FOR);
         memory.pushing.insert(repository.clone(), now);
-        if let [Reference::Digest(digest)] = names {
+        let digest = |name: &Reference| match name {
+            Reference::Digest(digest) => Some(((repository.clone(), digest.clone()), now)),
+            Reference::Tag(_) => None,
+        };
+        if let Some(digests) = names.iter().map(digest).collect::<Option<Vec<_>>>() {
             memory.deleting.retain(|_, at| now < *at + PUSHING_FOR);
-            memory.deleting.insert((repository.clone(), digest.clone()), now);
+            memory.deleting.extend(digests);
         }
     }
 
-    /// This node has changed names. Returns the manifests that `is_done` is true for, of those that it announced alone.
+    /// This node has changed names. Returns the manifests that `is_done` is true for, of those that it announced without a tag.
     pub(super) fn ends_change(
         &self,
         repository: &RepositoryName,

@@ -119,7 +119,7 @@ impl NameResolver {
         found: BTreeSet<Digest>,
     ) -> Result<(), NamesError> {
         let copy = |digest: Digest| async move {
-            let is_here = self.peers.registry.snapshot()?.manifest_head(repository, &digest)?.is_some();
+            let is_here = self.peers.registry.stored().view()?.manifest_head(repository, &digest)?.is_some();
             if is_here { Ok(()) } else { self.peers.registry.copy_image(repository, &digest).await }
         };
         let (mut copying, mut copied) =

@@ -60,7 +60,7 @@ impl NameResolver {
                 .filter(|_| ledger::knows(&self.peers.registry, repository, Some(&names)))
                 .map(|left| left.as_millis() as u64);
         }
-        let view = self.peers.registry.snapshot()?;
+        let view = self.peers.registry.stored().view()?;
         let reads_names = !matches!(lookup, Some("locate" | "register"));
         let changed = match &names[..] {
             [] if reads_names => changed_since(&self.peers.registry, &view, repository, request)?,
@@ -137,6 +137,6 @@ fn changed_since(
     let since = request.get("since").filter(|_| request.get("after").is_none());
     let Some(since) = since.and_then(|since| since.parse().ok()) else { return Ok(None) };
     let Some(mut names) = view.names_since(repository, since, CHANGED_MAX)? else { return Ok(None) };
-    names.extend(registry.restored_tags(view, repository)?);
+    names.extend(registry.replicas().restored_tags(view, repository)?);
     Ok(Some(names))
 }

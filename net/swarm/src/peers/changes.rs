@@ -114,7 +114,8 @@ impl Peers {
     }
 
     /// The valid changes of a repository that this node accepts. Its own are among them, because it may have been
-    /// restored from a backup.
+    /// restored from a backup. So are the tags of open nodes that a trusted sender holds, such as those from before it
+    /// had logins, but they never replace a change that this node trusts.
     pub(crate) fn accepted(
         &self,
         sender: &Member,
@@ -122,12 +123,18 @@ impl Peers {
         changes: Vec<Change>,
     ) -> Vec<ReceivedChange> {
         let mut verified = self.verified(sender, repository, changes);
-        verified.retain(|change| self.sharing.accepts(change));
+        let view = self.registry.stored().view().ok().filter(|_| self.sharing.trusts_names_of(sender));
+        let is_unprotected = |name: &Reference| {
+            let known = view.as_ref().map(|view| view.change(repository, name));
+            matches!(name, Reference::Tag(_))
+                && matches!(known, Some(Ok(known)) if known.as_ref().is_none_or(|known| !self.sharing.accepts(known)))
+        };
+        verified.retain(|change| self.sharing.accepts(change) || is_unprotected(&change.name));
         verified
     }
 
     /// The changes of a repository that have valid signatures.
-    pub(crate) fn verified(
+    fn verified(
         &self,
         sender: &Member,
         repository: &RepositoryName,

@@ -183,12 +183,18 @@ impl Peers {
         merged.page.items.dedup();
     }
 
-    /// The shared repositories of engines and of the registry beside this node.
-    pub(crate) async fn engine_repositories(&self) -> BTreeSet<RepositoryName> {
+    /// The shared repositories of engines and of the registry beside this node. While one of them does not respond, those
+    /// of `before` stay, because it may still have them.
+    pub(crate) async fn engine_repositories(
+        &self,
+        before: BTreeSet<RepositoryName>,
+    ) -> BTreeSet<RepositoryName> {
         let mut offered = BTreeSet::new();
         for engine in &self.engines {
-            // An engine that does not respond now is asked again soon.
-            offered.extend(engine.repositories(&Principal::Anonymous).await.unwrap_or_default());
+            match engine.repositories(&Principal::Anonymous).await {
+                Ok(names) => offered.extend(names),
+                Err(_) => offered.extend(before.iter().cloned()),
+            }
         }
         offered.retain(|repository| self.sharing.is_shared(repository));
         offered

@@ -94,7 +94,8 @@ impl Pieces {
     }
 
     fn has_blob(&self, digest: &Digest) -> bool {
-        let holders = self.peers.registry.snapshot().and_then(|view| Ok(view.blob_holders(digest, None, 1)?));
+        let holders =
+            self.peers.registry.stored().view().and_then(|view| Ok(view.blob_holders(digest, None, 1)?));
         holders.is_ok_and(|holders| !holders.is_empty())
     }
 
@@ -106,7 +107,8 @@ impl Pieces {
             || self
                 .peers
                 .registry
-                .snapshot()
+                .stored()
+                .view()
                 .is_ok_and(|view| matches!(view.blob(repository, digest), Ok(Some(_))))
     }
 
@@ -162,7 +164,7 @@ impl Pieces {
         self.peers.registry.manifest(&RequestContext::by_owner(repository), &reference).await?;
         let fetch = async {
             // A transfer that stands still fails by itself.
-            while !self.peers.registry.fetch_blob(repository, digest, WAITED_MAX).await?.done {}
+            while !self.peers.registry.prefetcher().fetch_blob(repository, digest, WAITED_MAX).await?.done {}
             Ok(())
         };
         let share = async {
@@ -192,7 +194,8 @@ impl Pieces {
             if arriving.read(end - 1, 1).await.is_err() {
                 return shared.close();
             }
-            let list = self.peers.registry.arriving_chain_list(&shared.repository, &shared.digest).await;
+            let list =
+                self.peers.registry.replicas().arriving_chain_list(&shared.repository, &shared.digest).await;
             for state in list.iter().flat_map(|list| list.states()).take(piece + 1).skip(offered) {
                 shared.grew(offered, Some(*state));
                 offered += 1;

@@ -42,7 +42,7 @@ impl Replication {
         digest: &Digest,
     ) -> Result<Option<OfferedManifest>, Error> {
         let Some(head) = view.manifest_head(repository, digest)? else { return Ok(None) };
-        let expires_in_ms = self.peers.registry.lifetime(view, repository, digest)?.map(|own| {
+        let expires_in_ms = self.peers.registry.replicas().lifetime(view, repository, digest)?.map(|own| {
             let original = lock(&self.expiries).get(&format!("{repository}@{}", own.root)).copied();
             let original = original.filter(|original| own.used_ms <= original.copied_ms);
             original
@@ -59,7 +59,7 @@ impl Replication {
         repository: &RepositoryName,
         offered: &OfferedManifest,
     ) -> Result<bool, Error> {
-        let (view, digest) = (self.peers.registry.snapshot()?, &offered.digest);
+        let (view, digest) = (self.peers.registry.stored().view()?, &offered.digest);
         let Some(unused) = view.unused_since(ReferenceKind::Manifest, repository, digest)? else {
             return Ok(false);
         };
@@ -81,7 +81,9 @@ impl Replication {
         expires_in_ms: Option<u64>,
     ) {
         let registry = &self.peers.registry;
-        let (Some(left_ms), Some(lifetime)) = (expires_in_ms, registry.untagged_after(repository)) else {
+        let (Some(left_ms), Some(lifetime)) =
+            (expires_in_ms, registry.retention().untagged_after(repository))
+        else {
             return;
         };
         if Duration::from_millis(left_ms) + NEGLIGIBLE >= lifetime {

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_meta::{Keeper, LedgerError, NameChange, View};
+use dockless_meta::{ImageParts, Keeper, LedgerError, NameChange, UnusedCause, View};
 use dockless_oci::manifest::ReferenceKind;
-use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_overlay::spread::Parts;
 use dockless_transport::Member;
 use http::{Request, StatusCode};
@@ -60,12 +60,13 @@ impl Replication {
                 && now < confirmation.full_at + CONFIRMED_EVERY
         });
         // What changes here during the comparison is in no bucket, and is offered afterwards.
-        let (compared_at, mut differences) = (self.peers.registry.snapshot()?.index(), Differences::all());
+        let (compared_at, mut differences) =
+            (self.peers.registry.stored().view()?.index(), Differences::all());
         if earlier.is_none() {
             differences = self.differences(member, repository, parts).await?;
             self.catch_up(member, repository, &differences).await?;
         }
-        let view = self.peers.registry.snapshot()?;
+        let view = self.peers.registry.stored().view()?;
         let mut confirmation = Confirmation {
             session_ms: member.session_ms,
             index: view.index(),
@@ -79,7 +80,7 @@ impl Replication {
             && earlier.incomplete.len() < BATCH
             && let Some(mut names) = view.names_since(repository, earlier.index, CHANGED_MAX)?
         {
-            names.extend(self.peers.registry.restored_tags(&view, repository)?);
+            names.extend(self.peers.registry.replicas().restored_tags(&view, repository)?);
             confirmation.full_at = earlier.full_at;
             let manifests = images_of(&view, repository, &names, earlier.incomplete)?;
             changed = Some((manifests, latest_changes(&view, repository, names)?));
@@ -111,7 +112,7 @@ impl Replication {
         }
         let (mut after, mut due) = (None, Vec::new());
         loop {
-            let page = self.peers.registry.snapshot()?.manifests(repository, after.as_ref(), BATCH)?;
+            let page = self.peers.registry.stored().view()?.manifests(repository, after.as_ref(), BATCH)?;
             after = page.last().cloned();
             due.extend(page.into_iter().filter(|digest| is_due(&Reference::Digest(digest.clone()))));
             if due.len() >= BATCH || after.is_none() {
@@ -127,7 +128,7 @@ impl Replication {
         }
         let (mut after, mut offered) = (None, confirmation.index);
         loop {
-            let view = self.peers.registry.snapshot()?;
+            let view = self.peers.registry.stored().view()?;
             let (mut page, next) = view.changes(repository, after.as_ref(), BATCH)?;
             page.retain(|change| is_due(&change.name));
             // The page may have tags that were pushed during this offer.
@@ -156,7 +157,7 @@ impl Replication {
         }
         let query = ChangesQuery { parameters: &differences.parameter(), ..ChangesQuery::default() };
         let mut changes = self.peers.changes_of(member, repository, query, ANSWER_MAX).await?.changes;
-        let view = self.peers.registry.snapshot()?;
+        let view = self.peers.registry.stored().view()?;
         changes.retain(|change| {
             change.target.is_none()
                 || view.change(repository, &change.name).is_ok_and(|known| known.is_some())
@@ -174,7 +175,7 @@ impl Replication {
     ) -> Result<(), ReplicationError> {
         let mut digests = digests.iter();
         loop {
-            let view = self.peers.registry.snapshot()?;
+            let view = self.peers.registry.stored().view()?;
             let (mut manifests, mut changes, mut blobs) = (Vec::new(), Vec::new(), 0);
             while manifests.len() < BATCH
                 && blobs < BLOBS_MAX
@@ -195,9 +196,9 @@ impl Replication {
             for OfferedManifest { digest, .. } in manifests {
                 self.require_manifest(repository, &digest, &receipt)?;
                 let blobs =
-                    blobs_in(&self.peers.registry.snapshot()?, repository, &digest, confirmation.parts)?;
+                    blobs_in(&self.peers.registry.stored().view()?, repository, &digest, confirmation.parts)?;
                 for blob in blobs.difference(&receipt.blobs) {
-                    if self.peers.registry.stores_blob(repository, blob).await? {
+                    if self.peers.registry.replicas().stores_blob(repository, blob).await? {
                         return Err(unconfirmed(blob, &receipt));
                     }
                     if confirmation.incomplete.len() < BATCH
@@ -219,7 +220,7 @@ impl Replication {
         manifest: &Digest,
         blob: &Digest,
     ) -> Result<bool, ReplicationError> {
-        let view = self.peers.registry.snapshot()?;
+        let view = self.peers.registry.stored().view()?;
         let is_tagged = matches!(view.keeper(repository, manifest)?, Some(Keeper::Tag { .. }));
         // A link without a file means that this node had the blob and lost it.
         if is_tagged || view.blob(repository, blob)?.is_some() {
@@ -258,7 +259,7 @@ impl Replication {
         receipt: &Receipt,
     ) -> Result<(), ReplicationError> {
         if receipt.manifests.contains(digest)
-            || self.offer_of(&self.peers.registry.snapshot()?, repository, digest)?.is_none()
+            || self.offer_of(&self.peers.registry.stored().view()?, repository, digest)?.is_none()
         {
             return Ok(());
         }
@@ -282,6 +283,7 @@ impl Replication {
             now_ms: self.peers.runtime.clock.unix_ms(),
             changes: changes.iter().map(|change| self.peers.signed(change.clone())).collect(),
             manifests: manifests.to_vec(),
+            released: released_by(&self.peers.registry.stored().view()?, changes)?,
             parts,
         };
         let body = self.poll(member, repository, post("/peer/v1/replicas", &offer), ANSWER_MAX).await?;
@@ -333,24 +335,33 @@ fn images_of(
     names: &BTreeSet<Reference>,
     mut manifests: BTreeSet<Digest>,
 ) -> Result<Vec<Digest>, LedgerError> {
-    let mut open = Vec::new();
     for name in names {
-        match name {
-            Reference::Tag(tag) => open.extend(view.tag(repository, tag)?),
-            Reference::Digest(digest) => open.push(digest.clone()),
-        }
-    }
-    while let Some(digest) = open.pop() {
-        if manifests.insert(digest.clone()) {
-            let references = view.facts(repository, &digest)?.unwrap_or_default().references;
-            open.extend(
-                references
-                    .into_iter()
-                    .filter(|one| one.kind == ReferenceKind::Manifest)
-                    .map(|one| one.digest),
-            );
-            open.extend(view.referrers(repository, &digest, None, BATCH)?.into_iter().map(|one| one.digest));
+        let root = match name {
+            Reference::Tag(tag) => view.tag(repository, tag)?,
+            Reference::Digest(digest) => Some(digest.clone()),
+        };
+        if let Some(root) = root.filter(|root| !manifests.contains(root)) {
+            // Manifests beyond the limit of a walk were offered when they were pushed, and are compared again later.
+            let _ = view.walk_image(repository, &root, ImageParts::EntriesAndReferrers, |digest, _| {
+                manifests.insert(digest);
+                Ok::<_, LedgerError>(())
+            })?;
         }
     }
     Ok(manifests.into_iter().collect())
+}
+
+/// See [`Offer::released`].
+fn released_by(view: &View, changes: &[NameChange]) -> Result<Vec<(Tag, Digest)>, LedgerError> {
+    let mut released = Vec::new();
+    for NameChange { repository, name, target, .. } in changes {
+        if let (Reference::Tag(tag), None) = (name, target)
+            && let Some(last) = view.earlier_targets(repository, tag, 1)?.pop()
+            && let Some(unused) = view.unused_since(ReferenceKind::Manifest, repository, &last.digest)?
+            && unused.cause == UnusedCause::Released
+        {
+            released.push((tag.clone(), last.digest));
+        }
+    }
+    Ok(released)
 }

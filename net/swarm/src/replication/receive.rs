@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_meta::NodeId;
-use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_oci::{Digest, RepositoryName};
 use dockless_overlay::spread::Parts;
-use dockless_registry::{Error, Manifest, ReceivedChange, RequestContext};
+use dockless_registry::{Error, Manifest, RequestContext};
 use dockless_runtime::{BoxFuture, timeout};
 use futures_util::stream::{self, StreamExt as _};
 use http::StatusCode;
@@ -21,7 +21,7 @@ use crate::error::ReplicationError;
 use crate::ledger::blobs_in;
 use crate::locator::LocalReplicas as _;
 use crate::message::Response;
-use crate::wire::{Change, CopyRequest, Offer, OfferedManifest, Receipt};
+use crate::wire::{CopyRequest, Offer, OfferedManifest, Receipt};
 use crate::{compat, lock};
 
 /// How long a response waits for the replica, and how long a result waits for the next request.
@@ -125,7 +125,7 @@ impl Replication {
     }
 
     async fn store(&self, sender: NodeId, offer: Offer) -> Result<Receipt, ReplicationError> {
-        let Offer { repository, now_ms, changes, manifests, parts } = offer;
+        let Offer { repository, now_ms, changes, manifests, released, parts } = offer;
         let repository = &repository;
         if parts.is_some() {
             self.note_spread(repository);
@@ -136,7 +136,7 @@ impl Replication {
             changes.iter().filter_map(|change| change.target.clone()).collect();
         digests.extend(manifests.iter().map(|manifest| manifest.digest.clone()));
         self.peers.note_clock(sender, now_ms);
-        let changes = self.accepted_in_offer(sender, repository, changes)?;
+        let changes = self.peers.accepted(&self.peers.member(&sender), repository, changes);
         if self.peers.registry.is_mirrored(repository) {
             // A mirror ignores and evicts what was pushed under the names of its upstream registry.
             let mut mirrors = self.peers.mirrors_of(repository);
@@ -147,6 +147,9 @@ impl Replication {
         }
         if !self.peers.merge(repository, changes).await? {
             return Err(ReplicationError::FutureChange);
+        }
+        for (tag, image) in &released {
+            self.peers.registry.release(repository, tag, image).await?;
         }
         let (mut receipt, mut blobs, mut seen) = (Receipt::default(), Vec::new(), BTreeSet::new());
         // Manifests go first: they have the sizes of the blobs, and keep them from garbage collection.
@@ -170,33 +173,11 @@ impl Replication {
                 Err(error) => receipt.problem = Some(error.to_string()),
             }
         }
-        let view = self.peers.registry.snapshot()?;
+        let view = self.peers.registry.stored().view()?;
         for digest in digests {
             receipt.manifests.extend(view.manifest_head(repository, &digest)?.map(|_| digest));
         }
         Ok(receipt)
-    }
-
-    /// Like [`Peers::accepted`](crate::peers::Peers::accepted), plus the tags of open nodes that the trusted sender
-    /// holds, such as those from before it had users. Without them the replica would expire. They never replace a
-    /// change that this node trusts.
-    fn accepted_in_offer(
-        &self,
-        sender: NodeId,
-        repository: &RepositoryName,
-        changes: Vec<Change>,
-    ) -> Result<Vec<ReceivedChange>, ReplicationError> {
-        let (view, mut accepted) = (self.peers.registry.snapshot()?, Vec::new());
-        for change in self.peers.verified(&self.peers.member(&sender), repository, changes) {
-            let is_unprotected = matches!(change.name, Reference::Tag(_))
-                && view
-                    .change(repository, &change.name)?
-                    .is_none_or(|known| !self.peers.sharing.accepts(&known));
-            if self.peers.sharing.accepts(&change) || is_unprotected {
-                accepted.push(change);
-            }
-        }
-        Ok(accepted)
     }
 
     /// Copies a manifest from the sender unless it is intact here and needs no renewal. Returns its blobs in `parts`, in
@@ -211,7 +192,7 @@ impl Replication {
         let needs_renewal = self.needs_renewal(repository, &offered)?;
         let OfferedManifest { digest, media_type, expires_in_ms } = offered;
         let is_intact = |bytes: &[u8]| Digest::of(digest.algorithm(), bytes) == digest;
-        let held = self.peers.registry.snapshot()?.manifest_record(repository, &digest)?;
+        let held = self.peers.registry.stored().view()?.manifest_record(repository, &digest)?;
         if needs_renewal || !held.is_some_and(|held| is_intact(&held.bytes)) {
             let path = format!("/peer/v1/manifest?repository={repository}&digest={digest}");
             let response = self.peers.client.get(&sender, &path, ANSWER_MAX).await?;
@@ -222,7 +203,7 @@ impl Replication {
                 .await?;
             self.inherit_expiry(repository, &digest, expires_in_ms);
         }
-        let view = self.peers.registry.snapshot()?;
+        let view = self.peers.registry.stored().view()?;
         let mut blobs = blobs_in(&view, repository, &digest, parts)?;
         let listed = view.facts(repository, &digest)?.unwrap_or_default().references;
         Ok(listed.iter().filter_map(|reference| blobs.take(&reference.digest)).collect())

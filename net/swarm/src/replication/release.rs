@@ -147,11 +147,11 @@ impl Replication {
         let idle = &idle & &self.idle_manifests(repository, unused_for)?;
         if released.is_none() {
             tracing::info!(%repository, manifests = idle.len(), "evicting surplus content that the replica holders have confirmed");
-            return Ok(self.peers.registry.drop_copies(repository, idle).await?);
+            return Ok(self.peers.registry.replicas().drop_copies(repository, idle).await?);
         }
         let blobs = &blobs & &self.blobs_only_of(repository, &idle)?;
         tracing::info!(%repository, blobs = blobs.len(), "evicting surplus content that the replica holders have confirmed");
-        Ok(self.peers.registry.drop_blob_copies(repository, blobs).await?)
+        Ok(self.peers.registry.replicas().drop_blob_copies(repository, blobs).await?)
     }
 
     /// The manifests that were not used here for a time. Nobody confirms expired ones, so they are left to garbage
@@ -161,8 +161,8 @@ impl Replication {
         repository: &RepositoryName,
         unused_for: Duration,
     ) -> Result<BTreeSet<Digest>, ReplicationError> {
-        let mut idle = self.peers.registry.idle_manifests(repository, unused_for)?;
-        let view = self.peers.registry.snapshot()?;
+        let mut idle = self.peers.registry.replicas().idle_manifests(repository, unused_for)?;
+        let view = self.peers.registry.stored().view()?;
         idle.retain(|digest| matches!(self.offer_of(&view, repository, digest), Ok(Some(_))));
         Ok(idle)
     }
@@ -173,7 +173,7 @@ impl Replication {
         repository: &RepositoryName,
         manifests: &BTreeSet<Digest>,
     ) -> Result<BTreeSet<Digest>, ReplicationError> {
-        let (view, mut blobs) = (self.peers.registry.snapshot()?, BTreeSet::new());
+        let (view, mut blobs) = (self.peers.registry.stored().view()?, BTreeSet::new());
         for manifest in manifests {
             blobs.extend(blobs_of(&view, repository, manifest)?);
         }

@@ -29,7 +29,7 @@ impl Replication {
     /// Begins to spread a repository that has become large, unless a member of an earlier release is connected.
     pub(super) fn spread_if_large(&self, repository: &RepositoryName) {
         let settings = &self.peers.sharing.settings;
-        let usage = self.peers.registry.snapshot().and_then(|view| Ok(view.usage(repository)?));
+        let usage = self.peers.registry.stored().view().and_then(|view| Ok(view.usage(repository)?));
         let earlier =
             || self.peers.discovery.select(|one| (one.connected && !compat::stores_parts(one)).then_some(()));
         if settings.copies > 1

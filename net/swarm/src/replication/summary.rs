@@ -100,7 +100,7 @@ impl Replication {
         repository: &RepositoryName,
         parts: Option<Parts>,
     ) -> Result<Differences, ReplicationError> {
-        let usage = self.peers.registry.snapshot()?.usage(repository)?;
+        let usage = self.peers.registry.stored().view()?.usage(repository)?;
         let size = usage.manifests + usage.tags;
         if !compat::has_directories(member) || size < MANIFESTS_AND_TAGS_MIN {
             return Ok(Differences::all());
@@ -154,7 +154,8 @@ impl Replication {
         let (mut sums, mut unsettled) = (vec![0; count], BTreeSet::new());
         let mut after = None;
         loop {
-            let (page, next) = self.peers.registry.snapshot()?.changes(repository, after.as_ref(), BATCH)?;
+            let (page, next) =
+                self.peers.registry.stored().view()?.changes(repository, after.as_ref(), BATCH)?;
             page.iter().for_each(|change| add(&mut sums, &change.name, Some(change), false));
             tokio::task::yield_now().await;
             after = next;
@@ -164,9 +165,10 @@ impl Replication {
         }
         let mut after = None;
         loop {
-            let mut page = self.peers.registry.snapshot()?.manifests(repository, after.as_ref(), BATCH)?;
+            let mut page =
+                self.peers.registry.stored().view()?.manifests(repository, after.as_ref(), BATCH)?;
             for digest in &page {
-                let (view, name) = (self.peers.registry.snapshot()?, Reference::Digest(digest.clone()));
+                let (view, name) = (self.peers.registry.stored().view()?, Reference::Digest(digest.clone()));
                 let Some(offered) = self.offer_of(&view, repository, digest)? else { continue };
                 add(&mut sums, &name, view.change(repository, &name)?.as_ref(), true);
                 let held = view.manifest_record(repository, digest)?;
@@ -175,7 +177,8 @@ impl Replication {
                 let blobs = blobs_in(&view, repository, digest, parts)?;
                 drop(view);
                 for blob in &blobs {
-                    is_settled = is_settled && self.peers.registry.stores_blob(repository, blob).await?;
+                    is_settled =
+                        is_settled && self.peers.registry.replicas().stores_blob(repository, blob).await?;
                 }
                 unsettled.extend((!is_settled).then(|| bucket(&name, count)));
             }

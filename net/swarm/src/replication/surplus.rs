@@ -42,7 +42,7 @@ impl Replication {
             self.locator.look_up(LookupRequest::new(repository, Some(&[]), Purpose::Register)).await;
         }
         let Some(guarantors) = self.guarantors_of_all(repository) else { return Ok(false) };
-        let view = self.peers.registry.snapshot()?;
+        let view = self.peers.registry.stored().view()?;
         // Nobody confirms expired manifests.
         if !manifests.iter().all(|digest| matches!(self.offer_of(&view, repository, digest), Ok(Some(_)))) {
             return Ok(false);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dockless_meta::NodeId;
+use dockless_meta::{EventFollower, NodeId};
 use dockless_oci::{Digest, RepositoryName};
 use dockless_overlay::Position;
 use dockless_overlay::placement::{self, CopyState, WINDOW};
@@ -24,8 +24,8 @@ pub(super) struct Tracker {
     pub(super) repositories: BTreeMap<RepositoryName, Tracked>,
     /// Repositories by the time of their next check.
     pub(super) queue: BTreeSet<(Duration, RepositoryName)>,
-    /// The ledger index up to which events were read.
-    pub(super) read: Option<u64>,
+    /// `None` until all repositories were listed.
+    pub(super) events: Option<EventFollower>,
     /// The number of running offers.
     pub(super) active: usize,
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dockless_meta::NodeId;
+use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::{BlobLink, Freshness, ListOf, Names, NamesError};
 use dockless_runtime::async_trait;
@@ -94,6 +95,38 @@ impl Names for Swarm {
             }
             _ => Vec::new(),
         }
+    }
+
+    async fn stored_elsewhere(
+        &self,
+        repository: &RepositoryName,
+        kind: ReferenceKind,
+    ) -> Result<Vec<Digest>, NamesError> {
+        match self.running() {
+            Some(running) if running.peers.sharing.is_shared(repository) => {
+                running.names.stored_elsewhere(repository, kind).await
+            }
+            None if self.is_reconnecting() => Err(NamesError::Reconnecting),
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    fn has_replica(&self, repository: &RepositoryName) -> bool {
+        self.running().is_none_or(|running| running.locator.has_replica(repository))
+    }
+
+    async fn replica_holders(&self, repository: &RepositoryName) -> Vec<NodeId> {
+        match self.running() {
+            Some(running) if running.peers.sharing.is_shared(repository) => {
+                running.locator.replica_holders(repository).await
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    fn leaves_retention_to_others(&self, repository: &RepositoryName) -> bool {
+        self.running()
+            .is_some_and(|running| running.peers.is_cache() && running.peers.sharing.is_shared(repository))
     }
 
     fn mirrors_of(&self, repository: &RepositoryName) -> Vec<NodeId> {

@@ -60,7 +60,8 @@ impl Swarm {
         }
         let first = peers
             .registry
-            .snapshot()
+            .stored()
+            .view()
             .ok()
             .and_then(|view| view.repositories(Some(WITHDRAWN_PREFIX), 1).ok()?.pop());
         let withdrawn = first.filter(|name| name.as_str().starts_with(WITHDRAWN_PREFIX));

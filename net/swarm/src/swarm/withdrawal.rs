@@ -24,7 +24,7 @@ impl Swarm {
         registry: &InternalRegistry,
         members: &[Member],
     ) -> Result<(), SwarmError> {
-        let was_open = registry.snapshot()?.member()?.is_some_and(|member| !member.accounts);
+        let was_open = registry.stored().view()?.member()?.is_some_and(|member| !member.accounts);
         if !was_open {
             return Ok(());
         }

@@ -353,7 +353,7 @@ impl Handler {
         // Fails only while the node is stopping.
         let _stopping = problems::check(&self.node(), Engines::NotAsked).await;
         // It lists the damaged blobs, for which it may wait for the store.
-        let _unreadable = self.registry.scrub_status().await;
+        let _unreadable = self.registry.stored().scrub_status().await;
     }
 
     /// What the admin API can report.

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use dockless_oci::{ErrorCode, RepositoryName};
 use dockless_registry::access::{Access, Action, Actions, Caller, PasswordHistory, Refusal, Resource, Scope};
-use dockless_registry::{Credentials, Registry, RequestContext};
+use dockless_registry::{Checked, Credentials, Registry, RequestContext};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use serde::Serialize;
 
@@ -101,9 +101,7 @@ impl TokenRequest<'_> {
         if let (true, Credentials::Basic { user, password }) = (may_be_for_hub, &shown) {
             let history = self.access.password_history(user, password).await;
             // The user may mean a repository of this registry that has the name of a public one.
-            let is_stored =
-                |name| self.registry.snapshot().is_ok_and(|view| view.repository_exists(name) != Ok(false));
-            let is_tried = history == PasswordHistory::Untried && pulled.iter().any(is_stored);
+            let is_tried = history == PasswordHistory::Untried && self.may_have_any(&pulled).await;
             if history != PasswordHistory::Harmless
                 && !is_tried
                 && let Some(nobody) = self.reader_of_public(&pulled, true).await
@@ -125,6 +123,17 @@ impl TokenRequest<'_> {
             return self.reader_of_public(&pulled, may_be_for_hub).await.ok_or(refusal);
         }
         Err(refusal)
+    }
+
+    /// Whether one of these repositories exists in the registry, or may exist.
+    async fn may_have_any(&self, names: &[RepositoryName]) -> bool {
+        for name in names {
+            let found = self.registry.contents().repository(name).await.and_then(Checked::complete);
+            if found.and_then(|(repository, _)| repository.exists()) != Ok(false) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Whether docker only wants to pull what may be images of Docker Hub.

@@ -333,7 +333,7 @@ async fn add(
         bytes: manifest.into(),
         if_match: None,
     };
-    call.registry.put_manifest(&call.context(repository), request).await?;
+    call.registry.pusher().put_manifest(&call.context(repository), request).await?;
     Ok(())
 }
 

@@ -73,7 +73,7 @@ async fn read_through(
     kind: Kind,
 ) -> Result<Files, ApiError> {
     let reference = reference(kind);
-    call.registry.refresh(&context.repository, &reference).await?;
+    call.registry.reader().refresh(&context.repository, &reference).await?;
     let manifest = match gate.manifest(context, &reference, ClientInfo::default()).await {
         Ok((manifest, _)) => manifest,
         Err(Error::ManifestUnknown | Error::NameUnknown) => return Ok(Files::default()),
@@ -149,7 +149,7 @@ pub(super) async fn change(
             bytes: bytes.into(),
             if_match: Some(condition),
         };
-        match call.registry.put_manifest(&context, request).await {
+        match call.registry.pusher().put_manifest(&context, request).await {
             Ok(_) => return Ok(true),
             // Somebody else changed the files meanwhile.
             Err(Error::TagChanged) => {}

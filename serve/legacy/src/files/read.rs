@@ -26,8 +26,8 @@ pub(super) async fn search(call: &Call<'_>, kind: Kind) -> Answer {
     let wanted = |name: &str| call.query.get(name).unwrap_or_default().to_owned();
     let (namespace, repository) = (wanted("namespace"), wanted("repository"));
     let terms = SearchTerms::new(&format!("{namespace} {repository}"));
-    let check = call.registry.check_catalog(&call.caller).await;
-    let found = call.registry.search(&call.caller, &terms, Some(REPOSITORIES_MAX), None).await?;
+    let (found, completeness) =
+        call.registry.contents().search(&call.caller, &terms, Some(REPOSITORIES_MAX), None).await?.with_gap();
     let mut names: Vec<String> = Vec::new();
     for name in found.items.iter().filter(|name| call.caller.may(name, Action::Pull)) {
         let Some((own_namespace, own_name)) = name.as_str().split_once('/') else { continue };
@@ -42,7 +42,7 @@ pub(super) async fn search(call: &Call<'_>, kind: Kind) -> Answer {
         }
     }
     let mut response = told("Search files success", &json!(names));
-    warn_if_partial(response.headers_mut(), &check.finish());
+    warn_if_partial(response.headers_mut(), &completeness);
     Ok(response)
 }
 

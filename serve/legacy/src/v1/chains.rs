@@ -53,10 +53,18 @@ pub(super) async fn tagged(
         Box::pin(async move {
             // The tags of a mirrored registry can be thousands, which would all be fetched.
             let page = if registry.is_mirrored(&context.repository) {
-                let tags = registry.snapshot()?.tags(&context.repository, None, PAGE_ITEMS_MAX)?;
-                (tags.into_iter().map(|(tag, _)| tag).collect(), false)
+                (
+                    registry
+                        .contents()
+                        .repository(&context.repository)
+                        .await?
+                        .complete()?
+                        .0
+                        .first_tags(PAGE_ITEMS_MAX)?,
+                    false,
+                )
             } else {
-                let page = registry.tags(&context, None, None).await?;
+                let (page, _) = registry.contents().tags(&context, None, None).await?.complete()?;
                 (page.items, page.next.is_some())
             };
             Ok((page, context))
@@ -70,8 +78,11 @@ pub(super) async fn tagged(
         return Err(ApiError::new(StatusCode::BAD_REQUEST, ErrorCode::Unsupported, message));
     }
     let mut found = Vec::new();
-    for tag in tags {
-        match chain_of(legacy, call, &context, &tag).await {
+    let (view, _) = registry.contents().repository(&context.repository).await?.complete()?;
+    let known = tags.iter().map(|tag| view.tag(tag)).collect::<Result<Vec<_>, _>>()?;
+    drop(view);
+    for (tag, known) in tags.into_iter().zip(known) {
+        match chain_of(legacy, call, &context, &tag, known).await {
             Ok((digest, ids)) if !ids.is_empty() => {
                 found.push(Tagged { tag, digest, ids, context: context.clone() });
             }
@@ -104,8 +115,9 @@ async fn chain_of(
     call: &Call<'_>,
     context: &RequestContext,
     tag: &Tag,
+    known: Option<Digest>,
 ) -> Result<(Digest, Arc<[ImageId]>), Error> {
-    if let Some(digest) = call.registry.snapshot()?.tag(&context.repository, tag)?
+    if let Some(digest) = known
         && let Some(ids) = legacy.chains.0.get(&digest)
     {
         return Ok((digest, ids));

@@ -179,13 +179,13 @@ async fn set_tag(
 ) -> Result<(), ApiError> {
     let tagged = chains::known_to_pusher(legacy, call, repository).await?;
     if let Some(existing) = tagged.into_iter().find(|tagged| tagged.ids.last() == Some(&id)) {
-        return Ok(call.registry.set_tag(repository, &tag, &existing.digest).await?);
+        return Ok(call.registry.pusher().set_tag(repository, &tag, &existing.digest).await?);
     }
     let mut chain = chains::find(legacy, call, repository, id).await?.ok_or_else(images::unknown)?;
     chain.reverse();
     let context = call.context(repository);
     for image in &chain {
-        if let Err(error) = call.registry.blob_size(&context, &image.layer.digest).await {
+        if let Err(error) = call.registry.reader().blob_size(&context, &image.layer.digest).await {
             tracing::debug!(%repository, id = %image.id, %error, "a layer vanished during a push");
             Push::of(call, repository).forget(image.id).await?;
             return Err(malformed(format!("the layer of {} is no longer here: push again", image.id)));
@@ -210,7 +210,7 @@ pub(super) async fn store_image(
         bytes: composed.manifest.into(),
         if_match: None,
     };
-    call.registry.put_manifest(&call.context(repository), request).await?;
+    call.registry.pusher().put_manifest(&call.context(repository), request).await?;
     Ok(())
 }
 

@@ -82,7 +82,7 @@ pub(super) async fn properties(call: &Call<'_>, repository: &RepositoryName) -> 
 /// `DELETE repositories/<name>/`
 pub(super) async fn delete(call: &Call<'_>, repository: &RepositoryName) -> Answer {
     call.require(repository, Action::Delete)?;
-    let removed = call.registry.delete_repository(repository, DELETE_TIME_MAX).await?;
+    let removed = call.registry.deleter().delete_repository(repository, DELETE_TIME_MAX).await?;
     if !removed.complete {
         let message = "the repository is large and was deleted only in part: repeat the request";
         return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Unavailable, message));
@@ -93,7 +93,7 @@ pub(super) async fn delete(call: &Call<'_>, repository: &RepositoryName) -> Answ
 /// `DELETE repositories/<name>/tags/<tag>`
 pub(super) async fn delete_tag(call: &Call<'_>, repository: &RepositoryName, tag: &str) -> Answer {
     call.require(repository, Action::Delete)?;
-    call.registry.delete(&call.context(repository), &Reference::Tag(parse(tag)?), None).await?;
+    call.registry.deleter().delete(&call.context(repository), &Reference::Tag(parse(tag)?), None).await?;
     Ok(json_reply(StatusCode::OK, &json!(true)))
 }
 

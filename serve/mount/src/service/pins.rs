@@ -290,7 +290,7 @@ impl Pins {
     fn keep(&self, name: String, pin: Pin, mut open: Option<LazyImage>) {
         let (registry, runtime, pieces) = (self.registry.clone(), self.runtime.clone(), [pin.piece.clone()]);
         let (kept, (trigger, released)) =
-            (registry.keep_span_directories(&needed_directories(&pieces)), shutdown());
+            (registry.indexer().keep_span_directories(&needed_directories(&pieces)), shutdown());
         lock(&self.pins).insert(name, (pin, trigger));
         let complete = async move {
             let attempt = |open: Option<LazyImage>| async {

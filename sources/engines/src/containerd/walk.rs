@@ -1,18 +1,16 @@
 //! Finds the parts of an image through its manifests, and checks whether all of them exist.
 
-use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use dockless_oci::manifest::{ParsedManifest, ReferenceFact, ReferenceKind};
-use dockless_oci::{Digest, Index, IndexEntry, media_type};
+use dockless_oci::{Digest, ImageWalk, Index, IndexEntry, media_type};
 use dockless_registry::{Manifest, SourceError};
 use dockless_runtime::Lru;
 
 use crate::blobs::EngineBlobs;
 
-/// The most manifests of an image that are read. The largest real indexes have several dozen.
-const MANIFESTS_MAX: usize = 512;
 /// Manifests with more references are not cached, to limit memory.
 const REMEMBERED_REFERENCES_MAX: usize = 256;
 /// The annotation by which BuildKit marks attestations in an index.
@@ -64,7 +62,7 @@ impl Walk<'_> {
     async fn missing_below(&self, target: Digest) -> Result<Option<Missing>, SourceError> {
         // A missing blob is more informative than missing manifests of unwanted platforms.
         let (mut manifest, mut blob) = (None, None);
-        let mut manifests = Manifests::below(target.clone());
+        let mut manifests = ImageWalk::new(target.clone());
         while let Some(digest) = manifests.next() {
             // The cache does not tell whether the manifest still exists.
             let facts = match self.content.size(&digest).await? {
@@ -81,7 +79,8 @@ impl Walk<'_> {
                     Some(missing) => blob.get_or_insert(Missing::blob(&missing)),
                 };
             }
-            manifests.add(&facts, |digest| !facts.attestations.contains(digest));
+            manifests
+                .add_entries(facts.references.iter().filter(|one| !facts.attestations.contains(&one.digest)));
         }
         Ok(Some(blob.or(manifest).unwrap_or_else(|| Missing::blob(&target))))
     }
@@ -130,14 +129,14 @@ impl Walk<'_> {
         digest: &Digest,
         kind: ReferenceKind,
     ) -> Result<Option<u64>, SourceError> {
-        let mut manifests = Manifests::below(image.clone());
+        let mut manifests = ImageWalk::new(image.clone());
         while let Some(manifest) = manifests.next() {
             let Some(facts) = self.facts(&manifest).await? else { continue };
             let found = facts.references.iter().find(|fact| fact.digest == *digest && fact.kind == kind);
             if let Some(found) = found {
                 return Ok(Some(found.size));
             }
-            manifests.add(&facts, |_| true);
+            manifests.add_entries(&facts.references);
         }
         Ok(None)
     }
@@ -184,30 +183,5 @@ impl Facts {
             attestations = index.manifests.into_iter().filter(marked).map(|entry| entry.digest).collect();
         }
         Ok(Self { media_type, references: facts.references, attestations })
-    }
-}
-
-/// The manifests of an image, without duplicates, parents first.
-struct Manifests {
-    next: VecDeque<Digest>,
-    seen: HashSet<Digest>,
-}
-
-impl Manifests {
-    fn below(target: Digest) -> Self {
-        Self { next: VecDeque::from([target.clone()]), seen: HashSet::from([target]) }
-    }
-
-    fn next(&mut self) -> Option<Digest> {
-        self.next.pop_front()
-    }
-
-    fn add(&mut self, facts: &Facts, wanted: impl Fn(&Digest) -> bool) {
-        let manifests = facts.references.iter().filter(|fact| fact.kind == ReferenceKind::Manifest);
-        for fact in manifests.filter(|fact| wanted(&fact.digest)) {
-            if self.seen.len() < MANIFESTS_MAX && self.seen.insert(fact.digest.clone()) {
-                self.next.push_back(fact.digest.clone());
-            }
-        }
     }
 }

@@ -31,13 +31,13 @@ async fn the_least_recently_used_copy_is_evicted_completely() {
         bytes: manifest.bytes.clone(),
         if_match: None,
     };
-    node.registry.put_manifest(&context("own"), request).await.unwrap();
+    node.registry.pusher().put_manifest(&context("own"), request).await.unwrap();
 
-    assert_eq!(node.registry.evict_copies(1 << 30).await.unwrap(), 0);
-    let freed = node.registry.evict_copies(u64::from(SIZE) * 3 / 2).await.unwrap();
+    assert_eq!(node.registry.collector().evict_copies(1 << 30).await.unwrap(), 0);
+    let freed = node.registry.collector().evict_copies(u64::from(SIZE) * 3 / 2).await.unwrap();
     assert!(freed >= u64::from(SIZE) && freed < u64::from(SIZE) + 10_000, "{freed}");
 
-    let view = node.registry.snapshot().unwrap();
+    let view = node.registry.stored().view().unwrap();
     let repository = context("hub/app").repository;
     let held = |digest: &Digest| view.blob(&repository, digest).unwrap().is_some();
     let tags = view.tags(&repository, None, 10).unwrap();

@@ -90,9 +90,9 @@ impl Node {
     ) -> Result<(Digest, Freshness), Error> {
         let reference = Reference::parse(reference).unwrap();
         let mut error = Error::NameUnknown;
-        for context in self.registry.meant(&context(repository), Some(&reference)).await? {
+        for context in self.registry.reader().meant(&context(repository), Some(&reference)).await? {
             let read = async {
-                let freshness = self.registry.refresh(&context.repository, &reference).await?;
+                let freshness = self.registry.reader().refresh(&context.repository, &reference).await?;
                 Ok((self.registry.manifest(&context, &reference).await?.digest, freshness))
             };
             match read.await {
@@ -107,7 +107,10 @@ impl Node {
     pub(super) async fn pull(&self, repository: &str) -> Result<Digest, Error> {
         let (digest, _) = self.manifest(repository, "1").await?;
         let reference = Reference::Digest(digest.clone());
-        self.registry.prefetch(&context(repository).repository, &reference, &Default::default()).await?;
+        self.registry
+            .prefetcher()
+            .prefetch(&context(repository).repository, &reference, &Default::default())
+            .await?;
         Ok(digest)
     }
 

@@ -33,8 +33,24 @@ async fn registry(reply: impl Fn(usize) -> Reply + Send + Sync + 'static) -> (Mo
 #[tokio::test]
 async fn a_slow_list_is_read_to_its_end_and_only_once() {
     let (mock, node) = registry(|number| page(number, number + 1).delay(Duration::from_millis(75))).await;
-    let first = node.registry.all_tags(&context("hub/app"), Some(4), None).await.unwrap();
-    let rest = node.registry.all_tags(&context("hub/app"), None, first.next.as_deref()).await.unwrap();
+    let first = node
+        .registry
+        .contents()
+        .all_tags(&context("hub/app"), Some(4), None)
+        .await
+        .unwrap()
+        .complete()
+        .unwrap()
+        .0;
+    let rest = node
+        .registry
+        .contents()
+        .all_tags(&context("hub/app"), None, first.next.as_deref())
+        .await
+        .unwrap()
+        .complete()
+        .unwrap()
+        .0;
     assert_eq!((first.items.len() + rest.items.len(), mock.count("GET", "/tags/list")), (PAGES, PAGES));
 }
 
@@ -43,9 +59,17 @@ async fn a_list_that_breaks_off_or_loops_is_an_error() {
     for fault in [Reply::unknown(), Reply::new(429, "{}"), Reply::new(200, "<html>"), page(3, 2)] {
         let (_, node) =
             registry(move |number| if number == 3 { fault.clone() } else { page(number, number + 1) }).await;
-        let listed = node.registry.all_tags(&context("hub/app"), None, None).await;
+        let listed = node.registry.contents().all_tags(&context("hub/app"), None, None).await;
         assert!(matches!(listed, Err(Error::Unavailable(_))), "{listed:?}");
-        let copies = node.registry.tags(&context("hub/app"), None, None).await.unwrap();
+        let copies = node
+            .registry
+            .contents()
+            .tags(&context("hub/app"), None, None)
+            .await
+            .unwrap()
+            .complete()
+            .unwrap()
+            .0;
         assert_eq!(copies.items.len(), 1, "the owner still sees what the node has");
     }
 }
@@ -54,13 +78,13 @@ async fn a_list_that_breaks_off_or_loops_is_an_error() {
 async fn a_wildcard_finds_the_repositories_below_the_path_of_an_address() {
     let mock = Mock::start(|_| Reply::new(200, r#"{"repositories":["team/app","teams/no","other"]}"#)).await;
     let node = Node::new(vec![settings(&format!("hub={}/team", mock.url()))]);
-    let images = node.registry.matching_images(&"hub/**".parse().unwrap()).await.unwrap();
+    let images = node.registry.prefetcher().matching_images(&"hub/**".parse().unwrap()).await.unwrap();
     assert_eq!(images.images.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), ["hub/app"]);
 }
 
 /// The images that match a pattern, and the lists that could not be read.
 async fn matching(node: &Node, pattern: &str) -> (Vec<String>, Vec<String>) {
-    let found = node.registry.matching_images(&pattern.parse().unwrap()).await.unwrap();
+    let found = node.registry.prefetcher().matching_images(&pattern.parse().unwrap()).await.unwrap();
     (found.images.iter().map(|(name, tag)| format!("{name}:{tag}")).collect(), found.unlisted)
 }
 

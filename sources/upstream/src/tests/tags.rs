@@ -164,14 +164,14 @@ async fn a_pushed_image_hides_the_upstream_one_with_the_same_name() {
         bytes: manifest.bytes.clone(),
         if_match: None,
     };
-    node.registry.put_manifest(&context("app"), request).await.unwrap();
+    node.registry.pusher().put_manifest(&context("app"), request).await.unwrap();
     assert_eq!(node.manifest("app", "1").await.unwrap().0, *digest);
     assert_eq!(node.manifest("app", "2").await, Err(Error::ManifestUnknown));
     assert_ne!(node.manifest("docker.io/app", "1").await.unwrap().0, *digest);
 }
 
 fn stored_tag(node: &Node) -> Option<Digest> {
-    node.registry.snapshot().unwrap().tag(&context(APP).repository, &Tag::parse("1").unwrap()).unwrap()
+    node.registry.stored().view().unwrap().tag(&context(APP).repository, &Tag::parse("1").unwrap()).unwrap()
 }
 
 #[tokio::test]

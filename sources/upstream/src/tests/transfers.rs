@@ -149,7 +149,8 @@ async fn a_base_layer_is_downloaded_once_for_the_repositories_that_have_it() {
     for name in ["hub/b", "hub/c"] {
         assert!(node.blob(name, &digest).await.unwrap() == bytes);
         let repository = context(name).repository;
-        until(async || node.registry.snapshot().unwrap().blob(&repository, &digest).unwrap().is_some()).await;
+        until(async || node.registry.stored().view().unwrap().blob(&repository, &digest).unwrap().is_some())
+            .await;
     }
     assert_eq!(mock.count("GET", digest.as_str()), 1);
     assert!(node.blob("hub/thief", &digest).await.is_err(), "a mention in a manifest grants nothing");

@@ -4,17 +4,16 @@ use std::collections::{BTreeSet, HashSet};
 
 use bytes::Bytes;
 use dockless_oci::manifest::{ManifestFacts, ParsedManifest, ReferenceKind};
-use dockless_oci::{Digest, Index, IndexEntry, Reference, Tag};
+use dockless_oci::{Digest, IMAGE_MANIFESTS_MAX, ImageWalk, Index, IndexEntry, Reference, Tag};
 use dockless_registry::{Manifest, SourceError, may_be_platform};
 use serde_json::Value;
 
 use super::{Copier, Route, all};
 
-/// The maximum number of manifests of one image, and their size. An index has a few dozen, each with a few referrers.
-const MANIFESTS_MAX: usize = 5_000;
+/// The maximum size of the manifests of one image.
 const BYTES_MAX: usize = 32 << 20;
 
-/// The manifests that are read before these limits are checked again.
+/// The manifests that are read before the limits are checked again.
 const READ_AT_ONCE: usize = 16;
 
 /// The annotation with which BuildKit names the platform that an attestation in an index is about.
@@ -77,37 +76,36 @@ impl Copier {
     pub(crate) async fn plan(&self, route: &Route, image: &Reference) -> Result<Option<Plan>, SourceError> {
         let Some(whole) = self.read(route, image).await? else { return Ok(None) };
         let root = self.select_platforms(route, whole).await?;
-        let mut seen = HashSet::from([root.manifest.digest.clone()]);
+        let mut walk = ImageWalk::new(root.manifest.digest.clone());
+        walk.next();
         let mut plan = Plan { parts: vec![root], signatures: Vec::new(), missing: Vec::new() };
-        // The manifests to read, and whether each is an attachment.
-        let (mut open, mut searched) = (Vec::<(Digest, bool)>::new(), 0);
+        let (mut attached, mut searched) = (HashSet::new(), 0);
         loop {
             let new = &plan.parts[searched..];
-            let children = new.iter().flat_map(Part::children).filter(|child| seen.insert((*child).clone()));
-            open.extend(children.map(|child| (child.clone(), false)));
+            walk.add_entries(new.iter().flat_map(|part| &part.facts.references));
             let searching: Vec<_> =
                 new.iter().map(|part| self.attachments(route, &part.manifest.digest)).collect();
             for (tag, digest) in all(searching).await?.into_iter().flatten() {
                 plan.signatures.extend(tag.map(|tag| (tag, digest.clone())));
-                if seen.insert(digest.clone()) {
-                    open.push((digest, true));
+                if walk.add(&digest) {
+                    attached.insert(digest);
                 }
             }
             searched = plan.parts.len();
-            if open.is_empty() {
+            let next: Vec<_> = walk.by_ref().take(READ_AT_ONCE).collect();
+            if next.is_empty() && walk.check().is_ok() {
                 return Ok(Some(plan));
             }
             let bytes: usize = plan.parts.iter().map(|part| part.manifest.bytes.len()).sum();
-            if seen.len() > MANIFESTS_MAX || bytes > BYTES_MAX {
+            if walk.check().is_err() || bytes > BYTES_MAX {
                 let message = format!(
-                    "the image has more than {MANIFESTS_MAX} manifests, or {BYTES_MAX} bytes of them"
+                    "the image has more than {IMAGE_MANIFESTS_MAX} manifests, or {BYTES_MAX} bytes of them"
                 );
                 return Err(SourceError::Refused(message));
             }
-            let next = open.split_off(open.len().saturating_sub(READ_AT_ONCE));
             let reading: Vec<_> = next
                 .into_iter()
-                .map(|(digest, is_attached)| self.read_part(route, digest, is_attached))
+                .map(|digest| self.read_part(route, digest.clone(), attached.contains(&digest)))
                 .collect();
             for read in all(reading).await?.into_iter().flatten() {
                 match read {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_meta::{ImageChange, LedgerError, Origin, View};
+use dockless_meta::{EventFollower, ImageChange, LedgerError, Origin, View};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::jobs::{JobError, JobHandler, JobRequest, Topology, Workers};
 use dockless_registry::{Error, signature_subject};
@@ -20,9 +20,8 @@ use crate::{CHECK_EVERY, may_run};
 /// The kind of the requests between members.
 pub(super) const KIND: &str = "replication";
 
-/// The least time between two reads of the ledger, and the commands that are read at once.
+/// The least time between two reads of the ledger.
 const READ_EVERY: Duration = Duration::from_millis(100);
-const COMMANDS_AT_ONCE: usize = 1_000;
 
 /// The names in one request to another member, and how long it may take.
 const NAMES_AT_ONCE: usize = 200;
@@ -61,7 +60,7 @@ pub(super) async fn follow(replication: Arc<Replication>) {
     while ledger.check() != Err(LedgerError::Stopped) {
         applied.mark_unchanged();
         // Read first: a rule that starts afterwards compares all tags up to here itself.
-        let position = ledger.view().ok().map(|view| view.index());
+        let position = ledger.view().ok().map(|view| EventFollower::after(view.index()));
         let workers = replication.registry.jobs().workers();
         let mut own = replication.runners();
         own.retain(|runner| runner.rule.is_on_push && runner.is_running());
@@ -72,7 +71,7 @@ pub(super) async fn follow(replication: Arc<Replication>) {
             after = position;
         } else {
             let mut news = Names::new();
-            if read(&replication, &mut after, &own, &mut news).is_err() {
+            if read(&replication, after.as_mut(), &own, &mut news) != Ok(true) {
                 own.iter().for_each(|runner| runner.note_unknown());
                 after = position;
             }
@@ -117,19 +116,18 @@ fn run_elsewhere(workers: &Workers) -> BTreeMap<String, String> {
     jobs.into_iter().filter_map(member).collect()
 }
 
-/// Tells the `own` rules of the commands after `after`, and adds the changes that were made on this member to `news`.
+/// Tells the `own` rules of the next commands, and adds the changes that were made on this member to `news`. Returns
+/// false if some were missed.
 fn read(
     replication: &Replication,
-    after: &mut Option<u64>,
+    follower: Option<&mut EventFollower>,
     own: &[Arc<Runner>],
     news: &mut Names,
-) -> Result<(), LedgerError> {
+) -> Result<bool, LedgerError> {
     let view = replication.ledger.view()?;
-    // A node that joins a cluster gets another ledger.
-    let position =
-        after.filter(|position| *position <= view.index()).ok_or(LedgerError::Trimmed { first: 0 })?;
-    let commands = view.changes_after(position, COMMANDS_AT_ONCE)?;
-    *after = Some(commands.get(COMMANDS_AT_ONCE - 1).map_or(view.index(), |last| last.index));
+    let Some(Ok(commands)) = follower.map(|follower| follower.next_changes(&view)).transpose()? else {
+        return Ok(false);
+    };
     for (change, origin) in commands.iter().flat_map(|command| &command.changes) {
         for name in changed_names(&view, change)? {
             if !own.is_empty() {
@@ -141,7 +139,7 @@ fn read(
             }
         }
     }
-    Ok(())
+    Ok(true)
 }
 
 /// The tag of a change, and the manifest that has got an attachment or a platform by it.

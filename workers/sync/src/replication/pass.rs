@@ -237,7 +237,7 @@ impl<'a> Pass<'a> {
         let copied = record.filter(|record| record.digest == *current);
         if self.is_move() {
             // A push of the same image counts too.
-            let stored = self.runner.registry.stored_tag(&route.to, tag).await.map_err(failed)?;
+            let stored = self.runner.registry.contents().stored_tag(&route.to, tag).await.map_err(failed)?;
             let moved_ms = copied.and_then(|record| record.moved_ms);
             return Ok(moved_ms.is_none() || stored.and_then(|image| image.since_ms) > moved_ms);
         }

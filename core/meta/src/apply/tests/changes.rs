@@ -1,7 +1,9 @@
 //! Changes of tags and manifests in a swarm: timestamps, merging and deletions.
 
 use dockless_oci::Reference;
+use dockless_oci::manifest::ReferenceKind;
 
+use crate::UnusedCause;
 use crate::change::{Member, NameChange, NodeId, Stamp};
 use crate::command::{Command, Entry, Rejection};
 use crate::conformance::sample::{delete, delete_tag, digest, manifest, put, repository, set_tag, tag};
@@ -191,4 +193,20 @@ fn each_command_forgets_the_deletions_of_one_page() {
         assert_eq!(node.view().has_deletions_before(51).unwrap(), is_left);
         assert_eq!(node.view().is_forgetting_deletions().unwrap(), is_left);
     }
+}
+
+#[test]
+fn a_tag_that_arrives_after_its_deletion_releases_its_image() {
+    let cause = |pushed_ms| {
+        let mut node = Node::member(US);
+        node.submit(pushed_ms, put("a", "image", &[])).unwrap();
+        for change in [of_tag("v1", None, 30, OTHER), of_tag("v1", Some("image"), 20, OTHER)] {
+            node.submit(50, Command::MergeChanges { changes: vec![change] }).unwrap();
+        }
+        assert_eq!(node.tag("v1"), None);
+        let unused = node.view().unused_since(ReferenceKind::Manifest, &repository("a"), &digest("image"));
+        unused.unwrap().unwrap().cause
+    };
+    assert_eq!(cause(20), UnusedCause::Released);
+    assert_eq!(cause(40), UnusedCause::Pushed, "it was pushed again after the deletion");
 }

@@ -20,6 +20,7 @@ use crate::error::LedgerError;
 use crate::ledger::Ledger;
 use crate::ledger::memory::MemoryLedger;
 use crate::settings::Settings;
+use crate::{EventFollower, MissedEvents};
 
 const DIRECTORY: &str = "/data/ledger";
 
@@ -179,6 +180,20 @@ fn missing_tables_are_rebuilt_from_snapshot_and_journal() {
     let trimmed = simulation.block_on(ledger.events(0, 1));
     assert_eq!(trimmed, Err(LedgerError::Trimmed { first: 22 }), "events before the snapshot are lost");
     assert!(!simulation.block_on(ledger.events(21, 1)).unwrap().is_empty());
+
+    let view = ledger.view().unwrap();
+    for lost in [0, view.index() + 1] {
+        let mut follower = EventFollower::after(lost);
+        assert_eq!(follower.visit_rest(&view, usize::MAX, |_| Ok::<_, LedgerError>(())), Ok(false));
+        assert_eq!(follower.next_events(&view), Ok(Err(MissedEvents)));
+        let next = follower.next_events(&view).unwrap().unwrap();
+        assert_eq!(
+            next.first().map(|(index, _)| *index),
+            (lost == 0).then_some(22),
+            "it goes on with what is there"
+        );
+        assert!(follower.is_at_end(&view));
+    }
 }
 
 #[test]

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{decode, read_row, write_row};
 use crate::error::Error;
 use crate::registry::Registry;
+use crate::replica::Replicas;
 
 const PREFIX: &str = "immutable/conflict/";
 
@@ -82,7 +83,7 @@ fn conflicts(view: &View, prefix: &str, after_ms: u64) -> Result<Vec<TagConflict
     }
 }
 
-impl Registry {
+impl Replicas {
     /// The recent conflicts of immutable tags, the latest first. Deleting the rejected images ends a conflict.
     ///
     /// # Errors

@@ -106,7 +106,7 @@ pub(super) fn is_stored(machine: &Machine, digest: &Digest) -> bool {
 
 /// Whether the blob belongs to the repository according to the ledger.
 pub(super) fn is_linked(machine: &Machine, repository: &str, digest: &Digest) -> bool {
-    machine.registry.snapshot().unwrap().blob(&context(repository).repository, digest).unwrap().is_some()
+    machine.registry.stored().view().unwrap().blob(&context(repository).repository, digest).unwrap().is_some()
 }
 
 /// The bytes that the source itself returns.

@@ -80,7 +80,7 @@ impl Source for Front {
         digest: &Digest,
     ) -> Result<Option<SourceBlob>, SourceError> {
         let Some(content) = answer(self.registry.blob(context, digest).await)? else { return Ok(None) };
-        assert_eq!(self.registry.blob_size(context, digest).await, Ok(content.size));
+        assert_eq!(self.registry.reader().blob_size(context, digest).await, Ok(content.size));
         Ok(Some(SourceBlob::InPlace(match content.body {
             BlobBody::File(blob) => blob,
             BlobBody::Cached(bytes) => Blob::from(bytes),
@@ -88,11 +88,16 @@ impl Source for Front {
     }
 
     async fn tags(&self, context: &RequestContext) -> Result<Option<Vec<Tag>>, SourceError> {
-        Ok(answer(self.registry.tags(context, None, None).await)?.map(|page| page.items))
+        Ok(answer(self.registry.contents().tag_page(context, None, None).await)?.map(|page| page.items))
     }
 
     async fn repositories(&self, principal: &Principal) -> Result<Vec<RepositoryName>, SourceError> {
-        let page = answer(self.registry.catalog(&caller(principal), None, None).await)?;
+        let page = answer(
+            self.registry
+                .stored()
+                .search_with(|_| true, &caller(principal), &crate::SearchTerms::default(), None, None)
+                .await,
+        )?;
         Ok(page.map(|page| page.items).unwrap_or_default())
     }
 

@@ -55,13 +55,28 @@ fn lists_of_all_sources_are_merged_in_byte_order() {
         let repositories: BTreeSet<String> = union.into_iter().chain(["tags".to_owned()]).collect();
         let registry = &machine.registry;
         for n in [1, 2, 3, 5, 1_000] {
-            let listed = walk(n, |last| machine.run(registry.tags(&context("tags"), Some(n), last)).unwrap());
+            let listed = walk(n, |last| {
+                machine.run(registry.contents().tag_page(&context("tags"), Some(n), last)).unwrap()
+            });
             assert_eq!(listed, tags.iter().cloned().collect::<Vec<_>>(), "seed {seed}, {n}");
             let caller = Caller::anonymous();
-            let listed = walk(n, |last| machine.run(registry.catalog(&caller, Some(n), last)).unwrap());
+            let listed = walk(n, |last| {
+                machine
+                    .run(registry.stored().search_with(
+                        |_| true,
+                        &caller,
+                        &crate::SearchTerms::default(),
+                        Some(n),
+                        last,
+                    ))
+                    .unwrap()
+            });
             assert_eq!(listed, repositories.iter().cloned().collect::<Vec<_>>(), "seed {seed}, {n}");
         }
-        assert_eq!(machine.run(registry.tags(&context("tags"), Some(0), None)), Ok(Page::default()));
+        assert_eq!(
+            machine.run(registry.contents().tag_page(&context("tags"), Some(0), None)),
+            Ok(Page::default())
+        );
     }
 }
 
@@ -75,10 +90,29 @@ fn the_catalog_contains_only_visible_repositories_of_sources() {
         actions: vec![Action::Catalog],
     };
     let caller = Caller::with_rules(Some("alice"), vec![rule]);
-    let listed = walk(1, |last| machine.run(machine.registry.catalog(&caller, Some(1), last)).unwrap());
+    let listed = walk(1, |last| {
+        machine
+            .run(machine.registry.stored().search_with(
+                |_| true,
+                &caller,
+                &crate::SearchTerms::default(),
+                Some(1),
+                last,
+            ))
+            .unwrap()
+    });
     assert_eq!(listed, ["team/own", "team/tool"]);
     let blind = Caller::with_rules(Some("bob"), Vec::new());
-    assert!(matches!(machine.run(machine.registry.catalog(&blind, None, None)), Err(Error::Denied(_))));
+    assert!(matches!(
+        machine.run(machine.registry.stored().search_with(
+            |_| true,
+            &blind,
+            &crate::SearchTerms::default(),
+            None,
+            None
+        )),
+        Err(Error::Denied(_))
+    ));
 }
 
 #[test]
@@ -91,7 +125,15 @@ fn a_source_that_fails_does_not_fail_a_list() {
         let clock = machine.simulation.clock();
         let began = clock.monotonic();
         assert_eq!(machine.tags("app"), ["1", "empty", "own"], "{fault:?}");
-        let page = machine.run(machine.registry.catalog(&Caller::anonymous(), None, None)).unwrap();
+        let page = machine
+            .run(machine.registry.stored().search_with(
+                |_| true,
+                &Caller::anonymous(),
+                &crate::SearchTerms::default(),
+                None,
+                None,
+            ))
+            .unwrap();
         assert_eq!(page.items.iter().map(|name| name.as_str()).collect::<Vec<_>>(), ["app", "team/tool"]);
         assert!(
             clock.monotonic() - began <= Duration::from_secs(10),
@@ -134,7 +176,7 @@ fn an_unknown_repository_needs_an_answer_of_a_source() {
                 faulty(runtime, "two", Bring::InPlace, faults[1]),
             ]
         });
-        machine.run(machine.registry.tags(&context("nowhere"), None, None)).unwrap_err()
+        machine.run(machine.registry.contents().tag_page(&context("nowhere"), None, None)).unwrap_err()
     };
     assert_eq!(tags([SourceFault::None, SourceFault::None]), Error::NameUnknown);
     assert_eq!(tags([SourceFault::Unreachable, SourceFault::None]), Error::NameUnknown);
@@ -150,7 +192,7 @@ fn private_tags_are_listed_only_for_permitted_users() {
         machine(|runtime| [PrivateSource::new(memory(runtime, "private", Bring::InPlace), owner, true)]);
     machine.put("app", "own", &image_of("x")).unwrap();
     let tags = |asked| {
-        let page = machine.run(machine.registry.tags(&asked, None, None)).unwrap();
+        let page = machine.run(machine.registry.contents().tag_page(&asked, None, None)).unwrap();
         page.items.iter().map(ToString::to_string).collect::<Vec<_>>()
     };
     assert_eq!(tags(context("app")), ["own"]);

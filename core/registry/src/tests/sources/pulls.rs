@@ -46,7 +46,7 @@ fn pulls_are_recorded_with_their_source() {
             .await
             .unwrap();
         registry.manifest(&as_user("app", "alice"), &tagged("1")).await.unwrap();
-        registry.blob_size(&context("app"), &blobs[1].0).await.unwrap();
+        registry.reader().blob_size(&context("app"), &blobs[1].0).await.unwrap();
         let bytes = get_blob(registry, &context("app"), &blobs[1].0).await.unwrap();
         assert_eq!(bytes, true_bytes(&*source, &context("app"), &blobs[1].0).await);
         registry.manifest(&context("own"), &tagged("v1")).await.unwrap();

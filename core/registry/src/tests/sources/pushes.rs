@@ -28,9 +28,9 @@ fn request(reference: &str, bytes: &[u8]) -> PutRequest {
 /// Pushes an image like a client: asks for each blob, and sends only the manifest if all exist.
 async fn push(registry: &Registry, context: &RequestContext, manifest: &Manifest) -> Result<PutDone, Error> {
     for (digest, bytes) in &offers()[0].blobs {
-        assert_eq!(registry.blob_size(context, digest).await, Ok(bytes.len() as u64));
+        assert_eq!(registry.reader().blob_size(context, digest).await, Ok(bytes.len() as u64));
     }
-    registry.put_manifest(context, request("mine", &manifest.bytes)).await
+    registry.pusher().put_manifest(context, request("mine", &manifest.bytes)).await
 }
 
 fn app_manifest() -> Manifest {
@@ -81,7 +81,11 @@ fn a_push_fails_if_the_sources_of_its_blobs_do_not_answer() {
             matches!(&refused, Err(Error::Unavailable(why)) if why.contains("engine")),
             "{fault:?}: {refused:?}"
         );
-        assert_eq!(machine.registry.snapshot().unwrap().totals().unwrap().manifests, 0, "nothing was stored");
+        assert_eq!(
+            machine.registry.stored().view().unwrap().totals().unwrap().manifests,
+            0,
+            "nothing was stored"
+        );
         check_nothing_is_left(&machine);
     }
     let machine = machine(|runtime| {
@@ -148,7 +152,8 @@ fn concurrent_pushes_copy_each_blob_once() {
     machine.run(async {
         let bytes = app_manifest().bytes;
         let app = context("app");
-        let puts = (0..5).map(|number| registry.put_manifest(&app, request(&format!("t{number}"), &bytes)));
+        let puts =
+            (0..5).map(|number| registry.pusher().put_manifest(&app, request(&format!("t{number}"), &bytes)));
         assert!(join_all(puts).await.into_iter().all(|done| done.unwrap().missing == 0));
     });
     assert_eq!(source.calls(), 3, "a config and two layers");
@@ -162,8 +167,8 @@ fn pushing_a_private_image_of_a_source_publishes_it() {
         machine(|runtime| [PrivateSource::new(memory(runtime, "private", Bring::Foreign), owner, true)]);
     let registry = machine.registry.clone();
     let (manifest, blobs) = app();
-    let others =
-        machine.run(registry.put_manifest(&as_user("app", "other"), request("x", &app_manifest().bytes)));
+    let others = machine
+        .run(registry.pusher().put_manifest(&as_user("app", "other"), request("x", &app_manifest().bytes)));
     assert_eq!(others.unwrap().missing, 3, "a reference does not grant access");
     assert!(!is_linked(&machine, "app", &blobs[1].0));
     let own = machine.run(push(&registry, &as_user("app", "owner"), &app_manifest())).unwrap();

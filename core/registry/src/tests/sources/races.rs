@@ -117,7 +117,7 @@ impl Scenario {
     /// Checks that the store and the ledger are consistent.
     fn check_consistency(&self, seed: u64) {
         check_nothing_is_left(&self.machine);
-        let view = self.machine.registry.snapshot().unwrap();
+        let view = self.machine.registry.stored().view().unwrap();
         for offer in offers().into_iter().chain([vault()]) {
             for (digest, bytes) in &offer.blobs {
                 let linked = view.blob(&offer.repository, digest).unwrap();
@@ -223,13 +223,17 @@ impl Client {
             5 => {
                 let (digest, _) = *self.random.pick(&blobs);
                 // The size from a faulty source may be wrong, which is only detected when the blob is read.
-                self.check_error(self.registry.blob_size(&context, digest).await.err());
+                self.check_error(self.registry.reader().blob_size(&context, digest).await.err());
             }
             _ => {
-                let tags = self.registry.tags(&context, None, None).await;
+                let tags = self.registry.contents().tag_page(&context, None, None).await;
                 let tags = tags.map(|page| page.items).unwrap_or_default();
                 assert!(tags.iter().all(|tag| offer.tags.contains_key(tag) || tag.as_str() == "mine"));
-                self.registry.catalog(&Caller::anonymous(), None, None).await.unwrap();
+                self.registry
+                    .stored()
+                    .search_with(|_| true, &Caller::anonymous(), &crate::SearchTerms::default(), None, None)
+                    .await
+                    .unwrap();
             }
         }
     }
@@ -268,7 +272,7 @@ impl Client {
             bytes: manifest.bytes,
             if_match: None,
         };
-        self.check_error(self.registry.put_manifest(&self.context(offer), request).await.err());
+        self.check_error(self.registry.pusher().put_manifest(&self.context(offer), request).await.err());
     }
 
     fn check(&self, offer: &Offer, pulled: Result<Bytes, Error>, expected: &Bytes) {

@@ -37,7 +37,7 @@ fn transferred_blobs_are_stored_and_blobs_in_place_are_not() {
         let (machine, source) = with_peer(bring);
         for (digest, bytes) in &blobs {
             assert_eq!(
-                machine.run(machine.registry.blob_size(&context("app"), digest)),
+                machine.run(machine.registry.reader().blob_size(&context("app"), digest)),
                 Ok(bytes.len() as u64)
             );
             assert_eq!(pull(&machine, digest).as_ref(), Ok(bytes), "{bring:?}");
@@ -66,11 +66,14 @@ fn content_of_a_source_cannot_be_deleted() {
     assert!(pull(&machine, &blobs[0].0).is_ok());
     let (registry, app) = (&machine.registry, name("app"));
     machine.run(async {
-        assert_eq!(registry.delete_tag(&app, &"1".parse().unwrap()).await, Err(Error::ManifestUnknown));
-        assert_eq!(registry.delete_manifest(&app, &manifest).await, Err(Error::ManifestUnknown));
-        assert_eq!(registry.delete_blob(&app, &blobs[0].0).await, Err(Error::BlobUnknown));
+        assert_eq!(
+            registry.deleter().delete_tag(&app, &"1".parse().unwrap()).await,
+            Err(Error::ManifestUnknown)
+        );
+        assert_eq!(registry.deleter().delete_manifest(&app, &manifest).await, Err(Error::ManifestUnknown));
+        assert_eq!(registry.deleter().delete_blob(&app, &blobs[0].0).await, Err(Error::BlobUnknown));
     });
-    assert!(!registry.snapshot().unwrap().repository_exists(&app).unwrap());
+    assert!(!registry.stored().view().unwrap().repository_exists(&app).unwrap());
 }
 
 #[test]
@@ -87,12 +90,12 @@ fn a_private_blob_is_served_only_to_its_user() {
                 for other in [context("app"), as_user("app", "other")] {
                     let refused = machine.run(get_blob(&machine.registry, &other, digest));
                     assert!(matches!(refused, Err(Error::Denied(_))), "{refused:?}");
-                    let size = machine.run(machine.registry.blob_size(&other, digest));
+                    let size = machine.run(machine.registry.reader().blob_size(&other, digest));
                     assert_eq!(size, Err(Error::BlobUnknown));
                 }
             }
             assert!(!is_linked(&machine, "app", digest), "it must not belong to the repository");
-            let orphans = machine.registry.snapshot().unwrap().orphans(None, 10).unwrap();
+            let orphans = machine.registry.stored().view().unwrap().orphans(None, 10).unwrap();
             let collectable = orphans.iter().any(|orphan| orphan.digest == *digest);
             assert_eq!(collectable, bring == Bring::Foreign, "its file may be collected");
         }

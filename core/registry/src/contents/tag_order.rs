@@ -8,9 +8,11 @@ use dockless_meta::View;
 use dockless_oci::{Reference, RepositoryName, Tag};
 use dockless_runtime::{BoxFuture, Lru};
 
+use crate::contents::Contents;
+use crate::contents::check::Checked;
 use crate::error::Error;
+use crate::names::ListOf;
 use crate::page::Page;
-use crate::registry::Registry;
 use crate::source::RequestContext;
 
 /// Fewer tags are sorted for each request, within a millisecond.
@@ -53,7 +55,7 @@ impl TagOrders {
     }
 }
 
-impl Registry {
+impl Contents {
     /// One page of at most `limit` tags that contain `filter` in any case, newest first, after `last`: the `next` of the
     /// page before. Tags of unknown age and those that only sources have come last.
     pub fn newest_tags<'a>(
@@ -62,8 +64,8 @@ impl Registry {
         filter: &'a str,
         limit: usize,
         last: Option<&'a str>,
-    ) -> BoxFuture<'a, Result<Page<Tag>, Error>> {
-        Box::pin(async move {
+    ) -> BoxFuture<'a, Result<Checked<Page<Tag>>, Error>> {
+        let list = async move {
             let repository = context.repository.clone();
             self.mirror.names.refresh_list(&repository).await?;
             let elsewhere = if self.mirror.is_empty() {
@@ -114,6 +116,7 @@ impl Registry {
                 Ok(Page { items: page.into_iter().map(|(_, tag)| tag.clone()).collect(), next })
             };
             self.local.runtime.blocking("newest tags", read).await?
-        })
+        };
+        self.checked(ListOf::Tags(context.repository.clone()), Box::pin(list))
     }
 }

@@ -1,21 +1,47 @@
 //! The steps of a pull before and after the [`Gate`](crate::Gate): resolving names, and recording what was sent.
 
+pub(crate) mod parts;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_runtime::BoxFuture;
-use dockless_store::Sharing;
+use bytes::Bytes;
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_runtime::{BoxFuture, Lru};
+use dockless_trust::signatures;
+use dockless_trust::signatures::{Format, SIGNATURE_BYTES_MAX, SIGNATURES_MAX};
 
 use crate::content::{BlobContent, Manifest, Origin};
 use crate::error::Error;
+use crate::gc::GarbageCollector;
+use crate::local::LocalStorage;
+use crate::mirror::Mirror;
 use crate::names::Freshness;
-use crate::pulls::{ClientInfo, Delivery, NewPull, PulledContent};
+use crate::pull_counts::PullCounts;
+use crate::pulls::{ClientInfo, Delivery, NewPull, PulledContent, Pulls};
 use crate::registry::Registry;
 use crate::source::{Principal, RequestContext, UpstreamName};
 use crate::statistics::Content;
 
-impl Registry {
+/// A manifest with signatures, and the tag under which cosign keeps it.
+pub(crate) type Holder = (Digest, Option<Tag>);
+
+/// Finds manifests and blobs on this node or at its sources, and records their use. Content reaches clients only through
+/// a [`Gate`](crate::Gate).
+#[derive(Clone)]
+pub struct Reader {
+    pub(crate) local: Arc<LocalStorage>,
+    pub(crate) mirror: Arc<Mirror>,
+    pub(crate) gc: Arc<GarbageCollector>,
+    pub(crate) pulls: Arc<Pulls>,
+    pub(crate) pull_counts: Arc<PullCounts>,
+    /// Blobs that only a source had when a client was told that they exist. The client does not upload them.
+    pub(crate) promised: Arc<Lru<(RepositoryName, Digest), ()>>,
+    /// Images that this node pulled from an engine or another member. They are not indexed in the background.
+    pub(crate) pulled_from_sources: Arc<Lru<(RepositoryName, Digest), ()>>,
+}
+
+impl Reader {
     /// Notes that an image is in use: for garbage collection, read-ahead, indexing and the pull counts.
     pub(crate) async fn note_pull(
         &self,
@@ -26,7 +52,7 @@ impl Registry {
         client: &ClientInfo,
     ) {
         let repository = &context.repository;
-        if matches!(origin, Origin::Source(_)) && !self.is_mirrored(repository) {
+        if matches!(origin, Origin::Source(_)) && !self.mirror.is_mirrored(repository) {
             self.pulled_from_sources.insert((repository.clone(), manifest.digest.clone()), ());
         }
         self.note_use(repository, reference, &manifest.digest).await;
@@ -37,7 +63,7 @@ impl Registry {
         }
     }
 
-    /// Records a manifest for the metrics and [`Registry::pulls`]. Its request arrived at `began`.
+    /// Records a manifest for the metrics and [`Registry::pulls`](crate::Registry::pulls). Its request arrived at `began`.
     pub(crate) fn record_manifest(
         &self,
         context: &RequestContext,
@@ -55,7 +81,7 @@ impl Registry {
         self.pulls.record(&self.local.runtime, pull)
     }
 
-    /// Opens a blob that the gate has admitted, and records it like [`Registry::record_manifest`].
+    /// Opens a blob that the gate has admitted, and records it like [`Reader::record_manifest`].
     pub(crate) async fn deliver_blob(
         &self,
         context: &RequestContext,
@@ -137,25 +163,41 @@ impl Registry {
         })
     }
 
-    /// The repository of an upstream registry that a client may mean, whether or not the node has one of that name.
-    pub fn upstream_name(&self, context: &RequestContext) -> Option<UpstreamName> {
-        self.mirror.upstream_name(context)
+    /// Copies a manifest that was pushed to another member, so that this node can change it. Does nothing if there is
+    /// none.
+    pub(crate) async fn copy_manifest_of_members(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+    ) -> Result<(), Error> {
+        let (repository, name) = (&context.repository, Reference::Digest(digest.clone()));
+        if self.mirror.names.0.is_none() || self.local.view()?.manifest_head(repository, digest)?.is_some() {
+            return Ok(());
+        }
+        let found = self.mirror.manifest_elsewhere(context, &name).await;
+        match self.mirror.unless_unreachable(repository, Some(&name), found).await {
+            // An engine of this machine may have answered before the members.
+            Ok((manifest, source))
+                if self.mirror.is_member(source) || self.is_known_as_pushed(repository, digest)? =>
+            {
+                let is_copied = self.local.view()?.manifest_head(repository, digest)?.is_some();
+                if is_copied { Ok(()) } else { self.mirror.keep_copy(repository, &manifest).await }
+            }
+            Ok(_) | Err(Error::ManifestUnknown) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
-    /// Whether this node stores anything in the repository.
-    pub fn has_repository(&self, repository: &RepositoryName) -> Result<bool, Error> {
-        Ok(self.local.view()?.repository_exists(repository)?)
-    }
-
-    /// Whether the repository mirrors an upstream registry, so that nothing can be pushed to it.
-    pub fn is_mirrored(&self, repository: &RepositoryName) -> bool {
-        self.mirror.is_mirrored(repository)
-    }
-
-    /// Whether an upstream registry can probably send the content of the repository, so that waiting for others is
-    /// needless.
-    pub fn has_working_upstream(&self, repository: &RepositoryName) -> bool {
-        self.mirror.has_working_upstream(repository)
+    /// Whether the ledger knows of a push of a manifest to any member, or of a tag that points to it.
+    pub(crate) fn is_known_as_pushed(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<bool, Error> {
+        let view = self.local.view()?;
+        let change = view.change(repository, &Reference::Digest(digest.clone()))?;
+        Ok(change.is_some_and(|change| change.target.is_some())
+            || !view.tags_of(repository, digest, 1)?.is_empty())
     }
 
     /// The size of a blob. Blobs whose files were found missing or damaged count as unknown, so that clients push them
@@ -182,47 +224,93 @@ impl Registry {
         })
     }
 
-    /// Copies the file of a linked blob from another node if it is missing here.
-    ///
-    /// [`Error::BlobUnknown`] or [`Error::Unavailable`] if no other node provides it.
-    pub fn hold_blob<'a>(
-        &'a self,
-        repository: &'a RepositoryName,
-        digest: &'a Digest,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move {
-            if self.holds_blob(digest).await? {
-                return Ok(());
-            }
-            self.mirror.copy(&RequestContext::by_owner(repository), digest).await.map(drop)
-        })
+    pub(crate) async fn note_use(&self, repository: &RepositoryName, reference: &Reference, digest: &Digest) {
+        self.gc.uses.note(repository, reference, digest, || self.mirror.is_mirrored(repository)).await;
     }
+}
 
-    /// Whether [`Registry::hold_blob`] would have nothing to copy.
-    pub fn holds_blob<'a>(&'a self, digest: &'a Digest) -> BoxFuture<'a, Result<bool, Error>> {
-        Box::pin(async move {
-            // The garbage collector may be about to remove a file that was linked again a moment ago.
-            let _staying = self.local.file_lock(digest).read().await;
-            let is_held = !self.local.is_missing(digest) && self.local.blobs.open(digest).await?.is_some();
-            if is_held && self.local.blobs.sharing(digest) == Sharing::Stored {
-                // Another member may have repaired it.
-                self.local.note_present(digest);
-            }
-            Ok(is_held)
-        })
-    }
-
+impl Registry {
     /// Records that a [`BlobBody::File`](crate::BlobBody::File) was damaged.
     pub fn report_damaged(&self, digest: &Digest) {
         self.local.note_missing(digest);
     }
+}
 
-    /// The blobs whose files were found missing or damaged, and have not been replaced since.
-    pub fn damaged_blobs(&self) -> Vec<Digest> {
-        self.local.all_missing()
+impl Reader {
+    /// The manifests in the ledger that may hold signatures of `image`.
+    pub(crate) fn signature_holders(
+        &self,
+        repository: &RepositoryName,
+        image: &Digest,
+    ) -> Result<Vec<Holder>, Error> {
+        let tag = signatures::cosign_tag(image);
+        let tagged = tag.as_ref().map(|tag| self.local.view()?.tag(repository, tag).map_err(Error::from));
+        let mut holders = Vec::from_iter(tagged.transpose()?.flatten().map(|digest| (digest, tag)));
+        let referrers = self.referrers(repository, image, &[], None)?.descriptors;
+        let signatures = referrers.into_iter().filter(signatures::may_be_signature).take(SIGNATURES_MAX);
+        holders.extend(signatures.map(|referrer| (referrer.digest, None)));
+        Ok(holders)
     }
 
-    pub(crate) async fn note_use(&self, repository: &RepositoryName, reference: &Reference, digest: &Digest) {
-        self.gc.uses.note(repository, reference, digest, || self.is_mirrored(repository)).await;
+    /// The GPG signatures of a manifest.
+    ///
+    /// [`Error::Unavailable`] if none is here and one that another node lists cannot be copied.
+    pub(crate) async fn read_gpg_signatures(
+        &self,
+        context: &RequestContext,
+        image: &Digest,
+    ) -> Result<Vec<Bytes>, Error> {
+        let gathered = self.gather_referrers(&context.repository, image).await;
+        let mut found = Vec::new();
+        for (holder, _) in self.signature_holders(&context.repository, image)? {
+            let layers = match self.find_manifest(context, &Reference::Digest(holder)).await {
+                Err(Error::ManifestUnknown) => continue,
+                manifest => signatures::layers(&manifest?.bytes),
+            };
+            if let Some(layer) = layers.first().filter(|layer| layer.format == Format::Gpg) {
+                found.extend(
+                    self.mirror.read_blob(context, &layer.descriptor.digest, SIGNATURE_BYTES_MAX).await?,
+                );
+            }
+        }
+        // An outage upstream must not stop podman, which asks here on every pull, from using the copies of a mirror.
+        if found.is_empty() && !self.mirror.is_mirrored(&context.repository) {
+            gathered?;
+        }
+        Ok(found)
+    }
+
+    /// Confirms that a tag or digest that was not found does not exist; without a name, that the lists of the
+    /// repository are complete.
+    ///
+    /// [`Error::Unavailable`] if members of the swarm that may have it are unreachable.
+    pub fn confirm_absent<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        name: Option<&'a Reference>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move { self.mirror.confirm_absent(repository, name).await })
+    }
+
+    /// See [`InternalRegistry::look_up`].
+    pub(crate) async fn find_manifest(
+        &self,
+        context: &RequestContext,
+        reference: &Reference,
+    ) -> Result<Manifest, Error> {
+        Ok(self.mirror.find_manifest(context, reference).await?.0)
+    }
+
+    /// See [`InternalRegistry::manifest`].
+    pub(crate) async fn use_manifest(
+        &self,
+        context: &RequestContext,
+        reference: &Reference,
+    ) -> Result<Manifest, Error> {
+        let (began, client) = (self.local.runtime.clock.monotonic(), ClientInfo::default());
+        let (manifest, origin) = self.mirror.find_manifest(context, reference).await?;
+        self.note_pull(context, reference, &manifest, origin, &client).await;
+        self.record_manifest(context, reference, &manifest, origin, client, began);
+        Ok(manifest)
     }
 }

@@ -1,4 +1,4 @@
-//! The catalog: the repositories that the caller may see.
+//! The repositories of this node that a caller may see.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -9,12 +9,11 @@ use dockless_meta::view::View;
 use dockless_oci::RepositoryName;
 use dockless_runtime::BoxFuture;
 
-use crate::access::{Caller, Namespaces};
+use crate::access::Caller;
 use crate::error::Error;
-use crate::name_cache;
 use crate::page::{PAGE_ITEMS_MAX, Page};
-use crate::registry::Registry;
-use crate::source::Principal;
+use crate::source::SourceKind;
+use crate::stored::{Stored, name_cache};
 
 /// The maximum number of names that one request reads. Many names are read without being listed only if an access
 /// pattern begins with a star; 100,000 take about 0.1 s.
@@ -23,29 +22,22 @@ const NAMES_LOOKED_AT_MAX: usize = 100_000;
 /// Names that are read from the ledger at once.
 const NAMES_AT_ONCE: usize = 1_000;
 
-impl Registry {
-    /// Whether a pattern of repositories to copy includes this one: it is no cache, and holds no volumes or objects.
-    pub fn holds_own_images(&self, repository: &RepositoryName) -> bool {
-        use crate::access::Namespace::{self, Buckets, Decrypted, Volumes};
-        !matches!(Namespace::of(repository.as_str()), Some(Volumes | Buckets | Decrypted))
-            && self.check_not_mirrored(repository).is_ok()
-    }
-
-    /// One page of the repositories that have a manifest and that the caller may see, in byte order, after `last`
-    /// (which need not exist). It has at most `n` items, and at most [`PAGE_ITEMS_MAX`]. A page can be shorter or even
-    /// empty although the list continues. Repositories of sources are included.
-    pub fn catalog<'a>(
+impl Stored {
+    /// Like [`Contents::search`](crate::Contents::search), without the repositories that only other members have.
+    pub fn search<'a>(
         &'a self,
         caller: &'a Caller,
+        terms: &'a SearchTerms,
         n: Option<usize>,
         last: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Page<RepositoryName>, Error>> {
-        Box::pin(async move { self.search(caller, &SearchTerms::default(), n, last).await })
+        self.search_with(|kind| kind != SourceKind::Member, caller, terms, n, last)
     }
 
-    /// As [`Registry::catalog`], for the repositories whose names have all of these terms.
-    pub fn search<'a>(
+    /// Searches the ledger, and the sources that are `asked`.
+    pub(crate) fn search_with<'a>(
         &'a self,
+        asked: fn(SourceKind) -> bool,
         caller: &'a Caller,
         terms: &'a SearchTerms,
         n: Option<usize>,
@@ -77,13 +69,13 @@ impl Registry {
             if self.mirror.is_empty() {
                 return Ok(here);
             }
-            let mut elsewhere = self.mirror.repositories(&caller.principal(), last, limit).await;
+            let mut elsewhere = self.mirror.repositories(asked, &caller.principal(), last, limit).await;
             elsewhere.items.retain(|name| terms.are_in(name.as_str()) && caller.sees(name));
             Ok(here.merged_with_page(elsewhere, last, limit))
         })
     }
 
-    /// One page of the repositories that [`Registry::search`] finds on this node, the largest first, after `last`: the
+    /// One page of the repositories that [`Stored::search`] finds in the ledger, the largest first, after `last`: the
     /// `next` of the page before. Reads what each repository holds; 100,000 take about 50 ms.
     pub fn largest<'a>(
         &'a self,
@@ -133,29 +125,6 @@ impl Registry {
         })
     }
 
-    /// Like [`Registry::catalog`], but for the owner of the node: all repositories that are not empty, and those that
-    /// sources offer to the owner.
-    pub fn repositories<'a>(
-        &'a self,
-        n: usize,
-        last: Option<&'a str>,
-    ) -> BoxFuture<'a, Result<Page<RepositoryName>, Error>> {
-        Box::pin(async move {
-            let limit = n.min(PAGE_ITEMS_MAX);
-            if limit == 0 {
-                return Ok(Page::default());
-            }
-            let items = self.local.view()?.repositories(last, limit)?;
-            let next = items.last().filter(|_| items.len() == limit).map(RepositoryName::to_string);
-            let here = Page { items, next };
-            Ok(here.merged_with_page(
-                self.mirror.repositories(&Principal::Owner, last, limit).await,
-                last,
-                limit,
-            ))
-        })
-    }
-
     /// One page of at most `limit` items (not 0) from the ledger.
     pub(crate) fn catalog_page(
         &self,
@@ -187,22 +156,6 @@ impl Registry {
         walk.items.truncate(limit);
         let next = walk.items.last().filter(|_| more).map(RepositoryName::to_string);
         Ok(Page { items: walk.items, next })
-    }
-}
-
-#[dockless_runtime::async_trait]
-impl Namespaces for Registry {
-    /// The node's own repositories count, those of engines and members, and mirrored ones.
-    async fn has_repositories(&self, name: &str) -> Option<bool> {
-        let mirrored = self.mirror.upstream_names().into_iter().map(|upstream| format!("{upstream}/{name}/"));
-        let prefixes: Vec<_> = mirrored.chain([format!("{name}/")]).collect();
-        for prefix in prefixes {
-            let next = self.repositories(1, Some(&prefix)).await.ok()?;
-            if next.items.iter().any(|found| found.as_str().starts_with(&prefix)) {
-                return Some(true);
-            }
-        }
-        Some(false)
     }
 }
 

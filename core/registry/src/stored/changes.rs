@@ -5,7 +5,7 @@ use dockless_runtime::BoxFuture;
 
 use crate::access::Caller;
 use crate::error::Error;
-use crate::registry::Registry;
+use crate::stored::Stored;
 
 /// The maximum number of items of a page.
 const PAGE_MAX: usize = 1_000;
@@ -33,7 +33,7 @@ pub struct ChangesPage {
     pub next: Option<u64>,
 }
 
-impl Registry {
+impl Stored {
     /// The latest changes before command `before` in repositories that the caller sees, about `n` of them: those of one
     /// command are never separated. A page can be short or empty although older changes follow.
     pub fn changes<'a>(

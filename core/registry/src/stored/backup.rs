@@ -13,7 +13,7 @@ use dockless_runtime::{BoxFuture, Job, Runtime};
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
 use crate::error::Error;
-use crate::registry::Registry;
+use crate::stored::Stored;
 
 /// The file of a data directory whose random content ties it to its backups. The first backup creates it.
 pub const REGISTRY_ID_FILE: &str = "id";
@@ -39,7 +39,7 @@ pub struct NotInBucket {
     pub digests: Vec<Digest>,
 }
 
-impl Registry {
+impl Stored {
     /// Whether blobs may be in a bucket instead of the data directory.
     #[must_use]
     pub fn has_bucket(&self) -> bool {
@@ -56,7 +56,7 @@ impl Registry {
         directory: PathBuf,
     ) -> BoxFuture<'_, Result<(u64, Option<NotInBucket>), Error>> {
         Box::pin(async move {
-            if let Some(data) = self.settings().data_directory.clone() {
+            if let Some(data) = self.local.settings().data_directory.clone() {
                 let runtime = self.local.runtime.clone();
                 let created =
                     self.local.runtime.blocking("create an id", move || create_id(&runtime, &data)).await?;

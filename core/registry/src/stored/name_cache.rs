@@ -2,17 +2,20 @@
 //! ledger's events.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
-use dockless_meta::{Event, LedgerError, View};
+use dockless_meta::{Event, EventFollower, View};
 use dockless_oci::RepositoryName;
+use parking_lot::Mutex;
 
 use crate::error::Error;
 use crate::page::{Page, scan};
-use crate::tag_order::EVENTS_MAX;
 
 /// The numbers of repositories for which it is used. Fewer are read within milliseconds; the most take some 60 MB.
 pub(crate) const REPOSITORIES: std::ops::RangeInclusive<u64> = 1_000..=1_000_000;
+
+/// After more events, the names are read again.
+const EVENTS_MAX: usize = 2_000;
 
 /// The names in byte order, with the number of the newest command that they reflect.
 #[derive(Default)]
@@ -45,7 +48,7 @@ impl NameCache {
 
     /// Two sorted lists that together have all names, and may have deleted ones.
     fn names(&self, view: &View) -> Result<(Arc<[RepositoryName]>, Vec<RepositoryName>), Error> {
-        let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let kept = self.0.lock().clone();
         if let Some((index, known)) = kept
             && let Some(newer) = pushed_since(view, index)?
         {
@@ -53,26 +56,19 @@ impl NameCache {
         }
         let all = scan(|after, limit| view.repositories(after.map(RepositoryName::as_str), limit));
         let all: Arc<[RepositoryName]> = all.collect::<Result<Vec<_>, _>>()?.into();
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((view.index(), all.clone()));
+        *self.0.lock() = Some((view.index(), all.clone()));
         Ok((all, Vec::new()))
     }
 }
 
 /// The repositories that got a manifest after a command; `None` if that is not known, or would take long.
-fn pushed_since(view: &View, mut after: u64) -> Result<Option<BTreeSet<RepositoryName>>, Error> {
-    let (mut names, mut seen) = (BTreeSet::new(), 0);
-    while seen <= EVENTS_MAX && after <= view.index() {
-        let events = match view.events(after, EVENTS_MAX) {
-            Err(LedgerError::Trimmed { .. }) => return Ok(None),
-            events => events?,
-        };
-        let Some((last, _)) = events.last() else { return Ok(Some(names)) };
-        (after, seen) = (*last, seen + events.len());
-        for (_, event) in events {
-            if let Event::ManifestPut { repository, .. } = event {
-                names.insert(repository);
-            }
+fn pushed_since(view: &View, after: u64) -> Result<Option<BTreeSet<RepositoryName>>, Error> {
+    let mut names = BTreeSet::new();
+    let is_complete = EventFollower::after(after).visit_rest(view, EVENTS_MAX, |event| {
+        if let Event::ManifestPut { repository, .. } = event {
+            names.insert(repository);
         }
-    }
-    Ok(None)
+        Ok::<_, Error>(())
+    })?;
+    Ok(is_complete.then_some(names))
 }

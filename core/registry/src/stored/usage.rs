@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use dockless_meta::View;
@@ -11,10 +10,11 @@ use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::budget::BALLAST_FILE;
 use dockless_runtime::disk::{read_kernel_file, resolve_links};
 use dockless_runtime::{BoxFuture, Disk, timeout};
+use parking_lot::Mutex;
 
 use crate::error::Error;
 use crate::gc::USAGE_JOB;
-use crate::registry::Registry;
+use crate::stored::Stored;
 
 /// How long a result counts as recent.
 const AGE_MAX: Duration = Duration::from_secs(60);
@@ -105,7 +105,7 @@ pub(crate) struct RecentUsage {
     calculating: tokio::sync::Mutex<()>,
 }
 
-impl Registry {
+impl Stored {
     /// What the data directory takes; empty for a registry in memory. Looks at every file.
     pub fn disk_usage(&self) -> BoxFuture<'_, Result<DiskUsage, Error>> {
         Box::pin(async move {
@@ -114,12 +114,12 @@ impl Registry {
         })
     }
 
-    /// As [`Registry::disk_usage`], at most a minute old. Waits no longer than `wait`, and then returns an older result or
+    /// As [`Stored::disk_usage`], at most a minute old. Waits no longer than `wait`, and then returns an older result or
     /// `None`.
     pub fn recent_disk_usage(&self, wait: Duration) -> BoxFuture<'_, Result<Option<DiskUsage>, Error>> {
         Box::pin(async move {
             let clock = &*self.local.runtime.clock;
-            let known = self.usage.known.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let known = self.usage.known.lock().clone();
             if let Some((_, usage)) = known.as_ref().filter(|(at, _)| clock.monotonic() < *at + AGE_MAX) {
                 return Ok(Some(usage.clone()));
             }
@@ -128,7 +128,7 @@ impl Registry {
                 let Ok(_alone) = recent.calculating.try_lock() else { return Ok(None) };
                 let usage = this.disk_usage().await?;
                 let known = Some((this.local.runtime.clock.monotonic(), usage.clone()));
-                *recent.known.lock().unwrap_or_else(PoisonError::into_inner) = known;
+                *recent.known.lock() = known;
                 Ok(Some(usage))
             });
             let new = timeout(clock, wait, calculating).await.unwrap_or(Ok(None))?;

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 
-use dockless_meta::{Event, LedgerError, View};
+use dockless_meta::{Event, EventFollower, View};
 use dockless_oci::{RepositoryName, Tag};
 
 use super::ListOrder;
@@ -196,33 +196,26 @@ impl Index {
 }
 
 /// What has changed after a command; `None` if that is not known, or would take long.
-fn changes_since(view: &View, mut after: u64) -> Result<Option<Changes>, Error> {
-    let (mut changes, mut seen) = (Changes::new(), 0);
-    while seen <= EVENTS_MAX {
-        let events = match view.events(after, EVENTS_MAX) {
-            Err(LedgerError::Trimmed { .. }) => return Ok(None),
-            events => events?,
+fn changes_since(view: &View, after: u64) -> Result<Option<Changes>, Error> {
+    let mut changes = Changes::new();
+    let is_complete = EventFollower::after(after).visit_rest(view, EVENTS_MAX, |event| {
+        let (repository, tags) = match event {
+            Event::TagSet { repository, tag, .. } | Event::TagDeleted { repository, tag, .. } => {
+                (repository, vec![tag])
+            }
+            // The time of a tag that is pushed again changes without an event of its own.
+            Event::ManifestPut { repository, digest, created: false, .. } => {
+                let tags = view.tags_of(&repository, &digest, REPUSHED_MAX)?;
+                (repository, tags)
+            }
+            Event::ManifestPut { repository, .. }
+            | Event::ManifestDeleted { repository, .. }
+            | Event::BlobLinked { repository, .. }
+            | Event::BlobUnlinked { repository, .. } => (repository, Vec::new()),
+            Event::BlobOrphaned { .. } => return Ok(()),
         };
-        let Some((last, _)) = events.last() else { return Ok(Some(changes)) };
-        (after, seen) = (*last, seen + events.len());
-        for (_, event) in events {
-            let (repository, tags) = match event {
-                Event::TagSet { repository, tag, .. } | Event::TagDeleted { repository, tag, .. } => {
-                    (repository, vec![tag])
-                }
-                // The time of a tag that is pushed again changes without an event of its own.
-                Event::ManifestPut { repository, digest, created: false, .. } => {
-                    let tags = view.tags_of(&repository, &digest, REPUSHED_MAX)?;
-                    (repository, tags)
-                }
-                Event::ManifestPut { repository, .. }
-                | Event::ManifestDeleted { repository, .. }
-                | Event::BlobLinked { repository, .. }
-                | Event::BlobUnlinked { repository, .. } => (repository, Vec::new()),
-                Event::BlobOrphaned { .. } => continue,
-            };
-            changes.entry(repository).or_default().extend(tags);
-        }
-    }
-    Ok(None)
+        changes.entry(repository).or_default().extend(tags);
+        Ok::<_, Error>(())
+    })?;
+    Ok(is_complete.then_some(changes))
 }

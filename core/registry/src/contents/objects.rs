@@ -8,11 +8,10 @@ use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::BoxFuture;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
+use crate::contents::Contents;
 use crate::error::Error;
-use crate::list_check::ListOf;
 use crate::names::Freshness;
 use crate::page::scan;
-use crate::registry::Registry;
 use crate::source::RequestContext;
 
 /// With more events since the last time, all tags are looked at again.
@@ -21,7 +20,7 @@ const EVENTS_MAX: usize = 20_000;
 /// Manifests that are copied at the same time.
 const AT_ONCE: usize = 32;
 
-impl Registry {
+impl Contents {
     /// The repositories that other members of the swarm share and whose names begin with `prefix`, unsorted and
     /// possibly with duplicates.
     pub fn repositories_of_members<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Vec<RepositoryName>> {
@@ -33,8 +32,8 @@ impl Registry {
         })
     }
 
-    /// Updates the list of the objects in a repository from other nodes. The result is that of its
-    /// [`ListCheck`](crate::ListCheck).
+    /// Updates the list of the objects in a repository from other nodes. The result is that of
+    /// [`Checked::complete`](crate::Checked::complete).
     ///
     /// [`Error::Unavailable`] if unreachable nodes may have objects that the list would lack.
     pub fn gather_objects<'a>(
@@ -45,10 +44,8 @@ impl Registry {
             if self.mirror.names.0.is_none() {
                 return Ok(Freshness::Current);
             }
-            let check = self.check_list(ListOf::Tags(repository.clone())).await;
-            self.mirror.names.refresh_list(repository).await?;
-            let freshness = check.finish()?;
-            self.confirm_absent(repository, None).await?;
+            let (_, freshness) = self.repository(repository).await?.complete()?;
+            self.mirror.confirm_absent(repository, None).await?;
             let view = self.local.view()?;
             let complete_until = self.gathered.get(repository);
             let missing = match complete_until {

@@ -1,6 +1,7 @@
 //! The list of repositories for people: ordered by last push, pulls, size or name, and searched by name, tag and digest.
 
 mod index;
+mod members;
 mod search;
 
 use std::cmp::Reverse;
@@ -15,11 +16,13 @@ use tokio::sync::Mutex;
 use self::index::{Index, Place};
 use self::search::Search;
 use crate::access::{Action, Caller};
-use crate::catalog::{SearchTerms, prefixes};
+use crate::contents::Contents;
+use crate::contents::check::Checked;
 use crate::error::Error;
 use crate::kind::{CANDIDATES_MAX, Category};
+use crate::names::ListOf;
 use crate::page::{PAGE_ITEMS_MAX, Page};
-use crate::registry::Registry;
+use crate::stored::catalog::{SearchTerms, prefixes};
 
 /// The most repositories in the index, some 300 MB. A larger registry is listed by name, from the ledger.
 const INDEXED_MAX: u64 = 1_000_000;
@@ -98,6 +101,8 @@ fn parse_cursor(text: &str) -> Option<Place> {
 #[derive(Clone, Default)]
 pub(crate) struct Listing(Arc<Mutex<Index>>);
 
+type Searched = (Page<Listed>, Result<(), Error>);
+
 /// One page that is read from the index.
 struct Request {
     caller: Caller,
@@ -161,24 +166,42 @@ impl Request {
     }
 }
 
-impl Registry {
+impl Contents {
     /// One page of at most `limit` repositories that the caller may see, after `last`: the `next` of the page before. A
-    /// page can be shorter or empty although the list continues. Repositories that only sources have are found by
-    /// their names, and count as never pushed.
+    /// page can be shorter or empty although the list continues. Repositories that only sources have count as
+    /// never pushed; those of engines and other registries are found only by their names.
     pub fn list<'a>(
         &'a self,
         caller: &'a Caller,
         query: &'a ListQuery,
         limit: usize,
         last: Option<&'a str>,
-    ) -> BoxFuture<'a, Result<Page<Listed>, Error>> {
+    ) -> BoxFuture<'a, Result<Checked<Page<Listed>>, Error>> {
+        Box::pin(async move {
+            let Checked { found: (found, searched), completeness } =
+                self.checked(ListOf::Repositories, self.list_page(caller, query, limit, last)).await?;
+            Ok(Checked {
+                found,
+                completeness: completeness.and_then(|freshness| searched.map(|()| freshness)),
+            })
+        })
+    }
+
+    /// The page, and whether the other members have searched everything.
+    fn list_page<'a>(
+        &'a self,
+        caller: &'a Caller,
+        query: &'a ListQuery,
+        limit: usize,
+        last: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Searched, Error>> {
         Box::pin(async move {
             if !caller.may_list() {
                 return Err(Error::Denied(format!("{} may not list repositories", caller.subject())));
             }
             let (limit, after) = (limit.max(1), last.and_then(parse_cursor));
             if self.local.view()?.totals()?.repositories > INDEXED_MAX {
-                return self.list_without_index(caller, query, limit, after).await;
+                return Ok((self.list_without_index(caller, query, limit, after).await?, Ok(())));
             }
             let mut pulls = if query.order == ListOrder::Pulls {
                 self.pull_counts.of_repositories()
@@ -196,6 +219,7 @@ impl Registry {
                 request.read(&index, &view)
             };
             let (mut items, mut end) = self.local.runtime.blocking("list of repositories", read).await??;
+            let mut searched = Ok(());
             let is_unranked = |place: &Place| place.0 == Reverse(0);
             if query.category.is_none() && !self.mirror.is_empty() && end.as_ref().is_none_or(is_unranked) {
                 let last = after.filter(is_unranked).map(|(_, name)| name.to_string());
@@ -203,11 +227,22 @@ impl Registry {
                 let (names, continues) = self.names_elsewhere(caller, last, asked).await;
                 let read_until = names.last().filter(|_| continues).map(|name| (Reverse(0), name.clone()));
                 end = end.into_iter().chain(read_until).min();
+                let (search, mut elsewhere) = (Search::of_names(&query.text), HashMap::new());
+                if !query.text.trim().is_empty() {
+                    (elsewhere, searched) = self.search_elsewhere(&query.text, &names).await;
+                }
                 let (view, enough) = (self.local.view()?, items.len() + limit + 1);
-                let search = Search::of_names(&query.text);
                 for name in names {
-                    if items.len() < enough && search.is_in_name(&name) && view.usage(&name)?.manifests == 0 {
-                        items.push(Listed::named(name));
+                    let found = elsewhere
+                        .remove(&name)
+                        .filter(|_| caller.may(&name, Action::Pull))
+                        .unwrap_or_default();
+                    let is_missing = match search.is_in_name(&name) {
+                        true => view.usage(&name)?.manifests == 0,
+                        false => !found.is_empty() && items.iter().all(|one| one.name != name),
+                    };
+                    if items.len() < enough && is_missing {
+                        items.push(Listed { found, ..Listed::named(name) });
                     }
                 }
                 items.retain(|one| end.as_ref().is_none_or(|end| one.place <= *end));
@@ -217,7 +252,7 @@ impl Registry {
                     end = items.last().map(|last| last.place.clone());
                 }
             }
-            Ok(Page { items, next: end.as_ref().map(cursor) })
+            Ok((Page { items, next: end.as_ref().map(cursor) }, searched))
         })
     }
 
@@ -230,7 +265,7 @@ impl Registry {
     ) -> (Vec<RepositoryName>, bool) {
         for _ in 0..EXAMINED_MAX / asked {
             let Page { mut items, next } =
-                self.mirror.repositories(&caller.principal(), last.as_deref(), asked).await;
+                self.mirror.repositories(|_| true, &caller.principal(), last.as_deref(), asked).await;
             let is_within =
                 |name: &str| Some(name) > last.as_deref() && next.as_deref().is_none_or(|next| name <= next);
             items.retain(|name| is_within(name.as_str()) && caller.sees(name));
@@ -257,7 +292,8 @@ impl Registry {
             )));
         }
         let (terms, last) = (SearchTerms::new(&query.text), after.as_ref().map(|(_, name)| name.as_str()));
-        let Page { items, next } = self.search(caller, &terms, Some(limit), last).await?;
+        let Page { items, next } =
+            self.stored.search_with(|_| true, caller, &terms, Some(limit), last).await?;
         Ok(Page {
             items: items.into_iter().map(Listed::named).collect(),
             next: next.map(|name| format!("0:{name}")),

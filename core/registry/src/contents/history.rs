@@ -2,21 +2,23 @@
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_runtime::{BoxFuture, async_trait, timeout};
+use dockless_runtime::{BoxFuture, async_trait};
 use futures_util::stream::{self, StreamExt as _};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::contents::Contents;
 use crate::error::Error;
-use crate::jobs::{JobError, JobHandler, JobRequest, Jobs, Rank, Topology};
+use crate::jobs::{JobError, JobHandler, JobRequest, Jobs};
 use crate::local::LocalStorage;
-use crate::names::Freshness;
-use crate::registry::Registry;
+use crate::mirror::Mirror;
+use crate::names::{Freshness, NamesError};
+use crate::source::RequestContext;
 
 /// The kind of the requests between the members of a swarm.
 const KIND: &str = "history";
@@ -40,17 +42,20 @@ pub struct TaggedImage {
 }
 
 /// Reads the history in this node's ledger, also for other members. In a swarm, only the holders of an image have it.
-pub(crate) struct TagHistory(Arc<LocalStorage>);
+pub(crate) struct TagHistory {
+    local: Arc<LocalStorage>,
+    mirror: Weak<Mirror>,
+}
 
 impl TagHistory {
-    pub(crate) fn new(local: Arc<LocalStorage>, jobs: &Jobs) -> Arc<Self> {
-        let history = Arc::new(Self(local));
+    pub(crate) fn new(local: Arc<LocalStorage>, mirror: Weak<Mirror>, jobs: &Jobs) -> Arc<Self> {
+        let history = Arc::new(Self { local, mirror });
         jobs.handle(KIND, Arc::<Self>::downgrade(&history));
         history
     }
 
     fn earlier(&self, repository: &RepositoryName, tag: &Tag) -> Result<Vec<TaggedImage>, Error> {
-        let targets = self.0.view()?.earlier_targets(repository, tag, IMAGES_MAX)?.into_iter();
+        let targets = self.local.view()?.earlier_targets(repository, tag, IMAGES_MAX)?.into_iter();
         Ok(targets
             .map(|one| TaggedImage {
                 digest: one.digest,
@@ -64,12 +69,18 @@ impl TagHistory {
 #[async_trait]
 impl JobHandler for TagHistory {
     async fn handle(&self, request: JobRequest) -> Result<Value, JobError> {
-        let tag = serde_json::from_value(request.body).map_err(|_| JobError::Refused)?;
+        let tag: Tag = serde_json::from_value(request.body).map_err(|_| JobError::Refused)?;
+        // The history gets its entry when this node learns that the tag has changed elsewhere.
+        let is_here =
+            self.local.view().is_ok_and(|view| matches!(view.tag(&request.repository, &tag), Ok(Some(_))));
+        if let Some(mirror) = self.mirror.upgrade().filter(|_| is_here) {
+            mirror.names.refresh(&request.repository, Some(&[Reference::Tag(tag.clone())])).await;
+        }
         Ok(json!(self.earlier(&request.repository, &tag).map_err(JobError::failed)?))
     }
 }
 
-impl Registry {
+impl Contents {
     /// The image of a tag that was pushed to this registry; `None` also if only a source has the tag.
     ///
     /// [`Error::Unavailable`] if a member that does not answer may have it.
@@ -95,7 +106,27 @@ impl Registry {
         })
     }
 
+    /// Whether a manifest was pushed to this registry, and still exists. One that only a source has does not count.
+    pub fn has_manifest<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            if self.local.view()?.manifest_head(repository, digest)?.is_some() {
+                return Ok(true);
+            }
+            self.mirror.names.refresh(repository, Some(&[Reference::Digest(digest.clone())])).await;
+            if self.reader.is_known_as_pushed(repository, digest)? && !self.mirror.is_mirrored(repository) {
+                self.reader.copy_manifest_of_members(&RequestContext::by_owner(repository), digest).await?;
+            }
+            Ok(self.local.view()?.manifest_head(repository, digest)?.is_some())
+        })
+    }
+
     /// The image of a tag, if it has one, and then those that it had, the latest first.
+    ///
+    /// [`Error::Unavailable`] if neither this node nor a member that answers has a replica.
     pub fn tag_history<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -104,22 +135,29 @@ impl Registry {
         Box::pin(async move {
             let mut images = Vec::from_iter(self.stored_tag(repository, tag).await?);
             images.extend(self.history.earlier(repository, tag)?);
-            let workers = self.jobs.workers();
-            let mut members = if workers.topology == Topology::Swarm { workers.others } else { Vec::new() };
-            members.retain(|one| {
-                one.is_reachable && one.rank != Rank::Cache && self.jobs.shares_with(&one.id, repository)
-            });
+            let mut members = self.holders.storage_members();
+            members.retain(|member| self.jobs.shares_with(member, repository));
             let ask = |member: String| async move {
-                let request =
-                    JobRequest { kind: KIND.to_owned(), repository: repository.clone(), body: json!(tag) };
-                let asking = self.jobs.request(&member, request);
-                let answer = timeout(&*self.local.runtime.clock, ANSWER_WITHIN, asking).await.ok()?.ok()?;
-                serde_json::from_value::<Vec<TaggedImage>>(answer).ok()
+                let answer = self
+                    .holders
+                    .ask::<Vec<TaggedImage>>(&member, (KIND, json!(tag)), repository, ANSWER_WITHIN)
+                    .await;
+                // An earlier release keeps no history.
+                (member, answer.ok().map(Option::unwrap_or_default))
             };
-            let members: Vec<String> = members.into_iter().map(|one| one.id).collect();
-            let mut answers = stream::iter(members).map(ask).buffer_unordered(MEMBERS_AT_ONCE);
-            while let Some(answer) = answers.next().await {
-                images.extend(answer.into_iter().flatten());
+            let (mut answers, mut failed) =
+                (stream::iter(members).map(ask).buffer_unordered(MEMBERS_AT_ONCE), Vec::new());
+            while let Some((member, answer)) = answers.next().await {
+                match answer {
+                    Some(earlier) => images.extend(earlier),
+                    None => failed.push(member),
+                }
+            }
+            if !failed.is_empty() {
+                let holders = self.holders.of(repository).await;
+                if !holders.is_empty() && holders.iter().all(|holder| failed.contains(holder)) {
+                    return Err(NamesError::ListersUnreachable.into());
+                }
             }
             images.sort_by_key(|image| Reverse(image.until_ms.unwrap_or(u64::MAX)));
             let mut seen = HashSet::new();

@@ -1,0 +1,92 @@
+//! Reads the events of a ledger in order, and says when some were missed.
+
+use crate::event::EVENTS_PAGE_MAX;
+use crate::{CommandChanges, Event, LedgerError, View};
+
+/// A position in the events of a ledger.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EventFollower {
+    /// The last command that was read.
+    after: u64,
+}
+
+/// Events were trimmed before they were read, or the node has got another ledger. The follower goes on with the oldest
+/// ones that it has not read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MissedEvents;
+
+impl EventFollower {
+    /// Begins after a command.
+    #[must_use]
+    pub fn after(index: u64) -> Self {
+        Self { after: index }
+    }
+
+    /// Whether it has read all events of a view.
+    #[must_use]
+    pub fn is_at_end(&self, view: &View) -> bool {
+        self.after == view.index()
+    }
+
+    /// The next events, each with the number of its command; none at the end.
+    ///
+    /// # Errors
+    /// See [`View`].
+    pub fn next_events(
+        &mut self,
+        view: &View,
+    ) -> Result<Result<Vec<(u64, Event)>, MissedEvents>, LedgerError> {
+        self.advance(view, view.events(self.after, EVENTS_PAGE_MAX), |(index, _)| *index)
+    }
+
+    /// Like [`EventFollower::next_events`], as the pushes and deletions of each command.
+    ///
+    /// # Errors
+    /// See [`View`].
+    pub fn next_changes(
+        &mut self,
+        view: &View,
+    ) -> Result<Result<Vec<CommandChanges>, MissedEvents>, LedgerError> {
+        self.advance(view, view.changes_after(self.after, EVENTS_PAGE_MAX), |command| command.index)
+    }
+
+    /// Visits the events up to the end. Returns false if some were missed, or there are more than `limit`.
+    ///
+    /// # Errors
+    /// That of `visit`, or see [`View`].
+    pub fn visit_rest<E: From<LedgerError>>(
+        mut self,
+        view: &View,
+        limit: usize,
+        mut visit: impl FnMut(Event) -> Result<(), E>,
+    ) -> Result<bool, E> {
+        let mut seen = 0;
+        while !self.is_at_end(view) {
+            let Ok(events) = self.next_events(view)? else { return Ok(false) };
+            seen += events.len();
+            if seen > limit {
+                return Ok(false);
+            }
+            events.into_iter().try_for_each(|(_, event)| visit(event))?;
+        }
+        Ok(true)
+    }
+
+    fn advance<T>(
+        &mut self,
+        view: &View,
+        page: Result<Vec<T>, LedgerError>,
+        index_of: impl Fn(&T) -> u64,
+    ) -> Result<Result<Vec<T>, MissedEvents>, LedgerError> {
+        let page = match page {
+            _ if self.after > view.index() => Err(view.index()),
+            Err(LedgerError::Trimmed { first }) => Err(first.saturating_sub(1)),
+            page => Ok(page?),
+        };
+        self.after = match &page {
+            Ok(page) => page.last().map_or(view.index(), index_of),
+            Err(after) => *after,
+        };
+        Ok(page.map_err(|_| MissedEvents))
+    }
+}

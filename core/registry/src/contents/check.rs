@@ -1,0 +1,88 @@
+//! Decides whether a list may be given to a client: it is complete, or an error.
+
+use dockless_runtime::BoxFuture;
+
+use super::Contents;
+use crate::error::Error;
+use crate::names::{Freshness, ListOf};
+
+/// Whether a result is complete, or why it may not be.
+pub type Completeness = Result<Freshness, Error>;
+
+/// A result to which other members may have had to contribute.
+#[derive(Debug)]
+#[must_use]
+pub struct Checked<T> {
+    pub(super) found: T,
+    pub(super) completeness: Completeness,
+}
+
+impl<T> Checked<T> {
+    /// The result, with [`Freshness::Unconfirmed`] if it is the replica of a node that reaches no other member, or no
+    /// leader.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if entries may be missing.
+    pub fn complete(self) -> Result<(T, Freshness), Error> {
+        Ok((self.found, self.completeness?))
+    }
+
+    /// The same result, which is incomplete after an error of an `earlier` step.
+    pub(super) fn after(self, earlier: Result<(), Error>) -> Self {
+        Self { completeness: earlier.and(self.completeness), ..self }
+    }
+
+    /// The result and whether it is complete, for a caller that shows the gap to its user.
+    pub fn with_gap(self) -> (T, Completeness) {
+        (self.found, self.completeness)
+    }
+}
+
+impl Contents {
+    /// Reads a list, and tells whether members that may have entries were left out.
+    pub async fn check<T>(&self, list: ListOf, read: impl Future<Output = T>) -> Checked<T> {
+        self.check_in_cluster(list, read).await.0
+    }
+
+    /// Like [`Contents::check`]. A repository is not unknown while entries may be missing.
+    pub(super) fn checked<'a, T: Send + 'a>(
+        &'a self,
+        list: ListOf,
+        read: BoxFuture<'a, Result<T, Error>>,
+    ) -> BoxFuture<'a, Result<Checked<T>, Error>> {
+        Box::pin(async move {
+            let (Checked { found, completeness }, is_behind) = self.check_in_cluster(list, read).await;
+            match (found, completeness) {
+                (Err(Error::NameUnknown), _) if is_behind => Err(Error::Unavailable(
+                    "this node is behind its cluster: try another node, or again later".to_owned(),
+                )),
+                (Err(Error::NameUnknown | Error::Unavailable(_)), Err(gap)) => Err(gap),
+                (found, completeness) => Ok(Checked { found: found?, completeness }),
+            }
+        })
+    }
+
+    /// Also returns whether this is a member of a cluster that may lack acknowledged changes.
+    async fn check_in_cluster<T>(&self, list: ListOf, read: impl Future<Output = T>) -> (Checked<T>, bool) {
+        // An upstream registry decides what exists in its repositories.
+        let is_mirrored = match &list {
+            ListOf::Tags(repository) | ListOf::Referrers(repository, _) => {
+                self.mirror.is_mirrored(repository)
+            }
+            ListOf::Repositories => false,
+        };
+        // Acknowledgements do not wait for a member that is slow or has just returned.
+        let is_behind = match self.local.membership().filter(|_| !is_mirrored) {
+            Some(cluster) => cluster.catch_up().await.is_err() || self.local.follows_cluster().is_err(),
+            None => false,
+        };
+        let begun = self.local.runtime.clock.monotonic();
+        let found = read.await;
+        let completeness = match self.mirror.names.0.as_ref().filter(|_| !is_mirrored) {
+            _ if is_behind => Ok(Freshness::Unconfirmed),
+            Some(names) => names.confirm_list(&list, begun).map_err(Error::from),
+            None => Ok(Freshness::Current),
+        };
+        (Checked { found, completeness }, is_behind)
+    }
+}

@@ -1,0 +1,149 @@
+//! The tags of one repository, after those of the other members were merged.
+
+use std::collections::BTreeSet;
+
+use dockless_meta::{ImageParts, View};
+use dockless_oci::manifest::ReferenceKind;
+use dockless_oci::{Descriptor, Digest, ImageWalk, RepositoryName, Tag};
+use dockless_runtime::BoxFuture;
+
+use super::Contents;
+use super::check::Checked;
+use crate::error::Error;
+use crate::kind;
+use crate::names::ListOf;
+use crate::source::RequestContext;
+
+/// A snapshot of one repository with all its tags. An open one keeps disk space from being used again.
+pub struct RepositoryView {
+    pub(super) view: View,
+    pub(super) name: RepositoryName,
+}
+
+impl Contents {
+    /// A repository, which need not exist.
+    pub fn repository<'a>(
+        &'a self,
+        name: &'a RepositoryName,
+    ) -> BoxFuture<'a, Result<Checked<RepositoryView>, Error>> {
+        let read = async move {
+            self.mirror.names.refresh_list(name).await?;
+            Ok(RepositoryView { view: self.local.view()?, name: name.clone() })
+        };
+        self.checked(ListOf::Tags(name.clone()), Box::pin(read))
+    }
+
+    /// Like [`Contents::repository`], also with the referrers of an image and the manifests of its platforms.
+    pub fn repository_with_image<'a>(
+        &'a self,
+        context: &'a RequestContext,
+        image: &'a Digest,
+    ) -> BoxFuture<'a, Result<Checked<RepositoryView>, Error>> {
+        Box::pin(async move {
+            let repository = &context.repository;
+            let mut gathered = Ok(());
+            if self.local.view()?.member()?.is_some() && !self.mirror.is_mirrored(repository) {
+                let list = ListOf::Referrers(repository.clone(), image.clone());
+                gathered = self
+                    .check(list, self.gather_image(context, image))
+                    .await
+                    .complete()
+                    .and_then(|(done, _)| done);
+            }
+            Ok(self.repository(repository).await?.after(gathered))
+        })
+    }
+
+    async fn gather_image(&self, context: &RequestContext, image: &Digest) -> Result<(), Error> {
+        let (Some(names), repository) = (&self.mirror.names.0, &context.repository) else { return Ok(()) };
+        names.gather_referrers(repository, image).await?;
+        // Looking for the platforms of an engine's image would ask that engine for each.
+        if !self.reader.is_known_as_pushed(repository, image)? {
+            return Ok(());
+        }
+        let mut walk = ImageWalk::new(image.clone());
+        while let Some(digest) = walk.next() {
+            self.reader.copy_manifest_of_members(context, &digest).await?;
+            walk.add_entries(&self.local.view()?.facts(repository, &digest)?.unwrap_or_default().references);
+        }
+        Ok(walk.check()?)
+    }
+}
+
+impl RepositoryView {
+    /// Whether it has a tag, or this node has other content of it.
+    pub fn exists(&self) -> Result<bool, Error> {
+        Ok(self.view.repository_exists(&self.name)?)
+    }
+
+    /// The number of its tags.
+    pub fn tag_count(&self) -> Result<u64, Error> {
+        Ok(self.view.usage(&self.name)?.tags)
+    }
+
+    /// Its first tags in byte order. Those that only a source has are not among them.
+    pub fn first_tags(&self, limit: usize) -> Result<Vec<Tag>, Error> {
+        Ok(self.view.tags(&self.name, None, limit)?.into_iter().map(|(tag, _)| tag).collect())
+    }
+
+    /// The manifest of a tag.
+    pub fn tag(&self, tag: &Tag) -> Result<Option<Digest>, Error> {
+        Ok(self.view.tag(&self.name, tag)?)
+    }
+
+    /// When a tag was set to a manifest, in milliseconds since 1970, if that is known.
+    pub fn tagged_since(&self, tag: &Tag, digest: &Digest) -> Result<Option<u64>, Error> {
+        Ok(self.view.tagged_since(&self.name, tag, digest)?)
+    }
+
+    /// The first tags that point to a manifest.
+    pub fn tags_of(&self, digest: &Digest, limit: usize) -> Result<Vec<Tag>, Error> {
+        Ok(self.view.tags_of(&self.name, digest, limit)?)
+    }
+
+    /// The tag that stands for the repository, among its `newest`.
+    pub fn describing_tag(&self, newest: &[Tag]) -> Result<Option<Tag>, Error> {
+        kind::describing_tag(&self.view, &self.name, newest)
+    }
+
+    /// Whether this node has a manifest or blob.
+    pub fn is_here(&self, kind: ReferenceKind, digest: &Digest) -> Result<bool, Error> {
+        Ok(match kind {
+            ReferenceKind::Manifest => self.view.manifest_head(&self.name, digest)?.is_some(),
+            ReferenceKind::Blob => self.view.blob(&self.name, digest)?.is_some(),
+        })
+    }
+
+    /// The first referrers of the image of [`Contents::repository_with_image`].
+    pub fn referrers(&self, image: &Digest, limit: usize) -> Result<Vec<Descriptor>, Error> {
+        Ok(self.view.referrers(&self.name, image, None, limit)?)
+    }
+
+    /// The bytes of that image or of one of its platforms, with all that it references; `None` if that is unknown.
+    pub fn image_size(&self, image: &Digest) -> Result<Option<u64>, Error> {
+        image_size(&self.view, &self.name, image)
+    }
+}
+
+/// The size of a manifest and of everything that it references, each counted once. Platforms that the ledger lacks are
+/// left out. `None` if it lacks the manifest itself, or the image has too many manifests.
+pub(super) fn image_size(
+    view: &View,
+    repository: &RepositoryName,
+    image: &Digest,
+) -> Result<Option<u64>, Error> {
+    if view.manifest_head(repository, image)?.is_none() {
+        return Ok(None);
+    }
+    let (mut counted, mut bytes) = (BTreeSet::new(), 0_u64);
+    let walked = view.walk_image(repository, image, ImageParts::Entries, |digest, facts| {
+        bytes = bytes.saturating_add(view.manifest_head(repository, &digest)?.map_or(0, |head| head.size));
+        for blob in facts.unwrap_or_default().references {
+            if blob.kind == ReferenceKind::Blob && counted.insert(blob.digest) {
+                bytes = bytes.saturating_add(blob.size);
+            }
+        }
+        Ok::<_, Error>(())
+    })?;
+    Ok(walked.ok().map(|()| bytes))
+}

@@ -1,0 +1,156 @@
+//! The sizes and scans of images, and the size of a repository. A member without a replica asks the holders.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use dockless_oci::{Digest, RepositoryName};
+use dockless_runtime::{BoxFuture, async_trait};
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::Contents;
+use super::repository::image_size;
+use crate::contents::check::Checked;
+use crate::error::Error;
+use crate::jobs::{JobError, JobHandler, JobRequest};
+use crate::names::Freshness;
+use crate::scans::{Counts, ScanState};
+use crate::source::RequestContext;
+
+/// The kind of the requests between members.
+pub(crate) const KIND: &str = "summaries";
+
+/// The images in one request, and how long a holder may take. A user waits for it.
+const IMAGES_AT_ONCE: usize = 200;
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+
+/// What a list of tags says about an image.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ImageSummary {
+    /// Its bytes, with all platforms.
+    pub size: Option<u64>,
+    /// The worst state of its scans.
+    pub scan: Option<ScanState>,
+    /// The vulnerabilities that they list.
+    pub vulnerabilities: Option<Counts>,
+}
+
+/// The size of a repository.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RepositorySize {
+    /// The number of its manifests.
+    pub manifests: u64,
+    /// Their bytes, and those of its blobs.
+    pub bytes: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Question {
+    Size,
+    Images(Vec<Digest>),
+    Search(String),
+}
+
+impl Contents {
+    /// The size of the largest replica of a repository.
+    pub fn size<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+    ) -> BoxFuture<'a, Result<Checked<RepositorySize>, Error>> {
+        Box::pin(async move {
+            let holders = self.holders.of(repository).await;
+            let ask =
+                |holder| self.holders.ask(holder, (KIND, json!(Question::Size)), repository, ANSWER_WITHIN);
+            let answers: Vec<Result<Option<RepositorySize>, Error>> =
+                join_all(holders.iter().map(String::as_str).map(ask)).await;
+            let failure = answers.first().filter(|_| answers.iter().all(Result::is_err));
+            let completeness = failure.cloned().transpose().map(|_| Freshness::Current);
+            let found = answers.into_iter().flatten().flatten().fold(self.size_here(repository)?, Ord::max);
+            Ok(Checked { found, completeness })
+        })
+    }
+
+    /// The summaries of images. Those that no member describes are left out. Other sources are not asked.
+    pub fn summaries<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        images: &'a BTreeSet<Digest>,
+    ) -> BoxFuture<'a, Result<BTreeMap<Digest, ImageSummary>, Error>> {
+        Box::pin(async move {
+            // A node that has only pulled an image may lack its other platforms, and its scans.
+            let mut known = BTreeMap::new();
+            for holder in self.holders.of(repository).await {
+                let wanted: Vec<_> =
+                    images.iter().filter(|image| !known.contains_key(*image)).cloned().collect();
+                for part in wanted.chunks(IMAGES_AT_ONCE) {
+                    let question = (KIND, json!(Question::Images(part.to_vec())));
+                    let answer =
+                        self.holders.ask::<BTreeMap<_, _>>(&holder, question, repository, ANSWER_WITHIN);
+                    let Ok(Some(answer)) = answer.await else { break };
+                    known.extend(answer);
+                }
+            }
+            let rest = images.iter().filter(|image| !known.contains_key(*image)).cloned().collect();
+            known.append(&mut self.summaries_here(repository, rest).await?);
+            Ok(known)
+        })
+    }
+
+    fn size_here(&self, repository: &RepositoryName) -> Result<RepositorySize, Error> {
+        let usage = self.local.view()?.usage(repository)?;
+        Ok(RepositorySize { manifests: usage.manifests, bytes: usage.bytes })
+    }
+
+    async fn summaries_here(
+        &self,
+        repository: &RepositoryName,
+        images: Vec<Digest>,
+    ) -> Result<BTreeMap<Digest, ImageSummary>, Error> {
+        let (view, name) = (self.local.view()?, repository.clone());
+        let measure = move || {
+            let mut sizes = Vec::new();
+            for image in images {
+                if view.manifest_head(&name, &image)?.is_some() {
+                    sizes.push((image_size(&view, &name, &image)?, image));
+                }
+            }
+            Ok::<_, Error>(sizes)
+        };
+        let (context, mut summaries) = (RequestContext::by_owner(repository), BTreeMap::new());
+        for (size, image) in self.local.runtime.blocking("sizes of images", measure).await?? {
+            let scans = match self.scans.scan_summary(&context, &image).await {
+                // It was deleted meanwhile.
+                Err(Error::ManifestUnknown) => continue,
+                scans => scans?,
+            };
+            summaries.insert(
+                image,
+                ImageSummary { size, scan: scans.state, vulnerabilities: scans.vulnerabilities },
+            );
+        }
+        Ok(summaries)
+    }
+}
+
+#[async_trait]
+impl JobHandler for Contents {
+    async fn handle(&self, request: JobRequest) -> Result<Value, JobError> {
+        self.handle_for("", request).await
+    }
+
+    async fn handle_for(&self, member: &str, request: JobRequest) -> Result<Value, JobError> {
+        let answer = match serde_json::from_value(request.body) {
+            Ok(Question::Search(text)) => {
+                self.search_for(member.to_owned(), text).await.map(|found| json!(found))
+            }
+            Ok(Question::Size) => self.size_here(&request.repository).map(|size| json!(size)),
+            Ok(Question::Images(images)) if images.len() <= IMAGES_AT_ONCE => {
+                self.summaries_here(&request.repository, images).await.map(|summaries| json!(summaries))
+            }
+            _ => return Err(JobError::Refused),
+        };
+        answer.map_err(JobError::failed)
+    }
+}

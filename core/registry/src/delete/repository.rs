@@ -1,0 +1,185 @@
+//! Deletes everything in a repository: what this node stores, and then what other members of a swarm store.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use dockless_meta::{Command, Member, NameChange, Stamp};
+use dockless_oci::manifest::ReferenceKind;
+use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_runtime::BoxFuture;
+use futures_util::future::join_all;
+
+use super::Deleter;
+use crate::error::Error;
+
+/// The number of concurrent deletes in one repository, which share syncs of the journal.
+const DELETED_AT_ONCE: usize = 64;
+
+/// The pause before content is deleted again that another member has kept.
+const RETRY_AFTER: Duration = Duration::from_millis(250);
+
+/// The result of deleting a repository.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Removed {
+    /// Manifests.
+    pub manifests: u64,
+    /// Blobs.
+    pub blobs: u64,
+    /// Whether the repository is empty now.
+    pub complete: bool,
+}
+
+/// One request's share of the work.
+struct Removal<'a> {
+    deleter: &'a Deleter,
+    repository: &'a RepositoryName,
+    /// This node, if other members may store the repository.
+    member: Option<Member>,
+    /// When the request must end, by the monotonic clock.
+    until: Duration,
+    manifests: BTreeSet<Digest>,
+    blobs: BTreeSet<Digest>,
+    /// Content that another member has listed again after its deletion.
+    kept: Option<Digest>,
+}
+
+impl Deleter {
+    /// Deletes everything in a repository; stops after about `limit`. Refused if it has an immutable tag.
+    pub fn delete_repository<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        limit: Duration,
+    ) -> BoxFuture<'a, Result<Removed, Error>> {
+        Box::pin(async move {
+            self.local.writable()?;
+            let is_here = self.contents.repository(repository).await?.complete()?.0.exists()?;
+            let mut removal = Removal {
+                deleter: self,
+                repository,
+                member: self.local.view()?.member()?.filter(|_| !self.mirror.is_mirrored(repository)),
+                until: self.local.runtime.clock.monotonic() + limit,
+                manifests: BTreeSet::new(),
+                blobs: BTreeSet::new(),
+                kept: None,
+            };
+            let (mut exists, mut complete) = (is_here, false);
+            while !complete && !removal.is_late() {
+                complete = !removal.step().await?;
+                exists |= !complete;
+            }
+            if let Some(kept) = removal.kept.filter(|_| !complete) {
+                return Err(Error::Unavailable(format!(
+                    "another member keeps {repository}@{kept}: it may require logins that this node does not, or be \
+                     read-only; `dockless swarm lookup {kept}` names it"
+                )));
+            }
+            if complete && !exists {
+                return Err(Error::NameUnknown);
+            }
+            if complete {
+                self.pull_counts.forget(repository);
+            }
+            Ok(Removed {
+                manifests: removal.manifests.len() as u64,
+                blobs: removal.blobs.len() as u64,
+                complete,
+            })
+        })
+    }
+}
+
+impl Removal<'_> {
+    fn is_late(&self) -> bool {
+        self.deleter.local.runtime.clock.monotonic() >= self.until
+    }
+
+    /// Deletes some of the content; returns false if there is none.
+    async fn step(&mut self) -> Result<bool, Error> {
+        let Self { deleter, repository, .. } = *self;
+        self.kept = None;
+        let manifests = deleter.local.view()?.manifests(repository, None, DELETED_AT_ONCE)?;
+        if !manifests.is_empty() {
+            let results =
+                join_all(manifests.iter().map(|digest| deleter.delete_manifest(repository, digest))).await;
+            self.manifests.extend(deleted(manifests, results)?);
+            return Ok(true);
+        }
+        let tags = deleter.local.view()?.tags(repository, None, DELETED_AT_ONCE)?;
+        if !tags.is_empty() {
+            let results = join_all(tags.iter().map(|(tag, _)| deleter.delete_tag(repository, tag))).await;
+            return deleted(tags, results).map(|_| true);
+        }
+        if self.delete_elsewhere(ReferenceKind::Manifest).await? {
+            return Ok(true);
+        }
+        let blobs = deleter.local.view()?.blobs_of(repository, DELETED_AT_ONCE)?;
+        if !blobs.is_empty() {
+            let results = join_all(blobs.iter().map(|digest| deleter.unlink_blob(repository, digest))).await;
+            self.blobs.extend(deleted(blobs, results)?);
+            return Ok(true);
+        }
+        self.delete_elsewhere(ReferenceKind::Blob).await
+    }
+
+    /// Deletes manifests or blobs of other members; returns false if they have none.
+    async fn delete_elsewhere(&mut self, kind: ReferenceKind) -> Result<bool, Error> {
+        let (Some(member), Some(names)) = (self.member, &self.deleter.mirror.names.0) else {
+            return Ok(false);
+        };
+        let found = names.stored_elsewhere(self.repository, kind).await?;
+        let mut has_new = false;
+        for digests in found.chunks(DELETED_AT_ONCE) {
+            if self.is_late() {
+                break;
+            }
+            has_new |= self.write_tombstones(member, digests).await?;
+            let done = if kind == ReferenceKind::Blob { &mut self.blobs } else { &mut self.manifests };
+            done.extend(digests.iter().cloned());
+            if !has_new {
+                self.kept = digests.first().cloned();
+            }
+        }
+        if has_new {
+            self.kept = None;
+        } else if !found.is_empty() {
+            self.deleter.local.runtime.clock.sleep(RETRY_AFTER).await;
+        }
+        Ok(!found.is_empty())
+    }
+
+    /// Returns whether one of the digests had no tombstone yet.
+    async fn write_tombstones(
+        &self,
+        Member { node, accounts }: Member,
+        digests: &[Digest],
+    ) -> Result<bool, Error> {
+        let (Deleter { local, mirror, .. }, repository) = (self.deleter, self.repository);
+        let names: Vec<_> = digests.iter().cloned().map(Reference::Digest).collect();
+        mirror.names.before_change(repository, names.clone(), None).await?;
+        let (mut changes, mut has_new) = (Vec::new(), false);
+        for name in names {
+            let known = local.view()?.change(repository, &name)?;
+            has_new |= known.as_ref().is_none_or(|known| known.target.is_some());
+            let after_ms = known.map_or(0, |known| known.stamp.time_ms);
+            let stamp = Stamp { time_ms: local.runtime.clock.unix_ms().max(after_ms) + 1, node };
+            let repository = repository.clone();
+            changes.push(NameChange { repository, name, target: None, stamp, accounts, signature: None });
+        }
+        local.submit(Command::MergeChanges { changes }).await??;
+        mirror.names.deleted(repository).await;
+        Ok(has_new)
+    }
+}
+
+/// Those that were deleted. Content that was already gone is no error.
+fn deleted<T>(asked: Vec<T>, results: Vec<Result<(), Error>>) -> Result<Vec<T>, Error> {
+    let mut deleted = Vec::new();
+    for (one, result) in asked.into_iter().zip(results) {
+        match result {
+            Ok(()) => deleted.push(one),
+            Err(Error::ManifestUnknown | Error::BlobUnknown) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(deleted)
+}

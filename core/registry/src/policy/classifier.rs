@@ -1,0 +1,16 @@
+//! The type [`Classifier`].
+
+use std::sync::Arc;
+
+use crate::local::LocalStorage;
+use crate::mirror::Mirror;
+use crate::policy::PolicyCaches;
+use crate::reader::Reader;
+
+/// Tells images that can run from signatures, attestations and other artifacts.
+pub struct Classifier {
+    pub(crate) local: Arc<LocalStorage>,
+    pub(crate) mirror: Arc<Mirror>,
+    pub(crate) reader: Arc<Reader>,
+    pub(crate) caches: Arc<PolicyCaches>,
+}

@@ -1,0 +1,160 @@
+//! Retention rules and `prune`.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_oci::{Digest, RepositoryName};
+use dockless_runtime::{BoxFuture, async_trait};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::contents::Contents;
+use crate::contents::holders::Holders;
+use crate::error::Error;
+use crate::gc::retention::{Keep, Pruned, Retention};
+use crate::gc::uses::{UsePeers, Uses};
+use crate::gc::{COLLECTION_JOB, GarbageCollector};
+use crate::jobs::{JobError, JobHandler, JobRequest};
+use crate::local::LocalStorage;
+use crate::mirror::Mirror;
+
+/// The kind of the requests between members.
+pub(crate) const KIND: &str = "prune";
+
+/// How long a member waits for a replica holder that prunes for it. The holder goes on afterwards.
+const PRUNED_WITHIN: Duration = Duration::from_secs(600);
+
+/// The request of another member. The holder would accept the same deletions from it.
+#[derive(Serialize, Deserialize)]
+struct PruneUntagged {
+    unused_for: Duration,
+    dry_run: bool,
+}
+
+/// Removes old tags and untagged images from the whole registry, and shares the uses that keep them.
+pub struct RetentionRules {
+    pub(crate) local: Arc<LocalStorage>,
+    pub(crate) mirror: Arc<Mirror>,
+    pub(crate) gc: Arc<GarbageCollector>,
+    pub(crate) contents: Arc<Contents>,
+    pub(crate) holders: Arc<Holders>,
+}
+
+impl RetentionRules {
+    /// Removes the tags of a repository that do not meet `keep`; with `dry_run` only lists them.
+    pub fn prune<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        keep: Keep,
+        dry_run: bool,
+    ) -> BoxFuture<'a, Result<Pruned, Error>> {
+        let pruner = self.gc.pruner(&self.mirror, self.local.runtime.job(COLLECTION_JOB));
+        Box::pin(async move {
+            self.contents.repository(repository).await?.complete()?;
+            pruner.prune(repository, keep, dry_run).await
+        })
+    }
+
+    /// Removes the manifests of a repository that nothing keeps and that were not used for a time, with their files; with
+    /// `dry_run` only lists them. Returns the top-level ones, and the freed bytes.
+    pub fn prune_untagged<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        unused_for: Duration,
+        dry_run: bool,
+    ) -> BoxFuture<'a, Result<(Vec<Digest>, u64), Error>> {
+        Box::pin(async move {
+            if !dry_run {
+                self.local.writable()?;
+            }
+            // Each member knows only of its own manifests since when they are unused.
+            let (holders, mut answers) = (self.holders.others(repository).await, Vec::new());
+            for holder in &holders {
+                let request = (KIND, json!(PruneUntagged { unused_for, dry_run }));
+                answers.extend(self.holders.ask(holder, request, repository, PRUNED_WITHIN).await?);
+            }
+            if answers.is_empty() {
+                if !self.holders.of(repository).await.is_empty() {
+                    return Err(Error::Unavailable(format!(
+                        "the members with a replica of {repository} run an earlier release: prune on one of them"
+                    )));
+                }
+                self.mirror.names.refresh_list(repository).await?;
+            }
+            match self.prune_untagged_here(repository, unused_for, dry_run).await {
+                Err(Error::NameUnknown) if !answers.is_empty() => {}
+                here => answers.push(here?),
+            }
+            let (mut seen, bytes) = (HashSet::new(), answers.iter().map(|(_, bytes)| bytes).sum());
+            let removed = answers.into_iter().flat_map(|(removed, _)| removed);
+            Ok((removed.filter(|digest| seen.insert(digest.clone())).collect(), bytes))
+        })
+    }
+
+    async fn prune_untagged_here(
+        &self,
+        repository: &RepositoryName,
+        unused_for: Duration,
+        dry_run: bool,
+    ) -> Result<(Vec<Digest>, u64), Error> {
+        let (gc, mirror, repository) = (self.gc.clone(), self.mirror.clone(), repository.clone());
+        let work = async move { gc.prune_untagged(&mirror, &repository, unused_for, dry_run).await };
+        self.local.detached("prune", work).await
+    }
+
+    /// The retention rule of a repository. A mirror follows only rules that name its upstream registry.
+    #[must_use]
+    pub fn rule_of(&self, repository: &RepositoryName) -> Option<Retention> {
+        self.local.settings().retention_of(repository, self.mirror.is_mirrored(repository))
+    }
+
+    /// How long a repository keeps a manifest without a tag; `None` means for ever.
+    #[must_use]
+    pub fn untagged_after(&self, repository: &RepositoryName) -> Option<Duration> {
+        self.local.settings().untagged_after(repository, self.mirror.is_mirrored(repository))
+    }
+
+    /// Connects the other members. Only the first call has an effect.
+    pub fn share_uses_with(&self, peers: &[Arc<dyn UsePeers>]) {
+        self.gc.uses.share_with(peers);
+    }
+
+    /// Why the latest collection kept content that may have expired.
+    pub fn retention_problem(&self) -> Option<String> {
+        self.gc.uses.problem()
+    }
+
+    /// The uses in a repository that this node knows.
+    pub fn uses<'a>(&'a self, repository: &'a RepositoryName) -> BoxFuture<'a, Result<Uses, Error>> {
+        Box::pin(async move { self.gc.uses.list(repository).await })
+    }
+
+    /// Records the uses that another member knows.
+    pub fn merge_uses<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        uses: Uses,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move { self.gc.uses.merge(repository, uses).await })
+    }
+
+    /// Lets all images count as used now, because a member was removed without passing on what it knew.
+    pub fn note_lost_uses(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move { self.gc.uses.note_lost().await })
+    }
+}
+
+#[async_trait]
+impl JobHandler for RetentionRules {
+    async fn handle(&self, request: JobRequest) -> Result<Value, JobError> {
+        let PruneUntagged { unused_for, dry_run } =
+            serde_json::from_value(request.body).map_err(|_| JobError::Refused)?;
+        let pruned = self.prune_untagged_here(&request.repository, unused_for, dry_run).await;
+        match pruned {
+            // Another member has removed its last image.
+            Err(Error::NameUnknown) => Ok(json!(<(Vec<Digest>, u64)>::default())),
+            pruned => Ok(json!(pruned.map_err(JobError::failed)?)),
+        }
+    }
+}

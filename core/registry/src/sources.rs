@@ -1,0 +1,102 @@
+//! The sources of a registry, and which repositories mirror them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_oci::{Digest, RepositoryName};
+use dockless_runtime::BoxFuture;
+
+use crate::error::Error;
+use crate::mirror::report::{STATUS_MAX, SourceReport};
+use crate::registry::Registry;
+use crate::source::{RequestContext, Source, SourceKind, UpstreamName};
+
+impl Registry {
+    /// The repository of an upstream registry that a client may mean, whether or not the node has one of that name.
+    pub fn upstream_name(&self, context: &RequestContext) -> Option<UpstreamName> {
+        self.mirror.upstream_name(context)
+    }
+
+    /// Whether the repository mirrors an upstream registry, so that nothing can be pushed to it.
+    pub fn is_mirrored(&self, repository: &RepositoryName) -> bool {
+        self.mirror.is_mirrored(repository)
+    }
+
+    /// Whether an upstream registry can probably send the content of the repository, so that waiting for others is
+    /// needless.
+    pub fn has_working_upstream(&self, repository: &RepositoryName) -> bool {
+        self.mirror.has_working_upstream(repository)
+    }
+
+    /// Whether pulls of missing images fall through to a registry that is being moved in.
+    pub fn is_moving_in(&self) -> bool {
+        self.mirror.is_moving_in()
+    }
+
+    /// Mirrors these upstream registries from now on, and falls through to those that are being moved in. One that it
+    /// has already keeps its health and caches; running downloads finish.
+    pub fn replace_upstreams(&self, upstreams: &[Arc<dyn Source>]) {
+        self.mirror.replace_upstreams(upstreams, |labels| self.pulls.add_sources(labels));
+    }
+
+    /// The status of all sources. Asks them concurrently, with a timeout of ten seconds. The result is not cached.
+    pub fn sources(&self) -> BoxFuture<'_, Vec<SourceReport>> {
+        Box::pin(async move { self.mirror.report(STATUS_MAX, &|_| true).await })
+    }
+
+    /// Like [`Registry::sources`], for some kinds of them and with the timeout `limit`. For a source that takes longer,
+    /// the timeout is its problem.
+    pub fn sources_within<'a>(
+        &'a self,
+        limit: Duration,
+        is_asked: &'a (dyn Fn(SourceKind) -> bool + Sync),
+    ) -> BoxFuture<'a, Vec<SourceReport>> {
+        Box::pin(self.mirror.report(limit, is_asked))
+    }
+
+    /// Whether a repository may have content that its upstream registry hides from anonymous callers. If that is
+    /// unknown, as after a restart, the registry is asked in the background.
+    pub fn is_private_upstream(&self, repository: &RepositoryName) -> bool {
+        self.mirror.is_private_upstream(repository)
+    }
+
+    /// Updates [`Registry::is_private_upstream`] on a member of a swarm: if it is unknown, or before a `new` manifest
+    /// is stored, because the repository may have become private.
+    pub fn check_visibility<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        new: Option<&'a Digest>,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            self.mirror.check_visibility(repository, new).await;
+        })
+    }
+
+    /// The names of the registries that this node mirrors.
+    pub fn upstream_names(&self) -> Vec<String> {
+        self.mirror.upstream_names()
+    }
+
+    /// [`Error::Denied`] if this node or another member mirrors the repository, or it is the decrypted form of another,
+    /// so that nothing can be pushed to it.
+    pub fn check_not_mirrored(&self, repository: &RepositoryName) -> Result<(), Error> {
+        if let Some(encrypted) = self.encrypted_repository(repository) {
+            return Err(Error::Denied(format!(
+                "{repository} is read-only: push to {encrypted}, or delete there"
+            )));
+        }
+        let place = match self.mirror.other_mirrors(repository).first() {
+            _ if self.is_mirrored(repository) => String::new(),
+            Some(member) => format!(" on the member {:.8}", member.to_string()),
+            None => return Ok(()),
+        };
+        Err(Error::Denied(format!("{repository} mirrors another registry{place}: push to that registry")))
+    }
+
+    /// Whether a pattern of repositories to copy includes this one: it is no cache, and holds no volumes or objects.
+    pub fn holds_own_images(&self, repository: &RepositoryName) -> bool {
+        use crate::access::Namespace::{self, Buckets, Decrypted, Volumes};
+        !matches!(Namespace::of(repository.as_str()), Some(Volumes | Buckets | Decrypted))
+            && self.check_not_mirrored(repository).is_ok()
+    }
+}

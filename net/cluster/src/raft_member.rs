@@ -1,0 +1,546 @@
+//! This node in the raft group of its cluster: what it knows of the leader and the members. All other parts use it.
+
+use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use dockless_meta::{LedgerError, Replica};
+use dockless_registry::InternalRegistry;
+use dockless_runtime::{Runtime, Shutdown, ShutdownTrigger};
+use dockless_store::BlobStore;
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::errors::ClientWriteError;
+use openraft::impls::ProgressResponder;
+use openraft::{Config, Instant as _, SnapshotPolicy};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::watch;
+
+use crate::batches::Batches;
+use crate::copies;
+use crate::entry::{LeaderId, Members, Node, Progress, Proposal, from_json};
+use crate::filling::Filling;
+use crate::keyring::Keyring;
+use crate::log::RaftLog;
+use crate::log_hold::LogHold;
+use crate::machine::{Raft, Tickets};
+use crate::message::{Answer, Proposed, Request, Seen};
+use crate::peers::Peers;
+use crate::profile::Profile;
+use crate::rollback::ElectionFloor;
+use crate::roster::{Exclusion, RosterFile};
+use crate::visible::Visible;
+use crate::volumes::MemberVolumes;
+
+/// The interval of the leader's heartbeats, and how long the others wait for one before they elect another leader.
+const HEARTBEAT_MS: u64 = 100;
+const ELECTION_MIN_MS: u64 = 300;
+const ELECTION_MAX_MS: u64 = 600;
+
+/// Entries after which the log is cut, and how many of the cut part are kept for nodes that are a little behind.
+const CUT_AFTER_ENTRIES: u64 = 10_000;
+const KEPT_ENTRIES: u64 = 1_000;
+
+/// Bytes of commands in memory after which the log is cut early, and how many entries are kept then.
+const CUT_AFTER_BYTES: usize = 64 << 20;
+const KEPT_ENTRIES_MIN: u64 = 16;
+
+/// A leader that no majority answered for this time refuses writes.
+pub(crate) const ANSWERED_WITHIN: Duration = Duration::from_millis(1_500);
+
+/// How often a node finds out whether a majority agrees, and after which time without one it refuses writes: an election
+/// takes about a second.
+const LOOK_EVERY: Duration = Duration::from_millis(300);
+const AGREED_WITHIN: Duration = Duration::from_secs(3);
+
+/// How often changes become durable in the tables.
+const CHECKPOINT_EVERY: Duration = Duration::from_secs(1);
+
+/// How long a node that starts waits until it follows its cluster.
+const RECOVERY_MAX: Duration = Duration::from_secs(5);
+
+/// The polling interval while waiting for a state of the raft.
+const POLL_EVERY: Duration = Duration::from_millis(10);
+
+/// How long after a proposal the same one may come again, on another connection.
+const REPEATED_WITHIN: Duration = Duration::from_secs(60);
+
+/// How long the old leader waits for the next one when it stops.
+const HAND_OVER_MAX: Duration = Duration::from_secs(2);
+
+/// The content of this node, once its registry has started.
+pub(crate) struct Content {
+    pub(crate) registry: InternalRegistry,
+    pub(crate) blobs: Arc<dyn BlobStore>,
+}
+
+/// The tickets of the latest proposals that this node got as the leader of a term. One that was lost with its term may
+/// come again in the next.
+#[derive(Default)]
+pub(crate) struct ProposedTickets {
+    term: u64,
+    known: HashSet<u64>,
+    latest: VecDeque<(Duration, u64)>,
+}
+
+impl ProposedTickets {
+    /// Returns whether the ticket is new in this term.
+    fn note(&mut self, term: u64, ticket: u64, now: Duration) -> bool {
+        if self.term != term {
+            *self = Self { term, ..Self::default() };
+        }
+        while let Some((_, old)) =
+            self.latest.pop_front_if(|(at, _)| now.saturating_sub(*at) > REPEATED_WITHIN)
+        {
+            self.known.remove(&old);
+        }
+        let is_new = self.known.insert(ticket);
+        if is_new {
+            self.latest.push_back((now, ticket));
+        }
+        is_new
+    }
+}
+
+/// This node in its cluster.
+pub(crate) struct RaftMember {
+    pub(crate) runtime: Runtime,
+    pub(crate) id: u64,
+    pub(crate) node: Node,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) raft: Raft,
+    pub(crate) log: RaftLog,
+    pub(crate) log_hold: Arc<LogHold>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) tickets: Arc<Tickets>,
+    /// The term of the last applied entry.
+    pub(crate) term: watch::Receiver<u64>,
+    /// The file with the last blob of an unfinished check after a start.
+    pub(crate) check_cursor: PathBuf,
+    pub(crate) content: Arc<OnceLock<Content>>,
+    pub(crate) profile: Mutex<Arc<Profile>>,
+    pub(crate) keyring: Arc<Keyring>,
+    /// Blobs that this node still has to copy.
+    pub(crate) missing: AtomicU64,
+    /// The number of the last entry whose blobs are counted in `missing`.
+    pub(crate) compared: AtomicU64,
+    pub(crate) filling: Filling,
+    pub(crate) visible: Visible,
+    pub(crate) volumes: MemberVolumes,
+    pub(crate) proposed: Mutex<ProposedTickets>,
+    /// The proposals of this node, by the term and the id of their leader.
+    pub(crate) offers: Batches<(u64, u64), Proposal, Proposed>,
+    /// When this node last had everything that a leader with a majority had.
+    pub(crate) agreed: Mutex<Option<Duration>>,
+    /// Whether a leader with a majority answered the last look.
+    pub(crate) sees_leader: AtomicBool,
+    /// Held by the leader while it changes the members or the secret.
+    pub(crate) changing_members: tokio::sync::Mutex<()>,
+    pub(crate) roster: RosterFile,
+    pub(crate) election_floor: Arc<ElectionFloor>,
+    /// Whether the other members were asked since the start.
+    pub(crate) has_surveyed: AtomicBool,
+    /// Whether they know another running node by this one's key.
+    pub(crate) is_duplicate: AtomicBool,
+    /// Whether the leader sent a record of a later release.
+    pub(crate) is_outdated: AtomicBool,
+    pub(crate) stop: ShutdownTrigger,
+    pub(crate) stopping: Shutdown,
+}
+
+pub(crate) fn config() -> Result<Arc<Config>, openraft::ConfigError> {
+    let config = Config {
+        cluster_name: "dockless".to_owned(),
+        heartbeat_interval: HEARTBEAT_MS,
+        election_timeout_min: ELECTION_MIN_MS,
+        election_timeout_max: ELECTION_MAX_MS,
+        enable_pre_vote: Some(true),
+        // A leader sends entries before its own disk has them. If it led again in the same term after a power cut, it would
+        // write other entries under the numbers that the others have already.
+        enable_leader_restore: Some(false),
+        // A follower whose disk was rolled back gets the entries again; see `rollback`.
+        allow_log_reversion: Some(true),
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(CUT_AFTER_ENTRIES),
+        max_in_snapshot_log_to_keep: KEPT_ENTRIES,
+        // A node that is further behind gets the whole state.
+        replication_lag_threshold: 2 * CUT_AFTER_ENTRIES,
+        ..Config::default()
+    };
+    config.validate().map(Arc::new)
+}
+
+impl RaftMember {
+    /// Waits until this node follows its cluster. Without a majority it goes on with what it has.
+    pub(crate) async fn catch_up(&self) {
+        if !self.wait_until(RECOVERY_MAX, || self.check().is_ok() || self.exclusion().is_some()).await {
+            tracing::warn!("this node reaches no quorum of its cluster; it serves the images that it has");
+        }
+    }
+
+    /// Waits for a condition, at most for `limit` and until the stop; returns whether it holds.
+    pub(crate) async fn wait_until(&self, limit: Duration, holds: impl Fn() -> bool) -> bool {
+        let until = self.runtime.clock.monotonic() + limit;
+        while !holds() {
+            if self.stopping.is_requested() || self.runtime.clock.monotonic() > until {
+                return false;
+            }
+            self.pause(POLL_EVERY).await;
+        }
+        true
+    }
+
+    /// The number of the last applied entry.
+    pub(crate) fn applied(&self) -> u64 {
+        *self.replica.applied().borrow()
+    }
+
+    /// The leader of whom this node knows, with its term.
+    pub(crate) fn leader(&self) -> Option<LeaderId> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let leader = metrics.vote.leader_id;
+        (metrics.vote.committed && metrics.current_leader == Some(leader.node_id)).then_some(leader)
+    }
+
+    /// Whether a leader has contacted this node, which may not know the members yet.
+    pub(crate) fn has_heard_leader(&self) -> bool {
+        self.raft.metrics().borrow_watched().vote.committed
+    }
+
+    /// The members of the cluster.
+    pub(crate) fn members(&self) -> Members {
+        self.raft.metrics().borrow_watched().membership_config.membership().into()
+    }
+
+    /// The members without this node.
+    pub(crate) fn others(&self) -> BTreeMap<u64, Node> {
+        let mut nodes = self.members().nodes;
+        nodes.remove(&self.id);
+        nodes
+    }
+
+    /// The members as of the last applied entry; `None` if the tables do not say.
+    pub(crate) fn applied_members(&self) -> Option<Members> {
+        let row = self.replica.progress().ok()??;
+        Some(from_json::<Progress>(&row, "progress in the tables").ok()?.members)
+    }
+
+    /// Whether a node is or may become a member, by the log and the tables of this node.
+    pub(crate) fn has_member(&self, id: u64) -> bool {
+        self.members().nodes.contains_key(&id)
+            || self.applied_members().is_none_or(|members| members.nodes.contains_key(&id))
+    }
+
+    /// Whether this node has ever had the state of its cluster.
+    pub(crate) fn is_admitted(&self) -> bool {
+        if self.roster.get().admitted {
+            return true;
+        }
+        let admitted = self.applied_members().is_some_and(|members| members.nodes.contains_key(&self.id));
+        if admitted {
+            self.roster.update(|roster| roster.admitted = true);
+        }
+        admitted
+    }
+
+    /// Refuses until this node has had the state of its cluster.
+    pub(crate) fn check_admitted(&self) -> Result<(), LedgerError> {
+        match self.is_admitted() {
+            true => Ok(()),
+            false => Err(LedgerError::Unavailable(
+                "this node has not joined its cluster yet: try again later".to_owned(),
+            )),
+        }
+    }
+
+    /// Why this node takes no part in the cluster.
+    pub(crate) fn exclusion(&self) -> Option<Exclusion> {
+        let duplicate = self.is_duplicate.load(Ordering::Relaxed).then_some(Exclusion::Duplicate);
+        self.roster.get().exclusion.or(duplicate)
+    }
+
+    /// Ends this node's part in the cluster for good.
+    pub(crate) fn exclude(&self, exclusion: Exclusion) {
+        self.election_floor.set(None);
+        self.volumes.election_floor.set(None);
+        self.roster.update(|roster| roster.exclusion = roster.exclusion.or(Some(exclusion)));
+    }
+
+    /// Whether other members are known to serve pulls better than this node.
+    pub(crate) fn is_left_behind(&self) -> bool {
+        !self.is_admitted()
+            || self.exclusion().is_some()
+            || self.sees_leader.load(Ordering::Relaxed) && self.check().is_err()
+    }
+
+    /// Whether this node leads and a majority answered it a moment ago.
+    pub(crate) fn leads(&self) -> bool {
+        if self.exclusion().is_some() {
+            return false;
+        }
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        // Nobody answers the only voter of a cluster.
+        let is_alone = metrics.membership_config.membership().voter_ids().eq([self.id]);
+        metrics.current_leader == Some(self.id)
+            && (is_alone || metrics.last_quorum_acked.is_none_or(|at| at.elapsed() < ANSWERED_WITHIN))
+    }
+
+    fn proposed(&self) -> MutexGuard<'_, ProposedTickets> {
+        self.proposed.lock()
+    }
+
+    /// The status of this node.
+    pub(crate) fn look(&self) -> Seen {
+        let applied = self.applied();
+        let is_compared = match self.content.get() {
+            Some(_) => self.compared.load(Ordering::Relaxed) >= applied,
+            None => copies::has_no_blobs(&self.replica.view()),
+        };
+        let missing = self.missing.load(Ordering::Relaxed);
+        // In this order, so that the chunks are counted for all entries that are reported as applied.
+        let volumes_applied = self.volumes.applied();
+        let chunks = self.volumes.engine().map_or(0, |engine| engine.chunks_to_copy());
+        let writable = self.check().is_ok();
+        Seen {
+            leader: self.leader().map(|leader| leader.node_id),
+            leads: self.leads(),
+            applied,
+            // The next entries may have blobs that this node lacks.
+            missing: chunks + if is_compared && !self.is_left_behind() { missing } else { missing.max(1) },
+            writable,
+            knows_you: true,
+            excludes_you: None,
+            excluded: self.exclusion().is_some(),
+            last: self.log.last().map(Into::into),
+            volumes_applied,
+            announcement: Some(self.announcement()),
+        }
+    }
+
+    /// Whether this node follows a cluster that takes changes.
+    pub(crate) fn check(&self) -> Result<(), LedgerError> {
+        if self.stopping.is_requested() {
+            return Err(LedgerError::Stopped);
+        }
+        if let Err(fatal) = &self.raft.metrics().borrow_watched().running_state {
+            return Err(LedgerError::Failed(fatal.to_string()));
+        }
+        if let Some(exclusion) = self.exclusion() {
+            return Err(LedgerError::Unavailable(exclusion.to_string()));
+        }
+        self.check_admitted()?;
+        let agreed = *self.agreed.lock();
+        let is_recent = |at: Duration| self.runtime.clock.monotonic().saturating_sub(at) <= AGREED_WITHIN;
+        if agreed.is_some_and(is_recent) && self.has_surveyed.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let why = match self.sees_leader.load(Ordering::Relaxed) {
+            true => "this node is behind its cluster: try another node, or again later",
+            false => "the cluster takes no changes, because it has no quorum: try again later",
+        };
+        Err(LedgerError::Unavailable(why.to_owned()))
+    }
+
+    /// Notes that this node follows a majority now.
+    pub(crate) fn note_agreement(&self) {
+        *self.agreed.lock() = Some(self.runtime.clock.monotonic());
+    }
+
+    /// The last entry that the leader has applied, if it has a majority and counts this node as a member.
+    async fn leader_progress(&self, leader: LeaderId) -> Option<u64> {
+        let seen = self.look_at(self.members().nodes.get(&leader.node_id)?).await?;
+        (seen.leads && seen.knows_you).then_some(seen.applied)
+    }
+
+    /// Waits until this node has applied what the leader has now. Returns at once if it follows no majority.
+    pub(crate) async fn reach_leader(&self) -> Result<(), LedgerError> {
+        let until = self.runtime.clock.monotonic() + AGREED_WITHIN;
+        while self.check().is_ok() {
+            if let Some(leader) = self.leader()
+                && let Some(index) = self.leader_progress(leader).await
+                && self
+                    .wait_until(ANSWERED_WITHIN, || {
+                        *self.term.borrow() >= leader.term && self.applied() >= index
+                    })
+                    .await
+            {
+                break;
+            }
+            if self.runtime.clock.monotonic() > until {
+                let why = "this node is behind its cluster: try another node, or again later";
+                return Err(LedgerError::Unavailable(why.to_owned()));
+            }
+            self.pause(POLL_EVERY).await;
+        }
+        Ok(())
+    }
+
+    /// Checks regularly whether this node keeps up with a leader that a majority follows.
+    pub(crate) async fn watch_majority(self: Arc<Self>) {
+        let mut known = None;
+        while !self.stopping.is_requested() {
+            if let Err(error @ LedgerError::Failed(_)) = self.check() {
+                tracing::error!(%error, "the raft of the ledger has failed; this node no longer receives the changes of its cluster");
+                return;
+            }
+            let leader = self.leader();
+            let goal = match leader {
+                Some(leader) => self.leader_progress(leader).await.map(|index| (leader.term, index)),
+                None => None,
+            };
+            self.sees_leader.store(goal.is_some(), Ordering::Relaxed);
+            // A new leader has all acknowledged changes only after the first entry of its own term.
+            if let Some((term, index)) = goal
+                && self
+                    .wait_until(AGREED_WITHIN, || *self.term.borrow() >= term && self.applied() >= index)
+                    .await
+            {
+                self.note_agreement();
+                if known != leader {
+                    known = leader;
+                    let node = leader.and_then(|leader| self.members().nodes.remove(&leader.node_id));
+                    tracing::info!(leader = node.unwrap_or_default().name, "the cluster has a leader");
+                }
+            } else if let Err(LedgerError::Unavailable(why)) = self.check()
+                && known.take().is_some()
+            {
+                tracing::warn!(why, "this node refuses changes; pulls continue");
+            }
+            if goal.is_some() {
+                self.pause(LOOK_EVERY).await;
+            } else {
+                self.wait_until(LOOK_EVERY, || self.leader() != leader).await;
+            }
+        }
+    }
+
+    /// The status of another node; `None` if it does not answer.
+    pub(crate) async fn look_at(&self, node: &Node) -> Option<Seen> {
+        if node.key == self.node.key {
+            return Some(self.look());
+        }
+        match self
+            .peers
+            .ask(node, &Request::Look { from: self.id, announcement: None }, &[], ANSWERED_WITHIN)
+            .await
+        {
+            Ok(Answer::Seen(seen)) => Some(seen),
+            _ => None,
+        }
+    }
+
+    /// The status of each of these members that answers.
+    pub(crate) async fn look_at_all(&self, members: &Members) -> BTreeMap<u64, Seen> {
+        let looking: Vec<_> = members.nodes.values().map(|node| self.look_at(node).boxed()).collect();
+        let answers = members.nodes.keys().zip(join_all(looking).await);
+        answers.filter_map(|(id, seen)| Some((*id, seen?))).collect()
+    }
+
+    /// Makes changes durable in the tables, and cuts the log when it takes much memory.
+    pub(crate) async fn keep_tables(self: Arc<Self>) {
+        let mut applied = self.replica.applied();
+        while !self.stopping.is_requested() {
+            self.pause(CHECKPOINT_EVERY).await;
+            self.review_log_hold();
+            if !applied.has_changed().unwrap_or(false) || self.stopping.is_requested() {
+                continue;
+            }
+            let index = *applied.borrow_and_update();
+            let replica = self.replica.clone();
+            let done = self.runtime.blocking("raft-checkpoint", move || replica.checkpoint()).await;
+            if let Ok(Err(error)) = done {
+                tracing::error!(%error, "cannot write a checkpoint of the tables; the raft log still has the changes");
+            }
+            if self.log.bytes() > CUT_AFTER_BYTES && !self.log_hold.is_held(self.runtime.clock.monotonic()) {
+                // Errors mean that the raft has ended, which `check` reports.
+                let _ = self.raft.trigger().snapshot().await;
+                let _ = self.raft.trigger().purge_log(index.saturating_sub(KEPT_ENTRIES_MIN)).await;
+            }
+        }
+    }
+
+    fn review_log_hold(&self) {
+        let matched = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let members = metrics.replication.iter().flatten();
+            members.map(|(id, at)| (*id, at.map_or(0, |at| at.index))).collect()
+        };
+        let kept_from = self.applied().saturating_sub(KEPT_ENTRIES);
+        self.log_hold.review(matched, kept_from, self.log.bytes(), self.runtime.clock.monotonic());
+    }
+
+    /// Waits, but not beyond the stop.
+    pub(crate) async fn pause(&self, time: Duration) {
+        let over = self.runtime.clock.sleep(time);
+        tokio::select! {
+            () = self.stopping.requested() => {}
+            () = over => {}
+        }
+    }
+
+    /// Appends a proposal to the log if this node is still the leader of the term `leader`. Since no node leads again in
+    /// the same term after a restart, its memory is enough to do so once.
+    pub(crate) async fn propose(&self, leader: LeaderId, proposal: Proposal) -> Proposed {
+        if !self.leads() || self.check_record(&proposal.record).is_err() {
+            return Proposed::Refused;
+        }
+        let ticket = proposal.ticket;
+        if !self.proposed().note(leader.term, ticket, self.runtime.clock.monotonic()) {
+            return Proposed::Unknown;
+        }
+        let (responder, outcome) = ProgressResponder::complete_only();
+        if self.raft.write(proposal).with_leader(leader).responder(responder).await.is_err() {
+            return Proposed::Unknown;
+        }
+        match outcome.await {
+            Ok(Ok(_)) => Proposed::Taken,
+            Ok(Err(ClientWriteError::ForwardToLeader(_))) => {
+                self.proposed().known.remove(&ticket);
+                Proposed::Refused
+            }
+            _ => Proposed::Unknown,
+        }
+    }
+
+    /// Makes the running voter with the longest log the leader.
+    pub(crate) async fn hand_over(&self) {
+        let members = self.members();
+        let running = self.look_at_all(&members).await;
+        let next = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let others = metrics.replication.iter().flatten();
+            let voters = others.filter(|(id, _)| members.is_voter(**id) && running.contains_key(id));
+            voters
+                .filter(|(id, _)| **id != self.id)
+                .max_by_key(|(_, at)| at.map(|at| at.index))
+                .map(|(id, _)| *id)
+        };
+        let Some(next) = next else { return };
+        if self.raft.trigger().transfer_leader(next).await.is_err() {
+            return;
+        }
+        // Otherwise the others elect one.
+        self.wait_until(HAND_OVER_MAX, || self.leader().is_some_and(|leader| leader.node_id != self.id))
+            .await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proposal_is_taken_once_in_each_term() {
+        let (mut tickets, at) = (ProposedTickets::default(), Duration::from_secs);
+        assert!(tickets.note(1, 7, at(0)) && !tickets.note(1, 7, at(1)));
+        // It was lost with the first term.
+        assert!(tickets.note(3, 7, at(2)) && !tickets.note(3, 7, at(3)));
+        assert!(tickets.note(3, 8, at(3) + REPEATED_WITHIN) && tickets.known.len() == 1);
+    }
+}
