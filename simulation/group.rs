@@ -9,6 +9,7 @@ use dockless_runtime::simulation::SimDisk;
 use serde_json::{Value, json};
 
 use crate::Checked;
+use crate::bucket::Bucket;
 use crate::host::Host;
 use crate::network::{Obstacles, Wires};
 use crate::plan::{Fault, Kind, Setup};
@@ -20,6 +21,7 @@ pub(crate) struct Group {
     pub(crate) setup: Setup,
     pub(crate) world: Runtime,
     pub(crate) machines: Vec<Machine>,
+    pub(crate) bucket: Option<Bucket>,
     wires: Wires,
 }
 
@@ -30,14 +32,22 @@ pub(crate) struct Machine {
 }
 
 impl Group {
-    /// The machines, of which only the first runs.
-    pub(crate) async fn found(world: &Runtime, setup: &Setup, seed: u64) -> Checked<Self> {
+    /// The machines, of which only the first runs. `configuration` has further lines for all.
+    pub(crate) async fn found(
+        world: &Runtime,
+        setup: &Setup,
+        seed: u64,
+        configuration: &str,
+    ) -> Checked<Self> {
         let wires = Wires::new(world.clock.clone(), seed, setup.bytes_per_second);
         let machine = |number: usize| {
             let host = Host::new(world, &wires, number as u8, seed);
-            let mut text = format!("swarm.copies = {}\n", setup.copies);
+            let mut text = format!("{configuration}swarm.copies = {}\n", setup.copies);
             if setup.kind == Kind::Swarm {
                 text += &format!("swarm.acknowledge = {}\n", setup.acknowledge);
+            }
+            if setup.has_bucket {
+                text += &Bucket::configuration();
             }
             if setup.is_cache(number) {
                 text += "swarm.role = 'cache'\n";
@@ -49,7 +59,8 @@ impl Group {
             Machine { host, is_member: Cell::new(number == 0), backup: RefCell::default() }
         };
         let machines = (0..=setup.members).map(machine).collect();
-        let group = Self { setup: setup.clone(), world: world.clone(), machines, wires };
+        let bucket = setup.has_bucket.then(|| Bucket::start(world, &wires, seed));
+        let group = Self { setup: setup.clone(), world: world.clone(), machines, bucket, wires };
         group.host(0).start().await?;
         group.host(0).must("POST", &group.path("create"), json!({})).await?;
         Ok(group)
@@ -211,6 +222,7 @@ impl Group {
             Fault::Firewall => {
                 self.wires.change(|ways| ways.firewalls.extend(others().map(|other| (other, own))))
             }
+            Fault::Bucket(fault) => self.bucket.iter().for_each(|bucket| bucket.inflict(own, fault)),
             Fault::FullDisk { free } => host.fill_disk(free),
             Fault::ClockAhead { seconds } => host.set_clock_ahead(seconds * 1_000),
         }
@@ -219,6 +231,7 @@ impl Group {
     /// Ends all faults, and restarts the nodes that say that they need it.
     pub(crate) async fn heal(&self) -> Checked {
         self.wires.change(|obstacles| *obstacles = Obstacles::default());
+        self.bucket.iter().for_each(Bucket::heal);
         for host in self.members() {
             host.set_clock_ahead(0);
             host.disk.borrow().set_capacity(u64::MAX);

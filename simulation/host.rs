@@ -193,6 +193,13 @@ impl Host {
         *self.disk.borrow_mut() = disk;
     }
 
+    /// Kills the node, and removes the file of a blob.
+    pub(crate) fn kill_and_lose(&self, blob: &dockless_oci::Digest) {
+        self.kill();
+        let file = dockless_store::blob_path(&Path::new(DATA).join("store"), blob);
+        dockless_runtime::disk::remove_durable(&**self.disk.borrow(), &file).unwrap();
+    }
+
     /// Leaves so many bytes free.
     pub(crate) fn fill_disk(&self, free: u64) {
         const LARGE: u64 = 1 << 40;

@@ -1,6 +1,7 @@
 //! Whole swarms and clusters in one process, under one seed. `docs/internals/simulation.md` explains it.
 #![cfg(test)]
 
+mod bucket;
 mod change;
 mod comparison;
 mod group;
@@ -14,6 +15,7 @@ mod plan;
 mod process;
 mod routes;
 mod run;
+mod scenarios;
 mod seeds;
 
 /// The error is a promise that the product has broken.

@@ -43,6 +43,8 @@ pub(crate) struct Setup {
     /// Whether the last of them has the role `cache`, and whether its own file has a retention rule.
     pub(crate) has_cache: bool,
     pub(crate) has_retention_at_cache: bool,
+    /// Whether the members of a cluster share a bucket.
+    pub(crate) has_bucket: bool,
     pub(crate) logins: Logins,
     pub(crate) has_retention: bool,
     pub(crate) has_immutable_tags: bool,
@@ -68,6 +70,21 @@ pub(crate) enum Fault {
     ClockAhead {
         seconds: i64,
     },
+    Bucket(BucketFault),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BucketFault {
+    Gone,
+    /// From this member.
+    Unreachable,
+    /// Some requests fail, before or after their effect.
+    Errors,
+    WrongBytes,
+    IncompleteLists,
+    RefusedDeletions,
+    /// All earlier requests to delete arrive again.
+    LateDeletions,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -234,6 +251,13 @@ const FAULTS: &[Generator] = &[
     |draw| draw.pick(&[Action::BackUp, Action::BackUp, Action::Restore, Action::ReplaceDisk]),
 ];
 
+const BUCKET_FAULTS: &[Generator] = &[|draw| {
+    use BucketFault as Of;
+    let outages = [Of::Gone, Of::Unreachable, Of::Errors, Of::RefusedDeletions];
+    let lies = [Of::WrongBytes, Of::IncompleteLists, Of::LateDeletions];
+    Action::Fault(Fault::Bucket(draw.pick(&[&outages[..], &lies].concat())))
+}];
+
 impl Setup {
     fn draw(random: &mut Random) -> Self {
         let (is_swarm, has_faults) = (!random.one_in(4), !random.one_in(3));
@@ -241,6 +265,7 @@ impl Setup {
         let has_cache = members > 3 && random.one_in(2);
         let later = if has_faults { Logins::Always } else { Logins::Later };
         Self {
+            has_bucket: !is_swarm && random.one_in(2),
             kind: if is_swarm { Kind::Swarm } else { Kind::Cluster },
             has_faults,
             members,
@@ -254,6 +279,26 @@ impl Setup {
             has_quota: random.one_in(2),
             has_policy: random.one_in(2),
             bytes_per_second: *random.pick(&[100_000, 10_000_000, 100_000_000]),
+        }
+    }
+
+    /// Without logins and rules.
+    pub(crate) fn plain(kind: Kind, members: usize, copies: usize) -> Self {
+        Self {
+            kind,
+            has_faults: true,
+            members,
+            copies,
+            acknowledge: 1,
+            has_cache: false,
+            has_retention_at_cache: false,
+            has_bucket: false,
+            logins: Logins::Never,
+            has_retention: false,
+            has_immutable_tags: false,
+            has_quota: false,
+            has_policy: false,
+            bytes_per_second: 100_000_000,
         }
     }
 
@@ -274,6 +319,9 @@ impl Plan {
         // A run with few kinds of actions repeats them, which reaches states that a mixture of all would not.
         let share = 2 + random.below(3);
         generators.retain(|_| random.one_in(share));
+        if setup.has_bucket && setup.has_faults {
+            generators.extend(BUCKET_FAULTS.repeat(2));
+        }
         let push: Generator = |draw| Action::Change(draw.push());
         generators.extend(vec![push; 1 + generators.len() / 4]);
         let mut draw = Draw { random, setup: &setup, repositories };

@@ -38,6 +38,19 @@ pub(crate) fn trace() -> u64 {
     TRACE.get()
 }
 
+/// Drops the tasks of all processes. At the end of the thread, their destructors would miss other thread-local values.
+pub(crate) fn kill_all() {
+    for number in 0..PROCESSES.with_borrow(Vec::len) {
+        kill(number);
+    }
+}
+
+fn kill(number: usize) {
+    if let Some(State { runtime, tasks, .. }) = PROCESSES.with_borrow_mut(|all| all[number].take()) {
+        ambient::enter(&runtime, || drop(tasks));
+    }
+}
+
 /// A running process.
 #[derive(Clone)]
 pub(crate) struct Process {
@@ -115,9 +128,7 @@ impl Process {
 
     /// Drops all tasks. Their destructors must not be able to write to the disk.
     pub(crate) fn kill(&self) {
-        if let Some(State { runtime, tasks, .. }) = PROCESSES.with_borrow_mut(|all| all[self.number].take()) {
-            ambient::enter(&runtime, || drop(tasks));
-        }
+        kill(self.number);
     }
 }
 

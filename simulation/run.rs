@@ -31,7 +31,9 @@ pub(crate) fn simulate<T: Send + 'static>(
     let thread = std::thread::Builder::new().stack_size(64 << 20).spawn(move || {
         dockless_seeded::seed_thread(seed);
         let simulation = Simulation::new(seed);
-        simulation.block_on(Box::pin(scenario(&simulation)))
+        let result = simulation.block_on(Box::pin(scenario(&simulation)));
+        crate::process::kill_all();
+        result
     });
     thread.unwrap().join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
@@ -51,7 +53,7 @@ impl Run {
     /// Forms the group of a plan.
     pub(crate) async fn begin(simulation: &Simulation, plan: &Plan) -> Checked<Self> {
         let (Plan { seed, setup, steps }, world) = (plan, simulation.runtime());
-        let (group, users) = (Group::found(&world, setup, *seed).await?, Users::new(setup));
+        let (group, users) = (Group::found(&world, setup, *seed, "").await?, Users::new(setup));
         for number in 1..setup.members {
             group.join(number).await?;
         }
@@ -270,6 +272,15 @@ impl Run {
         first
             .must("POST", "settings", self.users.settings(self.users.have_logins(), &BTreeSet::new()))
             .await?;
+        // What an interrupted push has left in a bucket waits for the grace period, also with `gc --now`.
+        if self.group.bucket.is_some() && self.group.setup.has_faults {
+            for host in self.group.members() {
+                host.stop().await?;
+                host.configuration.borrow_mut().push_str("gc.grace = '5s'\n");
+                host.start().await?;
+            }
+            self.group.settle().await?;
+        }
         self.group
             .eventually(async || {
                 for host in self.group.members() {
@@ -278,6 +289,9 @@ impl Run {
                     }
                 }
                 self.collect().await?;
+                if let Some(blob) = self.group.bucket.as_ref().and_then(|bucket| bucket.blobs().pop()) {
+                    return Err(format!("the bucket does not become empty: it has {blob}"));
+                }
                 let left = self.group.members().find_map(|host| Some((host.name(), host.blobs().pop()?)));
                 left.map_or(Ok(()), |(host, blob)| {
                     Err(format!("a disk does not become empty: {host} has {blob}"))

@@ -92,7 +92,7 @@ async fn a_cluster_merges_its_prefixes_stores_blobs_once_and_is_recovered() {
     delete(&machines[0], &old).await;
     collect(&machines[1], &bucket, 2).await;
     machines[2].push("old", &old).await;
-    bucket.repeat_deletions();
+    bucket.state().repeat_deletions();
     machines[0].pull("old", &old).await;
 
     // A new member needs only the tables.

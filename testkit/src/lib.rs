@@ -6,6 +6,7 @@
 
 pub mod admin;
 mod balancer;
+pub mod bucket;
 pub mod client;
 pub mod command;
 pub mod image;

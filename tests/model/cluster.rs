@@ -169,7 +169,7 @@ impl Mode for Cluster {
 
     async fn check_replicas(&self, model: &Model) {
         if let Some(bucket) = &self.bucket {
-            bucket.repeat_deletions();
+            bucket.state().repeat_deletions();
             for image in &model.images {
                 for blob in image.blobs() {
                     let objects = bucket.keys(&format!(
@@ -213,6 +213,7 @@ fn has_file(data: &Path, blob: &Content) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "long: the simulation checks the same"]
 async fn a_cluster_loses_no_image() {
     for seed in tier::seeds(1, 6) {
         let mut model = Model::new(seed);

@@ -33,6 +33,7 @@ mod reader;
 mod recovery;
 mod settings;
 mod shared;
+mod simulated;
 #[cfg(test)]
 mod tests;
 

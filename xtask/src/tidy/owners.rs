@@ -84,7 +84,13 @@ const USES: &[(&str, &[&str], &str)] = &[
     (
         "dockless_runtime::simulation",
         // openraft takes no runtime as an argument, so it asks for the simulated one.
-        &["testkit/", "simulation/", "core/meta/examples/", "net/cluster/src/raft_runtime.rs"],
+        &[
+            "testkit/",
+            "simulation/",
+            "core/meta/examples/",
+            "net/cluster/src/raft_runtime.rs",
+            "core/store/src/bucket/client.rs",
+        ],
         ONLY_TESTS,
     ),
     ("Caller::with_rules", &[], ONLY_TESTS),

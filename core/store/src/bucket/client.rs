@@ -4,6 +4,8 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use dockless_runtime::Runtime;
+use dockless_runtime::simulation::ambient;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
 use object_store::azure::{AzureCredential, MicrosoftAzureBuilder};
 use object_store::client::{HttpClient, HttpConnector};
@@ -14,16 +16,17 @@ use object_store::{BackoffConfig, ClientOptions, CredentialProvider, ObjectStore
 use super::azure::AzureSigner;
 use super::failed;
 use super::settings::{AzureLogin, BucketSettings, S3Login, Service};
+use super::simulated::SimulatedHttp;
 use crate::error::StoreError;
 
 /// How long the service may be silent, including the time to send a request: a part of 120 MB, the largest, at 1 MB/s.
-const SILENCE_MAX: Duration = Duration::from_secs(120);
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(120);
 
 /// How long one attempt to connect may take.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 
 /// The longest pause between retries, and so the longest delay after an outage has ended.
-const BACKOFF_MAX: Duration = Duration::from_secs(3);
+pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(3);
 
 /// What the clients of all three services can do.
 pub(super) trait Client: ObjectStore + Signer {}
@@ -33,7 +36,7 @@ impl<T: ObjectStore + Signer> Client for T {}
 /// Creates the clients of a bucket, and holds the credentials that they use.
 pub(super) struct Connector {
     settings: BucketSettings,
-    http: Http,
+    network: Network,
     amazon: Arc<Renewable<AwsCredential>>,
     azure: Arc<Renewable<AzureCredential>>,
     azure_key: Arc<Renewable<String>>,
@@ -41,13 +44,9 @@ pub(super) struct Connector {
 
 impl Connector {
     pub(super) fn new(settings: &BucketSettings) -> Result<Self, StoreError> {
-        let options = dockless_http::ClientOptions { ca: settings.ca.as_deref(), ..Default::default() };
-        let builder = dockless_http::client(options).map_err(|error| StoreError::Io(error.to_string()))?;
-        // Parallel reads need connections of their own.
-        let client = builder.http1_only().connect_timeout(CONNECT_MAX).read_timeout(SILENCE_MAX).build();
         let connector = Self {
             settings: settings.clone(),
-            http: Http(HttpClient::new(client.map_err(|error| StoreError::Io(error.to_string()))?)),
+            network: Network::new(settings)?,
             amazon: Arc::new(Renewable(Mutex::default())),
             azure: Arc::new(Renewable(Mutex::default())),
             azure_key: Arc::new(Renewable(Mutex::default())),
@@ -97,7 +96,7 @@ impl Connector {
                     .with_region(region)
                     // Not every service has it, and objects are deleted one by one anyway.
                     .with_disable_bulk_delete(true)
-                    .with_http_connector(self.http.clone())
+                    .with_http_connector(self.network.client(retry_timeout))
                     .with_retry(retry);
                 let client = match login {
                     S3Login::Key { .. } => client.with_credentials(self.amazon.clone()),
@@ -115,7 +114,7 @@ impl Connector {
                     .with_account(account)
                     .with_container_name(bucket)
                     .with_credentials(self.azure.clone())
-                    .with_http_connector(self.http.clone())
+                    .with_http_connector(self.network.client(retry_timeout))
                     .with_retry(retry);
                 Ok(Arc::new(client.build().map_err(failed)?))
             }
@@ -124,7 +123,7 @@ impl Connector {
                     .with_base_url(endpoint)
                     .with_bucket_name(bucket)
                     .with_service_account_key(key)
-                    .with_http_connector(self.http.clone())
+                    .with_http_connector(self.network.client(retry_timeout))
                     .with_retry(retry);
                 let client = client.build().map_err(|error| {
                     StoreError::Io(format!("the key file of the service account cannot be used: {error}"))
@@ -132,6 +131,33 @@ impl Connector {
                 Ok(Arc::new(client))
             }
         }
+    }
+}
+
+enum Network {
+    Real(HttpClient),
+    Simulated(Runtime),
+}
+
+impl Network {
+    fn new(settings: &BucketSettings) -> Result<Self, StoreError> {
+        if let Some(runtime) = ambient::current() {
+            return Ok(Self::Simulated(Runtime::clone(&runtime)));
+        }
+        let options = dockless_http::ClientOptions { ca: settings.ca.as_deref(), ..Default::default() };
+        let builder = dockless_http::client(options).map_err(|error| StoreError::Io(error.to_string()))?;
+        // Parallel reads need connections of their own.
+        let client = builder.http1_only().connect_timeout(CONNECT_MAX).read_timeout(SILENCE_MAX).build();
+        Ok(Self::Real(HttpClient::new(client.map_err(|error| StoreError::Io(error.to_string()))?)))
+    }
+
+    fn client(&self, retry_timeout: Duration) -> Http {
+        Http(match self {
+            Self::Real(client) => client.clone(),
+            Self::Simulated(runtime) => {
+                HttpClient::new(SimulatedHttp { runtime: runtime.clone(), retry_timeout })
+            }
+        })
     }
 }
 
