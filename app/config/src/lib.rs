@@ -11,6 +11,7 @@ mod environment;
 pub mod failure;
 mod file;
 mod file_or_text;
+pub mod fuzz;
 mod index;
 pub mod issuer;
 mod keys;

@@ -2,6 +2,10 @@
 //!
 //! The unit test replays the committed corpus and mutations of it; a fuzzer can be linked to the same list.
 
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::accounts::merge::{Stamp, Table, is_shared};
 use super::htpasswd::Htpasswd;
 use super::pattern::{PATTERN_BYTES_MAX, Pattern};
 use super::scope::{SCOPES_MAX, Scope};
@@ -11,8 +15,8 @@ use super::token::{KEY_BYTES, Signer};
 pub type Target = fn(&[u8]);
 
 /// All targets with the names of their corpus folders.
-pub const TARGETS: [(&str, Target); 4] =
-    [("htpasswd", htpasswd), ("token", token), ("scope", scope), ("pattern", pattern)];
+pub const TARGETS: [(&str, Target); 5] =
+    [("htpasswd", htpasswd), ("token", token), ("scope", scope), ("pattern", pattern), ("records", records)];
 
 /// The key of the tokens in the corpus.
 const KEY: [u8; KEY_BYTES] = [7; KEY_BYTES];
@@ -66,6 +70,65 @@ pub fn pattern(bytes: &[u8]) {
         assert!(pattern.as_str() == first && first.len() <= PATTERN_BYTES_MAX);
         assert!(!pattern.matches(name) || name.starts_with(pattern.literal_prefix()));
         assert!(first.contains('*') || pattern.matches(first));
+    }
+}
+
+/// What happens to the records of two members.
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Step {
+    /// A member writes a row, or deletes it with `null`.
+    Write(usize, String, Value),
+    Exchange,
+    /// The second member gets a record of the first, with another value in place of the one with this number.
+    Damage(String, usize, Value),
+}
+
+/// The input is a list of [`Step`]s. Members that have exchanged their records have the same rows, and even a damaged record
+/// leaves no account that cannot be changed.
+pub fn records(bytes: &[u8]) {
+    let Ok(steps) = serde_json::from_slice::<Vec<Step>>(bytes) else { return };
+    let is_damaged = steps.iter().any(|step| matches!(step, Step::Damage(..)));
+    let mut tables = [Table::default(), Table::default()];
+    for (time_ms, step) in (1..).zip(steps.into_iter().chain([Step::Exchange])) {
+        match step {
+            Step::Write(member, key, row) if is_shared(&key) => {
+                let (writer, text) = (member % 2, (!row.is_null()).then(|| row.to_string()));
+                let _unreadable =
+                    tables[writer].write(&[(key, text)], Stamp { time_ms, writer: writer as u64 });
+            }
+            Step::Write(..) => {}
+            Step::Exchange => {
+                for (table, other) in tables.clone().iter().rev().zip(&mut tables) {
+                    table.differing(&[], "").for_each(|(key, record)| other.merge(key, record));
+                }
+            }
+            Step::Damage(key, mut number, value) => {
+                let mut record = serde_json::json!(tables[0].record(&key));
+                replace_value(&mut record, &mut number, &value);
+                serde_json::from_value(record).iter().for_each(|record| tables[1].merge(&key, record));
+            }
+        }
+    }
+    let rows = |table: &Table| -> Vec<_> {
+        let rows = table.keys("").flat_map(|key| table.rows(key));
+        rows.filter(|(key, text)| is_shared(key) && text.is_some()).collect()
+    };
+    let [first, second] = tables.each_ref().map(rows);
+    // Names that no account can have are refused before they reach a table.
+    let is_complete = tables[0].keys("").eq(tables[1].keys(""));
+    assert!(is_damaged || !is_complete || first == second);
+    tables[1].write(&second, Stamp { time_ms: 0, writer: 1 }).expect("derived rows are readable");
+}
+
+/// Replaces the value that has `number` others before it.
+fn replace_value(document: &mut Value, number: &mut usize, new: &Value) {
+    *number = number.wrapping_sub(1);
+    match document {
+        _ if *number == usize::MAX => *document = new.clone(),
+        Value::Array(values) => values.iter_mut().for_each(|value| replace_value(value, number, new)),
+        Value::Object(values) => values.values_mut().for_each(|value| replace_value(value, number, new)),
+        _ => {}
     }
 }
 

@@ -48,7 +48,7 @@ impl Row {
 
 /// All rows of settings at one moment.
 #[derive(Clone, Default, PartialEq)]
-pub struct Rows(pub(super) BTreeMap<String, String>);
+pub struct Rows(pub(crate) BTreeMap<String, String>);
 
 /// What a node makes of the rows.
 #[derive(Default)]
