@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use dockless_testkit::Response;
 use serde_json::{Value, json};
 
 use crate::change::{Change, Upload, Users};
 use crate::group::Group;
-use crate::host::shown;
+use crate::host::{Caller, shown};
 use crate::observation::{Observer, Seen};
 use crate::plan::{APP, Fault, Kind, Setup};
 use crate::run::simulate;
@@ -192,15 +193,40 @@ fn a_member_that_has_deleted_a_tag_still_asks_the_holder() {
 }
 
 #[test]
+fn a_member_that_has_only_pulled_a_platform_does_not_prune_it_from_an_index_in_use() {
+    for setup in [swarm(2, 1), Setup { has_cache: true, ..swarm(2, 1) }] {
+        play(setup, "", async |scene| {
+            let path =
+                |image: usize| format!("/v2/{APP}/manifests/{}", scene.users.images[image].manifest.digest);
+            scene.push(0, APP, "v1", INDEX).await;
+            scene.admin(0, "DELETE", &format!("repositories/{APP}/tags/v1"), Value::Null).await;
+            scene.get(1, &path(PLATFORM)).await.expect(200);
+            (0..2).for_each(|member| scene.group.host(member).set_clock_ahead(2 * 3_600_000));
+            scene.get(0, &path(INDEX)).await.expect(200);
+            let pruned =
+                scene.admin(1, "POST", "prune", json!({ "repository": APP, "untagged_ms": 3_600_000 })).await;
+            assert_eq!(pruned["untagged"], json!([]));
+            scene.get(0, &path(PLATFORM)).await.expect(200);
+        });
+    }
+}
+
+#[test]
 fn a_cache_finds_the_tags_and_digests_of_repositories_that_are_shared() {
     play(Setup { has_cache: true, ..swarm(2, 1) }, "swarm.share = ['team/**']\n", async |scene| {
         scene.push(0, APP, "nightly", IMAGE).await;
-        scene.push(0, "private", "nightly", IMAGE).await;
+        scene.push(0, "diary", "nightly", IMAGE).await;
         scene.wait(5).await;
         for text in ["nightly", scene.users.images[IMAGE].manifest.digest.as_str()] {
-            let page = scene.get(1, &format!("/?q={text}")).await.expect(200);
+            let (target, html) = (format!("/?q={text}"), [("accept", "text/html")]);
+            let page = scene
+                .group
+                .host(1)
+                .send(&Caller::Client(None), "GET", &target, &html, Bytes::new())
+                .await
+                .expect(200);
             let page = String::from_utf8_lossy(&page.body);
-            assert!(page.contains(APP) && !page.contains("repositories/private"), "{text}: {page}");
+            assert!(page.contains(APP) && !page.contains("diary"), "{text}: {page}");
         }
     });
 }

@@ -192,6 +192,10 @@ pub trait Names: Send + Sync {
     /// Whether this node has a replica of a repository, or has pushed to it.
     fn has_replica(&self, repository: &RepositoryName) -> bool;
 
+    /// Whether this node may delete an unused manifest for the whole swarm. One that has only pulled it does not know what
+    /// keeps it. `pusher` is `None` if that is unknown.
+    fn may_prune(&self, repository: &RepositoryName, pusher: Option<NodeId>) -> bool;
+
     /// The other reachable nodes with a replica of a repository, and then its other writers.
     async fn replica_holders(&self, repository: &RepositoryName) -> Vec<NodeId>;
 

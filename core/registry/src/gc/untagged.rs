@@ -11,6 +11,7 @@ use dockless_oci::{Digest, ImageWalk, Reference, RepositoryName, Tag};
 use super::{COLLECTION_JOB, GarbageCollector, PAGE, Run, Wait, millis, push_pause};
 use crate::error::Error;
 use crate::mirror::Mirror;
+use crate::names::Names;
 use crate::page::scan;
 use crate::settings::is_bucket;
 use crate::source::RequestContext;
@@ -45,10 +46,16 @@ impl GarbageCollector {
             let why = "a member of the swarm does not answer, so it is unknown which manifests have a tag: try again";
             return Err(Error::Unavailable(why.to_owned()));
         }
-        let mut due = run.untagged(repository, unused_for)?;
+        let mut others = mirror.names.0.as_deref().filter(|_| member.is_some());
+        if let Some(names) = others
+            && names.replica_holders(repository).await.is_empty()
+        {
+            others = None;
+        }
+        let mut due = run.untagged(repository, unused_for, others)?;
         if member.is_some() && !due.is_empty() {
-            self.fetch_tagged_manifests(mirror, repository).await?;
-            due = run.untagged(repository, unused_for)?;
+            self.fetch_keepers(mirror, repository, &due).await?;
+            due = run.untagged(repository, unused_for, others)?;
         }
         let mut listed: Vec<Digest> = due.iter().map(|unused| unused.digest.clone()).collect();
         if dry_run {
@@ -62,7 +69,7 @@ impl GarbageCollector {
         // Each round releases the platforms and signatures of what it removed.
         while !due.is_empty() && run.remove_untagged(mirror, member, repository, due, &mut blobs).await? {
             run.now_ms = self.local.runtime.clock.unix_ms();
-            due = run.untagged(repository, unused_for)?;
+            due = run.untagged(repository, unused_for, others)?;
         }
         let view = self.local.view()?;
         listed.retain(|digest| matches!(view.manifest_head(repository, digest), Ok(None)));
@@ -80,33 +87,38 @@ impl GarbageCollector {
         Ok((listed, run.done.bytes))
     }
 
-    /// Gives this member of a swarm all manifests below the tags of a repository, because they may keep untagged ones.
-    async fn fetch_tagged_manifests(
+    /// Gives this member of a swarm the manifests that may keep those of `due`: all below a tag, and their subjects.
+    async fn fetch_keepers(
         &self,
         mirror: &Arc<Mirror>,
         repository: &RepositoryName,
+        due: &[Unused],
     ) -> Result<(), Error> {
         let view = self.local.view()?;
         let tags = scan(|after: Option<&(Tag, _)>, limit| {
             view.tags(repository, after.map(|(tag, _)| tag.as_str()), limit)
         });
         let images = tags.map(|row| row.map(|(_, digest)| digest)).collect::<Result<BTreeSet<_>, _>>()?;
+        let mut subjects = BTreeSet::new();
+        for unused in due {
+            subjects.extend(view.facts(repository, &unused.digest)?.and_then(|facts| facts.subject));
+        }
         drop(view);
         let context = RequestContext::by_owner(repository);
-        for image in images {
+        for image in images.union(&subjects) {
             let mut walk = ImageWalk::new(image.clone());
             while let Some(digest) = walk.next() {
                 if self.local.view()?.manifest_head(repository, &digest)?.is_none() {
                     match mirror.find_manifest(&context, &Reference::Digest(digest.clone())).await {
-                        // A platform that was never pushed.
-                        Err(Error::ManifestUnknown) if digest != image => continue,
+                        // A platform or a subject need not exist.
+                        Err(Error::ManifestUnknown) if !images.contains(&digest) => continue,
                         Ok(_) | Err(Error::ManifestUnknown) => {}
                         Err(error) => return Err(error),
                     }
                 }
                 let Some(facts) = self.local.view()?.facts(repository, &digest)? else {
                     return Err(Error::Unavailable(format!(
-                        "this member cannot get {repository}@{digest}, which has a tag and may use untagged manifests: try again"
+                        "this member cannot get {repository}@{digest}, which may keep untagged manifests: try again"
                     )));
                 };
                 walk.add_entries(&facts.references);
@@ -118,8 +130,14 @@ impl GarbageCollector {
 }
 
 impl Run<'_> {
-    /// The manifests that no tag, index, subject or running push keeps, and that were not used for a time.
-    fn untagged(&self, repository: &RepositoryName, unused_for: Duration) -> Result<Vec<Unused>, Error> {
+    /// The manifests that no tag, index, subject or running push keeps, and that were not used for a time. `others` are
+    /// set if further members have images of the repository.
+    fn untagged(
+        &self,
+        repository: &RepositoryName,
+        unused_for: Duration,
+        others: Option<&dyn Names>,
+    ) -> Result<Vec<Unused>, Error> {
         let (view, mut due) = (self.local.view()?.for_job(&self.job), Vec::new());
         let pushed_ms = self.now_ms.saturating_sub(millis(push_pause(&self.local.settings)));
         let is_uploading = self.uploads.began_ms.contains_key(repository);
@@ -135,6 +153,11 @@ impl Run<'_> {
             let used_ms = unused.since_ms.max(self.gc.uses.log.last_pull(&view, repository, &digest)?);
             let is_used = !unused_for.is_zero() && used_ms.saturating_add(millis(unused_for)) > self.now_ms;
             if is_being_pushed || is_used || view.keeper(repository, &digest)?.is_some() {
+                continue;
+            }
+            let pusher =
+                view.change(repository, &Reference::Digest(digest.clone()))?.map(|push| push.stamp.node);
+            if others.is_some_and(|names| !names.may_prune(repository, pusher)) {
                 continue;
             }
             // Signatures may be kept in a repository of their own.

@@ -133,6 +133,23 @@ impl Locator {
         }
     }
 
+    /// See [`dockless_registry::Names::may_prune`].
+    pub(crate) fn may_prune(&self, repository: &RepositoryName, pusher: Option<NodeId>) -> bool {
+        let is_unreplicated = self.peers.sharing.settings.copies == 1 && !self.peers.is_cache();
+        match pusher {
+            _ if self.replicas.role_in(repository).is_holder => true,
+            Some(node) if self.own_ids().contains(&node) => true,
+            // This node may be its heir.
+            Some(node) => is_unreplicated && self.peers.discovery.member(&node).is_none(),
+            // It may be from before this node joined.
+            None => is_unreplicated && self.claim(repository) == Some(Claim::Original),
+        }
+    }
+
+    fn own_ids(&self) -> Vec<NodeId> {
+        self.peers.retired_keys.iter().map(|key| key.id()).chain([self.peers.discovery.id()]).collect()
+    }
+
     fn has_images(&self, repository: &RepositoryName) -> bool {
         let usage = self.peers.registry.stored().view().and_then(|view| Ok(view.usage(repository)?));
         usage.is_ok_and(|usage| usage.manifests > 0)
@@ -140,8 +157,7 @@ impl Locator {
 
     /// Whether a tag or manifest of a repository was last changed on this node.
     pub(crate) fn has_own_changes(&self, repository: &RepositoryName) -> Result<bool, Error> {
-        let mut own: Vec<NodeId> = self.peers.retired_keys.iter().map(|key| key.id()).collect();
-        own.push(self.peers.discovery.id());
+        let own = self.own_ids();
         let is_own = |change: &NameChange| own.contains(&change.stamp.node);
         let view = self.peers.registry.stored().view()?;
         let (mut name, mut digest) = (Some(None), Some(None));

@@ -115,6 +115,10 @@ impl Names for Swarm {
         self.running().is_none_or(|running| running.locator.has_replica(repository))
     }
 
+    fn may_prune(&self, repository: &RepositoryName, pusher: Option<NodeId>) -> bool {
+        self.running().is_none_or(|running| running.locator.may_prune(repository, pusher))
+    }
+
     async fn replica_holders(&self, repository: &RepositoryName) -> Vec<NodeId> {
         match self.running() {
             Some(running) if running.peers.sharing.is_shared(repository) => {
