@@ -118,6 +118,7 @@ async fn a_tag_is_not_unknown_while_the_registry_is_down() {
     let first = member(142, None, &[("DOCKLESS_SWARM_BESIDE", &address)], &[]);
     let second = member(142, Some(first.port()), &[], &[]);
     second.knows(1).await;
+    pull(&first.client(), "team/app", "1", &image).await;
     pull(&second.client(), "team/app", "1", &image).await;
     files.lock().unwrap().clear();
     for member in [&first, &second] {

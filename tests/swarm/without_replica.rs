@@ -37,8 +37,7 @@ async fn removing_a_repository_leaves_no_earlier_image_and_no_layer() {
     let Pushed { old, signed, .. } = push(&a, "app").await;
     b.wait_for("the replica arrives", |_| b.stores(&old) && b.stores(&signed)).await;
     a.ok("rm app:2");
-    let removed = cache.ok("rm app --yes");
-    assert!(removed.to_string().contains("\"manifests\":4"), "{removed}");
+    assert_eq!(cache.ok("rm app --yes")["removed"], json!(["app"]));
     for member in [&a, &b, &cache] {
         for image in [&old, &signed] {
             assert_eq!(status(member, &format!("app/manifests/{}", image.manifest.digest)).await, 404);
