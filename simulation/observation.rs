@@ -110,6 +110,10 @@ impl Observer<'_> {
                 200 if response.body == blob.bytes => {}
                 404 => return Ok(Seen::Incomplete(number)),
                 503.. => return Ok(Seen::Unavailable),
+                // A bucket that sends wrong bytes counts as a failed disk.
+                500 if self.users.setup.has_bucket && self.users.setup.has_faults => {
+                    return Ok(Seen::Unavailable);
+                }
                 _ => return unexpected(&target, &response),
             }
         }
