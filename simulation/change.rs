@@ -20,6 +20,8 @@ pub(crate) const IMAGES: usize = 6;
 /// The password of the user who is removed and added again.
 const PASSWORD: &str = "correct horse";
 
+const QUOTAS: &str = "settings/rules/storage.quotas";
+
 /// No image is signed with it.
 const PUBLIC_KEY: &str = "-----BEGIN PUBLIC KEY-----
 MFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAEfmQ2VtlE2M+OyGE1Uco/HWGJ67Aa
@@ -118,6 +120,11 @@ pub(crate) enum Change {
     Prune(&'static str),
     Scan(&'static str),
     RunRule,
+    /// One rule of the settings alone. It concerns no repository of a plan, because quotas are approximate in a swarm.
+    AddQuota(&'static str),
+    EditQuota(&'static str),
+    RemoveQuota,
+    UndoSettings,
     Right {
         right: Right,
         is_given: bool,
@@ -219,6 +226,7 @@ impl Users {
             }
         };
         let post = async |path: &str, body: Value| host.admin("POST", path, body).await;
+        let quota = |repository| json!({ "value": { "name": "full", "repositories": format!("{repository}/spare"), "bytes": "1B" } });
         let remove = async |path: &str| host.admin("DELETE", path, Value::Null).await;
         match change {
             Change::Push { repository, tag, image, upload } => {
@@ -262,6 +270,10 @@ impl Users {
                 post(&format!("repositories/{repository}/scans/latest"), Value::Null).await
             }
             Change::RunRule => post("replication", json!({ "name": "none" })).await,
+            Change::AddQuota(repository) => post(QUOTAS, quota(repository)).await,
+            Change::EditQuota(repository) => post(&format!("{QUOTAS}/full"), quota(repository)).await,
+            Change::RemoveQuota => remove(&format!("{QUOTAS}/full")).await,
+            Change::UndoSettings => post("settings/undo", json!({})).await,
             Change::Right { right, is_given } => self.set_right(host, right, is_given).await,
             Change::RemoveRule => post("settings", self.settings(true, &BTreeSet::new())).await,
             Change::RemoveTeam => remove("organisations/acme/teams/web").await,

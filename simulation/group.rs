@@ -228,6 +228,16 @@ impl Group {
         }
     }
 
+    /// From now on, packets pass only between machines of one of these sides.
+    pub(crate) fn partition(&self, sides: &[&[usize]]) {
+        let numbers = || 0..self.machines.len();
+        let pairs = numbers().flat_map(|from| numbers().map(move |to| (from, to)));
+        let cut =
+            pairs.filter(|(from, to)| !sides.iter().any(|side| side.contains(from) && side.contains(to)));
+        let cuts = cut.map(|(from, to)| (self.host(from).name(), self.host(to).name())).collect();
+        self.wires.change(|ways| ways.cuts = cuts);
+    }
+
     /// Ends all faults, and restarts the nodes that say that they need it.
     pub(crate) async fn heal(&self) -> Checked {
         self.wires.change(|obstacles| *obstacles = Obstacles::default());

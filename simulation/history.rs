@@ -15,6 +15,8 @@ pub(crate) struct History {
     registers: BTreeMap<Name, Register>,
     /// Whether images without a tag may have gone.
     has_collected: bool,
+    /// Whether the team may be missing, so that a change of its members makes a new one.
+    has_removed_team: bool,
 }
 
 struct Register {
@@ -42,7 +44,12 @@ impl Register {
 
 impl History {
     pub(crate) fn new(setup: &Setup) -> Self {
-        Self { setup: setup.clone(), registers: BTreeMap::new(), has_collected: false }
+        Self {
+            setup: setup.clone(),
+            registers: BTreeMap::new(),
+            has_collected: false,
+            has_removed_team: false,
+        }
     }
 
     /// Begins again from a state that all members show.
@@ -117,6 +124,18 @@ impl History {
             _ => Vec::new(),
         };
         writes.into_iter().for_each(|(name, value, is_sure)| self.write(name, member, value, is_sure));
+        self.has_removed_team |= change == Change::RemoveTeam;
+        let team = Right::TEAM.map(Name::Right);
+        let is_of_other = |name| {
+            self.registers.get(name).is_some_and(|one| one.writes.iter().any(|write| write.member != member))
+        };
+        // Of two new teams with one name, only the earlier one counts.
+        if self.has_removed_team
+            && matches!(change, Change::Right { right: Right::ByTeam(_), .. })
+            && team.iter().any(is_of_other)
+        {
+            team.into_iter().for_each(|name| self.write(name, member, Seen::Absent, false));
+        }
     }
 
     fn may_expire(&self, name: Name) -> bool {

@@ -120,19 +120,19 @@ impl Node {
     async fn ask<T: for<'a> Deserialize<'a>>(
         &self,
         address: SocketAddr,
-        purpose: Purpose,
+        hello: Hello,
         is_multiplexed: bool,
     ) -> io::Result<(T, PeerStream)> {
         let asking = async {
             let mut stream = self.interface.open(address, is_multiplexed).await?;
-            send(&mut stream, &self.hello(purpose)).await?;
+            send(&mut stream, &hello).await?;
             Ok((receive(&mut stream).await?, stream))
         };
         timeout(&*self.runtime.clock, CONNECT_MAX, asking).await.map_err(|_| ErrorKind::TimedOut)?
     }
 
     async fn open(&self, node: NodeId, address: SocketAddr, is_multiplexed: bool) -> io::Result<PeerStream> {
-        let (hello, stream) = self.ask::<Hello>(address, Purpose::Http, is_multiplexed).await?;
+        let (hello, stream) = self.ask::<Hello>(address, self.hello(Purpose::Http), is_multiplexed).await?;
         if hello.node == node.to_string() {
             Ok(stream)
         } else {
@@ -149,12 +149,13 @@ impl Node {
     async fn answer(self: Arc<Self>, mut stream: PeerStream) -> io::Result<()> {
         let hello: Hello = receive(&mut stream).await?;
         let node = hello.node.parse().unwrap();
+        let report = |former| (self.id.to_string(), self.settings.note.response(former));
         if hello.secret != fingerprint(&self.settings.secret) {
             let former = self.settings.former.iter().find(|one| fingerprint(&one.secret) == hello.secret);
             return match former
                 .filter(|one| hello.purpose == Purpose::Successor && one.members.contains(&node))
             {
-                Some(former) => send(&mut stream, &former.successor).await,
+                Some(former) => send(&mut stream, &report(Some(former))).await,
                 None => Ok(()),
             };
         }
@@ -169,7 +170,7 @@ impl Node {
                 address: Some(hello.address),
                 stream,
             })),
-            Purpose::Successor => {}
+            Purpose::Successor => send(&mut stream, &report(None)).await?,
         }
         Ok(())
     }
@@ -190,7 +191,7 @@ impl Node {
     async fn connect(self: Arc<Self>, address: SocketAddr) {
         if address != self.settings.listen[0]
             && !self.connected().contains(&address)
-            && let Ok((hello, stream)) = self.ask(address, Purpose::Link, false).await
+            && let Ok((hello, stream)) = self.ask(address, self.hello(Purpose::Link), false).await
         {
             self.keep(&hello, stream);
         }
@@ -249,8 +250,16 @@ impl Links for SimulatedLinks {
         })
     }
 
-    fn successor(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<String>> {
-        Box::pin(async move { Ok(self.node.ask(address, Purpose::Successor, false).await?.0) })
+    fn successor<'a>(
+        &'a self,
+        address: SocketAddr,
+        secret: &'a Secret,
+    ) -> BoxFuture<'a, io::Result<(NodeId, String)>> {
+        Box::pin(async move {
+            let hello = Hello { secret: fingerprint(secret), ..self.node.hello(Purpose::Successor) };
+            let ((node, text), _) = self.node.ask::<(String, String)>(address, hello, false).await?;
+            Ok((node.parse().unwrap(), text))
+        })
     }
 
     fn command(&self, command: Command) -> BoxFuture<'_, ()> {

@@ -7,7 +7,6 @@ mod comparison;
 mod group;
 mod history;
 mod host;
-mod known_faults;
 mod links;
 mod network;
 mod observation;

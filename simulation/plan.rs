@@ -234,6 +234,10 @@ const WITHOUT_FAULTS: &[Generator] = &[
             Change::CancelUpload(repository),
             Change::Scan(repository),
             Change::RunRule,
+            Change::AddQuota(repository),
+            Change::EditQuota(repository),
+            Change::RemoveQuota,
+            Change::UndoSettings,
         ]))
     },
 ];

@@ -1,5 +1,8 @@
 //! Situations that need particular steps, or have expectations that the model of the random plans lacks.
 
+mod exclusions;
+mod rules;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,12 +30,19 @@ struct Scene {
 /// Runs `steps` on a group whose members have joined. `configuration` is for all of them.
 fn play(setup: Setup, configuration: &'static str, steps: impl AsyncFnOnce(&Scene) + Send + 'static) {
     simulate(1, async move |simulation| {
+        let _logging = crate::seeds::log_to_test(simulation);
         let group = Group::found(&simulation.runtime(), &setup, 1, configuration).await.unwrap();
         for number in 1..setup.members {
             group.join(number).await.unwrap();
         }
         steps(&Scene { group, users: Users::new(&setup) }).await;
     });
+}
+
+/// The effects in a plan.
+fn descriptions(plan: &Value) -> Vec<String> {
+    let effects = plan["effects"].as_array().unwrap().iter();
+    effects.map(|effect| effect["description"].as_str().unwrap().to_owned()).collect()
 }
 
 fn swarm(members: usize, copies: usize) -> Setup {
@@ -72,6 +82,26 @@ impl Scene {
 
     async fn stop(&self, number: usize) {
         self.group.host(number).stop().await.unwrap();
+    }
+
+    /// Applies all settings, and returns the effects.
+    async fn apply(&self, at: usize, text: &str) -> Vec<String> {
+        descriptions(&self.admin(at, "POST", "settings", json!({ "text": text })).await)
+    }
+
+    /// Waits until a response of the admin socket is the same at all these members, and returns it.
+    async fn agreed(&self, members: &[usize], path: &str) -> Value {
+        let agreed = async || {
+            let first = self.group.host(members[0]).must("GET", path, Value::Null).await?;
+            for member in &members[1..] {
+                let other = self.group.host(*member).must("GET", path, Value::Null).await?;
+                if other != first {
+                    return Err(format!("{path}: {other} is not {first}"));
+                }
+            }
+            Ok(first)
+        };
+        self.group.eventually(agreed).await.unwrap()
     }
 
     /// Waits until the status of the swarm has a text.

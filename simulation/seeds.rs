@@ -7,7 +7,6 @@ use std::sync::Mutex;
 
 use dockless_runtime::Clock as _;
 
-use crate::known_faults::{KNOWN_FAULTS, avoid_all_but};
 use crate::plan::Plan;
 use crate::run::{carry_out, simulate};
 use crate::{Checked, process};
@@ -21,8 +20,6 @@ struct Case {
     seed: u64,
     /// The numbers of the steps that are run; `None` for all.
     steps: Option<Vec<usize>>,
-    /// The known fault that is not avoided, or nothing.
-    fault: String,
 }
 
 fn variable(name: &str) -> Option<String> {
@@ -30,29 +27,20 @@ fn variable(name: &str) -> Option<String> {
 }
 
 impl Case {
-    fn new(seed: u64, fault: &str) -> Self {
-        Self { seed, steps: None, fault: fault.to_owned() }
+    fn new(seed: u64) -> Self {
+        Self { seed, steps: None }
     }
 
     fn from_environment() -> Self {
         let steps = variable("STEPS")
             .map(|text| text.split_terminator(',').map(|one| one.parse().unwrap()).collect());
-        Self {
-            seed: variable("SEED").map_or(0, |seed| seed.parse().unwrap()),
-            steps,
-            fault: variable("FAULT").unwrap_or_default(),
-        }
+        Self { seed: variable("SEED").map_or(0, |seed| seed.parse().unwrap()), steps }
     }
 
     fn environment(&self) -> Vec<(&'static str, String)> {
         let steps =
             self.steps.as_ref().map(|steps| Vec::from_iter(steps.iter().map(usize::to_string)).join(","));
-        let fault = Some(self.fault.clone()).filter(|fault| !fault.is_empty());
-        let all = [
-            ("DOCKLESS_SEED", Some(self.seed.to_string())),
-            ("DOCKLESS_STEPS", steps),
-            ("DOCKLESS_FAULT", fault),
-        ];
+        let all = [("DOCKLESS_SEED", Some(self.seed.to_string())), ("DOCKLESS_STEPS", steps)];
         all.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
     }
 
@@ -61,7 +49,6 @@ impl Case {
         if let Some(steps) = &self.steps {
             plan.steps = steps.iter().map(|number| plan.steps[*number]).collect();
         }
-        avoid_all_but(&mut plan, &self.fault);
         plan
     }
 
@@ -112,13 +99,7 @@ impl Case {
 fn one_seed() {
     let plan = Case::from_environment().plan();
     let result = simulate(plan.seed, async move |simulation| {
-        let level =
-            variable("LOG").map_or(tracing::level_filters::LevelFilter::INFO, |level| level.parse().unwrap());
-        let log = tracing_subscriber::fmt()
-            .with_max_level(level)
-            .with_timer(Time(simulation.clock()))
-            .with_test_writer();
-        let _logging = tracing::subscriber::set_default(log.with_target(false).finish());
+        let _logging = log_to_test(simulation);
         let result = carry_out(simulation, &plan).await;
         result.map(|()| format!("{:016x} after {:?}", process::trace(), simulation.clock().monotonic()))
     });
@@ -131,6 +112,19 @@ fn one_seed() {
     }
 }
 
+/// Adds the log of all nodes to the output of the test.
+pub(crate) fn log_to_test(
+    simulation: &dockless_runtime::simulation::Simulation,
+) -> tracing::subscriber::DefaultGuard {
+    let level =
+        variable("LOG").map_or(tracing::level_filters::LevelFilter::INFO, |level| level.parse().unwrap());
+    let log = tracing_subscriber::fmt()
+        .with_max_level(level)
+        .with_timer(Time(simulation.clock()))
+        .with_test_writer();
+    tracing::subscriber::set_default(log.with_target(false).finish())
+}
+
 struct Time(std::sync::Arc<dockless_runtime::simulation::SimClock>);
 
 impl tracing_subscriber::fmt::time::FormatTime for Time {
@@ -140,12 +134,12 @@ impl tracing_subscriber::fmt::time::FormatTime for Time {
 }
 
 /// Fails with all seeds that do, and the shortened plan of the first.
-fn run_all(seeds: impl Iterator<Item = u64> + Send, fault: &str, threads: usize) {
+fn run_all(seeds: impl Iterator<Item = u64> + Send, threads: usize) {
     let (seeds, failures) = (Mutex::new(seeds), Mutex::new(Vec::new()));
     let next = || seeds.lock().unwrap().next();
     let work = || {
         while let Some(seed) = next() {
-            if let Err(failure) = Case::new(seed, fault).run() {
+            if let Err(failure) = Case::new(seed).run() {
                 println!("seed {seed}: {failure:.600}");
                 failures.lock().unwrap().push((seed, failure));
             }
@@ -153,20 +147,26 @@ fn run_all(seeds: impl Iterator<Item = u64> + Send, fault: &str, threads: usize)
     };
     std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
     if let Some((seed, failure)) = failures.into_inner().unwrap().into_iter().min() {
-        let (case, failure) = Case::new(seed, fault).shortened(failure);
+        let (case, failure) = Case::new(seed).shortened(failure);
         panic!("{}", case.report(&failure));
     }
 }
 
 #[test]
 fn fixed_seeds_keep_the_promises() {
-    run_all(1..9, "", 1);
+    run_all(1..9, 1);
 }
 
 /// They remove, tag and prune at members without a replica, turn logins on late, and give a cache a retention rule.
 #[test]
 fn seeds_that_found_faults_keep_the_promises() {
-    run_all([36, 44, 88, 168, 197].into_iter(), "", 1);
+    run_all([36, 44, 88, 168, 197].into_iter(), 1);
+}
+
+/// Two members edit one access rule, or rotate the secret, while they are cut off from each other.
+#[test]
+fn seeds_with_concurrent_administrators_keep_the_promises() {
+    run_all([35, 37, 256, 599].into_iter(), 1);
 }
 
 /// `DOCKLESS_SEEDS=FIRST..END` chooses others.
@@ -176,7 +176,7 @@ fn many_seeds_keep_the_promises() {
     let seeds = variable("SEEDS").unwrap_or_else(|| "1..501".to_owned());
     let (first, end) = seeds.split_once("..").expect("DOCKLESS_SEEDS is FIRST..END");
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    run_all(first.parse().unwrap()..end.parse().unwrap(), &variable("FAULT").unwrap_or_default(), threads);
+    run_all(first.parse().unwrap()..end.parse().unwrap(), threads);
 }
 
 #[test]
@@ -184,23 +184,9 @@ fn a_seed_repeats_its_run_exactly() {
     let mut traces = Vec::new();
     for kind in [crate::plan::Kind::Swarm, crate::plan::Kind::Cluster] {
         let is_meant = |plan: &Plan| plan.setup.kind == kind && plan.setup.has_faults;
-        let case = Case::new((1..).map(Plan::draw).find(is_meant).unwrap().seed, "");
+        let case = Case::new((1..).map(Plan::draw).find(is_meant).unwrap().seed);
         traces.push(case.run().unwrap());
         assert_eq!(case.run().as_ref(), Ok(traces.last().unwrap()), "{kind:?}");
     }
     assert_ne!(traces[0], traces[1]);
-}
-
-#[test]
-fn the_known_faults_are_still_found() {
-    for fault in KNOWN_FAULTS {
-        let finds = |seed: &u64| {
-            Case::new(*seed, fault.name).run().is_err_and(|failure| failure.contains(fault.failure))
-        };
-        assert!(
-            fault.seeds.iter().any(finds),
-            "no seed finds `{}`: remove its entry if it is fixed",
-            fault.name
-        );
-    }
 }

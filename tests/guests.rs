@@ -168,6 +168,23 @@ async fn guests_share_a_layer_act_as_their_users_and_end_with_a_rotation() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_guest_sends_no_login_to_an_excluded_member_also_after_a_restart() {
+    let mut server = member(SECRET, None, &[ACCOUNTS], &[]);
+    let excluded = member(SECRET, Some(server.port()), &[], &[]);
+    server.knows(1).await;
+    let (alice, token) = (user(&server, &["alice"]), guest_token(&server));
+    let laptop = guest(&token);
+    reaches(&laptop, 2, 0).await;
+    server.run(&["swarm", "rotate", "--without", &excluded.id()]).expect(0);
+    until("the guest goes on", async || laptop.run(&["status"]).stdout.contains("token was replaced")).await;
+    assert_eq!(login_status(&laptop.client(), "alice", &alice).await, 503);
+    server.stop();
+    let laptop = restart(laptop, &token);
+    assert_eq!(login_status(&laptop.client(), "alice", &alice).await, 503);
+    assert_eq!(login_status(&excluded.client(), "alice", &alice).await, 200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_offline_guest_serves_each_user_what_they_have_pulled() {
     let server = member(SECRET, None, &[ACCOUNTS], &[]);
     let (alice, root) = (user(&server, &["alice"]), user(&server, &["root", "--administrator"]));

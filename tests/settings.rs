@@ -1,6 +1,7 @@
 //! The settings of the registry in the ledger, with the real binary.
 #![expect(clippy::disallowed_methods, reason = "files and pipes of real processes")]
 
+mod history;
 mod members;
 mod refusals;
 mod sections;

@@ -58,6 +58,7 @@ impl ModifiedGuest {
         let settings = Settings {
             secret: token.secret.clone(),
             former: Vec::new(),
+            note: dockless_transport::SecretNote::default(),
             key: key.clone(),
             listen: vec![SocketAddr::from(([127, 0, 0, 1], free_port()))],
             advertise: Vec::new(),
@@ -83,8 +84,8 @@ impl ModifiedGuest {
             }
         });
         let directory = tempfile::tempdir().unwrap();
-        let (tls, file) = (token.tls(&key).unwrap(), directory.path().join("members"));
-        let members = Members::open(runtime, tls, token.addresses, file).await.unwrap();
+        let (tls, file) = (token.tls(&key, Arc::default()).unwrap(), directory.path().join("members"));
+        let members = Members::open(runtime, tls, token.addresses, file, Arc::default()).await.unwrap();
         Self { key, discovery, members, received, _directory: directory }
     }
 

@@ -86,6 +86,7 @@ impl MaliciousMember {
         let settings = Settings {
             secret: Secret([secret; 32]),
             former: Vec::new(),
+            note: dockless_transport::SecretNote::default(),
             key: key.clone(),
             listen: vec![SocketAddr::from(([127, 0, 0, 1], free_port()))],
             advertise: Vec::new(),

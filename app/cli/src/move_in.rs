@@ -326,7 +326,8 @@ async fn set_rule(client: &mut AdminClient, name: &str, rule: Option<Table>) -> 
     rules.retain(|rule| name_of(rule) != name);
     rules.splice(at..at, rule.map(Value::Table));
     settings.insert(KEY.to_owned(), rules.into());
-    let new = NewSettings { text: settings.to_string(), version: Some(version), dry_run: false };
+    let new =
+        NewSettings { text: settings.to_string(), version: Some(version), dry_run: false, partial: false };
     client.post::<AppliedSettings>("settings", &new).await.map(drop)
 }
 

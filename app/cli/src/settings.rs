@@ -1,17 +1,18 @@
 //! `dockless settings`: the settings of the registry, which are kept in the ledger.
 
-use std::io::Read as _;
+use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use dockless_config::failure::Failure;
 use dockless_config::shared::{Document, TEXT_BYTES_MAX};
 use dockless_registry::access::decode_text;
-use dockless_rest::settings::{AppliedSettings, NewSettings, StoredSettings};
+use dockless_rest::settings::{AppliedSettings, EffectKind, NewSettings, SettingsHistory, StoredSettings};
 use dockless_runtime::disk::{RealDisk, read_file_or_pipe};
 
 use super::NodeArgs;
 use super::admin_client::Received;
+use crate::client_files::consent;
 use crate::output;
 
 /// `dockless settings`.
@@ -23,7 +24,9 @@ configuration file. They take effect at once, on all members.
 
   dockless settings show > settings.toml
   dockless settings diff settings.toml
-  dockless settings apply settings.toml")]
+  dockless settings apply settings.toml
+  dockless settings apply --partial ldap.toml
+  dockless settings undo")]
 pub(crate) struct Command {
     #[command(subcommand)]
     action: Action,
@@ -35,8 +38,12 @@ enum Action {
     Show(Show),
     /// Validate a file, and show what applying it would change
     Diff(Change),
-    /// Replace all settings with those of a file
-    Apply(Change),
+    /// Replace all settings with those of a file, or with --partial only those that it has
+    Apply(Apply),
+    /// Show who has changed what, and when
+    History(Show),
+    /// Take back a change, with the secrets that it has removed
+    Undo(Undo),
 }
 
 #[derive(Args)]
@@ -52,8 +59,54 @@ struct Change {
     /// Refuse unless the stored settings still have this version, which `show` prints
     #[arg(long, value_name = "VERSION")]
     if_version: Option<String>,
+
+    /// Keep what the file does not mention. Its rules are added, or replace those of the same name
+    #[arg(long)]
+    partial: bool,
     #[command(flatten)]
     node: NodeArgs,
+}
+
+#[derive(Args)]
+struct Apply {
+    #[command(flatten)]
+    change: Change,
+
+    /// Do not ask on a terminal before a protection or secret is removed, or images are published or deleted
+    #[arg(long, short)]
+    yes: bool,
+}
+
+#[derive(Args)]
+struct Undo {
+    /// Its id in `history`. Without one, the latest change that is not undone
+    change: Option<String>,
+
+    /// Show what would change, and change nothing
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
+
+    /// Do not ask on a terminal before a protection or secret is removed, or images are published or deleted
+    #[arg(long, short)]
+    yes: bool,
+
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+/// Whether a change is made.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    DryRun,
+    /// A dangerous one only after a question.
+    Asking,
+    Unasked,
+}
+
+impl Mode {
+    fn of(yes: bool) -> Self {
+        if yes || !std::io::stdin().is_terminal() { Self::Unasked } else { Self::Asking }
+    }
 }
 
 impl Command {
@@ -73,30 +126,95 @@ impl Command {
                 }
                 output::text(&stored.text)
             }
-            Action::Diff(change) => change.send(true).await,
-            Action::Apply(change) => change.send(false).await,
+            Action::Diff(change) => change.send(Mode::DryRun).await,
+            Action::Apply(Apply { change, yes }) => change.send(Mode::of(*yes)).await,
+            Action::History(Show { node }) => history(node).await,
+            Action::Undo(Undo { change, dry_run, yes, node }) => {
+                let body = |version, dry_run| dockless_rest::settings::Undo {
+                    change: change.clone(),
+                    version,
+                    dry_run,
+                };
+                let mode = if *dry_run { Mode::DryRun } else { Mode::of(*yes) };
+                send(node, "settings/undo", mode, None, body).await
+            }
         }
     }
 }
 
+async fn history(node: &NodeArgs) -> Result<(), Failure> {
+    let answer: Received<SettingsHistory> = node.connect().await?.get("settings/history").await?;
+    if node.json {
+        return output::json(&answer);
+    }
+    if answer.history.is_empty() {
+        return output::line("no changes so far");
+    }
+    let mut lines = Vec::new();
+    for past in &answer.history {
+        let time = jiff::Timestamp::from_second((past.time_ms / 1000).cast_signed()).unwrap_or_default();
+        let undoes = past.undoes.as_ref().map(|id| format!("  undoes {id}")).unwrap_or_default();
+        lines.push(format!("{}  {time}  {}{undoes}", past.id, past.user));
+        for change in &past.changes {
+            lines.extend(change.to_string().lines().map(|line| format!("  {line}")));
+        }
+        lines.extend((past.more > 0).then(|| format!("  and {} more", past.more)));
+    }
+    lines.iter().try_for_each(|line| output::line(&output::visible(line)))
+}
+
+/// The changes and their effects.
+fn described(applied: &AppliedSettings) -> Vec<String> {
+    let changes = applied.changes.iter().map(ToString::to_string);
+    let texts = changes.chain(applied.effects.iter().map(|effect| format!("effect: {}", effect.description)));
+    texts.flat_map(|text| Vec::from_iter(text.lines().map(output::visible))).collect()
+}
+
+/// Sends a change, whose `body` takes the version and whether it is a dry run, and prints the result.
+async fn send<T: serde::Serialize + Sync>(
+    node: &NodeArgs,
+    path: &str,
+    mode: Mode,
+    mut version: Option<String>,
+    body: impl Fn(Option<String>, bool) -> T,
+) -> Result<(), Failure> {
+    let mut is_shown = false;
+    if mode == Mode::Asking {
+        let plan: AppliedSettings = node.connect().await?.post(path, &body(version.clone(), true)).await?;
+        is_shown = plan.effects.iter().any(|effect| effect.kind <= EffectKind::Unprotected);
+        if is_shown {
+            described(&plan).iter().for_each(|line| output::note(line));
+            let hint = "`--partial` keeps what the file does not mention";
+            let may_be_partial =
+                path == "settings" && plan.effects.iter().any(|one| one.kind == EffectKind::Unprotected);
+            consent("Apply this?", false, "--yes")
+                .map_err(|no| if may_be_partial { no.hint(hint) } else { no })?;
+            version = Some(plan.version);
+        }
+    }
+    let applied: Received<AppliedSettings> =
+        node.connect().await?.post(path, &body(version, mode == Mode::DryRun)).await?;
+    if node.json {
+        return output::json(&applied);
+    }
+    if !is_shown {
+        described(&applied).iter().try_for_each(|line| output::line(line))?;
+    }
+    match (applied.changes.is_empty(), mode) {
+        (true, _) => output::line("no changes"),
+        (false, Mode::DryRun) => Ok(()),
+        (false, _) => output::line(&format!("applied; the version is now {}", applied.version)),
+    }
+}
+
 impl Change {
-    async fn send(&self, dry_run: bool) -> Result<(), Failure> {
+    async fn send(&self, mode: Mode) -> Result<(), Failure> {
         let mut document = self.read()?;
         document.read_files(&RealDisk)?;
         let text = document.text("# settings")?;
-        let new = NewSettings { text, version: self.if_version.clone(), dry_run };
-        let applied: Received<AppliedSettings> = self.node.connect().await?.post("settings", &new).await?;
-        if self.node.json {
-            return output::json(&applied);
-        }
-        for change in &applied.changes {
-            change.to_string().lines().try_for_each(|line| output::line(&output::visible(line)))?;
-        }
-        match (applied.changes.is_empty(), dry_run) {
-            (true, _) => output::line("no changes"),
-            (false, true) => Ok(()),
-            (false, false) => output::line(&format!("applied; the version is now {}", applied.version)),
-        }
+        let body =
+            |version, dry_run| NewSettings { text: text.clone(), version, dry_run, partial: self.partial };
+        send(&self.node, "settings", mode, self.if_version.clone(), body).await
     }
 
     fn read(&self) -> Result<Document, Failure> {

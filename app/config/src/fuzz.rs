@@ -22,7 +22,7 @@ pub fn rows(bytes: &[u8]) {
     Settings::default().combined_with(&rows.usable().settings);
     let document = rows.document();
     let _invalid = document.hidden().text("");
-    for change in rows.changes_to(&document, "1") {
+    for change in rows.changes_to(&document, &[], "1") {
         match change.after {
             Some(text) => rows.0.insert(change.key, text),
             None => rows.0.remove(&change.key),

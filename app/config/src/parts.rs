@@ -57,6 +57,7 @@ impl Settings {
             index: self.index.parts(),
             retention: self.gc.retention.iter().flat_map(retention_of).collect(),
             shared_retention: Vec::new(),
+            contested_retention: Vec::new(),
             signature_api: self.trust.signature_api,
             policy: Vec::new(),
             scans: self
@@ -162,7 +163,7 @@ fn in_memory(size: Size) -> usize {
 
 /// Converts a quota into the registry's type.
 fn quota_of(quota: &super::settings::Quota) -> dockless_registry::Quota {
-    let super::settings::Quota { repositories, bytes, each } = quota;
+    let super::settings::Quota { repositories, bytes, each, name: _ } = quota;
     dockless_registry::Quota {
         repositories: repositories.iter().cloned().collect(),
         bytes: bytes.0,

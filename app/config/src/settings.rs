@@ -274,6 +274,9 @@ pub struct Access {
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Rule {
+    /// What you call the rule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) name: Option<String>,
     /// User names; `*` matches all users who logged in, `anonymous` matches everybody.
     pub users: Vec<String>,
     /// Patterns of repository names: `*` matches any text within one component, `**` matches any components.
@@ -367,6 +370,9 @@ pub struct Storage {
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Quota {
+    /// What you call the rule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) name: Option<String>,
     /// Patterns of the repositories, which share the quota: `team/app`, `team/**` for a namespace, `**` for the whole
     /// node.
     #[schemars(with = "Vec<String>")]
@@ -399,6 +405,9 @@ pub struct Gc {
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Retention {
+    /// What you call the rule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) name: Option<String>,
     /// Patterns of the repositories.
     #[schemars(with = "Vec<String>")]
     pub repositories: Patterns,
@@ -434,6 +443,9 @@ impl Retention {
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ImmutableTags {
+    /// What you call the rule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) name: Option<String>,
     /// Patterns of repository names; `**` matches all.
     #[schemars(with = "Vec<String>")]
     pub repositories: Patterns,

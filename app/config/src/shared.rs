@@ -4,8 +4,12 @@
 
 mod combine;
 mod difference;
+mod edit;
 mod files;
+pub mod history;
+mod identity;
 mod keys;
+mod order;
 pub mod rows;
 #[cfg(test)]
 mod tests;
@@ -18,6 +22,7 @@ use dockless_registry::access::Policy;
 use dockless_runtime::Disk;
 use toml::{Table, Value};
 
+pub use self::edit::Edit;
 use self::keys::{KEYS, SharedKey};
 use super::secret::REDACTED;
 use super::{ConfigError, Settings, file, insert, issuer, ldap, openid, replication, sync, upstream};
@@ -25,17 +30,33 @@ use super::{ConfigError, Settings, file, insert, issuer, ldap, openid, replicati
 /// The maximum size of settings as text, with the keys in them.
 pub const TEXT_BYTES_MAX: usize = file::FILE_BYTES_MAX;
 
+/// The field with the name of a rule.
+const NAME: &str = "name";
+
+/// The most characters in such a name.
+const NAME_CHARS_MAX: usize = 100;
+
 /// One value of a key: an entry of a list, or the whole value of another key.
 #[derive(Clone, PartialEq)]
 struct Entry {
-    /// The same wherever the same entry is made; empty if the key is no list.
+    /// The same wherever the same entry is made, and for a rule also after edits. Empty if the key is no list.
     id: String,
     value: Value,
 }
 
+impl Entry {
+    fn name(&self) -> Option<&str> {
+        self.value.get(NAME)?.as_str()
+    }
+}
+
 /// Settings of the registry, with their secrets. Keys without a value are absent.
 #[derive(Clone, Default, PartialEq)]
-pub struct Document(BTreeMap<&'static str, Vec<Entry>>);
+pub struct Document {
+    keys: BTreeMap<&'static str, Vec<Entry>>,
+    /// The keys that were written as `false` or empty, which differs from absent ones in a partial change.
+    cleared: BTreeMap<&'static str, Value>,
+}
 
 fn invalid(message: String) -> ConfigError {
     ConfigError::Contradiction(message)
@@ -72,7 +93,8 @@ impl Document {
         let mut document = Self::default();
         for key in &KEYS {
             let mut entries: Vec<Entry> = Vec::new();
-            for value in key.take(table) {
+            let written = key.remove(table);
+            for value in key.entries_of(written.clone()) {
                 let entry = Entry { id: key.id_of(&value), value };
                 match entries.iter().find(|other| other.id == entry.id) {
                     None => entries.push(entry),
@@ -85,19 +107,25 @@ impl Document {
                     }
                 }
             }
-            if !entries.is_empty() {
-                document.0.insert(key.name, entries);
+            if key.is_rule {
+                check_names(key, &entries)?;
+            }
+            if entries.is_empty() {
+                document.cleared.extend(written.map(|value| (key.name, value)));
+            } else {
+                document.keys.insert(key.name, entries);
             }
         }
         Ok(document)
     }
 
     fn entries(&self, key: &SharedKey) -> &[Entry] {
-        self.0.get(key.name).map_or(&[], Vec::as_slice)
+        self.keys.get(key.name).map_or(&[], Vec::as_slice)
     }
 
     fn entries_mut(&mut self) -> impl Iterator<Item = (&'static SharedKey, &mut Entry)> {
-        let lists = self.0.iter_mut().filter_map(|(name, entries)| Some((SharedKey::named(name)?, entries)));
+        let lists =
+            self.keys.iter_mut().filter_map(|(name, entries)| Some((SharedKey::named(name)?, entries)));
         lists.flat_map(|(key, entries)| entries.iter_mut().map(move |entry| (key, entry)))
     }
 
@@ -107,6 +135,7 @@ impl Document {
         for key in &KEYS {
             key.put(&mut table, self.entries(key).iter().map(|entry| entry.value.clone()).collect());
         }
+        self.cleared.iter().for_each(|(name, value)| insert(&mut table, name, value.clone()));
         table
     }
 
@@ -169,7 +198,7 @@ impl Document {
 
     /// The addresses of the webhooks.
     pub fn webhook_urls(&self) -> impl Iterator<Item = &str> {
-        self.0.get("webhook").into_iter().flatten().filter_map(|entry| entry.value.get("url")?.as_str())
+        self.keys.get("webhook").into_iter().flatten().filter_map(|entry| entry.value.get("url")?.as_str())
     }
 }
 
@@ -215,6 +244,22 @@ fn short_hash(text: &str) -> String {
 
 fn typed(table: Table) -> Result<Settings, ConfigError> {
     table.try_into().map_err(|error: toml::de::Error| invalid(error.to_string().trim_end().to_owned()))
+}
+
+fn check_names(key: &SharedKey, rules: &[Entry]) -> Result<(), ConfigError> {
+    let mut names = std::collections::BTreeSet::new();
+    for name in rules.iter().filter_map(Entry::name) {
+        if !(1..=NAME_CHARS_MAX).contains(&name.chars().count()) || name.contains(char::is_control) {
+            return Err(invalid(format!(
+                "a `name` in `{}` must be one line of 1 to {NAME_CHARS_MAX} characters",
+                key.name
+            )));
+        }
+        if !names.insert(name) {
+            return Err(invalid(format!("two rules of `{}` are called `{name}`; rename one", key.name)));
+        }
+    }
+    Ok(())
 }
 
 /// Validates an entry as far as that needs no other one.

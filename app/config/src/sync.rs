@@ -14,6 +14,9 @@ use super::units::Period;
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Sync {
+    /// What you call the rule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) name: Option<String>,
     /// The images, by their full names on the node, such as `docker.io/library/alpine:3.*`: `*` matches any text in
     /// a tag or within one component of a repository. `dockless prefetch --dry-run IMAGE` shows what matches.
     #[serde(deserialize_with = "super::patterns::texts")]

@@ -51,6 +51,9 @@ pub struct Trust {
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Rule {
+    /// What you call the rule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) name: Option<String>,
     /// Patterns of the repositories, by their full names on the node, such as `docker.io/library/*`.
     #[schemars(with = "Vec<String>")]
     repositories: Patterns,

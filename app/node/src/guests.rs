@@ -1,7 +1,8 @@
 //! Connects guests and members: what a member does for guests, and how a guest uses the members.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use dockless_cluster::Cluster;
 use dockless_config::failure::Failure;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_rest::guests::{Greeting, GuestStatus, KnownGuest, KnownMember, Welcome};
+use dockless_runtime::disk::{read_file, write_file_durable};
 use dockless_runtime::{Runtime, async_trait};
 use dockless_swarm::{Host, Swarm};
 use dockless_transport::{GuestToken, Issuer, NodeKey, Permit};
@@ -20,6 +22,9 @@ use super::cluster::{invalid_body, json, refusal};
 
 /// The file in which a guest remembers the members.
 const FILE: &str = "guest.json";
+
+/// The file with the issuer of the last guest token that was replaced.
+const REPLACED_FILE: &str = "guest.replaced";
 
 /// The number of other members that a guest is told of.
 const MEMBERS_MAX: usize = 15;
@@ -47,31 +52,63 @@ pub(super) async fn join(
     let mut seed = [0; 32];
     runtime.entropy.fill(&mut seed);
     let key = NodeKey::from_seed(seed);
-    let tls = token.tls(&key).map_err(|error| Failure::failed(error.to_string()))?;
-    let members =
-        Members::open(runtime.clone(), tls, token.addresses, data.join(FILE)).await.map_err(|error| {
+    let (file, issuer) = (data.join(REPLACED_FILE), token.issuer.to_string());
+    let was_replaced =
+        read_file(&*runtime.disk, &file, issuer.len()).is_ok_and(|known| known == issuer.as_bytes());
+    let is_replaced = Arc::new(AtomicBool::new(was_replaced));
+    let tls = token.tls(&key, is_replaced.clone()).map_err(|error| Failure::failed(error.to_string()))?;
+    let members = Members::open(runtime.clone(), tls, token.addresses, data.join(FILE), is_replaced.clone())
+        .await
+        .map_err(|error| {
             Failure::usage(format!("cannot use the guest token: {error}"))
                 .hint("copy all that `dockless swarm token --guest` prints, with the addresses after `@`")
         })?;
-    let host = Arc::new(MembersOfGuest(members.clone()));
+    let host = Arc::new(MembersOfGuest {
+        runtime: runtime.clone(),
+        members: members.clone(),
+        is_replaced,
+        is_saved: was_replaced.into(),
+        file,
+        issuer,
+    });
     swarm.be_guest(dockless_swarm::Guest::new(runtime.clock.clone(), key, token.issuer, host));
     Ok(members)
 }
 
-struct MembersOfGuest(Arc<Members>);
+struct MembersOfGuest {
+    runtime: Runtime,
+    members: Arc<Members>,
+    is_replaced: Arc<AtomicBool>,
+    /// Whether `file` has `issuer`. After a restart, only an excluded machine may be in reach.
+    is_saved: AtomicBool,
+    file: PathBuf,
+    issuer: String,
+}
 
 #[async_trait]
 impl Host for MembersOfGuest {
     async fn permit(&self, repository: &RepositoryName, digest: &Digest) -> Option<String> {
-        self.0.permit(repository, digest).await
+        self.members.permit(repository, digest).await
     }
 
     async fn greet(&self, addresses: Vec<SocketAddr>) -> Option<Vec<KnownGuest>> {
-        self.0.greet(addresses).await
+        let guests = self.members.greet(addresses).await;
+        if self.is_token_replaced() && !self.is_saved.load(Ordering::SeqCst) {
+            let (disk, file, issuer) = (self.runtime.disk.clone(), self.file.clone(), self.issuer.clone());
+            let write = move || write_file_durable(&*disk, &file, issuer.as_bytes(), false);
+            // The next greeting tries again.
+            let written = self.runtime.blocking("note a replaced token", write).await;
+            self.is_saved.store(matches!(written, Ok(Ok(()))), Ordering::SeqCst);
+        }
+        guests
     }
 
     fn status(&self) -> GuestStatus {
-        self.0.status()
+        self.members.status()
+    }
+
+    fn is_token_replaced(&self) -> bool {
+        self.is_replaced.load(Ordering::SeqCst)
     }
 }
 

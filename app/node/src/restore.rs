@@ -5,7 +5,7 @@ use std::path::Path;
 use dockless_config::failure::Failure;
 use dockless_meta::snapshot::RowEdits;
 use dockless_meta::{AccountChange, Command, Ledger, LedgerError, LocalLedger, View};
-use dockless_registry::access::merge::{SHARED_ROWS, is_own_state};
+use dockless_registry::access::merge::has_own_state;
 use dockless_runtime::{BoxFuture, Runtime};
 use dockless_swarm::LOGIN_KEY_ROWS;
 
@@ -13,7 +13,7 @@ use super::failed;
 use super::protection::Record;
 
 /// The row of a snapshot with the record of the protection, which the ledger itself does not have.
-const PROTECTION_ROW: &str = "~protection";
+const PROTECTION_ROW: &str = dockless_meta::RowKind::Protection.prefix();
 
 /// More than a swarm has keys.
 const KEY_ROWS_MAX: usize = 500;
@@ -67,12 +67,10 @@ pub fn is_unused<'a>(runtime: &'a Runtime, directory: &'a Path) -> BoxFuture<'a,
 }
 
 fn is_empty(view: &View) -> Result<bool, LedgerError> {
-    for prefix in SHARED_ROWS {
-        if view.accounts(prefix, None, 2)?.iter().any(|(key, _)| is_own_state(key)) {
-            return Ok(false);
-        }
-    }
-    Ok(view.repositories(None, 1)?.is_empty() && view.blobs(None, 1)?.is_empty() && view.member()?.is_none())
+    Ok(!has_own_state(view)?
+        && view.repositories(None, 1)?.is_empty()
+        && view.blobs(None, 1)?.is_empty()
+        && view.member()?.is_none())
 }
 
 async fn open(runtime: &Runtime, directory: &Path) -> Result<std::sync::Arc<LocalLedger>, Failure> {

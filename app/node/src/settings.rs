@@ -2,6 +2,7 @@
 
 mod accepted;
 mod change;
+mod effects;
 mod loaded;
 mod state;
 mod upstreams;
@@ -11,17 +12,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use dockless_api::{SettingsApi, SettingsRefusal};
+use dockless_api::{SettingsApi, SettingsRefusal, SettingsRequest};
 use dockless_cluster::Cluster;
 use dockless_config::Settings;
 use dockless_config::failure::Failure;
+use dockless_config::shared::history::History;
 use dockless_config::shared::rows::Rows;
 use dockless_meta::{Ledger, LedgerError};
 use dockless_ndn::NdnSource;
 use dockless_registry::access::Access;
 use dockless_registry::{InternalRegistry, Source};
 use dockless_rest::replication::RuleStatus;
-use dockless_rest::settings::{AppliedSettings, NewSettings, StoredSettings};
+use dockless_rest::settings::{AppliedSettings, SettingsHistory, StoredSettings};
 use dockless_runtime::{Runtime, async_trait, timeout};
 use dockless_swarm::Swarm;
 
@@ -147,6 +149,7 @@ impl Opened {
             cluster,
             swarm,
         });
+        live.swarm.forecast_with(Arc::<LiveSettings>::downgrade(&live));
         live.announce(context.settings, self.rules_hash);
         live.swap(&mut live.state.try_lock().expect("nobody else has the settings yet"));
         runtime.spawn("follow the settings", live.clone().follow());
@@ -170,7 +173,7 @@ pub(super) struct LiveSettings {
     /// Locked while the settings are swapped.
     state: Arc<tokio::sync::Mutex<State>>,
     shown: Mutex<Shown>,
-    /// The newest command, and the newest change of an account's row, that are known to be applied. See
+    /// The newest command, and the newest revision of the rows, that are known to be applied. See
     /// [`LiveSettings::mark`].
     checked_index: AtomicU64,
     checked_revision: AtomicU64,
@@ -237,7 +240,7 @@ impl LiveSettings {
     /// Reads the rows, and applies them if they have changed. Blocks.
     fn read_and_swap(&self, state: &mut State) -> Result<(), LedgerError> {
         // Read first, so that a later change is noticed by the next request.
-        let revision = self.mark(self.ledger.view()?.accounts_revision()?);
+        let revision = self.mark(Stored::revision(&self.ledger.view()?)?);
         let stored = read(&*self.ledger, &state.in_force.file.settings)?;
         if stored != state.stored {
             let previous = &state.in_force;
@@ -322,6 +325,10 @@ impl LiveSettings {
         (index << 1) | u64::from(self.ledger.is_replicated())
     }
 
+    fn history(&self) -> Result<History, SettingsRefusal> {
+        self.ledger.view().and_then(|view| History::read(&view)).map_err(unavailable)
+    }
+
     fn rows(&self) -> Result<Rows, SettingsRefusal> {
         self.ledger.view().and_then(|view| Rows::read(&view)).map_err(unavailable)
     }
@@ -336,7 +343,7 @@ impl SettingsApi for LiveSettings {
             return true;
         }
         let checked = self.checked_revision.load(Ordering::Acquire);
-        let is_current = view.accounts_revision().is_ok_and(|revision| self.mark(revision) == checked);
+        let is_current = Stored::revision(&view).is_ok_and(|revision| self.mark(revision) == checked);
         if is_current {
             self.checked_index.store(index, Ordering::Release);
         }
@@ -363,15 +370,16 @@ impl SettingsApi for LiveSettings {
             file: toml::to_string(&file.settings.rules_as_table()).map_err(unavailable)?,
             version,
             problems,
+            rules: hidden.rules(),
         })
     }
 
-    async fn apply(
-        self: Arc<Self>,
-        new: NewSettings,
-        is_operator: bool,
-    ) -> Result<AppliedSettings, SettingsRefusal> {
-        Box::pin(change::apply(self, new, is_operator)).await
+    async fn apply(self: Arc<Self>, request: SettingsRequest) -> Result<AppliedSettings, SettingsRefusal> {
+        Box::pin(change::apply(self, request)).await
+    }
+
+    fn past_changes(&self) -> Result<SettingsHistory, SettingsRefusal> {
+        Ok(SettingsHistory { history: self.history()?.changes().cloned().collect() })
     }
 
     fn replication(&self) -> Vec<RuleStatus> {

@@ -2,6 +2,8 @@
 
 mod administrators;
 mod audience;
+mod callers;
+mod comparison;
 mod directory;
 mod groups;
 mod identity;
@@ -33,6 +35,7 @@ use crate::rules::CurrentRules;
 use crate::secret;
 
 pub use audience::{Audience, Reader, Visibility};
+pub use comparison::{AccessChange, Comparison, Difference, without_secrets};
 pub(crate) use directory::{Directory, ReadToken, TOKEN};
 use directory::{LINEAGE_MAX, ORGANISATION, PUBLIC, USER};
 pub use groups::GroupRules;
@@ -42,9 +45,6 @@ pub use public_key::PublicKey;
 pub use record::{Grant, Identity, Organisation, Permission, Role, Team, Token, User, Workload};
 pub(crate) use record::{decode, encode};
 pub use store::{AccountStore, RowChange, RowError, Rows};
-
-/// The prefix of the keys of users in an [`AccountStore`].
-pub const USER_ROWS: &str = USER;
 
 /// The most patterns with stars among the public repositories. Each request tries them all.
 pub const PUBLIC_PATTERNS_MAX: usize = 1_000;
@@ -218,7 +218,7 @@ impl Accounts {
     fn changed_store(&self) -> std::result::Result<Option<Arc<dyn AccountStore>>, RowError> {
         let store = self.store.get().filter(|_| self.rules.load().settings.accounts);
         let Some(store) = store else { return Ok(None) };
-        let has_changed = store.accounts_revision()? != self.loaded().rows.revision;
+        let has_changed = store.revision()? != self.loaded().rows.revision;
         // A read that failed is repeated even so, which ends its problem.
         Ok((has_changed || self.has_failed.load(Ordering::Relaxed)).then(|| store.clone()))
     }

@@ -234,6 +234,17 @@ impl Caller {
         self.owner || (own && limit.is_none_or(|limit| limit.allows(Some(user), repository, action)))
     }
 
+    /// What this caller is granted beyond the rules for all users in the `common` policy.
+    pub(super) fn own_grants(&self, common: &Arc<Policy>) -> Vec<(&[Pattern], &[Action])> {
+        let is_own = |rule: &&super::Rule| {
+            !Arc::ptr_eq(&self.policy, common)
+                || rule.users.iter().any(|name| Some(name.as_str()) == self.user())
+        };
+        let of_account = self.account.iter().flat_map(|policy| policy.rules());
+        let rules = self.policy.rules().iter().filter(is_own).chain(of_account);
+        rules.map(|rule| (rule.repositories.as_slice(), rule.actions.as_slice())).collect()
+    }
+
     fn is_withheld(&self, repository: &str) -> bool {
         !self.administrator && self.public.withholds(repository)
     }

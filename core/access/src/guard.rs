@@ -8,8 +8,8 @@ use dockless_runtime::entropy::hex_id;
 use dockless_runtime::metric::{Counter, Family};
 use dockless_runtime::{BoxFuture, Runtime};
 
-use super::accounts::{Accounts, Directory, Namespaces, ReadToken, User};
-use super::caller::{AccountRights, Caller, LoginToken, TokenGrant};
+use super::accounts::{Accounts, Directory, Namespaces, User};
+use super::caller::{Caller, LoginToken, TokenGrant};
 use super::error::Refusal;
 use super::htpasswd::Htpasswd;
 use super::ldap::Ldap;
@@ -103,7 +103,7 @@ impl Guard {
         if !self.logins.check(hash, known, user, password).await? {
             return Err(Refusal::Invalid);
         }
-        let caller = self.user(&file, &directory, user).ok_or(Refusal::Invalid)?;
+        let caller = self.accounts.user_caller(&file, &directory, user).ok_or(Refusal::Invalid)?;
         attempt.succeed();
         Ok(caller)
     }
@@ -172,7 +172,7 @@ impl Guard {
         user: &str,
         via: Option<&str>,
     ) -> Option<Caller> {
-        let Some(id) = via else { return self.user(file, directory, user) };
+        let Some(id) = via else { return self.accounts.user_caller(file, directory, user) };
         let token =
             directory.token(id, self.runtime.clock.unix_ms()).filter(|one| one.record.user() == user)?;
         let owner = &token.record.owner;
@@ -192,59 +192,15 @@ impl Guard {
             is_workload: workload.is_some(),
         });
         let caller = if token.record.robot {
-            self.robot(directory, &token, login)
+            self.accounts.robot_caller(directory, &token, login)
         } else {
-            self.user(file, directory, user)?.limited_by(login)
+            self.accounts.user_caller(file, directory, user)?.limited_by(login)
         };
         Some(caller.proven_by(&token.record.hash).until(expires_ms))
     }
 
-    fn robot(&self, directory: &Directory, token: &ReadToken, login: Option<LoginToken>) -> Caller {
-        let account = token.grants.clone();
-        let rights = AccountRights { account, public: directory.public(), login, ..AccountRights::default() };
-        Caller::with_account(
-            Some(token.record.user().into()),
-            self.rules.load().account_policy.clone(),
-            rights,
-        )
-    }
-
-    fn user(&self, file: &Htpasswd, directory: &Directory, user: &str) -> Option<Caller> {
-        // An administrator may have declared the account and the user of the file to be the same person.
-        let own = directory.account(user).filter(|account| account.file_user || file.hash(user).is_none());
-        // Disabling keeps the name out, whoever has it.
-        let is_disabled = directory.account(user).is_some_and(|account| account.disabled);
-        if is_disabled || own.is_some_and(|account| self.accounts.is_excluded(account)) {
-            return None;
-        }
-        let rules = self.rules.load();
-        let (policy, mut proof, administrator) = match (file.hash(user), directory.user(user)) {
-            (Some(hash), _) => (&rules.policy, hash.to_owned(), false),
-            (None, Some(account)) => {
-                let proof =
-                    format!("{} {}", account.created_ms, account.password.as_deref().unwrap_or_default());
-                (&rules.account_policy, proof, account.administrator)
-            }
-            (None, None) => return None,
-        };
-        if let Some(link) = own.and_then(|account| account.link_id.as_deref()) {
-            proof.push_str(link);
-        }
-        let has_groups = own.is_some_and(|account| !self.accounts.groups_of(account).is_empty());
-        let rights = AccountRights {
-            administrator: administrator
-                || rules.settings.administrators.iter().any(|name| name == user)
-                || own.is_some_and(|account| self.accounts.is_administrator_by_group(account)),
-            account: if has_groups { directory.rights_with_groups(user) } else { directory.rights(user) },
-            public: directory.public(),
-            login: None,
-        };
-        Some(Caller::with_account(Some(user.into()), policy.clone(), rights).proven_by(&proof))
-    }
-
     pub(super) fn nobody(&self, directory: &Directory) -> Caller {
-        let rights = AccountRights { public: directory.public(), ..AccountRights::default() };
-        Caller::with_account(None, self.rules.load().policy.clone(), rights)
+        self.accounts.anonymous_caller(directory)
     }
 
     /// Whether a user or robot has this name.
@@ -263,9 +219,9 @@ impl Guard {
             self.passwords.as_ref().map_or_else(|| self.no_file.clone(), |passwords| passwords.loaded());
         let Some(user) = user else { return self.nobody(&directory) };
         if let Some(token) = directory.robot(user, self.runtime.clock.unix_ms()) {
-            return self.robot(&directory, &token, None);
+            return self.accounts.robot_caller(&directory, &token, None);
         }
-        self.user(&file, &directory, user).unwrap_or_else(|| self.nobody(&directory))
+        self.accounts.user_caller(&file, &directory, user).unwrap_or_else(|| self.nobody(&directory))
     }
 
     /// The claims of a valid token, whether expired or not.

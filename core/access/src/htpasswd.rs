@@ -131,6 +131,11 @@ impl Htpasswd {
         self.hashes.get(user).map(AsRef::as_ref)
     }
 
+    /// The names of all users.
+    pub(crate) fn users(&self) -> impl Iterator<Item = &str> {
+        self.hashes.keys().map(AsRef::as_ref)
+    }
+
     /// The number of users.
     pub fn len(&self) -> usize {
         self.hashes.len()

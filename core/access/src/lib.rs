@@ -37,11 +37,11 @@ mod workload;
 
 pub use access::{Access, Credentials, IssuedToken, LINK_LIFETIME};
 pub use accounts::merge;
+pub use accounts::{AccessChange, Comparison, Difference, without_secrets};
 pub use accounts::{
     AccountError, AccountStore, Accounts, Audience, Grant, GroupRules, Identity, Namespaces, NewToken,
     Organisation, PASSWORD_CHARS_MIN, PUBLIC_PATTERNS_MAX, PasswordHistory, Permission, PublicKey, Reader,
-    Role, RowChange, RowError, Rows, TOKENS_MAX, Team, Token, TokenRequest, USER_ROWS, User, Visibility,
-    Workload,
+    Role, RowChange, RowError, Rows, TOKENS_MAX, Team, Token, TokenRequest, User, Visibility, Workload,
 };
 pub use agent::TokenKey;
 pub use caller::{Caller, Principal};
@@ -58,6 +58,6 @@ pub use rules::AccessRules;
 pub use scope::{Actions, Resource, SCOPES_MAX, Scope, ScopeError};
 pub use secret_file::{NotText, SecretSource, decode_text, read_secret_file};
 pub use settings::{Settings, TOKEN_LIFETIME_MIN};
-pub use swarm_keys::token_key_row;
+pub use swarm_keys::{is_exposed_key, token_key_row};
 pub use token::{KEY_BYTES, TOKEN_BYTES_MAX};
 pub use workload::{IssuerKeys, IssuerSettings, WorkloadIssuer};

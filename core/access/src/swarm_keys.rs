@@ -22,10 +22,17 @@ struct KeyRow {
     secret: String,
 }
 
-/// The key and the value of a row with a new key for tokens.
-pub fn token_key_row(runtime: &Runtime) -> (String, String) {
+/// The key and the value of a row with a new key for tokens, which is made after so many `exclusions` of members.
+pub fn token_key_row(runtime: &Runtime, exclusions: usize) -> (String, String) {
     let row = KeyRow { created_ms: runtime.clock.unix_ms(), secret: hex_id(&*runtime.entropy, KEY_BYTES) };
-    (format!("{TOKEN_KEY_ROWS}{}", hex_id(&*runtime.entropy, 16)), encode(row))
+    (format!("{TOKEN_KEY_ROWS}{exclusions}-{}", hex_id(&*runtime.entropy, 16)), encode(row))
+}
+
+/// Whether the row of a key for tokens was made before the last of so many `exclusions`, so that an excluded machine
+/// may have it. The set of exclusions only grows, so its size tells.
+pub fn is_exposed_key(key: &str, exclusions: usize) -> bool {
+    let made_after = key.strip_prefix(TOKEN_KEY_ROWS).and_then(|id| id.split_once('-')?.0.parse().ok());
+    made_after.unwrap_or(0) < exclusions
 }
 
 impl Access {

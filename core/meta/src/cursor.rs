@@ -4,7 +4,7 @@
 
 use crate::{AccountChange, Command, LedgerError, View};
 
-const PREFIX: &str = "webhook/";
+const PREFIX: &str = crate::RowKind::WebhookCursor.prefix();
 
 /// The cursor of one webhook.
 #[derive(Clone, Debug)]
@@ -17,32 +17,21 @@ impl WebhookCursor {
         Self(format!("{PREFIX}{url}"))
     }
 
-    /// Whether a row is a cursor, and not part of an account.
-    #[must_use]
-    pub fn is_key(key: &str) -> bool {
-        key.starts_with(PREFIX)
-    }
-
     /// The last command that was delivered; `None` for a new webhook.
     pub fn position(&self, view: &View) -> Result<Option<u64>, LedgerError> {
-        Ok(self.row(view)?.and_then(|value| value.parse().ok()))
+        Ok(view.row(&self.0)?.and_then(|value| value.parse().ok()))
     }
 
     /// The command that moves the cursor. It is refused if the cursor has moved since `view`.
     pub fn move_to(&self, view: &View, index: u64) -> Result<Command, LedgerError> {
         let change =
-            AccountChange { key: self.0.clone(), before: self.row(view)?, after: Some(index.to_string()) };
+            AccountChange { key: self.0.clone(), before: view.row(&self.0)?, after: Some(index.to_string()) };
         Ok(Command::ChangeAccounts { changes: vec![change] })
     }
 
     /// The command that deletes the cursor; `None` if there is none.
     pub fn delete(&self, view: &View) -> Result<Option<Command>, LedgerError> {
         let change = |before| AccountChange { key: self.0.clone(), before: Some(before), after: None };
-        Ok(self.row(view)?.map(|before| Command::ChangeAccounts { changes: vec![change(before)] }))
-    }
-
-    fn row(&self, view: &View) -> Result<Option<String>, LedgerError> {
-        let first = view.accounts(&self.0, None, 1)?.pop();
-        Ok(first.filter(|(key, _)| *key == self.0).map(|(_, value)| value))
+        Ok(view.row(&self.0)?.map(|before| Command::ChangeAccounts { changes: vec![change(before)] }))
     }
 }

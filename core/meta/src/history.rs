@@ -12,8 +12,7 @@ use crate::rows::{self, key};
 use crate::tables::{RANGE_ROWS_MAX, Table, TableError, TableWrite};
 use crate::view::View;
 
-/// The prefix of all rows.
-pub const HISTORY_ROWS: &str = "history/";
+const HISTORY_ROWS: &str = crate::RowKind::TagHistory.prefix();
 
 /// A manifest that a tag pointed to.
 #[derive(Clone, Debug, PartialEq, Eq)]

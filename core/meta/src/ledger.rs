@@ -45,15 +45,6 @@ pub trait Ledger: Send + Sync {
     /// [`LedgerError::Stopped`], or [`LedgerError::Damaged`] if the tables cannot be read.
     fn view(&self) -> Result<View, LedgerError>;
 
-    /// A number that changes with every change of a user, organisation, token or public repository. Unlike
-    /// [`View::accounts_revision`], it need not change with other rows.
-    ///
-    /// # Errors
-    /// As [`Ledger::view`].
-    fn accounts_revision(&self) -> Result<u64, LedgerError> {
-        self.view()?.accounts_revision()
-    }
-
     /// The number of the last applied command; updated after the change is visible.
     fn applied(&self) -> watch::Receiver<u64>;
 

@@ -14,7 +14,7 @@ use crate::{LedgerError, View};
 pub const RETIRED_MAX: usize = 1_000;
 
 /// Sorts after the rows that are read as accounts.
-const ROWS: &str = "~bucket/blobs/";
+const ROWS: &str = crate::RowKind::SharedBlob.prefix();
 
 /// The object that holds a blob, or is about to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -486,15 +486,6 @@ impl View {
         })
     }
 
-    /// The number of the command that last changed an account; 0 if there was none.
-    ///
-    /// # Errors
-    /// See [`View`].
-    pub fn accounts_revision(&self) -> Result<u64, LedgerError> {
-        let Some(value) = self.tables.get(Table::Accounts, rows::ACCOUNTS_REVISION)? else { return Ok(0) };
-        Ok(rows::text(&value)?.parse().map_err(|_| RecordError::Invalid("revision of accounts"))?)
-    }
-
     /// The objects of a class whose names begin with `prefix`, in the order of their names and versions, from `from` on: a
     /// name, or any bytes between two names. The class is the first part of their tags.
     ///
@@ -684,6 +675,24 @@ impl View {
             changes.extend(row.map(|row| named(repository, name, row)));
         }
         Ok((changes, end.map(|end| key::name(&end[prefix.len()..])).transpose()?))
+    }
+
+    /// The changes of all repositories that are wanted. Reads all changes.
+    ///
+    /// # Errors
+    /// See [`View`].
+    pub fn find_changes(
+        &self,
+        is_wanted: impl Fn(&NameChange) -> bool,
+    ) -> Result<Vec<NameChange>, LedgerError> {
+        let mut found = Vec::new();
+        rows::each(&*self.tables, Table::Changes, &[], None, &mut |row| {
+            let (repository, name) = key::split_repository(&row.key)?;
+            let change = named(&repository, key::name(name)?, ChangeRow::decode(&row.value)?);
+            found.extend(is_wanted(&change).then_some(change));
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(found)
     }
 
     /// Whether [`Command::ForgetDeletions`](crate::Command::ForgetDeletions) would find one. Reads all changes.

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_oci::{Digest, RepositoryName};
+use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_runtime::{BoxFuture, async_trait};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -14,10 +14,11 @@ use crate::contents::holders::Holders;
 use crate::error::Error;
 use crate::gc::retention::{Keep, Pruned, Retention};
 use crate::gc::uses::{UsePeers, Uses};
-use crate::gc::{COLLECTION_JOB, GarbageCollector};
+use crate::gc::{COLLECTION_JOB, GarbageCollector, USAGE_JOB};
 use crate::jobs::{JobError, JobHandler, JobRequest};
 use crate::local::LocalStorage;
 use crate::mirror::Mirror;
+use crate::settings::Settings;
 
 /// The kind of the requests between members.
 pub(crate) const KIND: &str = "prune";
@@ -101,6 +102,27 @@ impl RetentionRules {
         let (gc, mirror, repository) = (self.gc.clone(), self.mirror.clone(), repository.clone());
         let work = async move { gc.prune_untagged(&mirror, &repository, unused_for, dry_run).await };
         self.local.detached("prune", work).await
+    }
+
+    /// The tags of a repository that would be removed under `other` settings, and are kept under the present ones.
+    pub fn further_expiring<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        other: &'a Arc<Settings>,
+    ) -> BoxFuture<'a, Result<Vec<Tag>, Error>> {
+        Box::pin(async move {
+            let (present, is_mirrored) = (self.local.settings(), self.mirror.is_mirrored(repository));
+            let rule = other.retention_of(repository, is_mirrored);
+            let loses_protection =
+                present.has_immutable(repository) && present.immutable_tags != other.immutable_tags;
+            if rule.is_none() || (rule == present.retention_of(repository, is_mirrored) && !loses_protection)
+            {
+                return Ok(Vec::new());
+            }
+            self.contents.repository(repository).await?.complete()?;
+            let pruner = self.gc.pruner(&self.mirror, self.local.runtime.job(USAGE_JOB));
+            pruner.further_expiring(repository, other.clone()).await
+        })
     }
 
     /// The retention rule of a repository. A mirror follows only rules that name its upstream registry.

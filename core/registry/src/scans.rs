@@ -26,7 +26,7 @@ pub use summary::{ScanRow, ScanSummary};
 pub use vulnerability::{Counts, Severity, Vulnerability};
 
 /// The row with the key of the seals of this ledger. Members of a cluster that run the previous release read only this.
-pub(crate) const KEY_ROW: &str = "scan/key";
+pub(crate) const KEY_ROW: &str = dockless_meta::RowKind::ScanKey.prefix();
 
 /// The purpose of the shared keys of the seals.
 const KEY_PURPOSE: &str = "scan";

@@ -35,6 +35,8 @@ pub struct Settings {
     pub retention: Vec<Retention>,
     /// The retention rules in the ledger. Where one of them and one of `retention` match, a tag stays if either keeps it.
     pub shared_retention: Vec<Retention>,
+    /// That list as each of several members has written it at the same time. A tag stays if any of them keeps it.
+    pub contested_retention: Vec<Vec<Retention>>,
     /// `trust.policy`: what images must meet to be served; of each list, the first matching rule applies.
     pub policy: Vec<Arc<PolicyRule>>,
     /// `scan`: which scans the images of which repositories get.
@@ -68,6 +70,7 @@ impl Default for Settings {
             scrub_every: Some(Duration::from_secs(30 * 24 * 3600)),
             retention: Vec::new(),
             shared_retention: Vec::new(),
+            contested_retention: Vec::new(),
             policy: Vec::new(),
             scans: Vec::new(),
             signature_api: false,
@@ -131,7 +134,10 @@ impl Settings {
         };
         let first = [&self.retention, &self.shared_retention].map(|rules| rules.iter().find(applies));
         let untagged_for = self.gc_untagged_after.unwrap_or(Duration::MAX);
-        first.into_iter().flatten().cloned().reduce(|one, other| one.or(other, untagged_for))
+        // A rule that one side has removed deletes nothing.
+        let contested = self.contested_retention.iter().filter(|_| first[1].is_some());
+        let contested = contested.map(|rules| rules.iter().find(applies));
+        first.into_iter().chain(contested).flatten().cloned().reduce(|one, other| one.or(other, untagged_for))
     }
 
     /// All retention rules.

@@ -52,10 +52,6 @@ pub(crate) fn key_row(purpose: &str, secret: &str, created_ms: u64) -> (String, 
     (format!("key/{purpose}/{}", &Digest::sha256(secret.as_bytes()).hex()[..32]), value.to_string())
 }
 
-fn row(view: &View, key: &str) -> Result<Option<String>, Error> {
-    Ok(view.accounts(key, None, 1)?.pop().filter(|(found, _)| found == key).map(|(_, value)| value))
-}
-
 /// Changes rows; returns false if one of them was changed meanwhile.
 async fn change(local: &LocalStorage, changes: Vec<AccountChange>) -> Result<bool, Error> {
     local.writable()?;
@@ -86,7 +82,7 @@ impl<'a> SharedKeys<'a> {
     pub fn add(self, purpose: &'a str, secret: &'a str) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let (key, value) = key_row(purpose, secret, self.0.runtime.clock.unix_ms());
-            if row(&self.0.view()?, &key)?.is_none() {
+            if self.0.view()?.row(&key)?.is_none() {
                 // Refused only if another member has stored the same key.
                 change(self.0, vec![AccountChange { key, before: None, after: Some(value) }]).await?;
             }
@@ -121,7 +117,7 @@ impl<'a> Session<'a> {
 
     /// A part, unless it is missing or has expired.
     pub fn get<T: DeserializeOwned>(&self, part: &str) -> Result<Option<T>, Error> {
-        let text = row(&self.registry.local.view()?, &format!("{}{part}", self.prefix))?;
+        let text = self.registry.local.view()?.row(&format!("{}{part}", self.prefix))?;
         Ok(text.and_then(|text| self.read(&text)))
     }
 
@@ -168,7 +164,7 @@ impl<'a> Session<'a> {
                 self.make_room(&key, after.len()).await?;
             }
             for _ in 0..TRIES_MAX {
-                let before = row(&self.registry.local.view()?, &key)?;
+                let before = self.registry.local.view()?.row(&key)?;
                 let changed = AccountChange { key: key.clone(), before, after: after.clone() };
                 if changed.before == after || change(&self.registry.local, vec![changed]).await? {
                     return Ok(());

@@ -293,9 +293,9 @@ pub struct Left {
 /// An account that is disabled because another one had its name first.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct NameConflict {
-    /// The name.
+    /// The name; for a team, `ORGANISATION/TEAM`.
     pub name: String,
-    /// `user` or `organisation`.
+    /// `user`, `organisation` or `team`.
     pub kind: String,
     /// When it was created, in milliseconds since 1970.
     pub created_ms: u64,
@@ -330,6 +330,9 @@ pub struct MergePlan {
     pub members: Vec<MergedMember>,
     /// The members that keep separate accounts, each with the reason.
     pub left_out: Vec<String>,
+    /// What follows for the repositories of each side; empty once it is carried out.
+    #[serde(default)]
+    pub effects: Vec<crate::settings::Effect>,
 }
 
 /// A member whose accounts are added to those of its swarm.

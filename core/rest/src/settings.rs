@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 /// Which settings this release understands. Members announce it, and settings are changed only while none has a lower one.
 pub const LEVEL: u8 = 3;
 
+/// The most names in the sentence of an effect.
+const NAMED_MAX: usize = 20;
+
 /// The settings in the ledger. Each secret is `(secret)`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct StoredSettings {
@@ -19,9 +22,73 @@ pub struct StoredSettings {
     pub file: String,
     /// What the operator should correct.
     pub problems: Vec<String>,
+    /// The entries of all lists, with their ids.
+    #[serde(default)]
+    pub rules: Vec<StoredRule>,
 }
 
-/// Settings that replace all those in the ledger.
+/// An entry of a list of the settings.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct StoredRule {
+    /// The list, such as `gc.retention`.
+    pub key: String,
+    /// It stays the same when the rule is edited.
+    pub id: String,
+    /// As in the configuration file.
+    pub value: serde_json::Value,
+}
+
+/// One entry of a list of the settings.
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewRule {
+    /// As in the configuration file, without paths. `(secret)` keeps a stored secret.
+    pub value: serde_json::Value,
+    /// The version that the stored settings must have. If it is missing, any will do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// Only validate and compare.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// A request to undo a change of the settings.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Undo {
+    /// The id of the change. If it is missing, the latest one that is not undone, and is no undo itself.
+    pub change: Option<String>,
+    /// The version that the stored settings must have. If it is missing, any will do.
+    pub version: Option<String>,
+    /// Only validate and compare.
+    pub dry_run: bool,
+}
+
+/// The last changes of the settings.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SettingsHistory {
+    /// The latest first.
+    pub history: Vec<PastChange>,
+}
+
+/// One request that has changed the settings.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct PastChange {
+    /// Names it for an undo.
+    pub id: String,
+    /// In milliseconds since 1970.
+    pub time_ms: u64,
+    /// Who sent it; `administrator` on the admin socket.
+    pub user: String,
+    /// Its first changes.
+    pub changes: Vec<Change>,
+    /// The number of further ones.
+    pub more: usize,
+    /// The id of the change that it has undone.
+    pub undoes: Option<String>,
+}
+
+/// Settings that replace all those in the ledger, or some.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewSettings {
@@ -33,6 +100,9 @@ pub struct NewSettings {
     /// Only validate and compare.
     #[serde(default)]
     pub dry_run: bool,
+    /// Keep what the text does not mention. A rule is added, or replaces the one with its name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub partial: bool,
 }
 
 /// What new settings have changed, or would change.
@@ -42,6 +112,55 @@ pub struct AppliedSettings {
     pub version: String,
     /// Empty if they were the same.
     pub changes: Vec<Change>,
+    /// What follows from them.
+    #[serde(default)]
+    pub effects: Vec<Effect>,
+}
+
+/// What a change of settings or accounts means for the repositories that exist, and for their users.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Effect {
+    /// What happens.
+    pub kind: EffectKind,
+    /// A sentence with the names.
+    pub description: String,
+}
+
+/// The kinds of effects, the most dangerous first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum EffectKind {
+    /// Clients without a login gain permissions.
+    Public,
+    /// Retention removes tags.
+    Deleted,
+    /// Tags get other images.
+    Replaced,
+    /// A protection is removed or changed, or a secret is removed.
+    Unprotected,
+    /// Users gain permissions.
+    Gained,
+    /// Somebody loses permissions.
+    Lost,
+    /// There may be further effects.
+    #[serde(other)]
+    Unknown,
+}
+
+impl Effect {
+    /// The effect with this sentence.
+    pub fn new(kind: EffectKind, description: impl Into<String>) -> Self {
+        Self { kind, description: description.into() }
+    }
+
+    /// Some names for a sentence, and the number of the others.
+    #[must_use]
+    pub fn listed(names: &[String]) -> String {
+        match names.split_at_checked(NAMED_MAX) {
+            Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+            _ => names.join(", "),
+        }
+    }
 }
 
 /// The change of one setting, or of one entry of a list.
@@ -71,6 +190,8 @@ pub enum ChangeKind {
     Changed,
     /// It moves behind an entry that came after it.
     Moved,
+    /// The list is settled, after several members had changed it at the same time.
+    Confirmed,
 }
 
 impl std::fmt::Display for Change {
@@ -83,6 +204,7 @@ impl std::fmt::Display for Change {
             ChangeKind::Changed if before == after => write!(f, "~ {key} = {after} (another secret)"),
             ChangeKind::Changed => write!(f, "- {key} = {before}\n+ {key} = {after}"),
             ChangeKind::Moved => write!(f, "~ {key} = {after} (moved down)"),
+            ChangeKind::Confirmed => write!(f, "~ {key} (confirmed after concurrent changes)"),
         }
     }
 }

@@ -6,6 +6,7 @@
 mod exchange;
 mod freshness;
 mod ledger;
+mod provenance;
 mod store;
 
 use std::collections::BTreeSet;

@@ -16,6 +16,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::watch;
 
 /// The maximum number of idle connections to a member: as many as a pull uses at the same time.
 const IDLE_MAX: usize = 8;
@@ -72,15 +73,31 @@ pub(crate) struct MemberClient {
     idle: Arc<Mutex<Idle>>,
     sent: Sent,
     is_guest: bool,
+    is_confirmed: watch::Receiver<bool>,
 }
 
 impl MemberClient {
-    pub(crate) fn new(runtime: Runtime, discovery: Discovery, sent: Sent, is_guest: bool) -> Self {
-        Self { runtime, discovery, idle: Arc::default(), sent, is_guest }
+    pub(crate) fn new(
+        runtime: Runtime,
+        discovery: Discovery,
+        sent: Sent,
+        is_guest: bool,
+        is_confirmed: watch::Receiver<bool>,
+    ) -> Self {
+        Self { runtime, discovery, idle: Arc::default(), sent, is_guest, is_confirmed }
+    }
+
+    /// Waits until a starting member has asked the others who is excluded. False if it has switched to a new secret.
+    pub(crate) fn confirmed(&self) -> impl Future<Output = bool> + Send + use<> {
+        let mut is_confirmed = self.is_confirmed.clone();
+        async move { is_confirmed.wait_for(|is_confirmed| *is_confirmed).await.is_ok() }
     }
 
     /// Every request passes here, so that a guest reveals no names to other guests and takes none from them.
-    fn outgoing(&self, mut request: Request<Full<Bytes>>) -> Result<Request<Full<Bytes>>, PeerError> {
+    async fn outgoing(&self, mut request: Request<Full<Bytes>>) -> Result<Request<Full<Bytes>>, PeerError> {
+        if !self.confirmed().await {
+            return Err(PeerError::NotConnected);
+        }
         if self.is_guest {
             *request.uri_mut() =
                 crate::guest::target_for_guest(request.uri()).ok_or(PeerError::NotForGuests)?;
@@ -111,7 +128,7 @@ impl MemberClient {
         node: &NodeId,
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, PeerError> {
-        let request = self.outgoing(request)?;
+        let request = self.outgoing(request).await?;
         self.discovery.touch(node);
         // The member may have closed an idle connection: then a new one is used.
         while let Some(mut sender) = self.take_idle(node) {
@@ -138,8 +155,8 @@ impl MemberClient {
         request: Request<Full<Bytes>>,
         limit: Duration,
     ) -> Result<Option<(Response<()>, Bytes)>, PeerError> {
-        let request = self.outgoing(request)?;
         let whole = async {
+            let request = self.outgoing(request).await?;
             let mut sender = dockless_http::handshake(&self.runtime, stream).await?;
             read(sender.send_request(request).await?).await
         };

@@ -43,6 +43,7 @@ fn message(bytes: &[u8]) {
     round_trip::<Vec<HandedClaim>>(bytes);
     round_trip::<Summary>(bytes);
     round_trip::<Rotation>(bytes);
+    round_trip::<crate::rotation::Note>(bytes);
 }
 
 fn state(bytes: &[u8]) {

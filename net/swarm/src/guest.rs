@@ -50,6 +50,9 @@ pub trait Host: Send + Sync {
 
     /// The result of the last greeting.
     fn status(&self) -> GuestStatus;
+
+    /// Whether a member has said that the token was replaced. An excluded machine can still sign permits for it.
+    fn is_token_replaced(&self) -> bool;
 }
 
 /// What a guest has instead of a membership.
@@ -81,6 +84,11 @@ impl Guest {
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>, key: NodeKey, issuer: NodeId, host: Arc<dyn Host>) -> Self {
         Self { permits: Permits::new(clock, key.id(), issuer), key, host, silent: Lru::new(SILENT_MAX) }
+    }
+
+    /// Records the permit of another guest, and returns its blob; `None` if it is invalid.
+    pub(crate) fn accept_permit(&self, node: &NodeId, permit: &str) -> Option<Digest> {
+        if self.host.is_token_replaced() { None } else { self.permits.accept(node, permit) }
     }
 
     /// Finds a guest that has a blob and that `is_wanted`, and returns it with the size in the manifest. The guests of
@@ -131,7 +139,7 @@ impl Guest {
         }
         let response: PermitResponse = serde_json::from_slice(&answer.ok()??.1).ok()?;
         if let Some(theirs) = &response.permit {
-            self.permits.accept(&other.node, theirs);
+            self.accept_permit(&other.node, theirs);
         }
         response.has.then_some(other)
     }

@@ -57,7 +57,7 @@ pub use guest::{Guest, Host};
 pub use message::{Request, Response};
 pub use settings::{Private, Role, Settings};
 pub use source::SwarmSource;
-pub use swarm::{MergeError, Swarm, SwarmError};
+pub use swarm::{Forecast, MergeError, Swarm, SwarmError};
 
 /// Locks state that is valid after each step, even after a panic.
 fn lock<T>(state: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

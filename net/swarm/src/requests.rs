@@ -12,7 +12,7 @@ use http::{Method, StatusCode};
 use crate::compat;
 use crate::message::{Request, Response};
 use crate::replication::Differences;
-use crate::rotation::ROTATION_DELAY;
+use crate::rotation::{ROTATION_DELAY, is_overdue};
 use crate::swarm::{Running, Swarm};
 use crate::wire::{FetchRequest, Names, PAGE_MAX};
 
@@ -23,8 +23,16 @@ impl Swarm {
             if let Some(response) = self.answer_guest(node, &request).await {
                 return response;
             }
+            if let Some(confirmed) = self.running().map(|running| running.peers.client.confirmed())
+                && !confirmed.await
+            {
+                return Response::refusal(StatusCode::SERVICE_UNAVAILABLE, "this node has a new secret now");
+            }
             if request.path == "rotate" && request.method == Method::POST {
                 let Ok(rotation) = serde_json::from_slice(&request.body) else { return Response::unknown() };
+                if self.running().is_some_and(|running| is_overdue(&running.peers, node, &rotation)) {
+                    return Response::json(&false);
+                }
                 let swarm = self.clone();
                 self.runtime.spawn("new secret of the swarm", async move {
                 if let Err(error) = swarm.follow(rotation, ROTATION_DELAY).await {

@@ -1,10 +1,21 @@
 //! Spreads a new secret by gossip. No node knows all members, so each vouches for those that it knew before.
+//!
+//! A member that the gossip has missed asks for the secret (`watch`), and `generation` decides between concurrent ones.
+
+mod expiring;
+mod generation;
+mod watch;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use dockless_meta::NodeId;
+use dockless_transport::Member;
 use futures_util::future::join_all;
 
+pub(crate) use self::expiring::ExpiringStream;
+pub(crate) use self::generation::{Generation, Step};
+pub(crate) use self::watch::{News, Note, SecretWatch, note};
 use crate::client::post;
 use crate::peers::{Peers, label};
 use crate::wire::{Gossip, Rotation};
@@ -15,23 +26,55 @@ const ROTATED_WITHIN: Duration = Duration::from_secs(10);
 /// How long a member waits before it follows a rotation, because its response uses the old connection.
 pub(crate) const ROTATION_DELAY: Duration = Duration::from_millis(200);
 
+/// How long a rotation may take to arrive, the difference of the clocks included.
+const OVERDUE_AFTER_MS: u64 = 3_000;
+
 /// The number of members that a rotation lists as told already.
 const TOLD_MAX: usize = 256;
 
-/// Passes a rotation on to the connected members. Returns the ids of all that may get the new secret from this node.
-pub(crate) async fn spread_rotation(peers: &Peers, rotation: Rotation) -> Vec<String> {
-    let Rotation { token, mut members, gossip } = rotation;
-    // An earlier release has told all members itself, and does not say which ones it has shut out.
-    let Some(Gossip { age_ms, without, told, replaces_keys }) = gossip else { return members };
-    without.iter().filter_map(|id| id.parse().ok()).for_each(|node| peers.note_departure(node));
-    peers.forget_departed();
-    // A member that is shut out could return under a new key while the rotation spreads.
-    let issued_ms = peers.runtime.clock.unix_ms().saturating_sub(age_ms);
+/// Whether a rotation may have been on its way for long, as through a partition. This node may then have taken changes
+/// from an excluded machine, so it asks for the secret as any member that was away.
+pub(crate) fn is_overdue(peers: &Peers, sender: &NodeId, rotation: &Rotation) -> bool {
+    let Some(Gossip { generation: Some(generation), age_ms, .. }) = &rotation.gossip else { return false };
+    let due_ms = generation.issued_ms.saturating_add(*age_ms).saturating_add(OVERDUE_AFTER_MS);
+    peers.runtime.clock.unix_ms() > due_ms || !peers.member(sender).connected
+}
+
+/// The members that may get a new secret from this node: those that it has met until `until_ms`, and the `vouched`
+/// ones. An excluded machine could return under a new key afterwards.
+pub(crate) fn trusted_members(
+    peers: &Peers,
+    generation: &Generation,
+    until_ms: u64,
+    vouched: &[String],
+) -> Vec<Member> {
+    generation.excluded.keys().filter_map(|id| id.parse().ok()).for_each(|node| {
+        if peers.discovery.member(&node).is_some() || !peers.departures.has_left(&node) {
+            peers.note_departure(node);
+        }
+    });
+    // A time in the future is from before the clock was set back.
+    let doubtful = until_ms.saturating_add(1)..=peers.runtime.clock.unix_ms();
     let mut known = peers.discovery.members();
     known.retain(|member| {
-        let id = member.node.to_string();
-        !without.contains(&id) && (member.met_ms <= issued_ms || members.contains(&id))
+        !generation.excludes(&member.node)
+            && (!doubtful.contains(&member.met_ms) || vouched.contains(&member.node.to_string()))
     });
+    known
+}
+
+/// Passes a rotation on to the connected members. Returns the ids of all that may get the new secret from this node.
+pub(crate) async fn spread_rotation(
+    peers: &Peers,
+    rotation: Rotation,
+    generation: &Generation,
+) -> Vec<String> {
+    let Rotation { token, mut members, gossip } = rotation;
+    members.retain(|id| !generation.excluded.contains_key(id));
+    // An earlier release has told all members itself, and does not say which ones it has shut out.
+    let Some(Gossip { age_ms, without, told, replaces_keys, replaces, .. }) = gossip else { return members };
+    let issued_ms = peers.runtime.clock.unix_ms().saturating_sub(age_ms);
+    let mut known = trusted_members(peers, generation, issued_ms, &members);
     let ids = known.iter().map(|member| member.node).chain([peers.discovery.id()]);
     let vouched: Vec<String> = ids.map(|node| node.to_string()).collect();
     known.retain(|member| member.connected && !told.contains(&member.node.to_string()));
@@ -43,6 +86,8 @@ pub(crate) async fn spread_rotation(peers: &Peers, rotation: Rotation) -> Vec<St
         without,
         told,
         replaces_keys,
+        replaces,
+        generation: Some(generation.clone()),
     };
     let passed = Rotation { token, members: vouched.clone(), gossip: Some(gossip) };
     let telling = known

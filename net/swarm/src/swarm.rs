@@ -1,31 +1,34 @@
 //! The swarm membership of a node, and the tasks that run while it is a member.
 
 mod accounts;
+mod effects;
 mod guests;
 mod merge;
 mod names;
 mod problems;
+mod rotation;
 mod rules;
 mod withdrawal;
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use dockless_meta::{LedgerError, Member as Identity, NodeId};
 use dockless_registry::{Access, InternalRegistry, Source, TagGuard};
 use dockless_runtime::metric::Counter;
-use dockless_runtime::{Backoff, BoxFuture, MetricRegistry, Runtime, ShutdownTrigger, shutdown, timeout};
+use dockless_runtime::{BoxFuture, MetricRegistry, Runtime, ShutdownTrigger, shutdown, timeout};
 use dockless_transport::links::StartLinks;
 use dockless_transport::{
     Discovery, IncomingStream, LookupCounters, Member, SECRET_BYTES, Secret, StartError, position_of_node,
 };
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc, watch};
 
 use self::accounts::Announced;
 
+pub use self::effects::Forecast;
 pub use self::merge::MergeError;
 use crate::accounts::{SharedAccounts, Store};
 use crate::client::{MemberClient, Sent};
@@ -40,20 +43,13 @@ use crate::peers::{Clocks, Departures, ListGaps, Liveness, NodeStatuses, Peers, 
 use crate::pieces::Pieces;
 use crate::replication::{ReplicaState, Replication, ReplicationParts};
 use crate::rollout::Reports;
-use crate::rotation::spread_rotation;
+use crate::rotation::{self as secrets, ExpiringStream, SecretWatch};
 use crate::settings::{Role, Settings};
 use crate::sharing::Sharing;
 use crate::state::State;
 use crate::uploads::{self, Uploads};
 use crate::uses::UseReports;
-use crate::wire::{Gossip, Rotation};
 use crate::{Token, TokenError, compat, lock};
-
-/// How long nodes with a replaced secret can still get the new one.
-const FORMER_KEPT: Duration = Duration::from_secs(30 * 24 * 3600);
-
-/// How soon after its start, and how often later, a node asks lost members whether the secret was replaced.
-const SUCCESSOR_BACKOFF: Backoff = Backoff::new(Duration::from_secs(3), Duration::from_secs(300));
 
 /// How long the port may stay in use after leaving a swarm: until its last request ends.
 const PORT_FREE_WITHIN: Duration = Duration::from_secs(30);
@@ -152,6 +148,11 @@ pub struct Swarm {
     rules_hash: Arc<AtomicU64>,
     /// The mirrored registries, as the other members were told.
     upstreams: Mutex<Vec<String>>,
+    /// How often this process has switched to a new secret.
+    rotations: Arc<AtomicU64>,
+    /// Notified whenever the node has connected to its swarm.
+    connected: Notify,
+    forecast: OnceLock<Weak<dyn Forecast>>,
 }
 
 /// Whether a node knows that its swarm has no other members yet.
@@ -159,12 +160,15 @@ pub struct Swarm {
 enum Entry {
     Founder,
     Joiner,
+    /// A joiner whose process has just started. Members may have been excluded meanwhile.
+    Returner,
 }
 
 /// The parts of a node while it is in a swarm. Each uses only those before it.
 pub(crate) struct Running {
     token: Token,
     pub(crate) peers: Arc<Peers>,
+    secrets: Arc<SecretWatch>,
     pub(crate) heartbeats: Heartbeats,
     pub(crate) jobs: Arc<JobOffers>,
     pub(crate) locator: Arc<Locator>,
@@ -251,6 +255,9 @@ impl Swarm {
             is_member: AtomicBool::new(false),
             rules_hash: Arc::default(),
             upstreams: Mutex::default(),
+            rotations: Arc::default(),
+            connected: Notify::new(),
+            forecast: OnceLock::new(),
         })
     }
 
@@ -276,7 +283,7 @@ impl Swarm {
             if let (Some(_), Some(token)) = (self.guest.get(), &token) {
                 return self.run(token.clone(), Entry::Joiner).await;
             }
-            self.runtime.spawn("new secret of the swarm", self.clone().look_for_successor());
+            self.runtime.spawn("new secret of the swarm", self.clone().watch_secret());
             self.runtime.spawn("heartbeats", self.clone().send_heartbeats());
             self.start_accounts();
             let _changing = self.changing.lock().await;
@@ -307,7 +314,7 @@ impl Swarm {
                 None => self.state.token().await?,
             };
             let Some(token) = token else { return Ok(()) };
-            self.run(token.clone(), Entry::Joiner).await?;
+            self.run(token.clone(), Entry::Returner).await?;
             // Started alone, without the configured token, this node would accept logins that the swarm has revoked.
             let is_stored =
                 self.state.token().await.ok().flatten().is_some_and(|stored| stored.secret == token.secret);
@@ -442,9 +449,14 @@ impl Swarm {
         let key = if let Some(guest) = &guest { guest.key.clone() } else { self.state.key().await? };
         let (position, is_cache) = (position_of_node(&key.id()), self.settings.role == Role::Cache);
         let is_pure_cache = self.state.is_pure_cache(is_cache).await?;
-        let remembered = self.state.members().await;
+        let mut remembered = self.state.members().await;
         let was_member = !remembered.is_empty() || registry.stored().view()?.member()?.is_some();
         self.enter_accounts(&token, &entry, was_member).await?;
+        self.take_back_from_excluded(&registry).await?;
+        let generation = self.generation_of(&token).await;
+        remembered.retain(|member| !generation.excludes(&member.node));
+        let generation = Arc::new(Mutex::new(generation));
+        let is_confirmed = watch::Sender::new(entry != Entry::Returner || remembered.is_empty());
         let announced = self.to_announce();
         if announced.has_logins {
             self.withdraw_open_pushes(&registry, &remembered).await?;
@@ -458,6 +470,7 @@ impl Swarm {
         let settings = dockless_transport::Settings {
             secret: token.secret.clone(),
             former: self.state.former(self.runtime.clock.unix_ms(), &token).await?,
+            note: secrets::note(self.runtime.clock.clone(), generation.clone()),
             key: key.clone(),
             listen: self.settings.listen.clone(),
             advertise: self.settings.advertise.clone(),
@@ -481,13 +494,14 @@ impl Swarm {
             key,
             retired_keys: self.state.retired_keys().await?,
             position,
-            joined_at: (entry == Entry::Joiner).then(|| self.runtime.clock.monotonic()),
+            joined_at: (entry != Entry::Founder).then(|| self.runtime.clock.monotonic()),
             stopping,
             client: MemberClient::new(
                 self.runtime.clone(),
                 discovery.clone(),
                 self.sent.clone(),
                 guest.is_some(),
+                is_confirmed.subscribe(),
             ),
             guest: guest.clone(),
             discovery,
@@ -503,14 +517,18 @@ impl Swarm {
             received: self.received.clone(),
             lookups: self.lookups.clone(),
         });
-        let running = Arc::new(self.start_parts(token, peers, is_pure_cache).await);
+        let secrets = SecretWatch { peers, state: self.state.clone(), token, generation, is_confirmed };
+        let running = Arc::new(self.start_parts(secrets, is_pure_cache).await);
         self.pass_on_guests(&mut incoming);
         let (connections, runtime) = (self.connections.clone(), self.runtime.clone());
-        let uploads = self.uploads.clone();
+        let (uploads, rotations) = (self.uploads.clone(), self.rotations.clone());
+        let opened_at = rotations.load(Ordering::SeqCst);
         // Weak, because the port is in use until the last handle of the discovery is dropped.
         let accepting = Arc::downgrade(&running);
         self.runtime.spawn("connections of members", async move {
-            while let Some(stream) = incoming.next().await {
+            while let Some(mut stream) = incoming.next().await {
+                let rotations = rotations.clone();
+                stream.stream = Box::new(ExpiringStream { stream: stream.stream, rotations, opened_at });
                 let Some(running) = accepting.upgrade() else { return };
                 let (connections, uploads) = (connections.clone(), uploads.clone());
                 runtime.spawn("connection of a member", async move {
@@ -532,11 +550,13 @@ impl Swarm {
         *self.running.write().unwrap_or_else(PoisonError::into_inner) = Some((running, stop));
         *lock(&self.announced) = Some(announced);
         self.accounts.wake.notify_one();
+        self.connected.notify_one();
         Ok(())
     }
 
     /// Builds the parts of a member on each other, and starts their background tasks.
-    async fn start_parts(&self, token: Token, peers: Arc<Peers>, is_pure_cache: bool) -> Running {
+    async fn start_parts(&self, secrets: SecretWatch, is_pure_cache: bool) -> Running {
+        let (token, peers, secrets) = (secrets.token.clone(), secrets.peers.clone(), Arc::new(secrets));
         let replicas = ReplicaState::load(&self.state).await;
         let locator = Locator::new(peers.clone(), replicas.clone());
         let names = NameResolver::new(peers.clone(), locator.clone());
@@ -562,7 +582,19 @@ impl Swarm {
         let heartbeats = Heartbeats::new(peers.clone(), self.accounts.clone());
         let jobs = JobOffers::start(peers.clone());
         let reports = Reports::new(peers.clone());
-        Running { token, peers, heartbeats, jobs, locator, names, replication, pieces, downloader, reports }
+        Running {
+            token,
+            peers,
+            secrets,
+            heartbeats,
+            jobs,
+            locator,
+            names,
+            replication,
+            pieces,
+            downloader,
+            reports,
+        }
     }
 
     /// Sends heartbeats while the node is in a swarm, and replaces its key if it is a clone.
@@ -573,7 +605,10 @@ impl Swarm {
             let is_clone =
                 running.peers.until_stopped(running.heartbeats.heartbeat(round)).await == Some(true);
             drop(running);
-            if is_clone && let Err(error) = self.replace_key().await {
+            if is_clone
+                && let Err(error) =
+                    self.replace_key("another member has the same key, as on a cloned machine").await
+            {
                 tracing::error!(%error, "this node has the same key as another member, and replacing the key failed; check its data directory and restart it");
             }
         }
@@ -602,83 +637,13 @@ impl Swarm {
         }
     }
 
-    /// Replaces the secret of the swarm. All current members get the new one, except those in `without`: immediately if
-    /// they are connected, or when they return within 30 days.
-    ///
-    /// # Errors
-    /// [`SwarmError`].
-    pub async fn rotate(&self, without: &[String]) -> Result<Token, SwarmError> {
-        let running = self.running().ok_or(SwarmError::Alone)?;
-        let (known, mut excluded) = (running.peers.discovery.members(), Vec::new());
-        for text in without {
-            let mut named: Vec<_> =
-                known.iter().filter(|one| is_named(one, text)).map(|one| one.node).collect();
-            // In a large swarm this node may not know the member.
-            named.extend(text.parse::<NodeId>().ok().filter(|node| *node != running.peers.discovery.id()));
-            if named.is_empty() {
-                return Err(SwarmError::NoSuchMember(text.clone()));
-            }
-            excluded.extend(named.iter().map(ToString::to_string));
-        }
-        if !excluded.is_empty() {
-            running.peers.registry.retention().note_lost_uses().await?;
-        }
-        let mut secret = [0; SECRET_BYTES];
-        self.runtime.entropy.fill(&mut secret);
-        let addresses = running.peers.discovery.addresses().iter().map(ToString::to_string).collect();
-        let token = Token::new(Secret(secret), addresses).to_string();
-        drop(running);
-        let shuts_out = !excluded.is_empty();
-        let gossip =
-            Gossip { age_ms: 0, without: excluded, told: Vec::new(), replaces_keys: self.shares_accounts() };
-        self.follow(Rotation { token, members: Vec::new(), gossip: Some(gossip) }, Duration::ZERO).await?;
-        if shuts_out {
-            self.replace_exposed_keys().await?;
-        }
-        self.token()
-    }
-
-    /// Passes on the new secret of the swarm after `delay`, and switches to it.
-    pub(crate) async fn follow(&self, rotation: Rotation, delay: Duration) -> Result<(), SwarmError> {
-        let token: Token = rotation.token.parse()?;
-        let _changing = self.changing.lock().await;
-        let running = self.running().ok_or(SwarmError::Alone)?;
-        if running.token.secret == token.secret || self.state.is_replaced(&token).await? {
-            return Ok(());
-        }
-        // Under the lock, or the node could fetch the secret meanwhile and never learn who was shut out.
-        self.runtime.clock.sleep(delay).await;
-        let keys_are_exposed = rotation
-            .gossip
-            .as_ref()
-            .is_some_and(|gossip| !gossip.without.is_empty() && !gossip.replaces_keys);
-        let members = spread_rotation(&running.peers, rotation).await;
-        let until_ms = self.runtime.clock.unix_ms() + FORMER_KEPT.as_millis() as u64;
-        // A node that crashes between the next steps needs a stored token, even if its own came from the configuration.
-        self.state.keep_token(&running.token).await?;
-        self.state.keep_former(&running.token, members, until_ms).await?;
-        running.save_members(&self.state).await?;
-        self.state.keep_token(&token).await?;
-        drop(running);
-        self.stop();
-        self.run(token, Entry::Joiner).await?;
-        if keys_are_exposed {
-            self.replace_exposed_keys().await?;
-        }
-        Ok(())
-    }
-
-    /// Reconnects with a new key, because another running node has the same one.
-    pub(crate) async fn replace_key(&self) -> Result<(), SwarmError> {
+    /// Reconnects with a new key, for this reason.
+    async fn replace_key(&self, why: &str) -> Result<(), SwarmError> {
         let _changing = self.changing.lock().await;
         let running = self.running().ok_or(SwarmError::Alone)?;
         running.save_members(&self.state).await?;
         let (old, new) = (running.peers.key.id(), self.state.replace_key().await?.id());
-        tracing::warn!(
-            ?old,
-            ?new,
-            "another member has the same key, as on a cloned machine: this node has a new id now"
-        );
+        tracing::warn!(?old, ?new, "{why}: this node has a new id now");
         let token = running.token.clone();
         drop(running);
         self.stop();
@@ -689,32 +654,6 @@ impl Swarm {
     fn stop(&self) {
         self.has_left.store(true, Ordering::Relaxed);
         *self.running.write().unwrap_or_else(PoisonError::into_inner) = None;
-    }
-
-    /// Asks members that refuse the secret of this node whether it was replaced. This also happens while others are
-    /// connected, because they may have the old secret too.
-    async fn look_for_successor(self: Arc<Self>) {
-        let mut backoff = SUCCESSOR_BACKOFF;
-        loop {
-            self.runtime.clock.sleep(backoff.next_delay(&*self.runtime.entropy)).await;
-            let Some(running) = self.running() else { continue };
-            let successor = running.peers.until_stopped(Box::pin(running.peers.discovery.successor())).await;
-            if let Some(token) = successor.flatten() {
-                drop(running);
-                self.follow_successor(token).await;
-            }
-        }
-    }
-
-    async fn follow_successor(&self, token: String) {
-        tracing::info!(
-            "the secret of the swarm was rotated while this node was offline; switching to the new one"
-        );
-        if let Err(error) =
-            self.follow(Rotation { token, members: Vec::new(), gossip: None }, Duration::ZERO).await
-        {
-            tracing::warn!(%error, "switching to the new secret of the swarm failed; check `dockless swarm status`, and join with the current token");
-        }
     }
 }
 

@@ -321,6 +321,11 @@ pub(crate) struct Gossip {
     /// Whether the first sender shares the accounts, and so replaces the keys for tokens if it shuts members out.
     #[serde(default)]
     pub(crate) replaces_keys: bool,
+    /// The fingerprint of the replaced secret. Earlier releases send none, nor a generation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) replaces: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) generation: Option<crate::rotation::Generation>,
 }
 
 #[cfg(test)]

@@ -28,6 +28,9 @@ pub(crate) const HTTP_PROTOCOL: &[u8] = b"http/1.1";
 /// For asking a member whether the secret was replaced.
 const SUCCESSOR_PROTOCOL: &[u8] = b"dockless-successor/1";
 
+/// The same with a [`SecretNote`](crate::SecretNote), and also about the current secret.
+pub(crate) const NOTE_PROTOCOL: &[u8] = b"dockless-successor/2";
+
 /// A PKCS #8 document of an Ed25519 key up to the key itself (RFC 8410, section 7).
 const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 
@@ -69,7 +72,7 @@ impl Certificates {
 
         let private = pkcs8(key.seed());
         let own_key = KeyPair::from_pkcs8_der_and_sign_algo(&private, &PKCS_ED25519).map_err(failed)?;
-        let name = format!("{}.{DOMAIN}", hex::encode(&secret.derive("name")[..8]));
+        let name = name_of(secret);
         let mut own = CertificateParams::new(vec![name.clone()]).map_err(failed)?;
         own.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
@@ -94,8 +97,9 @@ impl Certificates {
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain(), key())?;
         let mut former_server = server.clone();
-        former_server.alpn_protocols = vec![SUCCESSOR_PROTOCOL.to_vec()];
-        server.alpn_protocols = vec![DISCOVERY_PROTOCOL.to_vec(), HTTP_PROTOCOL.to_vec()];
+        former_server.alpn_protocols = vec![NOTE_PROTOCOL.to_vec(), SUCCESSOR_PROTOCOL.to_vec()];
+        server.alpn_protocols =
+            vec![DISCOVERY_PROTOCOL.to_vec(), HTTP_PROTOCOL.to_vec(), NOTE_PROTOCOL.to_vec()];
         let client = |protocol: &[u8]| -> Result<_, rustls::Error> {
             let mut client = ClientConfig::builder_with_provider(provider())
                 .with_protocol_versions(&[&rustls::version::TLS13])?
@@ -105,13 +109,14 @@ impl Certificates {
             Ok(Arc::new(client))
         };
         let (discovery, http) = (client(DISCOVERY_PROTOCOL)?, client(HTTP_PROTOCOL)?);
-        let successor = client(SUCCESSOR_PROTOCOL)?;
+        let mut successor = (*client(SUCCESSOR_PROTOCOL)?).clone();
+        successor.alpn_protocols.insert(0, NOTE_PROTOCOL.to_vec());
         Ok(Self {
             server: Arc::new(server),
             former_server: Arc::new(former_server),
             discovery,
             http,
-            successor,
+            successor: Arc::new(successor),
             name: ServerName::try_from(name)?,
         })
     }
@@ -122,6 +127,19 @@ impl Certificates {
 pub(crate) fn node_behind(certificates: Option<&[CertificateDer<'_>]>) -> Option<NodeId> {
     let (_, certificate) = X509Certificate::from_der(certificates?.first()?).ok()?;
     certificate.public_key().subject_public_key.data.as_ref().try_into().ok().map(NodeId)
+}
+
+/// The name in the certificates of all nodes with this secret.
+pub(crate) fn name_of(secret: &Secret) -> String {
+    format!("{}.{DOMAIN}", hex::encode(&secret.derive("name")[..8]))
+}
+
+pub(crate) fn has_name(certificate: &CertificateDer<'_>, name: &str) -> bool {
+    let Ok((_, certificate)) = X509Certificate::from_der(certificate) else { return false };
+    let names = certificate.subject_alternative_name().ok().flatten();
+    names.is_some_and(|names| {
+        names.value.general_names.contains(&x509_parser::extensions::GeneralName::DNSName(name))
+    })
 }
 
 fn provider() -> Arc<CryptoProvider> {

@@ -17,8 +17,8 @@ use crate::transport::{PeerStream, limit_waiting};
 /// The time limit for one address.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
 
-/// The maximum length of a token with its addresses.
-const TOKEN_BYTES_MAX: u64 = 4096;
+/// The maximum length of a token with its note, which names all excluded members.
+const REPORT_BYTES_MAX: u64 = 1 << 20;
 
 /// The delay before the next address is tried in parallel (RFC 8305, section 5).
 const NEXT_AFTER: Duration = Duration::from_millis(250);
@@ -47,19 +47,20 @@ pub(crate) async fn direct(
     Err(error)
 }
 
-/// Asks the node at an address whether the secret of the swarm was replaced. Returns the new token if this node may
-/// have it.
+/// Asks the node at an address about a secret. Returns its id and its response, which is empty if this node gets none.
 pub(crate) async fn successor(
     clock: &dyn Clock,
     tls: &Certificates,
     address: SocketAddr,
-) -> io::Result<String> {
+) -> io::Result<(NodeId, String)> {
     let ask = async {
         let socket = TcpStream::connect(address).await?;
         let stream = TlsConnector::from(tls.successor.clone()).connect(tls.name.clone(), socket).await?;
-        let mut token = String::new();
-        stream.take(TOKEN_BYTES_MAX).read_to_string(&mut token).await?;
-        Ok(token)
+        let node =
+            node_behind(stream.get_ref().1.peer_certificates()).ok_or(io::ErrorKind::PermissionDenied)?;
+        let mut text = String::new();
+        stream.take(REPORT_BYTES_MAX).read_to_string(&mut text).await?;
+        Ok((node, text))
     };
     timeout(clock, CONNECT_MAX, ask).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }

@@ -20,6 +20,7 @@ use crate::identity::peer_of;
 use crate::libp2p_links::Libp2pLinks;
 use crate::links::{Command, Links, MemberTable, StartLinks};
 use crate::member::{Contact, Member, agent, with_upstreams};
+use crate::secret::{Former, Secret, SecretReport};
 use crate::settings::Settings;
 use crate::shared::{Shared, millis};
 use crate::transport::{self, Incoming, IncomingStream, PeerStream, Secure, multiaddr};
@@ -63,6 +64,7 @@ pub struct Discovery {
     links: Arc<dyn Links>,
     shared: Arc<Shared>,
     introduced: Arc<Lru<NodeId, Member>>,
+    secrets: Arc<(Secret, Vec<Former>)>,
 }
 
 impl std::fmt::Debug for Discovery {
@@ -150,7 +152,8 @@ impl Discovery {
         let table =
             MemberTable { description, incoming: http, shared: shared.clone(), clock: runtime.clock.clone() };
         let introduced = Arc::new(Lru::new(INTRODUCED_MAX));
-        (table, move |links| Self { own, instance, runtime, links, shared, introduced })
+        let secrets = Arc::new((settings.secret.clone(), settings.former.clone()));
+        (table, move |links| Self { own, instance, runtime, links, shared, introduced, secrets })
     }
 
     /// The id of this node.
@@ -305,13 +308,41 @@ impl Discovery {
         nodes
     }
 
-    /// Asks members that refuse this secret whether it was replaced. Returns the new token if they send it.
-    pub async fn successor(&self) -> Option<String> {
-        let lost = self.members().into_iter().filter(|member| !member.is_reachable());
-        let addresses: Vec<_> = lost.flat_map(|member| member.addresses).collect();
-        for address in addresses {
-            match self.links.successor(address).await {
-                Ok(token) if !token.is_empty() => return Some(token),
+    /// Asks a member about the newest secret of this node that it has or had. After concurrent rotations, that is a
+    /// former one, about which only the members of that time are believed.
+    pub async fn ask_about_secret(&self, member: &Member) -> Option<SecretReport> {
+        let ask_at = |address: &SocketAddr| Box::pin(self.ask_about_secret_at(*address, member.node));
+        let mut asking: futures_util::stream::FuturesUnordered<_> =
+            member.addresses.iter().map(ask_at).collect();
+        while let Some(report) = futures_util::StreamExt::next(&mut asking).await {
+            if report.is_some() {
+                return report;
+            }
+        }
+        None
+    }
+
+    async fn ask_about_secret_at(&self, address: SocketAddr, member: NodeId) -> Option<SecretReport> {
+        use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
+        let (current, former) = &*self.secrets;
+        let shared = former.iter().filter(|former| former.members.contains(&member));
+        for former in [None].into_iter().chain(shared.map(Some)) {
+            match self.links.successor(address, former.map_or(current, |former| &former.secret)).await {
+                Ok((node, text))
+                    if !text.is_empty() && former.is_none_or(|one| one.members.contains(&node)) =>
+                {
+                    let (note, successor) = text.split_once('\n').unwrap_or(("", &text));
+                    let (note, successor) = (note.to_owned(), successor.to_owned());
+                    return Some(SecretReport { node, is_about_current: former.is_none(), note, successor });
+                }
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        ConnectionRefused | HostUnreachable | NetworkUnreachable | TimedOut
+                    ) =>
+                {
+                    break;
+                }
                 _ => {}
             }
         }

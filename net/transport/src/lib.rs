@@ -36,7 +36,7 @@ pub use discovery::{Discovery, StartError};
 pub use guest::{GuestStream, GuestToken, Issuer, Permit};
 pub use identity::{NodeKey, position_of, position_of_node, verify};
 pub use member::{Contact, DIRECTORIES, Member, PARTS, PROTOCOL};
-pub use secret::{Former, SECRET_BYTES, Secret};
+pub use secret::{Former, SECRET_BYTES, Secret, SecretNote, SecretReport};
 pub use settings::{LookupCounters, Settings};
 pub use token::{ClusterToken, JoinToken, SwarmToken, TokenError, TokenKind, with_port};
 pub use transport::{Incoming, IncomingStream, PeerStream};

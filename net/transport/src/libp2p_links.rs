@@ -21,6 +21,7 @@ use crate::http_streams::{HTTP_OVER_LIBP2P, HttpStreams};
 use crate::identity::peer_of;
 use crate::links::{Command, Links, MemberTable};
 use crate::parting::{self, PARTING};
+use crate::secret::{Former, Secret};
 use crate::settings::Settings;
 use crate::shared::Shared;
 use crate::transport::{PeerStream, Secure};
@@ -31,6 +32,7 @@ const COMMANDS_MAX: usize = 1_024;
 pub(crate) struct Libp2pLinks {
     clock: Arc<dyn Clock>,
     certificates: Certificates,
+    former: Arc<Vec<(Certificates, Former)>>,
     commands: mpsc::Sender<Command>,
     streams: libp2p_stream::Control,
     shared: Arc<Shared>,
@@ -56,12 +58,17 @@ impl Libp2pLinks {
                 Certificates::new(&one.secret, &settings.key).map_err(|error| other(&error))?;
             former.push((certificates, one.clone()));
         }
+        let former = Arc::new(former);
+        let replaced = settings.former.iter().map(|one| &one.secret);
         let secure = Secure {
             certificates: certificates.clone(),
             http: http.clone(),
-            guest_acceptor: GuestAcceptor::new(&settings.secret).map_err(|error| other(&error))?,
+            guest_acceptor: GuestAcceptor::new(&settings.secret)
+                .and_then(|guests| guests.ending(replaced))
+                .map_err(|error| other(&error))?,
             guests,
-            former: Arc::new(former),
+            former: former.clone(),
+            note: settings.note.clone(),
         };
         let http = HttpStreams { http, clock: clock.clone(), shared: shared.clone() };
         let behaviour =
@@ -76,7 +83,7 @@ impl Libp2pLinks {
         let answering = dial_back::answer(asking, clock.clone(), certificates.clone(), shared.clone());
         runtime.spawn("members that ask to be dialled", answering);
         runtime.spawn("unused connections", parting::answer(leaving, clock.clone(), shared.clone()));
-        Ok(Self { clock, certificates, commands, streams, shared })
+        Ok(Self { clock, certificates, former, commands, streams, shared })
     }
 }
 
@@ -96,8 +103,14 @@ impl Links for Libp2pLinks {
         })
     }
 
-    fn successor(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<String>> {
-        Box::pin(dial::successor(&*self.clock, &self.certificates, address))
+    fn successor<'a>(
+        &'a self,
+        address: SocketAddr,
+        secret: &'a Secret,
+    ) -> BoxFuture<'a, io::Result<(NodeId, String)>> {
+        let former = self.former.iter().find(|(_, former)| former.secret == *secret);
+        let certificates = former.map_or(&self.certificates, |(certificates, _)| certificates);
+        Box::pin(dial::successor(&*self.clock, certificates, address))
     }
 
     fn command(&self, command: Command) -> BoxFuture<'_, ()> {

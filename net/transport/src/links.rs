@@ -28,8 +28,12 @@ pub trait Links: Send + Sync {
     /// A stream for HTTP within the present connection to a member.
     fn open_stream(&self, node: NodeId) -> BoxFuture<'_, io::Result<PeerStream>>;
 
-    /// The token that has replaced this node's, if the node at `address` tells it; else empty.
-    fn successor(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<String>>;
+    /// The node at `address`, and its response to a question about the current or a former secret of this node.
+    fn successor<'a>(
+        &'a self,
+        address: SocketAddr,
+        secret: &'a crate::Secret,
+    ) -> BoxFuture<'a, io::Result<(NodeId, String)>>;
 
     /// Begins work in the background.
     fn command(&self, command: Command) -> BoxFuture<'_, ()>;

@@ -53,6 +53,43 @@ pub struct Former {
     pub successor: String,
 }
 
+/// Gives one line that a node tells all who ask about a secret that it has or had.
+#[derive(Clone)]
+pub struct SecretNote(pub std::sync::Arc<dyn Fn() -> String + Send + Sync>);
+
+impl fmt::Debug for SecretNote {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SecretNote(..)")
+    }
+}
+
+impl Default for SecretNote {
+    fn default() -> Self {
+        Self(std::sync::Arc::new(String::new))
+    }
+}
+
+impl SecretNote {
+    /// The response to a question about a secret: the note, and on a second line the token that has replaced it.
+    #[must_use]
+    pub fn response(&self, former: Option<&Former>) -> String {
+        format!("{}\n{}", self.0(), former.map_or("", |former| &former.successor))
+    }
+}
+
+/// What a member has answered about a secret of this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SecretReport {
+    /// The member, as proved by the handshake.
+    pub node: NodeId,
+    /// Whether the question was about the current secret of this node, and not about a former one.
+    pub is_about_current: bool,
+    /// Its [`SecretNote`]; empty from earlier releases.
+    pub note: String,
+    /// Its token; empty if it still has the secret.
+    pub successor: String,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

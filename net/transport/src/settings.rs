@@ -6,7 +6,7 @@ use dockless_runtime::metric::Counter;
 
 use crate::identity::NodeKey;
 use crate::member::Member;
-use crate::secret::{Former, Secret};
+use crate::secret::{Former, Secret, SecretNote};
 
 /// Settings of a node in its swarm.
 #[derive(Clone, Debug)]
@@ -15,6 +15,8 @@ pub struct Settings {
     pub secret: Secret,
     /// Secrets that were replaced by it.
     pub former: Vec<Former>,
+    /// What members learn who ask about one of these secrets.
+    pub note: SecretNote,
     /// The key of this node.
     pub key: NodeKey,
     /// The addresses to listen on for other nodes.

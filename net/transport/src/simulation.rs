@@ -140,6 +140,7 @@ async fn honest(
         remembered: Vec::new(),
         mdns: false,
         former: Vec::new(),
+        note: crate::SecretNote::default(),
         name: format!("node-{number}"),
         accounts: false,
         shares_accounts: false,

@@ -17,6 +17,7 @@ fn settings(number: u8, secret: u8, bootstrap: &[SocketAddr]) -> Settings {
     Settings {
         secret: Secret([secret; 32]),
         former: Vec::new(),
+        note: crate::SecretNote::default(),
         key: NodeKey::from_seed([number; 32]),
         listen: vec![free_address()],
         advertise: Vec::new(),
@@ -179,9 +180,9 @@ async fn members_learn_a_new_secret_unless_excluded() {
     for (number, expected) in [(2, Some("the new token".to_owned())), (3, None)] {
         let mut known = crate::Member::new(now.key.id());
         known.addresses = now.listen.clone();
-        let old = Settings { remembered: vec![known], ..settings(number, 7, &[]) };
+        let old = Settings { remembered: vec![known.clone()], ..settings(number, 7, &[]) };
         let (old, _) = start(&old).await;
-        assert_eq!(old.successor().await, expected, "{number}");
+        assert_eq!(old.ask_about_secret(&known).await.map(|report| report.successor), expected, "{number}");
         assert_eq!(connected(&old), 0);
     }
 }

@@ -22,10 +22,10 @@ use tokio_rustls::server::TlsStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 use tokio_util::compat::{FuturesAsyncReadCompatExt as _, TokioAsyncReadCompatExt as _};
 
-use crate::certificate::{Certificates, HTTP_PROTOCOL, node_behind};
+use crate::certificate::{Certificates, HTTP_PROTOCOL, NOTE_PROTOCOL, node_behind};
 use crate::guest::{GuestAcceptor, GuestStream};
 use crate::identity::peer_of;
-use crate::secret::Former;
+use crate::secret::{Former, SecretNote};
 
 /// The time limit from the first packet to an established connection. Half of it is enough across the world.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
@@ -79,6 +79,7 @@ pub(crate) struct Secure {
     pub(crate) guests: mpsc::Sender<GuestStream>,
     /// Replaced secrets, with their certificates.
     pub(crate) former: Arc<Vec<(Certificates, Former)>>,
+    pub(crate) note: SecretNote,
 }
 
 /// Bytes that may wait in the kernel until the network takes them. With fewer, a fast link would idle at times.
@@ -147,11 +148,14 @@ impl Secure {
             self.former.iter().find(|(certificates, _)| certificates.name.to_str() == name)
         {
             let stream = hello.into_stream(certificates.former_server.clone()).await?;
-            return Err(tell_successor(stream, former).await);
+            return Err(tell_successor(stream, Some(former), &self.note).await);
         }
         let stream = hello.into_stream(self.certificates.server).await?;
         let (_, session) = stream.get_ref();
         let node = node_behind(session.peer_certificates()).ok_or_else(unknown)?;
+        if session.alpn_protocol() == Some(NOTE_PROTOCOL) {
+            return Err(tell_successor(stream, None, &self.note).await);
+        }
         if session.alpn_protocol() == Some(HTTP_PROTOCOL) {
             let address = socket_address(point.get_remote_address());
             let incoming = IncomingStream { node, address, stream: Box::new(stream) };
@@ -167,23 +171,26 @@ impl Secure {
     }
 }
 
-/// Sends the new token to a member with a replaced secret, unless it was excluded. The connection cannot be used for
-/// anything else, so this returns the error that ends it.
-async fn tell_successor<S>(mut stream: TlsStream<S>, former: &Former) -> io::Error
+/// Answers a question about the current secret or a `former` one, unless the member was excluded. The connection cannot
+/// be used for anything else, so this returns the error that ends it.
+async fn tell_successor<S>(mut stream: TlsStream<S>, former: Option<&Former>, note: &SecretNote) -> io::Error
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let node = node_behind(stream.get_ref().1.peer_certificates());
-    if node.is_some_and(|node| former.members.contains(&node)) {
+    if former.is_none_or(|former| node.is_some_and(|node| former.members.contains(&node))) {
+        let takes_note = stream.get_ref().1.alpn_protocol() == Some(NOTE_PROTOCOL);
+        let text =
+            former.filter(|_| !takes_note).map_or_else(|| note.response(former), |one| one.successor.clone());
         let told = async {
-            stream.write_all(former.successor.as_bytes()).await?;
+            stream.write_all(text.as_bytes()).await?;
             stream.shutdown().await
         };
         if let Err(error) = told.await {
             return error;
         }
     }
-    io::Error::other("a member with a replaced secret")
+    io::Error::other("a question about a secret")
 }
 
 /// The TCP address at the beginning of a libp2p address; `None` for relayed connections, for link-local IPv6 addresses,

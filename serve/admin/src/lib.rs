@@ -124,7 +124,7 @@ pub enum Place {
     Digest(Digest),
     Usage,
     Status,
-    Settings,
+    Settings(settings::SettingsPart),
     Replication,
     Trust,
     Engines,
@@ -220,9 +220,7 @@ pub fn answer<'a>(
             (Place::Digest(digest), _) if reading => json(&digest::details(node, &digest).await?),
             (Place::Usage, _) if reading => stored::usage(registry, &call.query),
             (Place::Status, _) if reading => status::status(node).await,
-            (Place::Settings, _) if reading => json(&settings::show(node, call).await?),
-            (Place::Settings, &Method::POST) => settings::post(node, call).await,
-            (Place::Settings, _) => Err(ApiError::wrong_method("GET, HEAD, POST")),
+            (Place::Settings(part), _) => Box::pin(settings::answer(node, call, part)).await,
             (Place::Replication, &Method::POST) => settings::run_rule(node, call).await,
             (Place::Replication, _) => Err(ApiError::wrong_method("POST")),
             (Place::Trust, _) if reading => status::trust(node.tls),
@@ -277,7 +275,6 @@ fn place(path: &str) -> Result<Place, ApiError> {
         "usage" => return Ok(Place::Usage),
         "overview" => return Ok(Place::Overview),
         "status" => return Ok(Place::Status),
-        "settings" => return Ok(Place::Settings),
         "replication" => return Ok(Place::Replication),
         "trust" => return Ok(Place::Trust),
         "engines" => return Ok(Place::Engines),
@@ -298,6 +295,9 @@ fn place(path: &str) -> Result<Place, ApiError> {
         "volumes" => return Ok(Place::Volumes),
         "openapi.json" => return Ok(Place::Description),
         _ => {}
+    }
+    if let Some(part) = settings::SettingsPart::parse(path) {
+        return Ok(Place::Settings(part));
     }
     if let Some(place) = AccountPlace::parse(path) {
         return Ok(Place::Accounts(place));

@@ -308,10 +308,68 @@ pub(super) static OPERATIONS: &[Operation] = &[
     Operation {
         method: Method::POST,
         path: "/settings",
-        summary: "Replace the settings of the registry, or compare them with new ones",
+        summary: "Replace all or some settings of the registry, or compare them with new ones",
         requires: Requirement::Administrator,
         query: &[],
         body: Some(schema::<settings::NewSettings>),
+        answer: Some(schema::<settings::AppliedSettings>),
+    },
+    Operation {
+        method: Method::POST,
+        path: "/settings/rules/{key}",
+        summary: "Add a rule to a list of the settings, such as `gc.retention`, or replace the one with its name",
+        requires: Requirement::Administrator,
+        query: &[],
+        body: Some(schema::<settings::NewRule>),
+        answer: Some(schema::<settings::AppliedSettings>),
+    },
+    Operation {
+        method: Method::POST,
+        path: "/settings/rules/{key}/{rule}",
+        summary: "Replace a rule, by its id or name",
+        requires: Requirement::Administrator,
+        query: &[],
+        body: Some(schema::<settings::NewRule>),
+        answer: Some(schema::<settings::AppliedSettings>),
+    },
+    Operation {
+        method: Method::DELETE,
+        path: "/settings/rules/{key}/{rule}",
+        summary: "Remove a rule, by its id or name",
+        requires: Requirement::Administrator,
+        query: &[
+            Parameter {
+                name: "version",
+                kind: "string",
+                required: false,
+                meaning: "the version that the stored settings must have",
+            },
+            Parameter {
+                name: "dry_run",
+                kind: "boolean",
+                required: false,
+                meaning: "only show the change and its effects",
+            },
+        ],
+        body: None,
+        answer: Some(schema::<settings::AppliedSettings>),
+    },
+    Operation {
+        method: Method::GET,
+        path: "/settings/history",
+        summary: "List the last changes of the settings",
+        requires: Requirement::Administrator,
+        query: &[],
+        body: None,
+        answer: Some(schema::<settings::SettingsHistory>),
+    },
+    Operation {
+        method: Method::POST,
+        path: "/settings/undo",
+        summary: "Undo a change of the settings",
+        requires: Requirement::Administrator,
+        query: &[],
+        body: Some(schema::<settings::Undo>),
         answer: Some(schema::<settings::AppliedSettings>),
     },
     Operation {
@@ -696,7 +754,7 @@ impl Place {
             Self::Jobs => "/jobs",
             Self::Gc => "/gc",
             Self::Status => "/status",
-            Self::Settings => "/settings",
+            Self::Settings(part) => part.template(),
             Self::Replication => "/replication",
             Self::Trust => "/trust",
             Self::Engines => "/engines",
@@ -756,7 +814,7 @@ fn needed(
 }
 
 /// The methods of a path, for the `Allow` header.
-fn allow(template: &str) -> &'static str {
+pub(super) fn allow(template: &str) -> &'static str {
     let has = |method| OPERATIONS.iter().any(|one| one.path == template && one.method == method);
     match (has(Method::GET), has(Method::POST), has(Method::DELETE)) {
         (true, true, true) => "GET, HEAD, POST, DELETE",

@@ -8,7 +8,7 @@ mod server;
 #[cfg(test)]
 mod tests;
 
-pub use dockless_admin::settings::{SettingsApi, SettingsRefusal};
+pub use dockless_admin::settings::{SettingsApi, SettingsEdit, SettingsRefusal, SettingsRequest};
 pub use dockless_admin::{NodeFacts, api_reference};
 pub use dockless_common::connection::{Guest, Peer};
 pub use dockless_common::objects::{ObjectAnswer, ObjectApi, ObjectBody, ObjectData};

@@ -28,7 +28,7 @@ pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>
         }
         _ => return Err(unknown_form()),
     };
-    let new = NewSettings { text: text.clone(), version: Some(version.clone()), dry_run };
+    let new = NewSettings { text: text.clone(), version: Some(version.clone()), dry_run, partial: false };
     let outcome = settings::apply(&visit.node, &visit.call, new).await;
     let stored = settings::show(&visit.node, &visit.call).await?;
     // Unless it was stored, the text stays in the form with the version from which it was made.
@@ -42,6 +42,7 @@ pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>
                     @else { "These changes are in force." }
                 }
                 @if !applied.changes.is_empty() { pre { @for change in &applied.changes { (change) "\n" } } }
+                @if !applied.effects.is_empty() { ul { @for effect in &applied.effects { li { (effect.description) } } } }
             };
             let response = editor(visit, StatusCode::OK, if dry_run { &edited } else { &stored }, &note);
             Ok(settings::audited(response, &applied, dry_run))

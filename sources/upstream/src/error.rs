@@ -97,6 +97,12 @@ pub enum RequestError {
     /// No member answers the greeting of a guest, for these reasons.
     #[error("has no member that answers: {0}")]
     NoMember(String),
+
+    /// A rotation has ended the token of a guest.
+    #[error(
+        "says that the guest token was replaced: start this node with that of `dockless swarm token --guest`"
+    )]
+    TokenReplaced,
     /// The response of a member to the greeting of a guest cannot be read.
     #[error("sent an invalid list of members: {0}")]
     InvalidWelcome(#[source] serde_json::Error),

@@ -73,7 +73,7 @@ struct Greeted {
 }
 
 impl Members {
-    /// Does not connect yet. `file` keeps the members for the next start.
+    /// Does not connect yet. `file` keeps the members for the next start. No request is sent once `is_replaced` is set.
     ///
     /// # Errors
     /// If no address of a member is known.
@@ -82,6 +82,7 @@ impl Members {
         tls: TlsConfig,
         seeds: Vec<String>,
         file: PathBuf,
+        is_replaced: Arc<std::sync::atomic::AtomicBool>,
     ) -> Result<Arc<Self>, UpstreamSetupError> {
         let (disk, path) = (runtime.disk.clone(), file.clone());
         let read = move || -> io::Result<Vec<KnownMember>> {
@@ -95,7 +96,7 @@ impl Members {
             Vec::new()
         });
         let addresses = known.iter().filter_map(|member| member.addresses.first()).chain(&seeds);
-        let servers = Servers::of_guest(runtime.clone(), origins(addresses), &tls)?;
+        let servers = Servers::of_guest(runtime.clone(), origins(addresses), &tls, is_replaced)?;
         let members = known.iter().map(|member| MemberOfGuest { member: member.clone(), reached: false });
         let status = Mutex::new(GuestStatus { members: members.collect(), ..GuestStatus::default() });
         Ok(Arc::new(Self {
@@ -210,7 +211,10 @@ impl Members {
         let body = Bytes::from(serde_json::to_vec(&Greeting { addresses: greeted.addresses.clone() }).ok()?);
         let known: Vec<KnownMember> = self.status().members.into_iter().map(|one| one.member).collect();
         let places = known.iter().map(|member| &member.addresses).chain([&self.seeds]);
-        let first = join_all(places.map(|addresses| self.greet_at(addresses, &body))).await;
+        let mut first = join_all(places.map(|addresses| self.greet_at(addresses, &body))).await;
+        if let Err(replaced) = self.servers.check_token() {
+            first = vec![Err(replaced)];
+        }
         let problems: BTreeSet<String> =
             first.iter().filter_map(|answer| Some(format!("a member {}", answer.as_ref().err()?))).collect();
         let mut welcomes: Vec<Welcome> = first.into_iter().flatten().collect();
@@ -244,11 +248,17 @@ impl Members {
     async fn greet_at(&self, addresses: &[String], body: &Bytes) -> Result<Welcome, RequestError> {
         let clock = &*self.runtime.clock;
         let attempts = addresses.iter().zip(0_u32..).map(|(address, place)| {
-            let request =
-                self.servers.pooled.post(format!("https://{address}{GREETING_PATH}")).body(body.clone());
+            let send = move |client: &reqwest::Client| {
+                client.post(format!("https://{address}{GREETING_PATH}")).body(body.clone()).send()
+            };
             async move {
                 clock.sleep(NEXT_AFTER * place).await;
-                let answer = request.send().await?;
+                self.servers.check_token()?;
+                let mut answer = send(&self.servers.pooled).await?;
+                if answer.status() != StatusCode::OK {
+                    // Only a handshake can prove that the token was replaced.
+                    answer = send(&self.servers.unpooled).await?;
+                }
                 if answer.status() != StatusCode::OK {
                     return Err(RequestError::Status(answer.status()));
                 }

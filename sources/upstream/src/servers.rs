@@ -1,6 +1,7 @@
 //! The servers of an agent's cluster. A request that fails at one is repeated at the next, or on a new connection,
 //! which a load balancer leads to another one.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -55,7 +56,9 @@ pub struct Servers {
     origins: Mutex<Vec<String>>,
     pub(crate) pooled: reqwest::Client,
     /// Opens a connection for each request.
-    unpooled: reqwest::Client,
+    pub(crate) unpooled: reqwest::Client,
+    /// Whether the token of this guest was replaced. Whoever still takes it may be an excluded machine.
+    is_replaced: Arc<AtomicBool>,
 }
 
 /// Prefers the next server unless this one has answered, also if the request is given up.
@@ -97,7 +100,7 @@ impl Servers {
     ) -> Result<Arc<Self>, UpstreamSetupError> {
         let origins: Option<Vec<String>> = addresses.iter().map(|address| Self::origin(address)).collect();
         let builder = || Ok(dockless_http::client(ClientOptions { ca, ..ClientOptions::default() })?);
-        Self::build(runtime, origins.unwrap_or_default(), builder)
+        Self::build(runtime, origins.unwrap_or_default(), Arc::default(), builder)
     }
 
     /// The members of a guest, which `tls` recognises at any address.
@@ -105,13 +108,15 @@ impl Servers {
         runtime: Runtime,
         origins: Vec<String>,
         tls: &TlsConfig,
+        is_replaced: Arc<AtomicBool>,
     ) -> Result<Arc<Self>, UpstreamSetupError> {
-        Self::build(runtime, origins, || Ok(dockless_http::client_with(tls.clone())))
+        Self::build(runtime, origins, is_replaced, || Ok(dockless_http::client_with(tls.clone())))
     }
 
     fn build(
         runtime: Runtime,
         mut origins: Vec<String>,
+        is_replaced: Arc<AtomicBool>,
         builder: impl Fn() -> Result<ClientBuilder, UpstreamSetupError>,
     ) -> Result<Arc<Self>, UpstreamSetupError> {
         if origins.is_empty() {
@@ -135,6 +140,7 @@ impl Servers {
             origins: origins.into(),
             pooled: client(IDLE_MAX)?,
             unpooled: client(0)?,
+            is_replaced,
         }))
     }
 
@@ -151,6 +157,11 @@ impl Servers {
         if !reached.is_empty() {
             *origins = [reached, others].concat();
         }
+    }
+
+    /// Fails once a member has said that the token of this guest was replaced.
+    pub(crate) fn check_token(&self) -> Result<(), RequestError> {
+        if self.is_replaced.load(Ordering::SeqCst) { Err(RequestError::TokenReplaced) } else { Ok(()) }
     }
 
     /// The one that is asked first.
@@ -213,6 +224,7 @@ impl Servers {
             if pause > 0 {
                 clock.sleep(PAUSE * pause.min(PAUSES_MAX)).await;
             }
+            self.check_token()?;
             let origin = origins[number % origins.len()].as_str();
             let url = url(origin, target).ok_or_else(|| {
                 RequestError::InvalidPath(target.split('?').next().unwrap_or_default().to_owned())

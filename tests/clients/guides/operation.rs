@@ -61,6 +61,11 @@ fn edited_settings_take_effect_without_a_restart() {
     let shown = machine.run("dockless settings show");
     contains_all(&shown, &["BEGIN PUBLIC KEY", "(secret)"]);
     assert!(!shown.contains("hunter2"), "{shown}");
+
+    machine.run(&block(PAGE, "Change one rule"));
+    contains_all(&machine.run("dockless settings show"), &["builds", "tags.immutable"]);
+    contains_all(&machine.run(&block(PAGE, "Go back")), &["+ gc.retention", "- gc.retention"]);
+    assert!(!machine.run("dockless settings show").contains("builds"));
 }
 
 #[test]

@@ -21,6 +21,7 @@ const WITHIN_LAYER: &[(&str, &str)] = &[
     ("base/runtime", "base/async-trait"),
     ("base/telemetry", "base/http"),
     ("base/telemetry", "base/runtime"),
+    ("core/access", "core/meta"),
     ("core/registry", "*"),
     ("core/rest", "*"),
     ("core/spans", "core/access"),

@@ -70,6 +70,9 @@ impl Resolve {
         let asked = nodes::Resolve { names: self.names.clone() };
         let done: nodes::Resolve = self.node.connect().await?.post("swarm/resolve", &asked).await?;
         let line = |name: &String| {
+            if name.contains('/') {
+                return format!("removed the second team {name}\n");
+            }
             format!("removed the disabled account {name}; all below {name}/ goes with the name\n")
         };
         print(&self.node, &done, &done.names.iter().map(line).collect::<String>())
@@ -89,6 +92,7 @@ fn described(plan: &MergePlan) -> String {
         lines.extend(member.additions.iter().map(|addition| format!("  adds {addition}")));
         lines.extend(member.conflicts.iter().map(|conflict| format!("  conflict: {conflict}")));
     }
+    lines.extend(plan.effects.iter().map(|effect| format!("effect: {}", effect.description)));
     lines.extend(plan.left_out.iter().map(|member| format!("not merged: {member}")));
     lines.iter().map(|line| output::visible(line) + "\n").collect()
 }
@@ -115,6 +119,13 @@ pub(super) fn status(swarm: &Membership) -> String {
     lines.extend(swarm.accounts_problem.clone());
     for conflict in &swarm.name_conflicts {
         let (kind, name) = (&conflict.kind, &conflict.name);
+        if kind == "team" {
+            lines.push(format!("conflict: two teams {name} were made at once, and only the members and grants of the first count"));
+            lines.push(format!(
+                "  `dockless swarm resolve {name}` forgets the second; then add what is missing"
+            ));
+            continue;
+        }
         lines.push(format!(
             "conflict: a second {kind} {name} is disabled, because another account had the name first"
         ));

@@ -1,13 +1,40 @@
 //! What a change of the settings does, without secrets.
 
-use dockless_rest::settings::{Change, ChangeKind};
+use dockless_rest::settings::{Change, ChangeKind, Effect, EffectKind};
 use toml::Value;
 
+use super::identity::without_name;
 use super::keys::{KEYS, SharedKey};
 use super::{Document, Entry};
 use crate::FileOrText;
 
+/// The keys whose entries protect something.
+const PROTECTIONS: [&str; 4] = ["access.accounts", "tags.immutable", "storage.quotas", "trust.policy"];
+
 impl Document {
+    /// The protections that `after` removes or changes, and the entries whose secrets it removes.
+    pub fn losses_in(&self, after: &Self) -> Vec<Effect> {
+        let mut losses = Vec::new();
+        for key in &KEYS {
+            for entry in self.entries(key) {
+                let new = after.entries(key).iter().find(|new| new.id == entry.id).map(|new| &new.value);
+                let is_lost = |field: &&str| {
+                    entry.value.get(*field).is_some() && new.is_none_or(|new| new.get(*field).is_none())
+                };
+                let what = match new {
+                    _ if key.secrets.iter().any(is_lost) => "a secret is removed",
+                    _ if !PROTECTIONS.contains(&key.name) => continue,
+                    None => "a protection is removed",
+                    Some(new) if without_name(new) != without_name(&entry.value) => "a protection is changed",
+                    Some(_) => continue,
+                };
+                let description = format!("{what}: {} = {}", key.name, summary(key, &entry.value));
+                losses.push(Effect::new(EffectKind::Unprotected, description));
+            }
+        }
+        losses
+    }
+
     /// The entries in which `after` differs.
     pub fn changes_to(&self, after: &Self) -> Vec<Change> {
         let mut changes = Vec::new();

@@ -11,7 +11,11 @@ pub(super) struct SharedKey {
     pub(super) name: &'static str,
     /// Whether each entry has a row of its own.
     pub(super) is_list: bool,
-    /// The field that identifies an entry. Without one, the whole value does.
+    /// Whether its entries are rules, which may have a name and keep their ids when they are edited.
+    pub(super) is_rule: bool,
+    /// Whether only the first rule that matches a repository applies.
+    pub(super) is_ordered: bool,
+    /// The field that no two entries share, and from which a new one gets its id. Without one, the whole value does.
     pub(super) identified_by: Option<&'static str>,
     /// Fields that are never shown. `FIELD_file` may name a file with the value.
     pub(super) secrets: &'static [&'static str],
@@ -27,6 +31,8 @@ const fn scalar(name: &'static str) -> SharedKey {
     SharedKey {
         name,
         is_list: false,
+        is_rule: false,
+        is_ordered: false,
         identified_by: None,
         secrets: &[],
         destination: &[],
@@ -39,12 +45,16 @@ const fn list(name: &'static str) -> SharedKey {
     SharedKey { is_list: true, ..scalar(name) }
 }
 
+const fn rules(name: &'static str) -> SharedKey {
+    SharedKey { is_rule: true, ..list(name) }
+}
+
 /// A new key, or a new field of one, needs a higher [`LEVEL`](dockless_rest::settings::LEVEL).
 pub(super) static KEYS: [SharedKey; 18] = [
     scalar("access.accounts"),
     scalar("access.open"),
     list("access.administrators"),
-    list("access.rules"),
+    rules("access.rules"),
     SharedKey {
         identified_by: Some("name"),
         files: &["keys_file", "ca"],
@@ -66,13 +76,14 @@ pub(super) static KEYS: [SharedKey; 18] = [
         files: &["ca"],
         ..scalar("ldap")
     },
-    list("tags.immutable"),
-    list("gc.retention"),
-    list("storage.quotas"),
+    rules("tags.immutable"),
+    SharedKey { is_ordered: true, ..rules("gc.retention") },
+    rules("storage.quotas"),
     SharedKey {
         identified_by: Some("repositories"),
         files: &["keys", "timestamp_authorities", "trusted_root"],
-        ..list("trust.policy")
+        is_ordered: true,
+        ..rules("trust.policy")
     },
     scalar("trust.signature_api"),
     SharedKey {
@@ -83,7 +94,7 @@ pub(super) static KEYS: [SharedKey; 18] = [
         local: &["auth_file"],
         ..list("upstream")
     },
-    list("sync"),
+    rules("sync"),
     SharedKey {
         identified_by: Some("name"),
         secrets: &["password", "proxy", "key"],
@@ -106,7 +117,7 @@ impl SharedKey {
         KEYS.iter().find(|key| key.name == name)
     }
 
-    /// The id of the entry with this value. No secret is part of it.
+    /// The id of a new entry with this value. No secret is part of it.
     pub(super) fn id_of(&self, value: &Value) -> String {
         if !self.is_list {
             return String::new();
@@ -117,14 +128,21 @@ impl SharedKey {
         short_hash(&json.to_string())
     }
 
-    /// Removes the key from `table`, and returns its entries. `false` and an empty table are no value.
-    pub(super) fn take(&self, table: &mut Table) -> Vec<Value> {
-        let value = match self.name.split_once('.') {
-            Some((section, name)) => {
-                table.get_mut(section).and_then(Value::as_table_mut).and_then(|section| section.remove(name))
-            }
+    /// Removes the key from `table`, and returns its value.
+    pub(super) fn remove(&self, table: &mut Table) -> Option<Value> {
+        match self.name.split_once('.') {
+            Some((section, name)) => table.get_mut(section)?.as_table_mut()?.remove(name),
             None => table.remove(self.name),
-        };
+        }
+    }
+
+    /// Removes the key from `table`, and returns its entries.
+    pub(super) fn take(&self, table: &mut Table) -> Vec<Value> {
+        self.entries_of(self.remove(table))
+    }
+
+    /// `false` and an empty table are no value.
+    pub(super) fn entries_of(&self, value: Option<Value>) -> Vec<Value> {
         match value {
             Some(Value::Array(values)) if self.is_list => values,
             None | Some(Value::Boolean(false)) => Vec::new(),

@@ -2,19 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use dockless_meta::{AccountChange, LedgerError, View};
+use dockless_meta::{AccountChange, LedgerError, RowKind, View};
 use dockless_registry::PolicyRule;
 use dockless_registry::access::Pattern;
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
 use super::keys::{KEYS, SharedKey};
-use super::{Document, Entry, check_entry, short_hash, typed};
+use super::{Document, Edit, Entry, NAME, check_entry, order, short_hash, typed};
 use crate::Settings;
 use crate::patterns::Patterns;
 use crate::trust::refusing_rule;
 
-const PREFIX: &str = "settings/";
+const PREFIX: &str = RowKind::Setting.prefix();
 
 /// Gets a random value at each change. So two changes always conflict, and a version reveals no secret.
 const REVISION: &str = "settings/revision";
@@ -25,20 +25,40 @@ const FORMAT: u32 = 1;
 /// The distance between appended entries, which leaves room to insert others without rewriting rows.
 const POSITION_STEP: u64 = 1024;
 
-/// Rows read at once.
-const PAGE: usize = 1_000;
+/// The kinds of rows that the settings in force depend on.
+pub const KINDS: [RowKind; 2] = [RowKind::Setting, RowKind::RuleOrder];
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct Row {
     version: u32,
     value: Value,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     position: Option<u64>,
+    /// The name of a rule. Earlier releases would refuse it in the value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    name: Option<Value>,
 }
 
 impl Row {
-    fn encode(value: Value, position: Option<u64>) -> String {
-        serde_json::to_string(&Self { version: FORMAT, value, position }).expect("TOML has only string keys")
+    fn new(value: Value) -> Self {
+        Self { version: FORMAT, value, position: None, name: None }
+    }
+
+    fn of_entry(key: &SharedKey, mut value: Value, position: Option<u64>) -> Self {
+        let name = value.as_table_mut().filter(|_| key.is_rule).and_then(|fields| fields.remove(NAME));
+        Self { version: FORMAT, value, position, name }
+    }
+
+    /// The value as it was written.
+    fn entry(mut self) -> Value {
+        if let Some((fields, name)) = self.value.as_table_mut().zip(self.name) {
+            fields.insert(NAME.to_owned(), name);
+        }
+        self.value
+    }
+
+    fn encode(&self) -> String {
+        serde_json::to_string(self).expect("TOML has only string keys")
     }
 
     fn decode(text: &str) -> Option<Self> {
@@ -57,6 +77,8 @@ pub struct Usable {
     pub settings: Settings,
     /// They stand in for rules of the trust policy that cannot be read.
     pub refusals: Vec<PolicyRule>,
+    /// The ordered lists as members have written them at the same time, each alone. They apply too.
+    pub contested: Vec<Settings>,
     /// What the operator should correct.
     pub problems: Vec<String>,
 }
@@ -64,15 +86,26 @@ pub struct Usable {
 impl Rows {
     /// Reads all rows of the settings.
     pub fn read(view: &View) -> Result<Self, LedgerError> {
-        let mut rows = BTreeMap::<String, String>::new();
-        loop {
-            let page = view.accounts(PREFIX, rows.last_key_value().map(|(key, _)| key.as_str()), PAGE)?;
-            let is_last = page.len() < PAGE;
-            rows.extend(page);
-            if is_last {
-                return Ok(Self(rows));
-            }
+        let mut rows = BTreeMap::new();
+        for kind in KINDS {
+            rows.append(&mut view.rows_below(kind.prefix())?);
         }
+        Ok(Self(rows))
+    }
+
+    /// These rows with some written or deleted. Rows of other kinds are ignored.
+    #[must_use]
+    pub fn with<'a>(&self, changed: impl IntoIterator<Item = (&'a String, &'a Option<String>)>) -> Self {
+        let mut rows = self.0.clone();
+        for (name, text) in changed {
+            match text {
+                Some(text) if RowKind::of(name).is_some_and(|kind| KINDS.contains(&kind)) => {
+                    rows.insert(name.clone(), text.clone())
+                }
+                _ => rows.remove(name),
+            };
+        }
+        Self(rows)
     }
 
     /// Whether the ledger has no settings.
@@ -106,9 +139,16 @@ impl Rows {
     pub fn document(&self) -> Document {
         let entries = |key: &SharedKey| -> Vec<Entry> {
             let rows = self.of(key).into_iter();
-            rows.filter_map(|(id, row)| Some(Entry { id: id.to_owned(), value: row?.value })).collect()
+            rows.filter_map(|(id, row)| Some(Entry { id: id.to_owned(), value: row?.entry() })).collect()
         };
-        Document(KEYS.iter().map(|key| (key.name, entries(key))).filter(|(_, all)| !all.is_empty()).collect())
+        Document {
+            keys: KEYS
+                .iter()
+                .map(|key| (key.name, entries(key)))
+                .filter(|(_, all)| !all.is_empty())
+                .collect(),
+            ..Document::default()
+        }
     }
 
     /// The valid entries. In place of each other one, something that allows no more than it may have.
@@ -143,9 +183,25 @@ impl Rows {
                     key.name
                 ));
             }
+            let contested = self.contested(key);
+            if !contested.is_empty() {
+                usable.problems.push(format!(
+                    "several members have changed `{}` at the same time, so the rules of each side apply too; check \
+                     `dockless settings show`, and confirm or correct it with `dockless settings apply`",
+                    key.name
+                ));
+            }
+            for mut list in contested {
+                let mut alone = Table::new();
+                list.retain(|value| check_entry(key, value).is_ok());
+                key.put(&mut alone, list);
+                usable.contested.extend(typed(alone));
+            }
             key.put(&mut table, values);
         }
-        let is_known = |name: &&String| *name == REVISION || SharedKey::named(split(name).0).is_some();
+        let is_known = |name: &&String| {
+            !name.starts_with(PREFIX) || *name == REVISION || SharedKey::named(split(name).0).is_some()
+        };
         for name in self.0.keys().filter(|name| !is_known(name)) {
             usable.problems.push(format!(
                 "this release does not apply the setting `{}`; upgrade this node",
@@ -157,13 +213,33 @@ impl Rows {
         usable
     }
 
+    /// Whether [`Rows::document`] lacks an entry, so that writing it would remove that.
+    pub fn has_unreadable(&self) -> bool {
+        KEYS.iter().any(|key| self.of(key).iter().any(|(_, row)| row.is_none()))
+    }
+
+    fn contested(&self, key: &SharedKey) -> Vec<Vec<Value>> {
+        let Some(row) = self.0.get(&order::row_name(key)) else { return Vec::new() };
+        let merged: Vec<_> = self.of(key).into_iter().filter_map(|(_, row)| Some(row?.value)).collect();
+        order::contested(row, &merged)
+    }
+
+    /// The keys whose lists an edit confirms, after members have changed them at the same time.
+    pub fn confirmed_by(&self, edit: &Edit) -> Vec<&'static str> {
+        let keys = KEYS.iter().filter(|key| edit.confirms(key) && !self.contested(key).is_empty());
+        keys.map(|key| key.name).collect()
+    }
+
     /// The changes that make the rows those of `document`. Rows of unknown keys stay. `revision` is a random text.
-    pub fn changes_to(&self, document: &Document, revision: &str) -> Vec<AccountChange> {
-        let mut wanted = BTreeMap::new();
+    pub fn changes_to(&self, document: &Document, confirmed: &[&str], revision: &str) -> Vec<AccountChange> {
+        let (mut wanted, before) = (BTreeMap::new(), self.document());
         for key in &KEYS {
             let stored: BTreeMap<_, _> =
                 self.of(key).into_iter().filter_map(|(id, row)| Some((id, row?))).collect();
             let entries = document.entries(key);
+            if key.is_ordered && (entries != before.entries(key) || confirmed.contains(&key.name)) {
+                wanted.insert(order::row_name(key), order::encode(entries));
+            }
             let last_stored = entries.iter().rposition(|entry| stored.contains_key(entry.id.as_str()));
             let mut previous = 0_u64;
             for (at, Entry { id, value }) in entries.iter().enumerate() {
@@ -175,11 +251,11 @@ impl Rows {
                 };
                 previous =
                     row.and_then(|row| row.position).filter(follows).unwrap_or(previous.saturating_add(step));
-                let position = key.is_list.then_some(previous);
+                let new = Row::of_entry(key, value.clone(), key.is_list.then_some(previous));
                 let name = format!("{PREFIX}{}{}{id}", key.name, if key.is_list { "/" } else { "" });
-                let is_same = row.is_some_and(|row| row.value == *value && row.position == position);
+                let is_same = row == Some(&new);
                 let text = self.0.get(&name).filter(|_| is_same).cloned();
-                wanted.insert(name, text.unwrap_or_else(|| Row::encode(value.clone(), position)));
+                wanted.insert(name, text.unwrap_or_else(|| new.encode()));
             }
         }
         let removed = self
@@ -190,7 +266,7 @@ impl Rows {
         changes.extend(wanted.into_iter().map(|(name, text)| self.change(&name, Some(text))));
         changes.retain(|change| change.before != change.after);
         if !changes.is_empty() {
-            changes.push(self.change(REVISION, Some(Row::encode(revision.into(), None))));
+            changes.push(self.change(REVISION, Some(Row::new(revision.into()).encode())));
         }
         changes
     }
@@ -198,7 +274,7 @@ impl Rows {
     /// The changes that make the registry need logins.
     pub fn changes_for_accounts(&self) -> Vec<AccountChange> {
         let mut changes = vec![
-            self.change("settings/access.accounts", Some(Row::encode(true.into(), None))),
+            self.change("settings/access.accounts", Some(Row::new(true.into()).encode())),
             self.change("settings/access.open", None),
         ];
         changes.retain(|change| change.before != change.after);
@@ -208,6 +284,29 @@ impl Rows {
     fn change(&self, name: &str, after: Option<String>) -> AccountChange {
         AccountChange { key: name.to_owned(), before: self.0.get(name).cloned(), after }
     }
+}
+
+/// Whether a row has a part in who may do what, or in which tags are deleted. None of these has a secret.
+#[must_use]
+pub fn decides_effects(name: &str) -> bool {
+    let key = name.strip_prefix(RowKind::RuleOrder.prefix()).unwrap_or(split(name).0);
+    [
+        "access.accounts",
+        "access.open",
+        "access.administrators",
+        "access.rules",
+        "tags.immutable",
+        "gc.retention",
+    ]
+    .contains(&key)
+}
+
+/// The key of the entry or setting in a row, and a hash of what it says apart from its position.
+pub(super) fn content<'a>(name: &'a str, text: Option<&str>) -> Option<(&'a str, Option<String>)> {
+    let hash = |text: &str| {
+        short_hash(&Row::decode(text).map_or_else(|| text.to_owned(), |row| row.entry().to_string()))
+    };
+    SharedKey::named(split(name).0).map(|_| (split(name).0, text.map(hash)))
 }
 
 /// The key and the id in the name of a row.

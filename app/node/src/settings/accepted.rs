@@ -105,7 +105,7 @@ fn names_of(loaded: &Loaded) -> BTreeSet<String> {
 }
 
 /// The first repository below `name/` with an image that was pushed to this node; `None` outside a swarm.
-fn pushed_below(view: &View, name: &str) -> Result<Option<RepositoryName>, LedgerError> {
+pub(super) fn pushed_below(view: &View, name: &str) -> Result<Option<RepositoryName>, LedgerError> {
     let Some(member) = view.member()? else { return Ok(None) };
     let prefix = format!("{name}/");
     let mut after = prefix.clone();

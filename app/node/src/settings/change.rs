@@ -3,92 +3,176 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use dockless_api::{SettingsApi as _, SettingsRefusal};
+use dockless_api::{SettingsApi as _, SettingsEdit, SettingsRefusal, SettingsRequest};
 use dockless_config::failure::Failure;
-use dockless_config::shared::Document;
+use dockless_config::shared::history::{self, History};
 use dockless_config::shared::rows::Rows;
+use dockless_config::shared::{Document, Edit};
 use dockless_meta::{ACCOUNT_CHANGES_MAX, AccountChange, Command, Rejection, WebhookCursor};
 use dockless_registry::scans::offered_scans;
-use dockless_rest::settings::{AppliedSettings, NewSettings};
+use dockless_rest::settings::{AppliedSettings, Change, ChangeKind, Effect, PastChange};
 use dockless_runtime::entropy::hex_id;
 
+use super::loaded::Loaded;
 use super::state::InForce;
-use super::{LiveSettings, named, unavailable, upstreams};
+use super::{LiveSettings, effects, named, unavailable, upstreams};
 
 /// How often a change is tried again when another one came first.
 const ATTEMPTS_MAX: usize = 5;
 
-/// Replaces the settings in the ledger.
+/// What a request makes of the stored settings.
+struct Outcome {
+    document: Document,
+    /// The lists that it settles after concurrent changes.
+    confirmed: Vec<&'static str>,
+    /// The id of the change that it undoes.
+    undoes: Option<String>,
+}
+
+fn outcome(live: &LiveSettings, edit: &SettingsEdit, rows: &Rows) -> Result<Outcome, SettingsRefusal> {
+    let refused = |error: dockless_config::ConfigError| invalid(error.into());
+    let parse = |text: &str| Document::parse(Path::new("settings"), text).map_err(refused);
+    if !matches!(edit, SettingsEdit::Whole(_)) && rows.has_unreadable() {
+        let why = "this node cannot read all settings, which `dockless status` explains: upgrade it, or apply them whole";
+        return Err(SettingsRefusal::Conflict(why.to_owned()));
+    }
+    let edit = match edit {
+        SettingsEdit::Whole(text) => Edit::Whole(parse(text)?),
+        SettingsEdit::Partial(text) => Edit::Partial(parse(text)?),
+        SettingsEdit::Add { key, value } => Edit::Partial(Document::of_entry(key, value).map_err(refused)?),
+        SettingsEdit::Rule { key, id, value } => {
+            let new =
+                value.as_ref().map(|value| Document::of_entry(key, value)).transpose().map_err(refused)?;
+            Edit::Entry { key: key.clone(), id: id.clone(), new }
+        }
+        SettingsEdit::Undo(id) => {
+            let view = live.ledger.view().map_err(unavailable)?;
+            let history = History::read(&view).map_err(unavailable)?;
+            let Some(PastChange { id, .. }) = history.find(id.as_deref()) else {
+                let why = "there is no such change to undo; `dockless settings history` lists the last ones";
+                return Err(SettingsRefusal::Unknown(why.to_owned()));
+            };
+            let document = history::undone(&view, rows, id).map_err(unavailable)?;
+            let document = document.map_err(|error| SettingsRefusal::Conflict(error.to_string()))?;
+            return Ok(Outcome { document, confirmed: Vec::new(), undoes: Some(id.clone()) });
+        }
+    };
+    let document = edit.apply_to(&rows.document()).map_err(refused)?.ok_or_else(|| {
+        SettingsRefusal::Unknown(
+            "the list has no entry with this id or name; `GET /api/v1/settings` has all".to_owned(),
+        )
+    })?;
+    Ok(Outcome { document, confirmed: rows.confirmed_by(&edit), undoes: None })
+}
+
+/// Changes the settings in the ledger.
 pub(super) async fn apply(
     live: Arc<LiveSettings>,
-    new: NewSettings,
-    is_operator: bool,
+    request: SettingsRequest,
 ) -> Result<AppliedSettings, SettingsRefusal> {
     if live.is_agent {
         let why =
             "this node is an agent, which has only its configuration file; change the registry with `--host`";
         return Err(SettingsRefusal::Conflict(why.to_owned()));
     }
-    let written = Document::parse(Path::new("settings"), &new.text).map_err(|error| invalid(error.into()))?;
     for _ in 0..ATTEMPTS_MAX {
         let rows = live.rows()?;
         let version = rows.version();
-        if let Some(expected) = new.version.as_ref().filter(|expected| **expected != version) {
+        if let Some(expected) = request.version.as_ref().filter(|expected| **expected != version) {
             return Err(SettingsRefusal::Conflict(format!(
                 "the settings have changed since version {expected}: read them again, and repeat the change"
             )));
         }
-        let (stored, mut document) = (rows.document(), written.clone());
-        document.keep_secrets(&stored).map_err(|error| invalid(error.into()))?;
-        let changes = stored.changes_to(&document);
-        let mut changed_rows = rows.changes_to(&document, &hex_id(&*live.runtime.entropy, 16));
+        let (stored, Outcome { document, confirmed, undoes }) =
+            (rows.document(), outcome(&live, &request.edit, &rows)?);
+        let mut changes = stored.changes_to(&document);
+        let confirmation = |key: &&str| Change {
+            key: (*key).to_owned(),
+            kind: ChangeKind::Confirmed,
+            before: None,
+            after: None,
+        };
+        changes.extend(confirmed.iter().map(confirmation));
+        let mut changed_rows = rows.changes_to(&document, &confirmed, &hex_id(&*live.runtime.entropy, 16));
         if changed_rows.is_empty() {
-            return Ok(AppliedSettings { version, changes });
+            return Ok(AppliedSettings { version, changes, effects: Vec::new() });
         }
-        let (within, after, current) =
-            (live.clone(), document.clone(), live.state.lock().await.in_force.clone());
-        let before = current.clone();
-        let validate = move || validate(&within, &after, &rows, &current);
-        let in_force = live
-            .runtime
-            .blocking("validate settings", validate)
-            .await
-            .map_err(unavailable)?
-            .map_err(invalid)?;
-        upstreams::check_names(&live, &before, &in_force).await.map_err(invalid)?;
-        // Removing a setting is right for a member that ignores it.
-        let outdated = live.outdated_members();
-        if !outdated.is_empty() && changes.iter().any(|change| change.after.is_some()) {
-            return Err(SettingsRefusal::Conflict(format!(
-                "{} would ignore these settings, or has not said that it applies them: upgrade or remove it first",
-                named(&outdated)
-            )));
-        }
-        if !is_operator && live.access.would_lock_out(&in_force.access_rules()).await.map_err(unavailable)? {
-            let why = "no administrator could log in with these settings: keep one, or apply them on the node's own \
-                       machine";
-            return Err(SettingsRefusal::Conflict(why.to_owned()));
-        }
+        let (before, after) = check(&live, &request, (rows, &changed_rows), &document, &changes).await?;
         changed_rows.extend(start_of_webhooks(&live, &stored, &document)?);
+        let mut effects: Vec<Effect> = stored.losses_in(&document);
+        effects.extend(Box::pin(effects::of_settings(&live, &before, &after)).await);
+        effects.sort_by_key(|effect| effect.kind);
+        let past = PastChange {
+            id: hex_id(&*live.runtime.entropy, 4),
+            time_ms: live.runtime.clock.unix_ms(),
+            user: request.user.clone(),
+            changes: changes.clone(),
+            more: 0,
+            undoes,
+        };
+        let recorded = live.history()?.rows_for(past, &changed_rows, upstreams::removed(&before, &after));
+        changed_rows.extend(recorded);
         if changed_rows.len() > ACCOUNT_CHANGES_MAX {
             let why = "this changes about 1,000 entries or more at once; apply it in several steps";
             return Err(SettingsRefusal::Invalid(why.to_owned()));
         }
-        if new.dry_run {
-            return Ok(AppliedSettings { version, changes });
+        if request.dry_run {
+            return Ok(AppliedSettings { version, changes, effects });
         }
         if live.store(changed_rows).await? {
-            return Ok(AppliedSettings { version: live.rows()?.version(), changes });
+            live.runtime.spawn("trim the history of the settings", trim_history(live.clone()));
+            return Ok(AppliedSettings { version: live.rows()?.version(), changes, effects });
         }
     }
     Err(SettingsRefusal::Conflict("too many concurrent changes of the settings: try again".to_owned()))
 }
 
-/// What would be in force on this node if `document` replaced `rows`. Blocks.
+/// Refuses a change that is invalid or unsafe. Returns the settings in force before and after it.
+async fn check(
+    live: &Arc<LiveSettings>,
+    request: &SettingsRequest,
+    (rows, changed_rows): (Rows, &[AccountChange]),
+    document: &Document,
+    changes: &[Change],
+) -> Result<(InForce, InForce), SettingsRefusal> {
+    let before = live.state.lock().await.in_force.clone();
+    let changed = rows.with(changed_rows.iter().map(|change| (&change.key, &change.after)));
+    let (within, document, current) = (live.clone(), document.clone(), before.clone());
+    let validate = move || validate(&within, &document, &rows, &changed, &current);
+    let after =
+        live.runtime.blocking("validate settings", validate).await.map_err(unavailable)?.map_err(invalid)?;
+    upstreams::check_names(live, &before, &after).await.map_err(invalid)?;
+    // Removing a setting is right for a member that ignores it.
+    let outdated = live.outdated_members();
+    if !outdated.is_empty() && changes.iter().any(|change| change.after.is_some()) {
+        return Err(SettingsRefusal::Conflict(format!(
+            "{} would ignore these settings, or has not said that it applies them: upgrade or remove it first",
+            named(&outdated)
+        )));
+    }
+    if !request.is_operator && live.access.would_lock_out(&after.access_rules()).await.map_err(unavailable)? {
+        let why = "no administrator could log in with these settings: keep one, or apply them on the node's own machine";
+        return Err(SettingsRefusal::Conflict(why.to_owned()));
+    }
+    Ok((before, after))
+}
+
+/// Deletes the oldest changes. What is left goes after the next change.
+async fn trim_history(live: Arc<LiveSettings>) {
+    let surplus = live.ledger.view().and_then(|view| History::read(&view)?.surplus(&view));
+    for changes in surplus.unwrap_or_default() {
+        if let Err(error) = live.ledger.submit(Command::ChangeAccounts { changes }).await {
+            return tracing::debug!(%error, "deleting old changes of the settings failed");
+        }
+    }
+}
+
+/// What would be in force on this node if `document` made the rows `changed` of `rows`. Blocks.
 fn validate(
     live: &LiveSettings,
     document: &Document,
     rows: &Rows,
+    changed: &Rows,
     current: &InForce,
 ) -> Result<InForce, Failure> {
     let shared = document.settings()?;
@@ -102,7 +186,8 @@ fn validate(
     }
     shared
         .check_shared(!file.scan.is_empty() || !offered_scans(&live.registry.jobs().workers()).is_empty())?;
-    let shared = Arc::new(live.loader.all(shared, 1, &current.shared)?);
+    let loaded = live.loader.all(shared, 1, &current.shared)?;
+    let shared = Arc::new(Loaded { contested: changed.usable().contested, ..loaded });
     let in_force = InForce::new(&live.loader, current.file.clone(), shared, Some(current)).valid()?;
     if !file.s3.keys.is_empty() && !file.s3.listen.is_empty() && !in_force.settings.has_logins() {
         return Err(Failure::usage(

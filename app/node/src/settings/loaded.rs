@@ -52,6 +52,8 @@ pub(super) struct Loaded {
     /// Its `ca` and secret. The provider is made of the combined settings.
     pub(super) openid: Option<dockless_registry::access::openid::Settings>,
     pub(super) ldap: Option<Part<Ldap, Arc<ldap::Ldap>>>,
+    /// See [`Usable::contested`].
+    pub(super) contested: Vec<Settings>,
     /// Why entries were left out.
     pub(super) problems: Vec<String>,
 }
@@ -90,7 +92,7 @@ impl Loader {
 
     /// Loads what can be used of the rows of the ledger.
     pub(super) fn usable(&self, usable: Usable, previous: &Loaded) -> Loaded {
-        let Usable { settings, refusals, mut problems } = usable;
+        let Usable { settings, refusals, contested, mut problems } = usable;
         let mut policy = settings.trust.merged_rules(&*self.runtime.disk);
         if policy.iter().any(|rule| rule.list != 1 || rule.unreadable.is_some())
             && let Err(error) = settings.trust.rules(&*self.runtime.disk)
@@ -99,13 +101,18 @@ impl Loader {
         }
         let lists = policy.last().map_or(1, |rule| rule.list) + 1..;
         policy.extend(refusals.into_iter().zip(lists).map(|(rule, list)| PolicyRule { list, ..rule }));
+        for list in &contested {
+            let earlier = policy.last().map_or(0, |rule| rule.list);
+            let rules = list.trust.merged_rules(&*self.runtime.disk).into_iter();
+            policy.extend(rules.map(|rule| PolicyRule { list: earlier + rule.list, ..rule }));
+        }
         let (loaded, failures) = self.load(settings, policy, previous);
         problems.extend(
             failures
                 .iter()
                 .map(|failure| format!("a setting in the ledger is left out: {}", failure.message)),
         );
-        Loaded { problems, ..loaded }
+        Loaded { contested, problems, ..loaded }
     }
 
     fn load(&self, settings: Settings, policy: Vec<PolicyRule>, previous: &Loaded) -> (Loaded, Vec<Failure>) {
@@ -134,6 +141,7 @@ impl Loader {
                 rules,
                 openid,
                 ldap,
+                contested: Vec::new(),
                 problems: Vec::new(),
             },
             failures,

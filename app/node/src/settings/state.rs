@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use dockless_config::Settings;
 use dockless_config::failure::Failure;
-use dockless_config::shared::rows::Rows;
-use dockless_meta::{LedgerError, View};
+use dockless_config::shared::rows::{self, Rows};
+use dockless_meta::{LedgerError, RowKind, View};
 use dockless_registry::Source;
-use dockless_registry::access::{AccessRules, USER_ROWS};
+use dockless_registry::access::AccessRules;
 
 use super::loaded::{Loaded, Loader, Part, Provider};
 
@@ -20,8 +20,17 @@ pub(super) struct Stored {
 }
 
 impl Stored {
+    /// Changes whenever [`Stored::read`] may give something else.
+    pub(super) fn revision(view: &View) -> Result<u64, LedgerError> {
+        let [settings, orders] = rows::KINDS;
+        view.revision(&[settings, orders, RowKind::User])
+    }
+
     pub(super) fn read(view: &View) -> Result<Self, LedgerError> {
-        Ok(Self { rows: Rows::read(view)?, has_users: !view.accounts(USER_ROWS, None, 1)?.is_empty() })
+        Ok(Self {
+            rows: Rows::read(view)?,
+            has_users: !view.accounts(RowKind::User.prefix(), None, 1)?.is_empty(),
+        })
     }
 }
 
@@ -85,6 +94,12 @@ impl InForce {
     pub(super) fn registry(&self, data: &Path) -> dockless_registry::Settings {
         dockless_registry::Settings {
             shared_retention: self.shared.settings.registry(data).retention,
+            contested_retention: self
+                .shared
+                .contested
+                .iter()
+                .map(|list| list.registry(data).retention)
+                .collect(),
             policy: self.file.policy.iter().chain(&self.shared.policy).cloned().collect(),
             ..self.settings.registry(data)
         }

@@ -10,11 +10,11 @@ use crate::pattern::Pattern;
 use crate::policy::{AUTHENTICATED, Policy, Rule};
 use crate::public::PublicRepositories;
 
-pub(super) const USER: &str = "user/";
-pub(super) const ORGANISATION: &str = "organisation/";
-pub(crate) const TOKEN: &str = "token/";
-pub(super) const PUBLIC: &str = "public/";
-pub(super) const WITHHELD: &str = "withheld/";
+pub(super) const USER: &str = dockless_meta::RowKind::User.prefix();
+pub(super) const ORGANISATION: &str = dockless_meta::RowKind::Organisation.prefix();
+pub(crate) const TOKEN: &str = dockless_meta::RowKind::Token.prefix();
+pub(super) const PUBLIC: &str = dockless_meta::RowKind::Public.prefix();
+pub(super) const WITHHELD: &str = dockless_meta::RowKind::Withheld.prefix();
 
 /// The longest chain of tokens that were made with each other. Each request checks the whole chain.
 pub(super) const LINEAGE_MAX: usize = 8;
@@ -46,9 +46,7 @@ pub(crate) struct ReadToken {
 impl Directory {
     /// Reads the accounts of a store. Blocks.
     pub(super) fn load(store: &dyn AccountStore) -> Result<Self, RowError> {
-        // In this order, a concurrent change causes another read.
-        let revision = store.accounts_revision()?;
-        Self::read(Rows { revision, ..store.rows()? })
+        Self::read(store.rows()?)
     }
 
     /// Reads all rows.

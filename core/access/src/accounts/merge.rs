@@ -6,13 +6,17 @@
 //! | record | rows | fields |
 //! | --- | --- | --- |
 //! | `account/NAME` | `user/NAME`, `organisation/NAME`, `withheld/NAME` | `id/ID` for each account that had the name, and `ID/FIELD` |
+//! | `settings/LIST/ID` of a rule | the row with that key | one with the text of the row, and one for each part that was edited |
 //! | any other key | the row with that key | one, with the text of the row |
 
 mod account;
 mod adoption;
 mod fields;
+mod rebase;
 mod record;
+mod rule;
 mod table;
+mod team;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +25,9 @@ pub use adoption::{Findings, OwnState};
 pub use record::{Record, Stamp};
 pub use table::{BUCKETS, Table};
 
-use super::directory::{ORGANISATION, PUBLIC, TOKEN, USER, WITHHELD};
+use dockless_meta::{LedgerError, RowKind, View};
+
+use super::directory::{ORGANISATION, USER};
 
 /// The row that says whether the registry needs logins.
 pub const LOGINS_ROW: &str = "settings/access.accounts";
@@ -30,10 +36,13 @@ pub const LOGINS_ROW: &str = "settings/access.accounts";
 pub const TOKEN_KEY_ROWS: &str = "key/token/";
 
 const ACCOUNT: &str = "account/";
-const LOGOUT: &str = "logout/";
-const SETTINGS: &str = "settings/";
-const KEY: &str = "key/";
-const JOB: &str = "job/";
+const LOGOUT: &str = RowKind::Logout.prefix();
+const SETTINGS: &str = RowKind::Setting.prefix();
+const KEY: &str = RowKind::Key.prefix();
+const JOB: &str = RowKind::Job.prefix();
+const RULE_ORDER: &str = RowKind::RuleOrder.prefix();
+const OWN_STATE: [RowKind; 5] =
+    [RowKind::User, RowKind::Organisation, RowKind::Token, RowKind::Public, RowKind::Setting];
 const RULES: &str = "settings/access.rules/";
 
 /// An access rule that grants nothing. Its row exists while a merge has left no other rule, although no writer removed the
@@ -44,22 +53,27 @@ const FALLBACK_RULE: &str = "settings/access.rules/fallback";
 const FALLBACK_RULE_TEXT: &str =
     r#"{"version":1,"value":{"users":[":"],"repositories":["none"],"actions":["pull"]}}"#;
 
-/// The prefixes of all rows that the members of a swarm share.
-pub const SHARED_ROWS: [&str; 8] = [USER, ORGANISATION, TOKEN, PUBLIC, LOGOUT, SETTINGS, KEY, JOB];
-
 /// Whether the members of a swarm share the row with this key.
 pub fn is_shared(key: &str) -> bool {
-    SHARED_ROWS.iter().any(|prefix| key.starts_with(prefix))
-}
-
-/// Whether a row belongs to the accounts that requests are checked against.
-pub fn is_of_accounts(key: &str) -> bool {
-    [USER, ORGANISATION, TOKEN, PUBLIC, WITHHELD].iter().any(|prefix| key.starts_with(prefix))
+    RowKind::of(key).is_some_and(RowKind::is_shared)
 }
 
 /// Whether a node with this row has accounts or settings of its own.
 pub fn is_own_state(key: &str) -> bool {
-    is_of_accounts(key) || (key.starts_with(SETTINGS) && key != LOGINS_ROW)
+    RowKind::of(key).is_some_and(|kind| OWN_STATE.contains(&kind)) && key != LOGINS_ROW
+}
+
+/// Whether a ledger has accounts or settings of its own.
+///
+/// # Errors
+/// See [`View`].
+pub fn has_own_state(view: &View) -> Result<bool, LedgerError> {
+    for kind in OWN_STATE {
+        if view.accounts(kind.prefix(), None, 2)?.iter().any(|(key, _)| is_own_state(key)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The key of the record from which a row is derived.

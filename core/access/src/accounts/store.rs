@@ -64,22 +64,13 @@ pub struct Rows {
 /// Keeps rows of text, durably.
 #[async_trait]
 pub trait AccountStore: Send + Sync {
-    /// A number that changes with every change of a row. Asked for each request.
+    /// A number that changes with every change of [`AccountStore::rows`]. Asked for each request.
     ///
     /// # Errors
     /// Why it cannot be read.
     fn revision(&self) -> Result<u64, RowError>;
 
-    /// Like [`AccountStore::revision`], but it need not change with rows that are no users, organisations, tokens or
-    /// public repositories.
-    ///
-    /// # Errors
-    /// Why it cannot be read.
-    fn accounts_revision(&self) -> Result<u64, RowError> {
-        self.revision()
-    }
-
-    /// All rows. Blocks.
+    /// The rows of users, organisations, tokens and public or withheld repositories. Blocks.
     ///
     /// # Errors
     /// Why they cannot be read.

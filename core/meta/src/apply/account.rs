@@ -3,7 +3,7 @@
 use super::Outcome;
 use crate::account::AccountChange;
 use crate::command::Rejection;
-use crate::rows;
+use crate::row_kind;
 use crate::tables::{Table, TableError, TableWrite};
 
 /// `ChangeAccounts`.
@@ -25,7 +25,7 @@ pub(super) fn change(
         }
     }
     if !changes.is_empty() {
-        tables.put(Table::Accounts, rows::ACCOUNTS_REVISION, index.to_string().as_bytes())?;
+        row_kind::note_changes(tables, index, changes.iter().map(|change| change.key.as_str()))?;
     }
     Ok(Ok(Vec::new()))
 }

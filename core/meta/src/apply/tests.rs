@@ -189,7 +189,7 @@ fn a_snapshot_contains_accounts() {
     let restored = MemoryTables::new();
     snapshot::load(&disk, Path::new("/snapshots"), 1, &restored).unwrap();
     assert_eq!(dump_of_truth(&restored), dump_of_truth(&live));
-    assert_eq!(view(&restored).accounts("", None, 9).unwrap().len(), 1);
+    assert_eq!(view(&restored).accounts("user/", None, 9).unwrap().len(), 1);
 }
 
 #[test]

@@ -253,11 +253,11 @@ async fn accounts_change_together_or_not_at_all(ledger: &dyn Ledger) {
         let rows = ledger.view().expect("a view").accounts(prefix, after, 9).expect("accounts");
         rows.into_iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>()
     };
-    let revision = || ledger.view().expect("a view").accounts_revision().expect("a revision");
+    let revision = || ledger.view().expect("a view").revision(&crate::RowKind::ACCOUNTS).expect("a revision");
     assert_eq!((accounts("", None).len(), revision()), (0, 0));
     let rows = ["org/x", "user/a", "user/b"].map(|key| change(key, None, Some("1")));
     done(ledger, submit(rows.into())).await;
-    assert_eq!(accounts("", None), ["org/x=1", "user/a=1", "user/b=1"]);
+    assert_eq!(accounts("", None)[..3], ["org/x=1", "user/a=1", "user/b=1"]);
     assert_eq!(accounts("user/", None), ["user/a=1", "user/b=1"]);
     assert_eq!((accounts("user/", Some("user/a")), revision()), (vec!["user/b=1".to_owned()], 1));
     let outdated = vec![change("user/a", Some("1"), None), change("user/b", Some("0"), Some("2"))];
@@ -268,6 +268,8 @@ async fn accounts_change_together_or_not_at_all(ledger: &dyn Ledger) {
     done(ledger, submit(vec![change("user/a", Some("1"), None), change("user/b", Some("1"), Some("2"))]))
         .await;
     assert_eq!((accounts("user/", None), revision()), (vec!["user/b=2".to_owned()], 4));
+    done(ledger, submit(vec![change("webhook/a", None, Some("4"))])).await;
+    assert_eq!(revision(), 4, "a cursor is no account");
 }
 
 async fn a_view_is_one_moment(ledger: &dyn Ledger) {

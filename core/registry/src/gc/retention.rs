@@ -1,6 +1,6 @@
 //! Retention rules: which tags of a repository are kept.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use crate::local::LocalStorage;
 use crate::mirror::Mirror;
 use crate::names::Freshness;
 use crate::page::scan;
+use crate::settings::Settings;
 use crate::signature_tag::signature_subject;
 use crate::source::RequestContext;
 use crate::statistics::Content;
@@ -32,6 +33,9 @@ const BACKDATED_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// The reason to keep a tag that an unreachable member may have pushed or pulled.
 const UNCONFIRMED: &str = "kept until the other members agree";
+
+/// The reason to keep a tag whose pulls only the replica holders know.
+const ELSEWHERE: &str = "its image is on other members";
 
 /// A tag and the reason to keep it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,6 +99,28 @@ impl Pruner {
         let removing = async move { this.remove_tags(&repository, going).await };
         pruned.removed = self.local.detached("prune", removing).await?;
         Ok(pruned)
+    }
+
+    /// The tags that the rule in `other` settings would remove, and the present one does not. The caller has fetched the
+    /// tags of the other members.
+    pub(crate) async fn further_expiring(
+        &self,
+        repository: &RepositoryName,
+        other: Arc<Settings>,
+    ) -> Result<Vec<Tag>, Error> {
+        self.uses.synchronize().await?;
+        let (this, repository) = (self.clone(), repository.clone());
+        let work = move || {
+            let expiring = |settings: &Settings| -> Result<BTreeSet<Tag>, Error> {
+                let rule = settings.retention_of(&repository, this.mirror.is_mirrored(&repository));
+                let Some(Retention { keep, .. }) = rule else { return Ok(BTreeSet::new()) };
+                let tags =
+                    evaluate(&this, settings, &repository, &keep, &HashSet::new(), u64::MAX)?.into_iter();
+                Ok(tags.filter(|one| matches!(one.kept, None | Some(ELSEWHERE))).map(|one| one.tag).collect())
+            };
+            Ok(Vec::from_iter(&expiring(&other)? - &expiring(&this.local.settings())?))
+        };
+        self.local.runtime.blocking("retention", work).await?
     }
 
     /// Applies the retention rules to the repositories after `after`, which it advances, and counts the `removed` tags.
@@ -239,7 +265,7 @@ impl Pruner {
     ) -> Result<Vec<EvaluatedTag>, Error> {
         self.uses.synchronize().await?;
         let (this, repository) = (self.clone(), repository.clone());
-        let work = move || evaluate(&this, &repository, &keep, &collected, until_ms);
+        let work = move || evaluate(&this, &this.local.settings(), &repository, &keep, &collected, until_ms);
         self.local.runtime.blocking("retention", work).await?
     }
 
@@ -331,6 +357,7 @@ impl Pruner {
 /// earlier time than now, the rule is applied as it was then.
 fn evaluate(
     pruner: &Pruner,
+    settings: &Settings,
     repository: &RepositoryName,
     keep: &Keep,
     collected: &HashSet<Digest>,
@@ -361,7 +388,7 @@ fn evaluate(
         Ok(Some(match (since_ms.map(|at_ms| at_ms.max(*changed_ms)), subject) {
             // Rules for images would delete the data of users.
             _ if is_object_tag(tag) => "an object of a bucket",
-            _ if local.settings().is_immutable(repository, tag) => "immutable",
+            _ if settings.is_immutable(repository, tag) => "immutable",
             _ if keep.tags.iter().any(|pattern| pattern.matches(tag.as_str())) => "kept by its name",
             (_, Some(image)) if exists(image)? => "stays as long as its image",
             (Some(at_ms), Some(image))
@@ -377,7 +404,7 @@ fn evaluate(
             (Some(at_ms), _) if within(at_ms, keep.pushed_within) => "pushed lately",
             _ if keep.pulled_within.is_none() => return Ok(None),
             // Only a member with the manifest knows the platforms whose uses count.
-            _ if view.manifest_head(repository, digest)?.is_none() => "its image is on other members",
+            _ if view.manifest_head(repository, digest)?.is_none() => ELSEWHERE,
             _ if within(uses.last_pull(&view, repository, digest)?, keep.pulled_within) => "pulled lately",
             _ => return Ok(None),
         }))

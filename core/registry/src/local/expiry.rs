@@ -36,7 +36,7 @@ struct Mark {
 }
 
 fn prefix(repository: &RepositoryName) -> String {
-    format!("expiring/{repository}:")
+    format!("{}{repository}:", dockless_meta::RowKind::ExpiringTags.prefix())
 }
 
 impl LocalStorage {

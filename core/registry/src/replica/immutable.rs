@@ -315,7 +315,7 @@ struct Versioned<T> {
 }
 
 fn read_row(view: &View, key: &str) -> Result<Option<String>, Error> {
-    Ok(view.accounts(key, None, 1)?.pop().filter(|(found, _)| found == key).map(|(_, value)| value))
+    Ok(view.row(key)?)
 }
 
 /// `None` for a row of a later release.

@@ -1,6 +1,7 @@
-//! Takes back what a new member of a swarm accepted without a login, before it knew that the swarm needs one.
+//! Takes back pushes and deletions that a member accepted before it knew better: those without a login in a swarm that
+//! needs one, and those of a machine that was excluded.
 
-use dockless_meta::{Command, NameChange, PutManifest, View};
+use dockless_meta::{CHANGES_MAX, Command, NameChange, PutManifest, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::BoxFuture;
@@ -26,6 +27,11 @@ impl Withdrawal<'_> {
     pub fn run(&self) -> BoxFuture<'_, Result<u64, Error>> {
         Box::pin(async move {
             let (view, mut count) = (self.registry.local.view()?, 0);
+            if view.find_changes(self.applies_to)?.is_empty() {
+                return Ok(0);
+            }
+            let deletions =
+                view.find_changes(|change| change.target.is_none() && !(self.applies_to)(change))?;
             let names = |after: Option<&RepositoryName>, limit| {
                 view.repositories(after.map(|name| name.as_str()), limit)
             };
@@ -34,8 +40,11 @@ impl Withdrawal<'_> {
             {
                 count += self.withdraw_from(&view, repository).await?;
             }
-            // Also those of other members, which send them again.
+            // The ledger forgets deletions only by their age, so those that hold are recorded again.
             self.registry.forget_deletions(u64::MAX).await?;
+            for changes in deletions.chunks(CHANGES_MAX) {
+                self.registry.local.submit(Command::MergeChanges { changes: changes.to_vec() }).await??;
+            }
             Ok(count)
         })
     }

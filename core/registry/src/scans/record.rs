@@ -149,7 +149,7 @@ impl ImageScans {
 }
 
 fn key(view: &View) -> Result<Option<String>, Error> {
-    Ok(view.accounts(KEY_ROW, None, 1)?.pop().filter(|(name, _)| name == KEY_ROW).map(|(_, key)| key))
+    Ok(view.row(KEY_ROW)?)
 }
 
 /// The keys whose seals count. The first one makes new seals.

@@ -23,7 +23,7 @@ use crate::proposer::Proposer;
 use crate::volumes::VolumeRaft;
 
 /// The key of the row. The record format is frozen, so it is in the table that holds the accounts.
-const FOUNDERS: &str = "volumes/founders";
+const FOUNDERS: &str = dockless_meta::RowKind::VolumeFounders.prefix();
 
 /// How often the members of both groups are compared.
 const COMPARE_EVERY: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ const UNAVAILABLE: ProblemKind = ProblemKind::warning(
 );
 
 fn row(view: &View) -> Result<Option<String>, LedgerError> {
-    Ok(view.accounts(FOUNDERS, None, 1)?.pop().filter(|(key, _)| key == FOUNDERS).map(|(_, value)| value))
+    view.row(FOUNDERS)
 }
 
 fn change_row(before: Option<String>, after: Option<String>) -> Command {

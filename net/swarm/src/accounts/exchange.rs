@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_meta::{LedgerError, NodeId};
+use dockless_meta::{LedgerError, NodeId, RowKind};
 use dockless_registry::access::merge::{Record, Table};
 use dockless_runtime::timeout;
 use dockless_transport::Member;
@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::SharedAccounts;
+use super::provenance::{Provenance, Sources, short};
 use crate::client::{PeerError, post, request};
 use crate::message::Response;
 use crate::peers::Peers;
@@ -51,6 +52,9 @@ const NOTICE_BYTES_MAX: usize = 900 << 10;
 const PAGE_RECORDS: usize = 400;
 const PAGE_BYTES: usize = 1 << 20;
 
+/// The number of discarded records that the log names.
+const LOGGED_MAX: usize = 100;
+
 /// The body of `POST /peer/v1/accounts/notice`. Without records it only compares the checksums.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -63,6 +67,8 @@ struct Notice {
     told: Vec<u64>,
     /// How long the receiver may wait for the members to which it passes the change on.
     wait_ms: u64,
+    /// Where the records of the sender have come from.
+    sources: Sources,
 }
 
 /// The response to a [`Notice`] whose records are durable.
@@ -90,6 +96,8 @@ pub(crate) struct Page {
     pub(crate) records: BTreeMap<String, Record>,
     next: Option<String>,
     pub(crate) is_current: bool,
+    #[serde(default)]
+    sources: Sources,
 }
 
 /// Why the records of a member were not merged.
@@ -167,7 +175,7 @@ impl Exchange {
             |one: &Member| one.connected && one.shares_accounts && !told.contains(&short(&one.node));
         let mut targets =
             self.peers.discovery.select(|one| is_target(one).then_some((one.node, one.is_cache)));
-        if keys.is_empty() || targets.is_empty() {
+        if keys.is_empty() || targets.is_empty() || self.accounts.store.is_distrusted() {
             return BTreeSet::new();
         }
         let salt = self.accounts.store.new_writer();
@@ -212,6 +220,7 @@ impl Exchange {
                 keys.iter().filter_map(|key| Some((key.clone(), table.record(key)?.clone()))).collect()
             };
             notice.records = self.accounts.store.read(records).await?;
+            notice.sources = self.accounts.store.sources().ok()?;
             let body = serde_json::to_vec(&notice).ok()?;
             if body.len() <= NOTICE_BYTES_MAX {
                 return Some((body.into(), NOTICED_WITHIN));
@@ -275,7 +284,7 @@ impl Exchange {
         loop {
             let page: Page =
                 self.ask(node, PAGE_PATH, &asked, PAGE_WITHIN).await.map_err(ExchangeError::Interrupted)?;
-            changed.append(&mut self.merge(page.records, page.next.is_some()).await?);
+            changed.append(&mut self.merge(node, page.records, page.sources, page.next.is_some()).await?);
             match page.next {
                 Some(next) if next > asked.after => asked.after = next,
                 _ => return Ok(changed),
@@ -302,10 +311,50 @@ impl Exchange {
         }
     }
 
+    /// Replaces distrusted records by those of one of the `members`, which serve none while they distrust their own.
+    /// Returns whether that is done.
+    pub(crate) async fn begin_again(&self, members: &[Member]) -> bool {
+        let mut trusted = None;
+        for member in members.iter().filter(|member| member.is_ready()) {
+            // A member that has just joined has none yet.
+            trusted = self.table_of(&member.node).await.ok().filter(|table| !table.token_keys().is_empty());
+            if trusted.is_some() {
+                break;
+            }
+        }
+        if trusted.is_none() && !members.is_empty() {
+            return false;
+        }
+        let has_trusted = trusted.is_some();
+        match self.accounts.store.rebase(trusted).await {
+            Ok(_) if !has_trusted => tracing::warn!(
+                "this node has taken changes of accounts from an excluded machine, and no member has others; check the accounts and settings"
+            ),
+            Ok(discarded) => {
+                let records: Vec<_> = discarded
+                    .iter()
+                    .filter(|key| !key.starts_with(RowKind::Job.prefix()))
+                    .take(LOGGED_MAX)
+                    .collect();
+                tracing::warn!(
+                    ?records,
+                    "changes of accounts and settings that may have come from an excluded machine are discarded"
+                );
+            }
+            Err(error) => {
+                tracing::debug!(%error, "storing the accounts of a trusted member failed; retrying");
+                return false;
+            }
+        }
+        true
+    }
+
     /// Stores the records of another member. Returns those that have changed. With `has_more`, further ones follow.
     async fn merge(
         &self,
+        node: &NodeId,
         mut records: BTreeMap<String, Record>,
+        sources: Sources,
         has_more: bool,
     ) -> Result<BTreeSet<String>, LedgerError> {
         let store = &self.accounts.store;
@@ -319,11 +368,14 @@ impl Exchange {
                 || records.iter().any(|(key, record)| table.may_restrict(key, record))
         });
         let may_restrict = may_restrict.await != Some(false) || has_more;
-        let merged = store.edit(move |table, now| {
+        let node = *node;
+        let merged = store.change(move |table, now, view| {
+            let provenance = Provenance::change(view, |own| own.sources.add(&node, &sources, now.time_ms))?;
             records.iter().for_each(|(key, record)| table.merge(key, record));
             table.forget_tombstones(now.time_ms);
+            Ok(((), provenance))
         });
-        merged.await.inspect_err(|error| {
+        merged.await.map(|changed| changed.keys).inspect_err(|error| {
             if may_restrict && !self.accounts.freshness.has_unstored.swap(true, SeqCst) {
                 tracing::error!(%error, "storing a change of the swarm's accounts failed; a node with logins refuses clients until that works");
             }
@@ -333,14 +385,14 @@ impl Exchange {
     pub(crate) async fn on_notice(&self, node: &NodeId, body: &[u8]) -> Response {
         let Ok(notice) = serde_json::from_slice::<Notice>(body) else { return invalid() };
         let Some(checksum) = self.accounts.store.checksum() else { return Response::unknown() };
-        let Notice { records, told, wait_ms, .. } = notice;
+        let Notice { records, told, wait_ms, sources, .. } = notice;
         let merged = if notice.is_too_large {
             self.fetch(node).await
         } else {
             if records.is_empty() && notice.checksum != checksum {
                 self.accounts.note_comparison(*node, true);
             }
-            self.merge(records, false).await.map_err(ExchangeError::from)
+            self.merge(node, records, sources, false).await.map_err(ExchangeError::from)
         };
         match merged {
             Ok(changed) if changed.is_empty() => {}
@@ -372,7 +424,9 @@ impl Exchange {
             }
             page
         });
-        page.await.map_or_else(Response::unknown, |page| Response::json(&page))
+        let store = &self.accounts.store;
+        let page = page.await.filter(|_| !store.is_distrusted()).zip(store.sources().ok());
+        page.map_or_else(Response::unknown, |(page, sources)| Response::json(&Page { sources, ..page }))
     }
 
     fn is_current(&self) -> bool {
@@ -398,8 +452,4 @@ fn parsed<T: DeserializeOwned>(answer: Option<(http::Response<()>, Bytes)>) -> R
 
 fn invalid() -> Response {
     Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid request about accounts")
-}
-
-fn short(node: &NodeId) -> u64 {
-    node.0.iter().take(8).fold(0, |number, byte| (number << 8) | u64::from(*byte))
 }

@@ -23,6 +23,12 @@ pub enum NotCaughtUp {
         "this node cannot store changes of the accounts of its swarm: free space on its disk, or see its log"
     )]
     Unstored,
+    /// It has changes from a machine that was excluded.
+    #[error(
+        "this node has taken changes of accounts from an excluded machine, and needs those of a member that has not: \
+         connect one, or remove the other members with `dockless swarm forget`"
+    )]
+    Distrusted,
     /// It has been cut off for too long.
     #[error(
         "this node has reached no member of its swarm for 30 days, so it may accept revoked logins: connect it, or \

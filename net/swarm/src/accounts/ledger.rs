@@ -10,7 +10,7 @@ use dockless_registry::access::merge;
 use dockless_runtime::async_trait;
 use tokio::sync::watch;
 
-use super::store::{row, unavailable};
+use super::store::unavailable;
 use crate::Swarm;
 
 struct SharedLedger {
@@ -36,13 +36,16 @@ impl SharedLedger {
         if let Some(applied) = store.unless_sharing(self.own.submit(command)).await {
             return applied;
         }
+        if store.is_distrusted() {
+            return Err(unavailable(super::NotCaughtUp::Distrusted));
+        }
         let (shared, own): (Vec<_>, Vec<_>) =
             changes.iter().cloned().partition(|one| merge::is_shared(&one.key));
         let mut rows = shared.into_iter().map(|one| (one.key, one.after)).collect();
         store.add_signing_secrets(&mut rows);
         let changed = store.change(move |table, now, view| {
             for AccountChange { key, before, .. } in changes {
-                if row(view, &key)? != before {
+                if view.row(&key)? != before {
                     return Ok((Err(Rejection::AccountChanged { key }), Vec::new()));
                 }
             }
@@ -92,10 +95,6 @@ impl Ledger for SharedLedger {
 
     fn view(&self) -> Result<View, LedgerError> {
         self.own.view()
-    }
-
-    fn accounts_revision(&self) -> Result<u64, LedgerError> {
-        self.swarm.accounts.store.revision().map_or_else(|| self.own.accounts_revision(), Ok)
     }
 
     fn applied(&self) -> watch::Receiver<u64> {

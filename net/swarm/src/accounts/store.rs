@@ -10,20 +10,21 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock};
 
-use dockless_meta::{ACCOUNT_CHANGES_MAX, AccountChange, Command, Ledger, LedgerError, View};
-use dockless_oci::Digest;
-use dockless_registry::access::merge::{
-    self, NameConflict, OwnState, Record, SHARED_ROWS, Stamp, TOKEN_KEY_ROWS, Table,
+use dockless_meta::{
+    ACCOUNT_CHANGES_MAX, AccountChange, Command, Ledger, LedgerError, NodeId, RowKind, View,
 };
+use dockless_oci::Digest;
+use dockless_registry::access::merge::{self, NameConflict, OwnState, Record, Stamp, TOKEN_KEY_ROWS, Table};
 use dockless_registry::{Access, Principal};
 use dockless_runtime::Runtime;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{RwLock, oneshot};
 
+use super::provenance::{Provenance, Sources};
 use crate::lock;
 
-const MARKER: &str = "~shared";
-const RECORDS: &str = "~merge/";
+const MARKER: &str = RowKind::SwarmMarker.prefix();
+const RECORDS: &str = RowKind::MergeRecord.prefix();
 
 /// The prefixes of the rows of a ledger that have the keys which sign logins.
 pub const LOGIN_KEY_ROWS: [&str; 2] = [TOKEN_KEY_ROWS, "~merge/key/token/"];
@@ -37,7 +38,7 @@ const PART_BYTES: usize = 400 << 10;
 /// The size of the rows in one command, below the ledger's limit of 4.5 MiB.
 const COMMAND_BYTES: usize = 4 << 20;
 
-/// The number of rows or repositories that are read at once.
+/// The number of repositories that are read at once.
 const PAGE: usize = 1_000;
 
 #[derive(Serialize, Deserialize)]
@@ -52,6 +53,9 @@ struct Stored<R> {
     version: u32,
     /// A fingerprint of the rows at the time of storing. It reveals writes of earlier releases.
     rows: String,
+    /// The versions that this node has written.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    own: BTreeSet<Stamp>,
     record: R,
 }
 
@@ -84,8 +88,7 @@ pub(crate) struct Store {
     state: RwLock<Option<State>>,
     is_sharing: AtomicBool,
     checksum: AtomicU64,
-    /// The last command that changed an account; 0 if unknown.
-    revision: AtomicU64,
+    is_distrusted: AtomicBool,
     needs_logins: AtomicBool,
     conflicts: Mutex<Vec<NameConflict>>,
 }
@@ -100,7 +103,7 @@ impl Store {
             state: RwLock::new(None),
             is_sharing: AtomicBool::new(false),
             checksum: AtomicU64::new(0),
-            revision: AtomicU64::new(0),
+            is_distrusted: AtomicBool::new(false),
             needs_logins: AtomicBool::new(false),
             conflicts: Mutex::default(),
         }
@@ -118,13 +121,49 @@ impl Store {
         self.is_sharing.load(SeqCst)
     }
 
-    /// The checksum of all records, while the node shares them.
+    /// The checksum of all records, while the node shares and trusts them.
     pub(crate) fn checksum(&self) -> Option<u64> {
-        self.is_sharing().then(|| self.checksum.load(SeqCst))
+        (self.is_sharing() && !self.is_distrusted()).then(|| self.checksum.load(SeqCst))
     }
 
-    pub(super) fn revision(&self) -> Option<u64> {
-        Some(self.revision.load(SeqCst)).filter(|revision| *revision > 0)
+    /// Whether the records may have changes from an excluded machine. No other member gets them then.
+    pub(crate) fn is_distrusted(&self) -> bool {
+        self.is_distrusted.load(SeqCst)
+    }
+
+    /// The members from which the records have changes.
+    pub(super) fn sources(&self) -> Result<Sources, LedgerError> {
+        Ok(Provenance::read(&self.ledger()?.view()?)?.sources)
+    }
+
+    /// Distrusts the records if changes have come from one of these members since the time of its exclusion.
+    pub(crate) async fn distrust(&self, excluded: Vec<(NodeId, u64)>) -> Result<(), LedgerError> {
+        let _alone = self.state.write().await;
+        let changes = Provenance::change(&self.ledger()?.view()?, |own| {
+            let since = excluded.iter().filter(|(node, at_ms)| own.sources.include(node, *at_ms));
+            own.distrusted_ms = since.map(|(_, at_ms)| *at_ms).chain(own.distrusted_ms).min();
+        })?;
+        self.is_distrusted.fetch_or(!changes.is_empty(), SeqCst);
+        self.submit(vec![changes]).await.map(drop)
+    }
+
+    /// Ends the distrust: begins again with the `trusted` records, or keeps all without any. Returns the keys of the
+    /// records that have lost changes.
+    pub(super) async fn rebase(
+        self: &Arc<Self>,
+        trusted: Option<Table>,
+    ) -> Result<BTreeSet<String>, LedgerError> {
+        let discarded = self.change(move |table, _, view| {
+            let since_ms = Provenance::read(view)?.distrusted_ms;
+            let discarded = trusted.zip(since_ms).map(|(trusted, since_ms)| table.rebase(&trusted, since_ms));
+            Ok((discarded.unwrap_or_default(), Vec::new()))
+        });
+        let discarded = discarded.await?.value;
+        // Only now, because many records need several commands.
+        self.change(|_, _, view| Ok(((), Provenance::change(view, |own| *own = Provenance::default())?)))
+            .await?;
+        self.is_distrusted.store(false, SeqCst);
+        Ok(discarded)
     }
 
     pub(crate) fn needs_logins(&self) -> bool {
@@ -202,29 +241,28 @@ impl Store {
 
     /// The fingerprint of the swarm with which the ledger's rows were last shared.
     pub(crate) fn marker(&self) -> Result<Option<String>, LedgerError> {
-        let marker = row(&self.ledger()?.view()?, MARKER)?.map(|text| parse::<Marker>(MARKER, &text));
+        let marker = self.ledger()?.view()?.row(MARKER)?.map(|text| parse::<Marker>(MARKER, &text));
         Ok(marker.transpose()?.map(|marker| marker.swarm))
     }
 
     pub(crate) async fn set_marker(&self, swarm: Option<&str>) -> Result<(), LedgerError> {
-        let changes = Vec::from_iter(marker_change(&self.ledger()?.view()?, swarm)?);
+        let mut changes = Vec::from_iter(marker_change(&self.ledger()?.view()?, swarm)?);
+        if swarm.is_none() {
+            changes.extend(Provenance::change(&self.ledger()?.view()?, |own| *own = Provenance::default())?);
+        }
         self.submit(vec![changes]).await.map(drop)
     }
 
     /// Whether the node has accounts or settings, or repositories behind a login.
     pub(crate) fn has_own_state(&self) -> Result<bool, LedgerError> {
         let view = self.ledger()?.view()?;
-        for prefix in SHARED_ROWS {
-            if view.accounts(prefix, None, 2)?.iter().any(|(key, _)| merge::is_own_state(key)) {
-                return Ok(true);
-            }
-        }
-        Ok(self.access.required() && !view.repositories(None, 1)?.is_empty())
+        Ok(merge::has_own_state(&view)?
+            || (self.access.required() && !view.repositories(None, 1)?.is_empty()))
     }
 
     /// Whether the ledger has a row.
     pub(crate) fn has_row(&self, key: &str) -> Result<bool, LedgerError> {
-        Ok(row(&self.ledger()?.view()?, key)?.is_some())
+        Ok(self.ledger()?.view()?.row(key)?.is_some())
     }
 
     /// What the node would bring into a swarm.
@@ -282,7 +320,7 @@ impl Store {
         let mut groups = Vec::new();
         let keys: BTreeSet<String> = records(&view)?.into_keys().chain(table.keys("").cloned()).collect();
         for key in keys {
-            groups.push(record_changes(&view, &key, table.record(&key), &rows_in(present, &key))?);
+            groups.push(record_changes(&view, &key, table, &rows_in(present, &key))?);
         }
         let foreign =
             present.iter().filter(|(key, _)| key.starts_with(TOKEN_KEY_ROWS) && table.record(key).is_none());
@@ -313,7 +351,7 @@ impl Store {
         self.set_marker(None).await?;
         if state.take().is_some() {
             self.is_sharing.store(false, SeqCst);
-            self.revision.store(0, SeqCst);
+            self.is_distrusted.store(false, SeqCst);
             self.publish(&Table::default());
         }
         Ok(())
@@ -326,6 +364,7 @@ impl Store {
         for (key, text) in records(&view)? {
             let stored: Stored<Record> = parse(&key, &text)?;
             table.merge(&key, &stored.record);
+            table.note_own_stamps(&key, stored.own);
             stored_rows.insert(key, stored.rows);
         }
         let present = shared_rows(&view)?;
@@ -342,7 +381,7 @@ impl Store {
         let writer = self.new_writer();
         table.write(&written, self.now(writer)).map_err(unavailable)?;
         self.publish(&table);
-        self.revision.store(view.accounts_revision()?, SeqCst);
+        self.is_distrusted.store(Provenance::read(&view)?.distrusted_ms.is_some(), SeqCst);
         drop(view);
         *state = State { table, writer, is_stale: true };
         self.save(state, Vec::new()).await.map(drop)
@@ -371,7 +410,7 @@ impl Store {
             let mut rows = state.table.rows(key);
             let mut group = Vec::new();
             for (key, after) in &rows {
-                group.extend(change(key, row(&view, key)?, after.clone()));
+                group.extend(change(key, view.row(key)?, after.clone()));
             }
             // If several commands are needed, nothing of one account is visible while another one has its name.
             let rank = match &rows[..] {
@@ -381,13 +420,12 @@ impl Store {
                 _ => 2,
             };
             rows.retain(|(key, _)| merge::is_shared(key));
-            group.extend(record_changes(&view, key, state.table.record(key), &rows)?);
+            group.extend(record_changes(&view, key, &state.table, &rows)?);
             groups.extend((!group.is_empty()).then_some((rank, group)));
         }
         drop(view);
         groups.sort_by_key(|(rank, _)| *rank);
-        let submitted = self.submit(groups.into_iter().map(|(_, group)| group).collect()).await;
-        let index = submitted.inspect_err(|_| self.revision.store(0, SeqCst))?;
+        let index = self.submit(groups.into_iter().map(|(_, group)| group).collect()).await?;
         state.is_stale = false;
         self.publish(&state.table);
         Ok((changed, index))
@@ -414,13 +452,9 @@ impl Store {
         }
         let mut index = 0;
         for changes in commands.into_iter().filter(|changes| !changes.is_empty()) {
-            let changes_accounts = changes.iter().any(|one| merge::is_of_accounts(&one.key));
             let applied = self.ledger()?.submit(Command::ChangeAccounts { changes }).await?;
             applied.outcome.map_err(unavailable)?;
             index = applied.index;
-            if changes_accounts {
-                self.revision.store(index, SeqCst);
-            }
         }
         Ok(index)
     }
@@ -468,27 +502,10 @@ fn parse<T: serde::de::DeserializeOwned>(key: &str, text: &str) -> Result<T, Led
     }
 }
 
-pub(super) fn row(view: &View, key: &str) -> Result<Option<String>, LedgerError> {
-    Ok(view.accounts(key, None, 1)?.pop().filter(|(found, _)| found == key).map(|(_, value)| value))
-}
-
-fn rows_below(view: &View, prefix: &str) -> Result<BTreeMap<String, String>, LedgerError> {
-    let mut rows = BTreeMap::new();
-    loop {
-        let after = rows.last_key_value().map(|(key, _): (&String, _)| key.as_str());
-        let page = view.accounts(prefix, after, PAGE)?;
-        let is_last = page.len() < PAGE;
-        rows.extend(page);
-        if is_last {
-            return Ok(rows);
-        }
-    }
-}
-
 fn shared_rows(view: &View) -> Result<BTreeMap<String, String>, LedgerError> {
     let mut rows = BTreeMap::new();
-    for prefix in SHARED_ROWS {
-        rows.append(&mut rows_below(view, prefix)?);
+    for kind in RowKind::ALL.iter().filter(|kind| kind.is_shared()) {
+        rows.append(&mut view.rows_below(kind.prefix())?);
     }
     Ok(rows)
 }
@@ -496,7 +513,7 @@ fn shared_rows(view: &View) -> Result<BTreeMap<String, String>, LedgerError> {
 /// The JSON of all records, by their keys.
 fn records(view: &View) -> Result<BTreeMap<String, String>, LedgerError> {
     let mut records: BTreeMap<String, String> = BTreeMap::new();
-    for (key, part) in rows_below(view, RECORDS)? {
+    for (key, part) in view.rows_below(RECORDS)? {
         if let Some((key, _number)) = key[RECORDS.len()..].rsplit_once('\n') {
             records.entry(key.to_owned()).or_default().push_str(&part);
         }
@@ -522,20 +539,21 @@ fn change(key: &str, before: Option<String>, after: Option<String>) -> Option<Ac
 fn marker_change(view: &View, swarm: Option<&str>) -> Result<Option<AccountChange>, LedgerError> {
     let marker = swarm.map(|swarm| Marker { version: VERSION, swarm: swarm.to_owned() });
     let after = marker.map(|marker| serde_json::to_string(&marker)).transpose().map_err(unavailable)?;
-    Ok(change(MARKER, row(view, MARKER)?, after))
+    Ok(change(MARKER, view.row(MARKER)?, after))
 }
 
 /// The changes that store or delete a record.
 fn record_changes(
     view: &View,
     key: &str,
-    record: Option<&Record>,
+    table: &Table,
     rows: &Rows,
 ) -> Result<Vec<AccountChange>, LedgerError> {
-    let stored = record.map(|record| Stored { version: VERSION, rows: fingerprint(rows), record });
+    let (record, own) = (table.record(key), table.own_stamps(key));
+    let stored = record.map(|record| Stored { version: VERSION, rows: fingerprint(rows), own, record });
     let text = stored.map(|stored| serde_json::to_string(&stored)).transpose().map_err(unavailable)?;
     let prefix = format!("{RECORDS}{key}\n");
-    let (mut before, mut rest) = (rows_below(view, &prefix)?, text.as_deref().unwrap_or_default());
+    let (mut before, mut rest) = (view.rows_below(&prefix)?, text.as_deref().unwrap_or_default());
     let (mut changes, mut number) = (Vec::new(), 0);
     while !rest.is_empty() {
         let (part, more) = rest.split_at(rest.floor_char_boundary(PART_BYTES));

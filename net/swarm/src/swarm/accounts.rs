@@ -8,7 +8,7 @@ use std::time::Duration;
 use dockless_meta::{LedgerError, NodeId};
 use dockless_oci::hex;
 use dockless_registry::access::merge::{LOGINS_ROW, Stamp, TOKEN_KEY_ROWS, Table};
-use dockless_registry::access::token_key_row;
+use dockless_registry::access::{is_exposed_key, token_key_row};
 use dockless_registry::scans::{SCAN_KEY_ROWS, replacement_key_row};
 use dockless_runtime::{Lru, timeout};
 use dockless_transport::Member;
@@ -18,7 +18,7 @@ use futures_util::stream::FuturesUnordered;
 
 use super::{Entry, Swarm, SwarmError};
 use crate::accounts::{Exchange, ExchangeError, NotCaughtUp};
-use crate::rotation::ROTATION_DELAY;
+use crate::rotation::{News, ROTATION_DELAY};
 use crate::{Token, lock};
 
 /// How often a process notes that it runs, and looks for work if nothing wakes it.
@@ -40,6 +40,9 @@ const SEARCH_PAUSE: Duration = Duration::from_millis(50);
 
 /// How long a member accepts logins without reaching any storage member that it knows.
 const ISOLATED_AFTER_MS: u64 = 30 * 24 * 3_600_000;
+
+/// How long a member leaves it to the one that has excluded another to replace the keys.
+const KEYS_REPLACED_WITHIN: Duration = Duration::from_secs(5);
 
 /// The size of a swarm up to which all members are connected to each other.
 const ALL_CONNECTED_UP_TO: usize = 49;
@@ -86,11 +89,10 @@ impl Swarm {
         let until = clock.monotonic() + WAIT_MAX;
         self.accounts.wake.notify_one();
         while !self.is_caught_up() {
-            if let Some(problem) = self.accounts_problem() {
-                return Err(problem);
-            }
-            if clock.monotonic() > until {
-                return Err(NotCaughtUp::Behind);
+            let problem = self.accounts_problem();
+            if problem.is_some_and(|problem| problem != NotCaughtUp::Distrusted) || clock.monotonic() > until
+            {
+                return Err(problem.unwrap_or(NotCaughtUp::Behind));
             }
             clock.sleep(CHECK_EVERY).await;
         }
@@ -99,7 +101,10 @@ impl Swarm {
 
     /// Why this node refuses clients for now.
     pub(crate) fn accounts_problem(&self) -> Option<NotCaughtUp> {
-        self.accounts.freshness.problem().filter(|_| self.shares_accounts() && self.access.required())
+        let distrusted = self.accounts.store.is_distrusted().then_some(NotCaughtUp::Distrusted);
+        distrusted
+            .or(self.accounts.freshness.problem())
+            .filter(|_| self.shares_accounts() && self.access.required())
     }
 
     pub(super) fn to_announce(&self) -> Announced {
@@ -175,16 +180,38 @@ impl Swarm {
         Ok(())
     }
 
-    /// Replaces the keys that sign tokens and seal scan results, because a member that knows them was shut out.
+    /// The number of members that were ever excluded.
+    fn exclusions(&self) -> usize {
+        self.running().map_or(0, |running| lock(&running.secrets.generation).excluded.len())
+    }
+
+    /// Replaces the keys that sign tokens and seal scan results, if an excluded member may know them.
     pub(super) async fn replace_exposed_keys(&self) -> Result<(), LedgerError> {
-        if !self.shares_accounts() {
+        let exclusions = self.exclusions();
+        let exposed = move |table: &Table| -> Vec<String> {
+            table
+                .token_keys()
+                .into_iter()
+                .map(|(key, _)| key)
+                .filter(|key| is_exposed_key(key, exclusions))
+                .collect()
+        };
+        if !self.shares_accounts()
+            || self.accounts.store.read(exposed).await.is_some_and(|keys| keys.is_empty())
+        {
             return Ok(());
         }
-        let new = [token_key_row(&self.runtime), replacement_key_row(&self.runtime)];
-        let keys = self.accounts.store.edit(|table, now| {
-            let old = table.keys(TOKEN_KEY_ROWS).chain(table.keys(SCAN_KEY_ROWS));
-            let mut rows: Vec<_> = old.map(|key| (key.clone(), None)).collect();
-            rows.extend(new.map(|(key, text)| (key, Some(text))));
+        let (token_key, scan_key) =
+            (token_key_row(&self.runtime, exclusions), replacement_key_row(&self.runtime));
+        let keys = self.accounts.store.edit(move |table, now| {
+            let exposed = exposed(table);
+            if exposed.is_empty() {
+                return;
+            }
+            let token_key = (table.token_keys().len() == exposed.len()).then_some(token_key);
+            let old = exposed.into_iter().chain(table.keys(SCAN_KEY_ROWS).cloned());
+            let mut rows: Vec<_> = old.map(|key| (key, None)).collect();
+            rows.extend(token_key.into_iter().chain([scan_key]).map(|(key, text)| (key, Some(text))));
             write_own(table, &rows, now);
         });
         let keys = keys.await?;
@@ -243,10 +270,10 @@ impl Swarm {
                 continue;
             };
             let mut changes = exchange.peers.discovery.changes();
-            let successor = exchange.peers.until_stopped(Box::pin(self.maintain(&exchange, &greeted))).await;
+            let news = exchange.peers.until_stopped(Box::pin(self.maintain(&exchange, &greeted))).await;
             drop(exchange);
-            if let Some(token) = successor.flatten() {
-                self.follow_successor(token).await;
+            if let Some(news) = news.flatten() {
+                self.act_on(news).await;
             }
             tokio::select! {
                 () = self.accounts.wake.notified() => {}
@@ -256,14 +283,20 @@ impl Swarm {
         }
     }
 
-    /// Compares the rows with members that have returned or differ. Returns the token of the swarm if the secret of this
-    /// node turns out to be replaced.
-    async fn maintain(&self, exchange: &Exchange, greeted: &Lru<NodeId, (u64, u64)>) -> Option<String> {
+    /// Compares the rows with members that have returned or differ. Returns what a member has said if the secret of
+    /// this node turns out to be replaced.
+    async fn maintain(&self, exchange: &Exchange, greeted: &Lru<NodeId, (u64, u64)>) -> Option<News> {
+        if !exchange.peers.client.confirmed().await {
+            return None;
+        }
         let (store, freshness) = (&self.accounts.store, &self.accounts.freshness);
         if self.is_unconfirmed.load(SeqCst) {
             self.confirm_swarm(exchange).await;
         }
         if !store.is_sharing() {
+            return None;
+        }
+        if store.is_distrusted() && !exchange.begin_again(&sharers(exchange)).await {
             return None;
         }
         let now_ms = self.runtime.clock.unix_ms();
@@ -292,10 +325,9 @@ impl Swarm {
             match self.search(exchange).await {
                 Search::Interrupted => return None,
                 Search::Alone => {
-                    let successor =
-                        timeout(&*self.runtime.clock, SEARCH, exchange.peers.discovery.successor()).await;
-                    if let Ok(Some(token)) = successor {
-                        return Some(token);
+                    let secrets = self.running()?.secrets.clone();
+                    if let Ok(Some(news)) = timeout(&*self.runtime.clock, SEARCH, secrets.ask(0)).await {
+                        return Some(news);
                     }
                 }
                 Search::Done => {}
@@ -308,11 +340,24 @@ impl Swarm {
             match exchange.repair(node).await {
                 Ok((changed, _)) => drop(exchange.pass_on(changed, Vec::new(), Duration::ZERO)),
                 Err(error) => {
-                    tracing::debug!(member = ?node, %error, "comparing the accounts with a member failed")
+                    tracing::debug!(member = ?node, %error, "comparing the accounts with a member failed");
+                    // Each comparison makes the member compare too, so a full disk would keep both busy.
+                    if matches!(error, ExchangeError::Unstored(_)) {
+                        self.runtime.clock.sleep(TICK).await;
+                    }
                 }
             }
         });
         join_all(repairs).await;
+        // Another side of a partition has made its keys without knowing of all exclusions.
+        if exchange
+            .peers
+            .joined_at
+            .is_none_or(|at| self.runtime.clock.monotonic() > at + KEYS_REPLACED_WITHIN)
+            && let Err(error) = self.replace_exposed_keys().await
+        {
+            tracing::debug!(%error, "replacing the keys that an excluded member knows failed; retrying");
+        }
         self.add_missing_rows(exchange).await;
         self.note_isolation(exchange);
         None
@@ -408,14 +453,17 @@ impl Swarm {
             (table.token_keys().is_empty(), has_accounts && table.record(LOGINS_ROW).is_none())
         };
         let Some((lacks_key, lacks_logins)) = self.accounts.store.read(lacking).await else { return };
-        let key = lacks_key.then(|| token_key_row(&self.runtime));
-        let logins =
-            lacks_logins.then(|| (LOGINS_ROW.to_owned(), r#"{"version":1,"value":true}"#.to_owned()));
-        let rows: Vec<_> = key.into_iter().chain(logins).map(|(key, text)| (key, Some(text))).collect();
-        if rows.is_empty() {
+        let key = lacks_key.then(|| token_key_row(&self.runtime, self.exclusions()));
+        if !lacks_key && !lacks_logins {
             return;
         }
-        match self.accounts.store.edit(move |table, now| write_own(table, &rows, now)).await {
+        let add = move |table: &mut Table, now| {
+            write_own(table, &Vec::from_iter(key.map(|(key, text)| (key, Some(text)))), now);
+            if lacks_logins {
+                require_logins(table, now);
+            }
+        };
+        match self.accounts.store.edit(add).await {
             Ok(keys) => drop(exchange.announce(&keys).await),
             Err(error) => tracing::debug!(%error, "storing the first shared rows failed; retrying"),
         }
@@ -447,6 +495,13 @@ enum Search {
 
 fn sharers(exchange: &Exchange) -> Vec<Member> {
     exchange.peers.discovery.select(|member| member.shares_accounts.then(|| member.clone()))
+}
+
+/// Turns the logins of a swarm on, unless they were ever set.
+pub(super) fn require_logins(table: &mut Table, now: Stamp) {
+    if table.record(LOGINS_ROW).is_none() {
+        write_own(table, &[(LOGINS_ROW.to_owned(), Some(r#"{"version":1,"value":true}"#.to_owned()))], now);
+    }
 }
 
 fn write_own(table: &mut Table, rows: &[(String, Option<String>)], now: Stamp) {

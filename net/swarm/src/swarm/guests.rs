@@ -92,7 +92,7 @@ impl Running {
     async fn answer_guest(&self, guest: &Guest, node: &NodeId, request: &Request) -> Option<Response> {
         if request.path == PERMIT_PATH && request.method == Method::POST {
             let PermitRequest { permit } = serde_json::from_slice(&request.body).ok()?;
-            let digest = guest.permits.accept(node, &permit)?;
+            let digest = guest.accept_permit(node, &permit)?;
             self.peers.discovery.touch(node);
             let has = self.pieces.offers(guest, node, &digest).await;
             let permit = guest.permits.own(&digest).map(|(_, own)| own.to_string());

@@ -10,7 +10,7 @@ use futures_util::StreamExt as _;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 
-use super::accounts::fingerprint;
+use super::accounts::{fingerprint, require_logins};
 use super::{Swarm, SwarmError};
 use crate::accounts::Exchange;
 use crate::client::PeerError;
@@ -79,8 +79,8 @@ impl Swarm {
         let (store, exchange) = (&self.accounts.store, self.exchange().ok_or(SwarmError::Alone)?);
         let Survey { sharers, mut offers, left_out } = survey(&exchange).await;
         let own_id = exchange.peers.discovery.id();
-        let shared = match store.read(Table::clone).await {
-            Some(table) => table,
+        let (sharer, shared) = match store.read(Table::clone).await {
+            Some(table) => (Some(own_id), table),
             None => {
                 offers.insert(0, (own_id, described(store.own_state()?)));
                 shared_table(&exchange, &sharers).await?
@@ -103,7 +103,15 @@ impl Swarm {
         }
         plan.id = checksum(&plan.members);
         match confirmed {
-            None => return Ok(plan),
+            None if offers.is_empty() => return Ok(plan),
+            None => {
+                if self.access.accounts().is_some() {
+                    require_logins(&mut merged, store.now(store.new_writer()));
+                }
+                let effects =
+                    Box::pin(self.effects_of_merge(&exchange, (sharer, &shared), &offers, &merged)).await;
+                return Ok(MergePlan { effects, ..plan });
+            }
             Some(id) if id != plan.id => return Err(MergeError::Outdated.into()),
             Some(_) => drop(exchange),
         }
@@ -158,6 +166,7 @@ impl Swarm {
             "page" => return exchange.on_page_request(&request.body).await,
             "own" => self.standpoint().map(|standpoint| Response::json(&standpoint)),
             "merge" => self.merge_for(&exchange, node, &request.body).await,
+            "effects" => self.outlook_for(&exchange, &request.body).await,
             _ => return Response::unknown(),
         };
         answered.unwrap_or_else(|error| {
@@ -177,6 +186,17 @@ impl Swarm {
         } else {
             Standpoint::Refuses
         })
+    }
+
+    async fn outlook_for(&self, exchange: &Exchange, body: &[u8]) -> Result<Response, SwarmError> {
+        let (Standpoint::Shares | Standpoint::Offers(_), Ok(question)) =
+            (self.standpoint()?, serde_json::from_slice(body))
+        else {
+            return Ok(Response::refusal(StatusCode::FORBIDDEN, "only its own operator merges this node"));
+        };
+        Ok(Box::pin(self.outlook(exchange, question))
+            .await
+            .map_or_else(Response::unknown, |one| Response::json(&one)))
     }
 
     async fn merge_for(
@@ -232,11 +252,18 @@ async fn survey(exchange: &Exchange) -> Survey {
     survey
 }
 
-/// The records that the swarm shares already.
-async fn shared_table(exchange: &Exchange, sharers: &[NodeId]) -> Result<Table, MergeError> {
-    let mut outcome = Ok(Table::default());
+/// The records that the swarm shares already, and the member that has sent them.
+async fn shared_table(
+    exchange: &Exchange,
+    sharers: &[NodeId],
+) -> Result<(Option<NodeId>, Table), MergeError> {
+    let mut outcome = Ok((None, Table::default()));
     for node in sharers.iter().take(ASKED_AT_ONCE) {
-        outcome = exchange.table_of(node).await.map_err(|error| MergeError::Unreachable(error.to_string()));
+        outcome = exchange
+            .table_of(node)
+            .await
+            .map(|table| (Some(*node), table))
+            .map_err(|error| MergeError::Unreachable(error.to_string()));
         if outcome.is_ok() {
             break;
         }
@@ -250,7 +277,8 @@ fn described(mut own: OwnState) -> OwnState {
         if key.starts_with(TOKEN_KEY_ROWS) {
             text.clear();
         }
-        merge::is_own_state(key) || key == merge::LOGINS_ROW || key.starts_with(TOKEN_KEY_ROWS)
+        let is_order = dockless_meta::RowKind::of(key) == Some(dockless_meta::RowKind::RuleOrder);
+        is_order || merge::is_own_state(key) || key == merge::LOGINS_ROW || key.starts_with(TOKEN_KEY_ROWS)
     });
     own
 }

@@ -33,7 +33,7 @@ const UNREACHED: ProblemKind = ProblemKind::warning(
 
 const WITHDRAWN: ProblemKind = ProblemKind::warning(
     "swarm",
-    "images were pushed without a login before this node knew the rules of its swarm",
+    "images were pushed without a login, or to an excluded machine, before this node knew better",
     "only this node has them, under other names",
     "copy those that you trust to their real names, and remove the rest with `dockless rm`",
 );

@@ -2,10 +2,14 @@
 //!
 //! The guest shows a certificate of the guests' authority. Every guest could make such a certificate for a server too,
 //! so the member must prove the key of the issuer instead.
+//!
+//! A guest names its issuer in the handshake. A member whose secret has replaced that one proves the old key with a
+//! certificate of another name, which tells the guest that its token has ended.
 
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use dockless_meta::NodeId;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -17,7 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::StartHandshake;
 
 use super::{GuestToken, Issuer};
-use crate::certificate::{CertificateError, Certificates, node_behind};
+use crate::certificate::{CertificateError, Certificates, has_name, name_of, node_behind};
 use crate::discovery::StartError;
 use crate::identity::NodeKey;
 use crate::secret::Secret;
@@ -25,6 +29,16 @@ use crate::transport::PeerStream;
 
 /// HTTP/1.1 from a guest (ALPN).
 const PROTOCOL: &[u8] = b"dockless-guest/1";
+
+/// Names an issuer in a handshake (ALPN). No member selects it.
+fn protocol_of(issuer: &NodeId) -> Vec<u8> {
+    format!("dockless-issuer/{:.16}", issuer.to_string()).into_bytes()
+}
+
+/// The secret of the certificates that end the tokens with the secret `guests`.
+fn ending_secret(guests: &Secret) -> Secret {
+    Secret(guests.derive("replaced"))
+}
 
 /// A connection on which a guest sends the HTTP requests of its clients.
 pub struct GuestStream {
@@ -43,6 +57,8 @@ pub struct GuestStream {
 pub(crate) struct GuestAcceptor {
     server: Arc<ServerConfig>,
     issuer: NodeId,
+    /// For the guests of replaced secrets, by [`protocol_of`] their issuers.
+    ended: Vec<(Vec<u8>, Arc<ServerConfig>)>,
 }
 
 impl GuestAcceptor {
@@ -50,7 +66,21 @@ impl GuestAcceptor {
         let issuer = Issuer::new(members);
         let mut server = (*Certificates::new(&issuer.guests, &issuer.key)?.server).clone();
         server.alpn_protocols = vec![PROTOCOL.to_vec()];
-        Ok(Self { server: Arc::new(server), issuer: issuer.id() })
+        Ok(Self { server: Arc::new(server), issuer: issuer.id(), ended: Vec::new() })
+    }
+
+    /// Also tells the guests of these `replaced` secrets that their tokens have ended.
+    pub(crate) fn ending<'a>(
+        mut self,
+        replaced: impl Iterator<Item = &'a Secret>,
+    ) -> Result<Self, CertificateError> {
+        for issuer in replaced.map(Issuer::new) {
+            let mut server =
+                (*Certificates::new(&ending_secret(&issuer.guests), &issuer.key)?.server).clone();
+            server.alpn_protocols = vec![PROTOCOL.to_vec()];
+            self.ended.push((protocol_of(&issuer.id()), Arc::new(server)));
+        }
+        Ok(self)
     }
 
     /// Whether the other end connects as a guest.
@@ -66,6 +96,12 @@ impl GuestAcceptor {
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
+        let named: Vec<Vec<u8>> =
+            start.client_hello().alpn().into_iter().flatten().map(<[u8]>::to_vec).collect();
+        if let Some((_, server)) = self.ended.iter().find(|(protocol, _)| named.contains(protocol)) {
+            start.into_stream(server.clone()).await?;
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the guest token was replaced"));
+        }
         let stream = start.into_stream(self.server.clone()).await?;
         let node =
             node_behind(stream.get_ref().1.peer_certificates()).ok_or(io::ErrorKind::PermissionDenied)?;
@@ -75,18 +111,23 @@ impl GuestAcceptor {
 
 impl GuestToken {
     /// The TLS configuration with which the guest with `key` connects to members, at any name or address.
+    /// `is_replaced` is set once a member has proved that the token was replaced.
     ///
     /// # Errors
     /// If the cryptography library fails.
-    pub fn tls(&self, key: &NodeKey) -> Result<ClientConfig, StartError> {
+    pub fn tls(&self, key: &NodeKey, is_replaced: Arc<AtomicBool>) -> Result<ClientConfig, StartError> {
         let certificates =
             Certificates::new(&self.secret, key).map_err(|error| StartError::Other(error.to_string()))?;
         let mut client = (*certificates.http).clone();
-        client.alpn_protocols = vec![PROTOCOL.to_vec()];
+        client.alpn_protocols = vec![PROTOCOL.to_vec(), protocol_of(&self.issuer)];
+        let ending_name = name_of(&ending_secret(&self.secret));
         let algorithms = client.crypto_provider().signature_verification_algorithms;
-        client
-            .dangerous()
-            .set_certificate_verifier(Arc::new(IssuerVerifier { issuer: self.issuer, algorithms }));
+        client.dangerous().set_certificate_verifier(Arc::new(IssuerVerifier {
+            issuer: self.issuer,
+            algorithms,
+            ending_name,
+            is_replaced,
+        }));
         Ok(client)
     }
 }
@@ -96,6 +137,8 @@ impl GuestToken {
 struct IssuerVerifier {
     issuer: NodeId,
     algorithms: WebPkiSupportedAlgorithms,
+    ending_name: String,
+    is_replaced: Arc<AtomicBool>,
 }
 
 impl ServerCertVerifier for IssuerVerifier {
@@ -128,7 +171,12 @@ impl ServerCertVerifier for IssuerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        let valid = verify_tls13_signature(message, certificate, signature, &self.algorithms)?;
+        if has_name(certificate, &self.ending_name) {
+            self.is_replaced.store(true, Ordering::SeqCst);
+            return Err(Error::General("the guest token was replaced".to_owned()));
+        }
+        Ok(valid)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

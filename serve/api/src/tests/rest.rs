@@ -309,6 +309,13 @@ fn every_described_operation_answers_as_described() {
             if path == "/settings" {
                 node.send(&line, &headers[..1], r##"{"text":"# none"}"##).expect(404);
                 continue;
+            } else if path.starts_with("/settings/") {
+                let (line, body) = (
+                    line.replace(['{', '}'], ""),
+                    if path.ends_with("undo") { "{}" } else { r#"{"value":1}"# },
+                );
+                node.send(&line, &headers[..1], body).expect(404);
+                continue;
             } else if path == "/replication" {
                 node.send(&line, &headers[..1], r#"{"name":"backup"}"#).expect(404);
                 continue;

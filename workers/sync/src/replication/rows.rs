@@ -19,7 +19,7 @@ use serde_json::json;
 
 use super::Rule;
 
-const PREFIX: &str = "job/replication/";
+const PREFIX: &str = dockless_meta::RowKind::Replication.prefix();
 
 /// How often a change is tried while others change the same rows.
 const ATTEMPTS_MAX: usize = 5;
@@ -60,7 +60,7 @@ impl Rows {
     }
 
     fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, Error> {
-        Ok(row(&self.ledger.view()?, key)?.and_then(|text| serde_json::from_str(&text).ok()))
+        Ok(self.ledger.view()?.row(key)?.and_then(|text| serde_json::from_str(&text).ok()))
     }
 
     pub(super) fn status(&self) -> Result<RuleStatus, Error> {
@@ -116,15 +116,11 @@ impl Rows {
     }
 }
 
-fn row(view: &View, key: &str) -> Result<Option<String>, Error> {
-    Ok(view.accounts(key, None, 1)?.pop().filter(|(found, _)| found == key).map(|(_, value)| value))
-}
-
 async fn store(ledger: &dyn Ledger, wanted: &Changes) -> Result<(), Error> {
     for _ in 0..ATTEMPTS_MAX {
         let mut changes = Vec::new();
         for (key, after) in wanted {
-            let before = row(&ledger.view()?, key)?;
+            let before = ledger.view()?.row(key)?;
             if before != *after {
                 changes.push(AccountChange { key: key.clone(), before, after: after.clone() });
             }

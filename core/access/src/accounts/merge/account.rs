@@ -77,7 +77,7 @@ impl Identity {
 }
 
 /// The id of an account that is created at `stamp`. Ids are ordered as stamps are.
-fn id_at(stamp: Stamp) -> String {
+pub(super) fn id_at(stamp: Stamp) -> String {
     format!("{:016x}{:016x}", stamp.time_ms, stamp.writer)
 }
 
@@ -103,12 +103,12 @@ impl Account {
     }
 }
 
-/// An account that is disabled because an earlier one has its name.
+/// An account or team that is disabled because an earlier one has its name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NameConflict {
-    /// The name.
+    /// The name; for a team, `ORGANISATION/TEAM`.
     pub name: String,
-    /// `user` or `organisation`.
+    /// `user`, `organisation` or `team`.
     pub kind: &'static str,
     /// When it was created, in milliseconds since 1970.
     pub created_ms: u64,
@@ -142,7 +142,7 @@ pub(super) fn is_claim(field: &str) -> bool {
     field.split_once('/').is_some_and(|(_, rest)| rest.starts_with(REPOSITORY))
 }
 
-fn key(name: &str) -> String {
+pub(super) fn key(name: &str) -> String {
     format!("{ACCOUNT}{name}")
 }
 
@@ -278,13 +278,18 @@ impl Table {
         self.losers(name).into_iter().map(conflict).collect()
     }
 
-    /// All accounts that have lost their names.
+    /// All accounts and teams that have lost their names.
     pub fn conflicts(&self) -> Vec<NameConflict> {
-        self.contested().flat_map(|name| self.conflicts_of(name)).collect()
+        self.contested()
+            .flat_map(|name| [self.conflicts_of(name), self.team_conflicts(name)].concat())
+            .collect()
     }
 
     /// Removes the accounts that have lost a name. Their repositories go to whoever has it.
     pub fn resolve_conflict(&mut self, name: &str, now: Stamp) {
+        if let Some((organisation, team)) = name.split_once('/') {
+            return self.resolve_team_conflict(organisation, team, now);
+        }
         let losers = self.losers(name).into_iter();
         let discarded = losers.map(|loser| field_of(&Identity { state: State::Discarded, ..loser }));
         self.write_fields(&key(name), discarded.collect(), now);

@@ -2,18 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dockless_meta::RowKind;
 use serde::{Deserialize, Serialize};
 
 use super::account::{Account, Identity, Kind, State};
-use super::fields::{self, LOGIN_FIELDS};
+use super::fields;
 use super::record::Stamp;
 use super::table::Table;
-use super::{LOGOUT, SETTINGS, TOKEN_KEY_ROWS};
+use super::{LOGOUT, RULE_ORDER, SETTINGS, TOKEN_KEY_ROWS};
 use crate::accounts::directory::PUBLIC;
 use crate::accounts::namespace_of;
 use crate::accounts::store::RowError;
-use crate::namespace::RuleKind;
-use crate::pattern::Pattern;
 
 /// The row that changes with all other settings, and is none itself.
 const SETTINGS_REVISION: &str = "settings/revision";
@@ -52,6 +51,10 @@ impl Table {
         for (key, text) in &own.rows {
             match Kind::of_row(key) {
                 Some((kind, name)) => accounts.push((name, Account::read(kind, key, text)?)),
+                // The rules of both sides have no order among each other, unless they are the same ones.
+                None if key.starts_with(RULE_ORDER) => {
+                    others.extend((!was_member).then(|| (key.clone(), Some(text.clone()))));
+                }
                 None if self.takes_row(key, text, &mut findings) => {
                     others.push((key.clone(), Some(text.clone())))
                 }
@@ -63,14 +66,11 @@ impl Table {
         for (name, mut account) in accounts {
             let kind = account.kind.as_str();
             let same = self.same_identity(name, &account, was_member);
-            let was_administrator =
-                same.as_ref().is_some_and(|same| self.fields_of(name, same).contains_key("administrator"));
             let holder = self.holder(name);
             let gets_name = same.as_ref().map_or(holder.is_none(), |same| Some(same) == holder.as_ref());
-            if gets_name && account.fields.contains_key("administrator") && !was_administrator {
-                findings.additions.push(format!("the administrator {name}"));
-            } else if gets_name && same.is_none() {
-                findings.additions.push(format!("the {kind} {name}"));
+            if gets_name && same.is_none() {
+                let role = if account.fields.contains_key("administrator") { "administrator" } else { kind };
+                findings.additions.push(format!("the {role} {name}"));
             }
             match (same, holder) {
                 (Some(same), _) => {
@@ -78,8 +78,13 @@ impl Table {
                         findings
                             .conflicts
                             .push(format!("the {kind} {name} was removed or disabled, and stays so"));
+                    } else if self.differs(name, &same, &account) {
+                        findings.conflicts.push(format!(
+                            "the {kind} {name} stays as it is in the swarm, not as it is here"
+                        ));
                     }
-                    account.fields.retain(|field, _| !LOGIN_FIELDS.contains(&field.as_str()));
+                    // As concurrent writes, its old values would undo what the swarm has granted since.
+                    account.fields.clear();
                     added.create_account(name, same.id, account, now);
                 }
                 (None, holder) => {
@@ -101,9 +106,10 @@ impl Table {
                 "the {kind} {name} is disabled with its tokens and memberships, because another {other} has the name{withheld}"
             ));
         }
-        findings.conflicts.extend(self.exposures(own, &added, &lost.into_keys().collect()));
+        findings.conflicts.extend(self.handovers(own, &added, &lost.into_keys().collect()));
         for (key, record) in added.differing(&[], "") {
             self.merge(key, record);
+            self.note_own_stamps(key, added.own_stamps(key));
         }
         Ok(findings)
     }
@@ -120,9 +126,19 @@ impl Table {
         })
     }
 
+    /// Whether a copy of an account has other permissions or another password.
+    fn differs(&self, name: &str, known: &Identity, copy: &Account) -> bool {
+        let is_compared = |(field, _): &(&String, _)| fields::is_in_row(field) && *field != "groups";
+        !self.fields_of(name, known).iter().filter(is_compared).eq(copy.fields.iter().filter(is_compared))
+    }
+
     /// Whether a row that is no account is added.
     fn takes_row(&self, key: &str, text: &str, findings: &mut Findings) -> bool {
         let is_known = self.record(key).is_some();
+        // Undoing a change of the node's own settings would mean something else in the swarm.
+        if matches!(RowKind::of(key), Some(RowKind::SettingsChange | RowKind::SettingsUndo)) {
+            return false;
+        }
         if let Some(name) = key.strip_prefix(SETTINGS).filter(|_| key != SETTINGS_REVISION) {
             let value = |text: &str| fields::setting(&text.into());
             // Other entries may hold secrets.
@@ -147,11 +163,8 @@ impl Table {
         key.starts_with(LOGOUT) || !(is_known || key.starts_with(TOKEN_KEY_ROWS))
     }
 
-    /// The private repositories of a node that accounts of the table get, or that it makes public.
-    fn exposures(&self, own: &OwnState, added: &Self, withheld: &BTreeSet<&str>) -> Vec<String> {
-        let public = self.keys(PUBLIC).filter(|key| self.row(key).is_some());
-        let public: Vec<Pattern> =
-            public.filter_map(|key| Pattern::parse(&key[PUBLIC.len()..]).ok()).collect();
+    /// The private repositories of a node that accounts of the table get.
+    fn handovers(&self, own: &OwnState, added: &Self, withheld: &BTreeSet<&str>) -> Vec<String> {
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
         for (repository, _) in own.repositories.iter().filter(|(_, is_public)| !**is_public) {
             let name = namespace_of(repository);
@@ -162,11 +175,6 @@ impl Table {
                 *counts
                     .entry(format!("below {name}/ go to the {} {name}", holder.kind.as_str()))
                     .or_default() += 1;
-            }
-            if let Some(pattern) =
-                public.iter().find(|one| one.applies_to(repository, RuleKind::PublicAccess))
-            {
-                *counts.entry(format!("become public by the pattern {pattern}")).or_default() += 1;
             }
         }
         counts.into_iter().map(|(what, count)| format!("{count} private repositories {what}")).collect()

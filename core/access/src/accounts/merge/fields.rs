@@ -14,10 +14,11 @@ use crate::pattern::Pattern;
 pub(super) type Fields = BTreeMap<String, Value>;
 
 /// The fields that say how a user logs in.
-pub(super) const LOGIN_FIELDS: [&str; 3] = ["password", "link", "groups"];
+const LOGIN_FIELDS: [&str; 3] = ["password", "link", "groups"];
 
 /// The lists of settings whose entries grant or delete something.
-const GRANTING_LISTS: [&str; 4] = ["access.rules", "access.administrators", "access.issuers", "gc.retention"];
+pub(super) const GRANTING_LISTS: [&str; 4] =
+    ["access.rules", "access.administrators", "access.issuers", "gc.retention"];
 
 /// The lists of settings whose entries refuse something.
 const RESTRICTING_LISTS: [&str; 3] = ["tags.immutable", "trust.policy", "storage.quotas"];

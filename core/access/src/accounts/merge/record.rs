@@ -122,6 +122,20 @@ impl Record {
         }
     }
 
+    /// Adds a version as if it were concurrent with those of its field.
+    pub(super) fn add(&mut self, field: &str, version: Version) {
+        let seen_ms = self.seen.entry(version.stamp.writer).or_default();
+        *seen_ms = (*seen_ms).max(version.stamp.time_ms);
+        let versions = self.fields.entry(field.to_owned()).or_default();
+        versions.push(version);
+        versions.sort_by_key(|version| version.stamp);
+    }
+
+    /// The versions of one field.
+    pub(super) fn field(&self, field: &str) -> &[Version] {
+        self.fields.get(field).map_or(&[], Vec::as_slice)
+    }
+
     pub(super) fn versions(&self) -> impl Iterator<Item = (&String, &Version)> {
         self.fields.iter().flat_map(|(field, versions)| versions.iter().map(move |version| (field, version)))
     }

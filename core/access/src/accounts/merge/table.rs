@@ -10,8 +10,8 @@ use super::account::{self, Account, Kind};
 use super::fields::{self, Fields};
 use super::record::{Bindings, Record, Stamp, Version};
 use super::{
-    ACCOUNT, FALLBACK_RULE, FALLBACK_RULE_TEXT, JOB, LOGINS_ROW, LOGOUT, RULES, SETTINGS, TOKEN_KEY_ROWS,
-    is_shared,
+    ACCOUNT, FALLBACK_RULE, FALLBACK_RULE_TEXT, JOB, LOGINS_ROW, LOGOUT, RULE_ORDER, RULES, SETTINGS,
+    TOKEN_KEY_ROWS, is_shared, rule, team,
 };
 use crate::accounts::directory::{ORGANISATION, PUBLIC, TOKEN, USER};
 use crate::accounts::record::{Public, Token, decode};
@@ -23,8 +23,8 @@ use crate::pattern::Pattern;
 /// The number of checksums by which two tables are compared. With 10,000 accounts, each covers forty.
 pub const BUCKETS: usize = 256;
 
-/// The only field of a record that is no account.
-const ROW: &str = "";
+/// The field with the text of the row, in a record that is no account.
+pub(super) const ROW: &str = "";
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
@@ -36,6 +36,8 @@ struct Entry {
     record: Record,
     checksum: u64,
     bucket: usize,
+    /// The stamps of the versions that this node has written.
+    own: BTreeSet<Stamp>,
 }
 
 /// Records by their keys.
@@ -45,7 +47,7 @@ pub struct Table {
     buckets: [u64; BUCKETS],
     /// Names, each with the key of a record that is bound to it.
     dependents: BTreeSet<(String, String)>,
-    /// The names that several accounts have had.
+    /// The names that several accounts have had, and the organisations with several teams of one name.
     contested: BTreeSet<String>,
     /// Tombstones by the time at which they are forgotten.
     expiries: BTreeSet<(u64, String)>,
@@ -147,11 +149,7 @@ impl Table {
         }
         for (key, text) in others {
             if self.row(key) != *text {
-                self.write_fields(
-                    key,
-                    vec![(ROW.to_owned(), text.clone().map_or(Value::Null, Value::String))],
-                    now,
-                );
+                self.write_row(key, text.as_deref(), now);
             }
         }
         if rows.iter().any(|(key, _)| key.starts_with(RULES)) {
@@ -166,6 +164,27 @@ impl Table {
         Ok(())
     }
 
+    /// Supersedes all versions of the row of a record that is no account.
+    fn write_row(&mut self, key: &str, text: Option<&str>, now: Stamp) {
+        let mut values = vec![(ROW.to_owned(), text.map_or(Value::Null, Value::from))];
+        if let Some(record) = self.record(key).filter(|_| rule::is_rule(key)) {
+            values.extend(rule::edits(record, self.row(key).as_deref(), text));
+        }
+        self.write_fields(key, values, now);
+    }
+
+    /// The stamps of the versions of a record that this node has written. Other members cannot know them.
+    pub fn own_stamps(&self, key: &str) -> BTreeSet<Stamp> {
+        self.entries.get(key).map(|entry| entry.own.clone()).unwrap_or_default()
+    }
+
+    /// Adds to [`Table::own_stamps`].
+    pub fn note_own_stamps(&mut self, key: &str, stamps: impl IntoIterator<Item = Stamp>) {
+        if let Some(entry) = self.entries.get_mut(key) {
+            entry.own.extend(stamps);
+        }
+    }
+
     /// Whether there is an access rule besides [`FALLBACK_RULE`].
     fn has_rules(&self) -> bool {
         self.keys(RULES).any(|key| key != FALLBACK_RULE && self.row(key).is_some())
@@ -175,7 +194,7 @@ impl Table {
     fn set_fallback_rule(&mut self, is_wanted: bool, now: Stamp) {
         let is_set = self
             .record(FALLBACK_RULE)
-            .is_some_and(|record| record.versions().any(|(_, version)| !version.value.is_null()));
+            .is_some_and(|record| record.field(ROW).iter().any(|version| !version.value.is_null()));
         if is_set != is_wanted {
             let value = if is_wanted { Value::from(FALLBACK_RULE_TEXT) } else { Value::Null };
             self.write_fields(FALLBACK_RULE, vec![(ROW.to_owned(), value)], now);
@@ -200,14 +219,24 @@ impl Table {
 
     /// The row of a record that is no account.
     pub fn row(&self, key: &str) -> Option<String> {
-        let versions = self.record(key)?.fields.get(ROW)?;
+        let record = self.record(key)?;
+        let versions = record.fields.get(ROW)?;
         if key == FALLBACK_RULE && self.has_rules() {
             return None;
         }
         if key.starts_with(LOGOUT) && versions.len() > 1 {
             return Some(logouts::union(versions.iter().filter_map(|version| version.value.as_str())));
         }
+        if key.starts_with(RULE_ORDER) && versions.len() > 1 {
+            return Some(rule::all_orders(versions));
+        }
         let text = self.winner(key, ROW, versions)?.value.as_str()?;
+        if rule::is_rule(key) && versions.len() > 1 {
+            let edits = versions.iter().filter(|one| !one.value.is_null() && self.is_valid(&one.bindings));
+            if let Some(concurrent) = rule::Concurrent::read(key, record, edits) {
+                return concurrent.merged();
+            }
+        }
         // One unreadable row would stop all later changes of the accounts.
         let is_readable = match key.strip_prefix(PUBLIC) {
             Some(pattern) => Pattern::parse(pattern).is_ok() && decode::<Public>(key, text).is_ok(),
@@ -256,8 +285,9 @@ impl Table {
     /// The values of the fields that begin with `prefix`, by the rest of their names.
     pub(super) fn resolved(&self, key: &str, prefix: &str) -> Fields {
         let all = self.record(key).into_iter().flat_map(|record| record.below(prefix));
-        let values =
-            all.filter_map(|(field, versions)| Some((field, &self.winner(key, field, versions)?.value)));
+        let values = all.filter_map(|(field, versions)| {
+            Some((field, &self.winner(key, &format!("{prefix}{field}"), versions)?.value))
+        });
         values
             .filter(|(_, value)| !value.is_null())
             .map(|(field, value)| (field.to_owned(), value.clone()))
@@ -265,8 +295,10 @@ impl Table {
     }
 
     fn winner<'a>(&self, key: &str, field: &str, versions: &'a [Version]) -> Option<&'a Version> {
-        let valid = versions.iter().filter(|version| self.is_valid(&version.bindings));
-        valid.max_by_key(|version| (fields::strictness(key, field, &version.value), version.stamp))
+        let (record, name) = (self.record(key)?, field.split_once('/').map_or(field, |(_, name)| name));
+        let valid =
+            versions.iter().filter(|one| self.is_valid(&one.bindings) && team::counts(record, field, one));
+        valid.max_by_key(|version| (fields::strictness(key, name, &version.value), version.stamp))
     }
 
     /// Whether names still mean the accounts that they meant for a writer.
@@ -304,12 +336,16 @@ impl Table {
         let forget_ms =
             harmless_ms.map(|time_ms| (time_ms / DAY_MS + TOMBSTONE_DAYS + 1).saturating_mul(DAY_MS));
         record.forget_ms = record.forget_ms.max(forget_ms);
+        let stamp = record.next_stamp(now);
         let bound = |(field, value): (String, Value)| {
             let bindings = self.bindings(key, &field, &value);
             (field, value, bindings)
         };
-        record.write(now, values.into_iter().map(bound).collect());
+        let mut values: Vec<_> = values.into_iter().map(bound).collect();
+        team::bind(&record, &mut values, stamp);
+        record.write(now, values);
         self.put(key, Some(record));
+        self.note_own_stamps(key, [stamp]);
     }
 
     /// Binds the names in a value to the accounts that have them now.
@@ -356,14 +392,17 @@ impl Table {
                 let waits =
                     |one: &Version| one.bindings.all().any(|(other, id)| other == name && id.is_empty());
                 if versions.iter().any(waits) {
-                    let winner =
-                        self.winner(&key, field.split_once('/').map_or(ROW, |(_, rest)| rest), versions);
+                    let winner = self.winner(&key, field, versions);
                     unbound.extend(
                         winner.filter(|one| waits(one)).map(|one| (field.clone(), one.value.clone())),
                     );
                 }
             }
-            self.write_fields(&key, unbound, now);
+            if !rule::is_rule(&key) {
+                self.write_fields(&key, unbound, now);
+            } else if let Some(merged) = self.row(&key).filter(|_| !unbound.is_empty()) {
+                self.write_row(&key, Some(&merged), now);
+            }
         }
     }
 
@@ -373,7 +412,7 @@ impl Table {
     }
 
     /// Replaces or deletes a record, and updates the indexes.
-    fn put(&mut self, key: &str, mut record: Option<Record>) {
+    pub(super) fn put(&mut self, key: &str, mut record: Option<Record>) {
         let name = key.strip_prefix(ACCOUNT);
         if let Some(record) = &mut record {
             if name.is_some() {
@@ -382,7 +421,12 @@ impl Table {
             record.forget_old_writers();
         }
         let bucket = usize::from(Sha256::digest(key)[0]) % BUCKETS;
-        let new = record.map(|record| Entry { checksum: record.checksum(key), bucket, record });
+        let new = record.map(|record| {
+            let written = self.entries.get(key).map(|entry| &entry.own);
+            let stamps = record.versions().map(|(_, version)| version.stamp);
+            let own = stamps.filter(|stamp| written.is_some_and(|own| own.contains(stamp))).collect();
+            Entry { checksum: record.checksum(key), bucket, own, record }
+        });
         if new.as_ref().map(|entry| entry.checksum) == self.entries.get(key).map(|entry| entry.checksum) {
             return;
         }
@@ -405,7 +449,7 @@ impl Table {
         self.changed.insert(key.to_owned());
         if let Some(name) = name {
             let identities = self.identities(name);
-            if identities.len() > 1 {
+            if identities.len() > 1 || self.record(key).is_some_and(team::has_namesakes) {
                 self.contested.insert(name.to_owned());
             }
             if Some(identities) != identities_before {

@@ -1,6 +1,7 @@
 //! The laws of the merge, its rules one by one, and a model of members under partitions and restores.
 
 mod model;
+mod rules;
 
 use serde_json::json;
 
@@ -139,7 +140,10 @@ fn the_lesser_role_and_grant_win_and_a_removed_member_leaves_all_teams() {
         serde_json::from_value(json!({ "members": members, "grants": grants })).unwrap()
     };
     let (mut early, mut late) = pair();
-    early.change_organisation("acme", |acme| _ = acme.members.insert("bob".into(), Role::Member));
+    early.change_organisation("acme", |acme| {
+        acme.members.insert("bob".into(), Role::Member);
+        acme.teams.insert("web".into(), team("push", &[]));
+    });
     heal(&mut early, &mut late);
     early.change_organisation("acme", |acme| {
         acme.members = [("alice".into(), Role::Member)].into();
@@ -155,6 +159,68 @@ fn the_lesser_role_and_grant_win_and_a_removed_member_leaves_all_teams() {
     assert_eq!(acme.teams["web"], team("pull", &["carol"]));
     late.change_organisation("acme", |acme| _ = acme.members.insert("bob".into(), Role::Member));
     assert_eq!(late.organisation("acme").unwrap().teams["web"], team("pull", &["carol"]));
+}
+
+#[test]
+fn a_team_gets_nothing_of_another_with_its_name() {
+    let set = |member: &mut Member, members: &[&str], pattern: &str| {
+        let grants = [json!({ "repositories": pattern, "permission": "delete" })];
+        let team: Team = serde_json::from_value(json!({ "members": members, "grants": grants })).unwrap();
+        member.change_organisation("acme", |acme| {
+            acme.members.extend(["bob", "carol"].map(|name| (name.to_owned(), Role::Member)));
+            acme.teams.insert("ci".into(), team.clone());
+        });
+        team
+    };
+    let team = |member: &Member| member.organisation("acme").unwrap().teams["ci"].clone();
+    let (mut early, mut late) = pair();
+    set(&mut early, &[], "acme/web");
+    let first = set(&mut early, &["bob"], "acme/web");
+    set(&mut late, &[], "acme/prod");
+    set(&mut late, &["carol"], "acme/prod");
+    heal(&mut early, &mut late);
+    assert_eq!((team(&late), late.table.conflicts()[0].name.as_str()), (first, "acme/ci"));
+
+    early.change_organisation("acme", |acme| acme.teams.clear());
+    let new = set(&mut early, &[], "acme/prod");
+    set(&mut late, &["bob", "carol"], "acme/web");
+    heal(&mut early, &mut late);
+    assert_eq!((team(&late), late.table.conflicts()), (new, Vec::new()));
+
+    for member in [&mut early, &mut late] {
+        member.change_organisation("acme", |acme| acme.teams.clear());
+    }
+    set(&mut late, &["bob"], "acme/web");
+    heal(&mut early, &mut late);
+    let again = set(&mut early, &["bob"], "acme/web");
+    assert_eq!(team(&early), again, "the team that was removed concurrently had the same member");
+}
+
+#[test]
+fn a_rebase_keeps_only_own_revocations_and_earlier_writes() {
+    let (mut trusted, mut returned) = pair();
+    trusted.add_token("old", "alice", None);
+    trusted.set_setting("access.rules/1", json!({ "users": ["alice", "bob"] }));
+    heal(&mut trusted, &mut returned);
+    let mut excluded = Member { table: trusted.table.clone(), ..Member::new(0) };
+    returned.add_user("earlier", "hers");
+    excluded.add_user("finder", "backdated");
+    excluded.change_user("alice", |user| user.password = Some("stolen".to_owned()));
+    excluded.set_setting("access.rules/1", json!({ "users": ["alice", "bob", "*"] }));
+    returned.fetch(&excluded);
+    returned.now_ms = 9_000;
+    returned.add_user("later", "his");
+    returned.set("token/old", None);
+    returned.set_setting("access.rules/1", json!({ "users": ["alice", "*"] }));
+
+    returned.table.rebase(&trusted.table, 5_000);
+    heal(&mut trusted, &mut returned);
+    assert_eq!(["earlier", "finder", "later"].map(|name| trusted.user(name).is_some()), [true, false, false]);
+    assert_eq!(
+        (trusted.user("alice").unwrap().password.unwrap().as_str(), trusted.row("token/old")),
+        ("first", None)
+    );
+    assert!(trusted.row("settings/access.rules/1").unwrap().contains(r#""users":["alice"]"#));
 }
 
 #[test]
@@ -381,8 +447,7 @@ fn an_adopted_node_displaces_nothing_and_its_conflicts_are_named() {
     let own = node.own_state(&["acme/app", "alice/app", "bob/app", "open/app"]);
     let findings = swarm.table.adopt(&own, Stamp { time_ms: 1, writer: 9 }).unwrap();
     assert_eq!(findings.additions, ["the user bob"]);
-    let expected =
-        ["gc.grace is dropped", "user alice is disabled", "become public", "go to the organisation acme"];
+    let expected = ["gc.grace is dropped", "user alice is disabled", "go to the organisation acme"];
     assert_eq!(findings.conflicts.len(), expected.len(), "{findings:?}");
     assert!(
         findings.conflicts.iter().zip(expected).all(|(found, part)| found.contains(part)),
@@ -397,7 +462,7 @@ fn an_adopted_node_displaces_nothing_and_its_conflicts_are_named() {
 }
 
 #[test]
-fn a_former_member_brings_back_nothing_that_was_revoked() {
+fn a_former_member_changes_no_shared_account() {
     let (mut swarm, mut former) = pair();
     swarm.set("key/token/1", Some("{}".to_owned()));
     swarm.add_user("bob", "his");
@@ -406,6 +471,7 @@ fn a_former_member_brings_back_nothing_that_was_revoked() {
     swarm.change_user("alice", |user| user.password = Some("second".to_owned()));
     swarm.set("user/bob", None);
     swarm.set("token/revoked", None);
+    former.change_user("alice", |user| user.disabled = true);
     let before = swarm.rows();
     swarm.table.adopt(&former.own_state(&[]), Stamp { time_ms: 9_000, writer: 9 }).unwrap();
     assert_eq!((swarm.rows(), swarm.table.conflicts()), (before, Vec::new()));

@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::registry::Registry;
 use crate::replica::Replicas;
 
-const PREFIX: &str = "immutable/conflict/";
+const PREFIX: &str = dockless_meta::RowKind::TagConflict.prefix();
 
 /// The number of rejected images that are remembered for a tag.
 const REJECTED_MAX: usize = 10;

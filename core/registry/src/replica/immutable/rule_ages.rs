@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::registry::Registry;
 use crate::settings::ImmutableTags;
 
-const KEY: &str = "immutable/rules";
+const KEY: &str = dockless_meta::RowKind::RuleAges.prefix();
 
 /// The rules as they were last observed.
 #[derive(Clone)]

@@ -13,7 +13,7 @@ use crate::bucket::owner::refused;
 use crate::error::StoreError;
 
 /// Its value is the id under which the cluster owned the prefix.
-const ROW: &str = "~bucket/left";
+const ROW: &str = dockless_meta::RowKind::BucketLeft.prefix();
 
 /// Blobs that are read from the ledger, or submitted to it, at once.
 const PAGE: usize = 256;

@@ -18,7 +18,7 @@ use crate::bucket::owner::refused;
 use crate::bucket::{BucketFault, failed, metadata, of_ledger};
 use crate::error::StoreError;
 
-const ROW: &str = "~bucket/owner";
+const ROW: &str = dockless_meta::RowKind::BucketOwner.prefix();
 
 /// A new id takes three steps, and other members may interfere with each.
 const STEPS_MAX: usize = 10;

@@ -30,7 +30,11 @@ fn dump(view: &View) -> Vec<(Table, Vec<Row>)> {
     tables.retain(|table| !matches!(table, Table::Orphans | Table::Events | Table::Meta | Table::Unused));
     let rows = |table: &Table| {
         let mut rows = view.tables().range(*table, b"", None, RANGE_ROWS_MAX).unwrap();
-        rows.retain(|row| *table != Table::Accounts || !row.key.starts_with(crate::HISTORY_ROWS.as_bytes()));
+        let added =
+            [crate::RowKind::TagHistory, crate::RowKind::Revisions].map(|kind| kind.prefix().as_bytes());
+        rows.retain(|row| {
+            *table != Table::Accounts || !added.iter().any(|prefix| row.key.starts_with(prefix))
+        });
         if *table == Table::Tagged {
             rows.iter_mut().for_each(|row| row.value.clear());
         }

@@ -1,0 +1,61 @@
+//! The permissions of users, robots and anonymous clients under the rules of some accounts.
+
+use super::{Accounts, Directory, ReadToken};
+use crate::caller::{AccountRights, Caller, LoginToken};
+use crate::htpasswd::Htpasswd;
+
+impl Accounts {
+    pub(crate) fn robot_caller(
+        &self,
+        directory: &Directory,
+        token: &ReadToken,
+        login: Option<LoginToken>,
+    ) -> Caller {
+        let account = token.grants.clone();
+        let rights = AccountRights { account, public: directory.public(), login, ..AccountRights::default() };
+        Caller::with_account(
+            Some(token.record.user().into()),
+            self.rules.load().account_policy.clone(),
+            rights,
+        )
+    }
+
+    /// `None` if the user cannot log in.
+    pub(crate) fn user_caller(&self, file: &Htpasswd, directory: &Directory, user: &str) -> Option<Caller> {
+        // An administrator may have declared the account and the user of the file to be the same person.
+        let own = directory.account(user).filter(|account| account.file_user || file.hash(user).is_none());
+        // Disabling keeps the name out, whoever has it.
+        let is_disabled = directory.account(user).is_some_and(|account| account.disabled);
+        if is_disabled || own.is_some_and(|account| self.is_excluded(account)) {
+            return None;
+        }
+        let rules = self.rules.load();
+        let (policy, mut proof, administrator) = match (file.hash(user), directory.user(user)) {
+            (Some(hash), _) => (&rules.policy, hash.to_owned(), false),
+            (None, Some(account)) => {
+                let proof =
+                    format!("{} {}", account.created_ms, account.password.as_deref().unwrap_or_default());
+                (&rules.account_policy, proof, account.administrator)
+            }
+            (None, None) => return None,
+        };
+        if let Some(link) = own.and_then(|account| account.link_id.as_deref()) {
+            proof.push_str(link);
+        }
+        let has_groups = own.is_some_and(|account| !self.groups_of(account).is_empty());
+        let rights = AccountRights {
+            administrator: administrator
+                || rules.settings.administrators.iter().any(|name| name == user)
+                || own.is_some_and(|account| self.is_administrator_by_group(account)),
+            account: if has_groups { directory.rights_with_groups(user) } else { directory.rights(user) },
+            public: directory.public(),
+            login: None,
+        };
+        Some(Caller::with_account(Some(user.into()), policy.clone(), rights).proven_by(&proof))
+    }
+
+    pub(crate) fn anonymous_caller(&self, directory: &Directory) -> Caller {
+        let rights = AccountRights { public: directory.public(), ..AccountRights::default() };
+        Caller::with_account(None, self.rules.load().policy.clone(), rights)
+    }
+}

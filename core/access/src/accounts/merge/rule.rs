@@ -1,0 +1,209 @@
+//! Merges concurrent edits of one rule of the settings, part by part.
+//!
+//! The record of a rule has the whole text of its row, which is all that earlier releases read. An edit also writes a
+//! field for each part that it changes, and these tell a removed item from one that the other side has added.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dockless_oci::Digest;
+use serde_json::{Map, Value, json};
+
+use super::fields;
+use super::record::{Record, Stamp, Version};
+use super::table::ROW;
+
+/// The lists whose entries are merged. The others have secrets, which must stay with their addresses.
+const LISTS: [&str; 6] =
+    ["access.rules", "tags.immutable", "gc.retention", "storage.quotas", "trust.policy", "sync"];
+
+/// The sets that may be written as one text, and those without whose items a rule applies to nothing.
+const PATTERNS: [&str; 4] = ["repositories", "tags", "keep_tags", "images"];
+const SUBJECTS: [&str; 5] = ["repositories", "tags", "images", "users", "actions"];
+
+/// The field that has the stamp of each version whose changed parts were recorded.
+const EDITED: &str = "edited";
+
+pub(super) fn is_rule(key: &str) -> bool {
+    fields::list_of(key).is_some_and(|list| LISTS.contains(&list))
+}
+
+/// Where a part of a rule is in its row.
+#[derive(Clone, PartialEq)]
+enum Place {
+    /// Beside the value: the position or the name.
+    Row(String),
+    Value(String),
+    Item(String),
+}
+
+/// The parts of a row in their order, each with the name of its field; `None` if this release cannot read it.
+fn parts(text: &str) -> Option<Vec<(String, Place, Value)>> {
+    let mut row: Map<String, Value> = serde_json::from_str(text).ok()?;
+    let Value::Object(rule) = row.remove("value").filter(|_| row.get("version") == Some(&json!(1)))? else {
+        return None;
+    };
+    let mut parts: Vec<_> =
+        row.into_iter().map(|(name, value)| (format!("row/{name}"), Place::Row(name), value)).collect();
+    for (name, value) in rule {
+        let items = match value {
+            Value::Array(items) => items,
+            one if PATTERNS.contains(&name.as_str()) => vec![one],
+            value => {
+                parts.push((format!("value/{name}"), Place::Value(name), value));
+                continue;
+            }
+        };
+        for item in items {
+            let hash = Digest::sha256(item.to_string().as_bytes());
+            parts.push((format!("item/{name}/{:.16}", hash.hex()), Place::Item(name.clone()), item));
+        }
+    }
+    Some(parts)
+}
+
+/// What the fields of these parts hold. An item is in its name.
+fn field_values(parts: &[(String, Place, Value)]) -> BTreeMap<String, Value> {
+    let value = |place: &Place, value: &Value| {
+        if matches!(place, Place::Item(_)) { json!(true) } else { value.clone() }
+    };
+    parts.iter().map(|(field, place, part)| (field.clone(), value(place, part))).collect()
+}
+
+/// The fields that are written with a row that was `before`. A new rule needs none.
+pub(super) fn edits(record: &Record, before: Option<&str>, after: Option<&str>) -> Vec<(String, Value)> {
+    let (Some(before), Some(after)) = (before.and_then(parts), after.and_then(parts)) else {
+        // The parts of a removed rule say nothing about one that gets its id.
+        let set = record.versions().filter(|(field, version)| *field != ROW && !version.value.is_null());
+        let set: BTreeSet<_> = set.map(|(field, _)| field.clone()).collect();
+        return set.into_iter().map(|field| (field, Value::Null)).collect();
+    };
+    let (before, after) = (field_values(&before), field_values(&after));
+    let removed =
+        before.keys().filter(|field| !after.contains_key(*field)).map(|field| (field.clone(), Value::Null));
+    let written = after.iter().filter(|(field, value)| before.get(*field) != Some(value));
+    let written = written.map(|(field, value)| (field.clone(), value.clone()));
+    removed.chain(written).chain([(EDITED.to_owned(), json!(true))]).collect()
+}
+
+/// Whether a field is one of those with which an edit takes an item away.
+pub(super) fn belongs_to_removal(field: &str, value: &Value) -> bool {
+    field == ROW || field == EDITED || (field.starts_with("item/") && value.is_null())
+}
+
+struct Edit {
+    stamp: Stamp,
+    /// If not, it counts as a write of all parts.
+    has_fields: bool,
+    parts: Vec<(String, Place, Value)>,
+    values: BTreeMap<String, Value>,
+}
+
+/// The concurrent versions of a rule, the latest first.
+pub(super) struct Concurrent<'a> {
+    list: &'a str,
+    record: &'a Record,
+    edits: Vec<Edit>,
+}
+
+impl<'a> Concurrent<'a> {
+    /// `None` unless there are several, and all can be read.
+    pub(super) fn read(
+        key: &'a str,
+        record: &'a Record,
+        versions: impl DoubleEndedIterator<Item = &'a Version>,
+    ) -> Option<Self> {
+        let edit = |Version { stamp, value, .. }: &Version| {
+            let parts = parts(value.as_str()?)?;
+            let has_fields = record.field(EDITED).iter().any(|one| one.stamp == *stamp && one.value == true);
+            Some(Edit { stamp: *stamp, has_fields, values: field_values(&parts), parts })
+        };
+        let edits: Vec<_> = versions.rev().map(edit).collect::<Option<_>>()?;
+        (edits.len() > 1).then_some(Self { list: fields::list_of(key)?, record, edits })
+    }
+
+    /// The row with the changes of all; `None` if together they leave a rule that applies to nothing.
+    pub(super) fn merged(&self) -> Option<String> {
+        let mut known = BTreeSet::new();
+        let all = self.edits.iter().flat_map(|edit| &edit.parts).filter(|(field, ..)| known.insert(field));
+        let mut kept: Vec<(&String, &Place, &Value)> = Vec::new();
+        for (field, place, item) in all {
+            let value = self
+                .value_of(field, place)
+                .map(|value| if let Place::Item(_) = place { item } else { value });
+            kept.extend(value.map(|value| (field, place, value)));
+        }
+        if self.list == "access.rules" {
+            self.drop_combined_grants(&mut kept);
+        }
+        for (field, place, item) in self.edits.iter().flat_map(|edit| &edit.parts) {
+            let Place::Item(name) = place else { continue };
+            let has_set = |edit: &Edit| edit.parts.iter().any(|(_, other, _)| other == place);
+            if !kept.iter().any(|(_, other, _)| *other == place) && self.edits.iter().all(has_set) {
+                if SUBJECTS.contains(&name.as_str()) {
+                    return None;
+                }
+                // Without keys or subjects, a trust policy would accept more than each side does.
+                kept.push((field, place, item));
+            }
+        }
+        let (mut row, mut rule, mut sets) = (Map::new(), Map::new(), BTreeMap::<_, Vec<_>>::new());
+        for (_, place, value) in kept {
+            match place {
+                Place::Row(name) => drop(row.insert(name.clone(), value.clone())),
+                Place::Value(name) => drop(rule.insert(name.clone(), value.clone())),
+                Place::Item(name) => sets.entry(name.clone()).or_default().push(value.clone()),
+            }
+        }
+        rule.extend(sets.into_iter().map(|(name, items)| (name, Value::Array(items))));
+        row.insert("value".to_owned(), Value::Object(rule));
+        Some(Value::Object(row).to_string())
+    }
+
+    /// Of concurrent writes of an item, the restrictive one wins; of other parts, the later one.
+    fn value_of(&self, field: &str, place: &Place) -> Option<&Value> {
+        let latest = self.edits[0].values.get(field);
+        if self.edits.iter().all(|edit| edit.values.get(field) == latest) {
+            return latest;
+        }
+        let recorded = self.record.field(field).iter();
+        let recorded = recorded.map(|one| (one.stamp, Some(&one.value).filter(|value| !value.is_null())));
+        let unrecorded = self.edits.iter().filter(|edit| !edit.has_fields);
+        let writes = recorded.chain(unrecorded.map(|edit| (edit.stamp, edit.values.get(field))));
+        let Place::Item(set) = place else {
+            return writes.max_by_key(|(stamp, _)| *stamp).map_or(latest, |(_, value)| value);
+        };
+        let protects = matches!(
+            (self.list, set.as_str()),
+            ("tags.immutable" | "storage.quotas", _) | ("trust.policy", "repositories") | (_, "keep_tags")
+        );
+        let strictest =
+            writes.map(|(_, value)| value.is_some()).max_by_key(|is_present| *is_present == protects);
+        self.edits.iter().find_map(|edit| edit.values.get(field)).filter(|_| strictest.unwrap_or(protects))
+    }
+
+    /// If one side has added a user and the other a repository, nobody has given that user that repository. Then only
+    /// the additions of one side stay.
+    fn drop_combined_grants(&self, kept: &mut Vec<(&String, &Place, &Value)>) {
+        let lacks = |edit: &Edit, (field, place, _): &(&String, &Place, &Value)| {
+            matches!(place, Place::Item(_)) && !edit.values.contains_key(*field)
+        };
+        let mut added = kept.iter().filter(|part| self.edits.iter().any(|edit| lacks(edit, part)));
+        let is_combined = added.next().is_some_and(|first| added.any(|other| other.1 != first.1));
+        let widest =
+            self.edits.iter().min_by_key(|edit| kept.iter().filter(|part| lacks(edit, part)).count());
+        if let Some(widest) = widest.filter(|_| is_combined) {
+            kept.retain(|part| !lacks(widest, part));
+        }
+    }
+}
+
+/// The row with the lists of all concurrent writes of an order.
+pub(super) fn all_orders(versions: &[Version]) -> String {
+    let mut lists = Vec::new();
+    for version in versions {
+        for list in fields::parsed(&version.value)["lists"].as_array().into_iter().flatten() {
+            lists.extend((!lists.contains(list)).then(|| list.clone()));
+        }
+    }
+    json!({ "version": 1, "lists": lists }).to_string()
+}

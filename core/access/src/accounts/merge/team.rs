@@ -1,0 +1,100 @@
+//! The identity of a team, which is the stamp of its creation. Its members, grants and groups are bound to that, so
+//! they never pass to another team of the same name. Of two concurrent teams, the earlier one has the name.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::account::{self, NameConflict, id_at};
+use super::record::{Bindings, Record, Stamp, Version};
+use super::table::Table;
+
+/// Begins the mention of a team. No account has such a name, so earlier releases keep the mention and ignore it.
+const MENTION: &str = "team:";
+
+/// The field that says whether the team exists to which a field belongs.
+fn team_field(field: &str) -> Option<String> {
+    let mut parts = field.splitn(4, '/');
+    let (account, kind, team, _item) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
+    ["team-member", "grant", "group"].contains(&kind).then(|| format!("{account}/team/{team}"))
+}
+
+/// The teams in such a field, the earliest first; none if one was removed concurrently.
+fn creations(versions: &[Version]) -> impl Iterator<Item = Stamp> {
+    let exists = versions.iter().all(|version| !version.value.is_null());
+    versions.iter().filter(move |_| exists).map(|version| version.stamp)
+}
+
+fn mention(creation: Stamp) -> String {
+    format!("{MENTION}{}", id_at(creation).trim_start_matches('0'))
+}
+
+/// Binds the values of a write with this stamp to their teams.
+pub(super) fn bind(record: &Record, values: &mut [(String, Value, Bindings)], stamp: Stamp) {
+    let written: BTreeSet<String> = values.iter().map(|(field, ..)| field.clone()).collect();
+    for (field, _, bindings) in values.iter_mut().filter(|(_, value, _)| !value.is_null()) {
+        let Some(team) = team_field(field) else { continue };
+        let creation =
+            if written.contains(&team) { Some(stamp) } else { creations(record.field(&team)).next() };
+        bindings.mentions.extend(creation.map(|creation| (mention(creation), String::new())));
+    }
+}
+
+/// Whether a version was not written for another team than the one that has the name now.
+pub(super) fn counts(record: &Record, field: &str, version: &Version) -> bool {
+    let Some(team) = team_field(field).filter(|_| !version.value.is_null()) else { return true };
+    let mut creations = creations(record.field(&team));
+    let holder = creations.next();
+    match version.bindings.mentions.keys().find(|name| name.starts_with(MENTION)) {
+        Some(bound) => holder.is_some_and(|holder| *bound == mention(holder)),
+        // An earlier release binds nothing, but writes a new team with one stamp.
+        None => creations.all(|later| later != version.stamp),
+    }
+}
+
+/// Whether an organisation has concurrent teams of one name.
+pub(super) fn has_namesakes(record: &Record) -> bool {
+    let is_team = |field: &str| field.split('/').nth(1) == Some("team");
+    record.fields.iter().any(|(field, versions)| creations(versions).nth(1).is_some() && is_team(field))
+}
+
+impl Table {
+    /// The fields in which a later team of this name has another value, each with the value that counts.
+    fn overruled(&self, organisation: &str, team: &str) -> Vec<(String, Value)> {
+        let (Some(holder), Some(record)) =
+            (self.holder(organisation), self.record(&account::key(organisation)))
+        else {
+            return Vec::new();
+        };
+        let (prefix, values) = (format!("{}/", holder.id), self.fields_of(organisation, &holder));
+        let own = Some(format!("{prefix}team/{team}"));
+        let overruled = record.below(&prefix).filter_map(|(name, versions)| {
+            let (field, value) = (format!("{prefix}{name}"), values.get(name).cloned().unwrap_or_default());
+            let is_lost = |version: &Version| !counts(record, &field, version) && version.value != value;
+            (team_field(&field) == own && versions.iter().any(is_lost)).then_some((field, value))
+        });
+        overruled.collect()
+    }
+
+    /// The teams of an organisation that have lost their names, and with them members, grants or groups.
+    pub(super) fn team_conflicts(&self, organisation: &str) -> Vec<NameConflict> {
+        let (Some(holder), Some(record)) =
+            (self.holder(organisation), self.record(&account::key(organisation)))
+        else {
+            return Vec::new();
+        };
+        let prefix = format!("{}/team/", holder.id);
+        let conflicts = record.below(&prefix).filter_map(|(team, versions)| {
+            let later =
+                creations(versions).nth(1).filter(|_| !self.overruled(organisation, team).is_empty())?;
+            let name = format!("{organisation}/{team}");
+            Some(NameConflict { name, kind: "team", created_ms: later.time_ms, repositories: Vec::new() })
+        });
+        conflicts.collect()
+    }
+
+    /// Removes what the later teams of a name had.
+    pub(super) fn resolve_team_conflict(&mut self, organisation: &str, team: &str, now: Stamp) {
+        self.write_fields(&account::key(organisation), self.overruled(organisation, team), now);
+    }
+}

@@ -1,0 +1,84 @@
+//! When a member last took changes that came from each other one, directly or not. If one of these turns out to have
+//! been excluded before, the member cannot trust its records.
+
+use std::collections::BTreeMap;
+
+use dockless_meta::{AccountChange, LedgerError, NodeId, RowKind, View};
+use serde::{Deserialize, Serialize};
+
+use super::store::unavailable;
+
+const ROW: &str = RowKind::Provenance.prefix();
+
+/// The number of members that are told apart. Each notice carries them.
+const SOURCES_MAX: usize = 64;
+
+/// The members from which changes have come. All times are in milliseconds since 1970.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Sources {
+    /// By the beginning of the id.
+    latest_ms: BTreeMap<u64, u64>,
+    /// The latest time among those that have no room.
+    others_ms: u64,
+}
+
+/// The row of a member.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Provenance {
+    pub(super) sources: Sources,
+    /// Since when the records may have changes from an excluded machine.
+    pub(super) distrusted_ms: Option<u64>,
+}
+
+/// The beginning of an id.
+pub(super) fn short(node: &NodeId) -> u64 {
+    node.0.iter().take(8).fold(0, |number, byte| (number << 8) | u64::from(*byte))
+}
+
+impl Sources {
+    /// Adds a member that has sent changes now, with its own sources.
+    pub(super) fn add(&mut self, node: &NodeId, theirs: &Self, now_ms: u64) {
+        self.others_ms = self.others_ms.max(theirs.others_ms.min(now_ms));
+        for (id, at_ms) in theirs.latest_ms.iter().take(SOURCES_MAX).chain([(&short(node), &now_ms)]) {
+            let known_ms = self.latest_ms.entry(*id).or_default();
+            *known_ms = now_ms.min(*at_ms).max(*known_ms);
+        }
+        while self.latest_ms.len() > SOURCES_MAX
+            && let Some((&id, &at_ms)) = self.latest_ms.iter().min_by_key(|(_, at_ms)| **at_ms)
+        {
+            self.latest_ms.remove(&id);
+            self.others_ms = self.others_ms.max(at_ms);
+        }
+    }
+
+    /// Whether changes may have come from a member since then.
+    pub(super) fn include(&self, node: &NodeId, since_ms: u64) -> bool {
+        *self.latest_ms.get(&short(node)).unwrap_or(&self.others_ms) >= since_ms
+    }
+}
+
+impl Provenance {
+    pub(super) fn read(view: &View) -> Result<Self, LedgerError> {
+        view.row(ROW)?.map_or(Ok(Self::default()), |text| serde_json::from_str(&text).map_err(unavailable))
+    }
+
+    /// The change of the row that `edit` makes, if any.
+    pub(super) fn change(
+        view: &View,
+        edit: impl FnOnce(&mut Self),
+    ) -> Result<Vec<AccountChange>, LedgerError> {
+        let before = Self::read(view)?;
+        let mut after = before.clone();
+        edit(&mut after);
+        if after == before {
+            return Ok(Vec::new());
+        }
+        let after = (after != Self::default())
+            .then(|| serde_json::to_string(&after))
+            .transpose()
+            .map_err(unavailable)?;
+        Ok(vec![AccountChange { key: ROW.to_owned(), before: view.row(ROW)?, after }])
+    }
+}

@@ -1,0 +1,145 @@
+//! The order of the secrets of a swarm, and the members that they exclude. It has no I/O.
+
+use std::collections::BTreeMap;
+
+use dockless_meta::NodeId;
+use dockless_transport::Secret;
+use serde::{Deserialize, Serialize};
+
+/// What the members know about their secret.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Generation {
+    /// Higher than that of each secret that it has replaced.
+    pub(crate) number: u64,
+    /// When the secret was made, in milliseconds since 1970.
+    pub(crate) issued_ms: u64,
+    /// The ids of all members that were ever excluded, each with the time. None of them has the secret.
+    pub(crate) excluded: BTreeMap<String, u64>,
+}
+
+/// How the secret of another member is related to that of this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Relation {
+    Same,
+    /// The other member had this node's secret, and has replaced it.
+    Successor,
+    /// Both have replaced the same secret. `is_greater` compares their bytes.
+    Concurrent {
+        is_greater: bool,
+    },
+}
+
+impl Relation {
+    pub(crate) fn of(other: &Secret, own: &Secret, is_about_own: bool) -> Self {
+        match is_about_own {
+            _ if other == own => Self::Same,
+            true => Self::Successor,
+            false => Self::Concurrent { is_greater: other.0 > own.0 },
+        }
+    }
+}
+
+/// What a node does about the secret of another member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// It keeps its secret, of which it knows more now.
+    Learn(Generation),
+    Follow(Generation),
+    /// Each secret is known to a member that the other excludes, so it makes a third one.
+    Renew(Generation),
+}
+
+impl Generation {
+    pub(crate) fn excludes(&self, node: &NodeId) -> bool {
+        !self.excluded.is_empty() && self.excluded.contains_key(&node.to_string())
+    }
+
+    /// The exclusions that `other` lacks.
+    pub(crate) fn beyond<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a String, &'a u64)> {
+        self.excluded.iter().filter(|(id, _)| !other.excluded.contains_key(*id))
+    }
+
+    fn merge(&self, other: &Self) -> Self {
+        let mut excluded = self.excluded.clone();
+        for (id, at_ms) in &other.excluded {
+            excluded
+                .entry(id.clone())
+                .and_modify(|known_ms| *known_ms = *at_ms.min(known_ms))
+                .or_insert(*at_ms);
+        }
+        Self {
+            number: self.number.max(other.number),
+            issued_ms: self.issued_ms.max(other.issued_ms),
+            excluded,
+        }
+    }
+
+    /// The generation of a secret that replaces this one, of which its sender has said `told`.
+    pub(crate) fn successor(&self, told: &Self) -> Self {
+        let number = told.number.max(self.number.saturating_add(1));
+        Self { number, issued_ms: told.issued_ms, ..self.merge(told) }
+    }
+
+    /// `None` if there is nothing to do, or the other member must follow this one. `was_replaced`: whether this node
+    /// has had the other secret, which then never returns.
+    pub(crate) fn step(&self, other: &Self, relation: Relation, was_replaced: bool) -> Option<Step> {
+        let (is_stricter, is_laxer) =
+            (other.beyond(self).next().is_some(), self.beyond(other).next().is_some());
+        let merged = self.merge(other);
+        let renew = Step::Renew(Self { number: merged.number.saturating_add(1), ..merged.clone() });
+        match relation {
+            Relation::Same => (merged != *self).then_some(Step::Learn(merged)),
+            Relation::Successor if was_replaced => Some(renew),
+            Relation::Successor => Some(Step::Follow(self.successor(other))),
+            Relation::Concurrent { .. } if is_stricter && (is_laxer || was_replaced) => Some(renew),
+            Relation::Concurrent { is_greater } => {
+                let is_later = !is_laxer && (other.number, is_greater) > (self.number, false);
+                let follows = (is_stricter || is_later) && !was_replaced;
+                follows.then_some(Step::Follow(Self { issued_ms: other.issued_ms, ..merged }))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn generation(number: u64, excluded: &[&str]) -> Generation {
+        Generation {
+            number,
+            issued_ms: 0,
+            excluded: excluded.iter().map(|id| ((*id).to_owned(), 1)).collect(),
+        }
+    }
+
+    fn steps(one: &Generation, other: &Generation) -> [Option<Step>; 2] {
+        [
+            one.step(other, Relation::Concurrent { is_greater: true }, false),
+            other.step(one, Relation::Concurrent { is_greater: false }, false),
+        ]
+    }
+
+    #[test]
+    fn of_two_concurrent_secrets_exactly_one_follows_the_other() {
+        let follow = |number, excluded| Some(Step::Follow(generation(number, excluded)));
+        assert_eq!(steps(&generation(1, &[]), &generation(1, &[])), [follow(1, &[]), None]);
+        assert_eq!(steps(&generation(2, &["x"]), &generation(1, &["x"])), [None, follow(2, &["x"])]);
+        assert_eq!(steps(&generation(1, &["x"]), &generation(5, &[])), [None, follow(5, &["x"])]);
+    }
+
+    #[test]
+    fn secrets_that_exclude_different_members_are_both_replaced() {
+        let renew = Some(Step::Renew(generation(3, &["x", "y"])));
+        assert_eq!(steps(&generation(1, &["x"]), &generation(2, &["y"])), [renew.clone(), renew]);
+    }
+
+    #[test]
+    fn a_successor_inherits_the_exclusions_and_a_replaced_secret_never_returns() {
+        let (own, told) = (generation(4, &["x"]), Generation::default());
+        assert_eq!(own.step(&told, Relation::Successor, false), Some(Step::Follow(generation(5, &["x"]))));
+        assert_eq!(own.step(&told, Relation::Successor, true), Some(Step::Renew(generation(5, &["x"]))));
+        assert_eq!(own.step(&told, Relation::Same, false), None);
+    }
+}

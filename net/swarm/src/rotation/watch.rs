@@ -1,0 +1,180 @@
+//! Asks members whether the secret was replaced, or who is excluded. A member with another secret looks lost.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dockless_meta::NodeId;
+use dockless_runtime::{Backoff, Clock, timeout};
+use dockless_transport::{Member, Secret, SecretNote, SecretReport};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::generation::{Generation, Relation, Step};
+use crate::peers::Peers;
+use crate::state::State;
+use crate::{Token, lock};
+
+/// The pauses between two rounds while the same members are lost.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+
+/// The shortest pause, which bounds the handshakes in a swarm whose members come and go all the time.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+
+/// How long a starting member waits for the answers before it exchanges anything.
+const ANSWERED_WITHIN: Duration = Duration::from_millis(1_500);
+
+/// The time limit of a round.
+const ROUND_MAX: Duration = Duration::from_secs(15);
+
+/// The number of lost members that are asked in one round.
+const ASKED_MAX: usize = 16;
+
+/// The line that a member sends to those who ask.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Note {
+    /// Its clock, in milliseconds since 1970.
+    now_ms: u64,
+    generation: Generation,
+}
+
+/// Tells the other members the generation of this node.
+pub(crate) fn note(clock: Arc<dyn Clock>, generation: Arc<Mutex<Generation>>) -> SecretNote {
+    SecretNote(Arc::new(move || {
+        let note = Note { now_ms: clock.unix_ms(), generation: lock(&generation).clone() };
+        serde_json::to_string(&note).unwrap_or_default()
+    }))
+}
+
+/// An answer that this node must act on.
+pub(crate) struct News {
+    pub(crate) from: NodeId,
+    /// The secret of this node when it asked.
+    pub(crate) asked_with: Secret,
+    /// The token of the other member.
+    pub(crate) token: Token,
+    pub(crate) step: Step,
+    /// If it has replaced this node's secret, when, by this node's clock.
+    pub(crate) replaced_ms: Option<u64>,
+    /// How far this node's clock is ahead of that member's.
+    pub(crate) ahead_ms: i64,
+}
+
+/// What a member knows about its current secret.
+pub(crate) struct SecretWatch {
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) state: State,
+    pub(crate) token: Token,
+    pub(crate) generation: Arc<Mutex<Generation>>,
+    /// False from the start of the node until the members had the time to answer. It exchanges nothing meanwhile.
+    pub(crate) is_confirmed: watch::Sender<bool>,
+}
+
+impl SecretWatch {
+    pub(crate) fn generation(&self) -> Generation {
+        lock(&self.generation).clone()
+    }
+
+    /// Asks again and again, and soon whenever other members are lost.
+    pub(crate) async fn news(&self) -> News {
+        let (runtime, discovery) = (&self.peers.runtime, &self.peers.discovery);
+        let situation = || {
+            let lost = discovery.select(|member| (!member.is_reachable()).then_some(member.node));
+            (BTreeSet::from_iter(lost), discovery.select(|member| member.connected.then_some(())).is_empty())
+        };
+        let (mut backoff, mut round) = (BACKOFF, 0);
+        loop {
+            let (mut changes, before) = (discovery.changes(), situation());
+            if let Some(news) = self.ask(round).await {
+                return news;
+            }
+            round += 1;
+            runtime.clock.sleep(PAUSE_MIN).await;
+            let differs = async { while situation() == before && changes.changed().await.is_ok() {} };
+            if timeout(&*runtime.clock, backoff.next_delay(&*runtime.entropy), differs).await.is_ok() {
+                backoff = BACKOFF;
+            }
+        }
+    }
+
+    /// Asks some lost members, and one that is connected.
+    pub(crate) async fn ask(&self, round: usize) -> Option<News> {
+        let (discovery, own, is_starting) =
+            (&self.peers.discovery, self.generation(), !*self.is_confirmed.borrow());
+        let members = discovery.members().into_iter().filter(|member| !own.excludes(&member.node));
+        let (connected, mut lost): (Vec<Member>, Vec<Member>) = members.partition(|member| member.connected);
+        lost.retain(|member| is_starting || !member.idle);
+        lost.sort_by_key(|member| std::cmp::Reverse(member.seen_ms));
+        let first = (round * ASKED_MAX).checked_rem(lost.len()).unwrap_or(0);
+        lost.rotate_left(first);
+        let asked =
+            lost.iter().take(ASKED_MAX).chain(round.checked_rem(connected.len()).map(|at| &connected[at]));
+        let mut asking: FuturesUnordered<_> =
+            asked.map(|member| discovery.ask_about_secret(member)).collect();
+        let mut reports = Vec::new();
+        for limit in [ANSWERED_WITHIN, ROUND_MAX] {
+            let all = async {
+                while let Some(report) = asking.next().await {
+                    reports.extend(report.map(|report| (report, self.peers.runtime.clock.unix_ms())));
+                }
+            };
+            // A member that has not answered by then counts as away.
+            let _ = timeout(&*self.peers.runtime.clock, limit, all).await;
+            match self.choose(std::mem::take(&mut reports)).await {
+                Ok(Some(news)) => return Some(news),
+                Ok(None) => {}
+                Err(error) => {
+                    tracing::warn!(%error, "cannot tell whether the secret of the swarm was replaced")
+                }
+            }
+            self.is_confirmed.send_if_modified(|is_confirmed| !std::mem::replace(is_confirmed, true));
+        }
+        None
+    }
+
+    /// The first report that needs a step, each with the time of its arrival. An excluded machine may claim that the
+    /// others are, so the members that the fewest reports exclude come first.
+    async fn choose(&self, reports: Vec<(SecretReport, u64)>) -> io::Result<Option<News>> {
+        let own = self.generation();
+        let read = |(report, at_ms): (SecretReport, u64)| {
+            let old_release =
+                Note { now_ms: at_ms, generation: Generation { issued_ms: at_ms, ..own.clone() } };
+            let note = match serde_json::from_str(&report.note) {
+                Ok(note) => note,
+                // It does not say what it excludes, so only the successor of this node's own secret is safe.
+                Err(_) if report.is_about_current => old_release,
+                Err(_) => return None,
+            };
+            (!own.excludes(&report.node)).then_some((report, note, at_ms))
+        };
+        let mut reports: Vec<(SecretReport, Note, u64)> = reports.into_iter().filter_map(read).collect();
+        let all: Vec<_> = reports.iter().map(|(_, note, _)| note.generation.clone()).collect();
+        reports.sort_by_cached_key(|(report, ..)| {
+            (all.iter().filter(|other| other.excludes(&report.node)).count(), report.successor.is_empty())
+        });
+        for (report, note, at_ms) in reports {
+            let token = match report.successor.parse::<Token>() {
+                Ok(token) => token,
+                Err(_) if report.is_about_current && report.successor.is_empty() => self.token.clone(),
+                // It is behind, and will ask this node.
+                Err(_) => continue,
+            };
+            let relation = Relation::of(&token.secret, &self.token.secret, report.is_about_current);
+            let was_replaced = relation != Relation::Same && self.state.is_replaced(&token).await?;
+            let has_old_key = relation == Relation::Same && own.excludes(&self.peers.discovery.id());
+            let step = own.step(&note.generation, relation, was_replaced);
+            if let Some(step) = step.or(has_old_key.then(|| Step::Learn(own.clone()))) {
+                let ahead_ms = at_ms.cast_signed().wrapping_sub(note.now_ms.cast_signed());
+                let issued_ms = note.generation.issued_ms.saturating_add_signed(ahead_ms);
+                let replaced_ms = (relation == Relation::Successor).then_some(issued_ms);
+                let asked_with = self.token.secret.clone();
+                return Ok(Some(News { from: report.node, asked_with, token, step, replaced_ms, ahead_ms }));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,196 @@
+//! What a merge of accounts means for the repositories of each side. Only that side knows its private ones, so it is
+//! asked, with the rows that would change but without any secret.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use dockless_meta::NodeId;
+use dockless_oci::{Digest, RepositoryName};
+use dockless_registry::access::merge::{OwnState, Table};
+use dockless_rest::settings::{Effect, EffectKind};
+use dockless_runtime::async_trait;
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+
+use super::Swarm;
+use crate::accounts::Exchange;
+use crate::client::PeerError;
+use crate::peers::label;
+
+/// The time limit for a member to work out its effects.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
+
+/// Members read 1 MiB of a request.
+const QUESTION_BYTES_MAX: usize = 900 << 10;
+
+/// The number of tags that a member sends for the comparison.
+const TAGS_MAX: usize = 20_000;
+
+/// Tells what other accounts and settings would mean on this node.
+#[async_trait]
+pub trait Forecast: Send + Sync {
+    /// What of a row the effects depend on, without secrets; `None` if they do not.
+    fn relevant_part(&self, key: &str, text: &str) -> Option<String>;
+
+    /// The repositories that the rules of this node apply to, and why some may be missing.
+    async fn repositories(&self) -> (Vec<RepositoryName>, Option<Effect>);
+
+    /// The effects on these repositories if such parts of rows were written or deleted.
+    async fn effects(
+        self: Arc<Self>,
+        rows: BTreeMap<String, Option<String>>,
+        repositories: Vec<RepositoryName>,
+    ) -> Vec<Effect>;
+}
+
+/// The body of `POST /peer/v1/accounts/effects`.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Question {
+    rows: BTreeMap<String, Option<String>>,
+    /// Hashes of the names of repositories that another side has.
+    repositories: BTreeSet<String>,
+}
+
+/// The response to a [`Question`].
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Outlook {
+    effects: Vec<Effect>,
+    /// The tags of those repositories.
+    tags: BTreeMap<String, BTreeMap<String, Digest>>,
+}
+
+fn hash(repository: &str) -> String {
+    Digest::sha256(repository.as_bytes()).hex()[..16].to_owned()
+}
+
+fn rows_of(table: &Table) -> BTreeMap<String, String> {
+    let rows = table.keys("").flat_map(|key| table.rows(key));
+    rows.filter_map(|(key, text)| Some((key, text?))).collect()
+}
+
+impl Swarm {
+    /// Lets plans of merges show their effects. Only the first call has an effect.
+    pub fn forecast_with(&self, forecast: Weak<dyn Forecast>) {
+        self.forecast.get_or_init(|| forecast);
+    }
+
+    /// The effects of `merged` on each of the `offers`, and on the swarm, whose `sharer` has the `shared` records.
+    pub(super) async fn effects_of_merge(
+        &self,
+        exchange: &Exchange,
+        (sharer, shared): (Option<NodeId>, &Table),
+        offers: &[(NodeId, OwnState)],
+        merged: &Table,
+    ) -> Vec<Effect> {
+        let Some(forecast) = self.forecast.get().and_then(Weak::upgrade) else { return Vec::new() };
+        let relevant = |rows: &BTreeMap<String, String>| -> BTreeMap<String, String> {
+            rows.iter()
+                .filter_map(|(key, text)| Some((key.clone(), forecast.relevant_part(key, text)?)))
+                .collect()
+        };
+        let (after, of_swarm) = (relevant(&rows_of(merged)), rows_of(shared));
+        let sides = sharer.map(|node| (node, &of_swarm)).into_iter();
+        let (mut effects, mut images) = (Vec::new(), BTreeMap::<(String, String), BTreeSet<Digest>>::new());
+        for (node, rows) in sides.chain(offers.iter().map(|(node, own)| (*node, &own.rows))) {
+            let before = relevant(rows);
+            let differing =
+                before.keys().chain(after.keys()).filter(|key| before.get(*key) != after.get(*key));
+            let others = offers
+                .iter()
+                .filter(|(other, _)| *other != node)
+                .flat_map(|(_, own)| own.repositories.keys());
+            let question = Question {
+                rows: differing.map(|key| (key.clone(), after.get(key).cloned())).collect(),
+                repositories: others
+                    .chain(images.keys().map(|(name, _)| name))
+                    .map(|name| hash(name))
+                    .collect(),
+            };
+            let side = match node {
+                _ if Some(node) == sharer => "in the swarm".to_owned(),
+                _ if node == exchange.peers.discovery.id() => "on this node".to_owned(),
+                _ => format!("on {}", label(&exchange.peers.member(&node))),
+            };
+            let outlook =
+                self.ask_for_outlook(exchange, &node, question).await.unwrap_or_else(|why| Outlook {
+                    effects: vec![Effect::new(
+                        EffectKind::Unknown,
+                        format!("the effects are unknown, because {why}"),
+                    )],
+                    ..Outlook::default()
+                });
+            effects.extend(
+                outlook
+                    .effects
+                    .into_iter()
+                    .map(|one| Effect::new(one.kind, format!("{side}, {}", one.description))),
+            );
+            for (repository, tags) in outlook.tags {
+                for (tag, digest) in tags {
+                    images.entry((repository.clone(), tag)).or_default().insert(digest);
+                }
+            }
+        }
+        images.retain(|_, digests| digests.len() > 1);
+        let replaced: Vec<_> = images.keys().map(|(repository, tag)| format!("{repository}:{tag}")).collect();
+        if !replaced.is_empty() {
+            let description = format!(
+                "these tags name different images, of which one replaces the other: {}",
+                Effect::listed(&replaced)
+            );
+            effects.push(Effect::new(EffectKind::Replaced, description));
+        }
+        effects.sort_by_key(|effect| effect.kind);
+        effects
+    }
+
+    /// The error completes a sentence.
+    async fn ask_for_outlook(
+        &self,
+        exchange: &Exchange,
+        node: &NodeId,
+        question: Question,
+    ) -> Result<Outlook, String> {
+        if *node == exchange.peers.discovery.id() {
+            return self.outlook(exchange, question).await.ok_or_else(|| "this node is stopping".to_owned());
+        }
+        if serde_json::to_vec(&question).is_ok_and(|body| body.len() > QUESTION_BYTES_MAX) {
+            return Err("too many accounts or repositories differ".to_owned());
+        }
+        exchange.ask(node, "/peer/v1/accounts/effects", &question, ANSWERED_WITHIN).await.map_err(|error| {
+            match error {
+                PeerError::Status(StatusCode::NOT_FOUND) => "the member runs an earlier release".to_owned(),
+                error => format!("asking the member failed: {error}"),
+            }
+        })
+    }
+
+    pub(super) async fn outlook(&self, exchange: &Exchange, question: Question) -> Option<Outlook> {
+        let forecast = self.forecast.get()?.upgrade()?;
+        let (repositories, gap) = forecast.repositories().await;
+        let (mut outlook, mut room) =
+            (Outlook { effects: Vec::from_iter(gap), ..Outlook::default() }, TAGS_MAX);
+        for repository in
+            repositories.iter().filter(|name| question.repositories.contains(&hash(name.as_str())))
+        {
+            let tags = async {
+                let (view, _) =
+                    exchange.peers.registry.contents().repository(repository).await.ok()?.complete().ok()?;
+                let tags = view.first_tags(room).ok()?;
+                let is_whole = view.tag_count().ok()? == tags.len() as u64;
+                let image = |tag: dockless_oci::Tag| Some((tag.to_string(), view.tag(&tag).ok()??));
+                tags.into_iter().map(image).collect::<Option<BTreeMap<_, _>>>().filter(|_| is_whole)
+            };
+            let Some(tags) = tags.await else {
+                let description = format!("the tags of {repository} and of later names were not compared");
+                outlook.effects.push(Effect::new(EffectKind::Unknown, description));
+                break;
+            };
+            room = room.saturating_sub(tags.len());
+            outlook.tags.insert(repository.to_string(), tags);
+        }
+        outlook.effects.extend(forecast.effects(question.rows, repositories).await);
+        Some(outlook)
+    }
+}

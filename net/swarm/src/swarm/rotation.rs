@@ -1,0 +1,266 @@
+//! Switches a member to a new secret, and takes back what it has learned from machines that were excluded meanwhile.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use dockless_meta::{NameChange, NodeId};
+use dockless_registry::{InternalRegistry, WITHDRAWN_PREFIX, Withdrawal};
+use dockless_transport::{SECRET_BYTES, Secret};
+use serde::{Deserialize, Serialize};
+
+use super::accounts::fingerprint;
+use super::{Entry, Running, Swarm, SwarmError, is_named};
+use crate::rotation::{Generation, News, Step, spread_rotation, trusted_members};
+use crate::wire::{Gossip, Rotation};
+use crate::{Token, lock};
+
+/// How long nodes with a replaced secret can still get the new one.
+const FORMER_KEPT: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// The pause after a switch that failed.
+const RETRY_AFTER: Duration = Duration::from_secs(3);
+
+/// The file with a [`StoredGeneration`].
+const GENERATION_FILE: &str = "generation";
+
+/// The file with a [`LateExclusion`] by id, until its consequences are stored.
+const LATE_FILE: &str = "late_exclusions";
+
+#[derive(Default, Serialize, Deserialize)]
+struct StoredGeneration {
+    /// A fingerprint. With another secret, the node may be in another swarm.
+    secret: String,
+    generation: Generation,
+}
+
+/// When a member was excluded, in milliseconds since 1970.
+#[derive(Serialize, Deserialize)]
+struct LateExclusion {
+    at_ms: u64,
+    /// The same by this node's clock.
+    here_ms: u64,
+}
+
+impl Swarm {
+    /// Replaces the secret of the swarm. All current members get the new one, except those in `without`: immediately if
+    /// they are connected, or when they return within 30 days.
+    ///
+    /// # Errors
+    /// [`SwarmError`].
+    pub async fn rotate(&self, without: &[String]) -> Result<Token, SwarmError> {
+        let _changing = self.changing.lock().await;
+        let running = self.running().ok_or(SwarmError::Alone)?;
+        let (known, mut excluded) = (running.peers.discovery.members(), Vec::new());
+        for text in without {
+            let mut named: Vec<_> =
+                known.iter().filter(|one| is_named(one, text)).map(|one| one.node).collect();
+            // In a large swarm this node may not know the member.
+            named.extend(text.parse::<NodeId>().ok().filter(|node| *node != running.peers.discovery.id()));
+            if named.is_empty() {
+                return Err(SwarmError::NoSuchMember(text.clone()));
+            }
+            excluded.extend(named.iter().map(ToString::to_string));
+        }
+        if !excluded.is_empty() {
+            running.peers.registry.retention().note_lost_uses().await?;
+        }
+        let gossip = Gossip {
+            age_ms: 0,
+            without: excluded,
+            told: Vec::new(),
+            replaces_keys: self.shares_accounts(),
+            replaces: Some(fingerprint(&running.token)),
+            generation: None,
+        };
+        let token = self.new_token(&running);
+        let rotation = Rotation { token: token.to_string(), members: Vec::new(), gossip: Some(gossip) };
+        self.pass_on(running, token, rotation).await?;
+        self.replace_exposed_keys().await?;
+        self.token()
+    }
+
+    fn new_token(&self, running: &Running) -> Token {
+        let mut secret = [0; SECRET_BYTES];
+        self.runtime.entropy.fill(&mut secret);
+        Token::new(
+            Secret(secret),
+            running.peers.discovery.addresses().iter().map(ToString::to_string).collect(),
+        )
+    }
+
+    /// Passes on the new secret that a member has sent after `delay`, and switches to it.
+    pub(crate) async fn follow(&self, rotation: Rotation, delay: Duration) -> Result<(), SwarmError> {
+        let token: Token = rotation.token.parse()?;
+        let told = rotation.gossip.as_ref().and_then(|gossip| gossip.replaces.clone());
+        let replaced = told.or_else(|| Some(fingerprint(&self.running()?.token)));
+        let _changing = self.changing.lock().await;
+        let running = self.running().ok_or(SwarmError::Alone)?;
+        // If another rotation came first, this node asks the members that it loses by this one.
+        let is_outdated = replaced != Some(fingerprint(&running.token));
+        if is_outdated || running.token.secret == token.secret || self.state.is_replaced(&token).await? {
+            return Ok(());
+        }
+        // Under the lock, or the node could fetch the secret meanwhile and never learn who was shut out.
+        self.runtime.clock.sleep(delay).await;
+        let replaces_keys = rotation.gossip.as_ref().is_some_and(|gossip| !gossip.replaces_keys);
+        self.pass_on(running, token, rotation).await?;
+        if replaces_keys {
+            self.replace_exposed_keys().await?;
+        }
+        Ok(())
+    }
+
+    /// Tells the connected members of the successor of this node's secret, and switches to it.
+    async fn pass_on(
+        &self,
+        running: Arc<Running>,
+        token: Token,
+        rotation: Rotation,
+    ) -> Result<(), SwarmError> {
+        let gossip = rotation.gossip.as_ref();
+        let told = gossip.and_then(|gossip| gossip.generation.clone()).unwrap_or_else(|| {
+            let issued_ms =
+                self.runtime.clock.unix_ms().saturating_sub(gossip.map_or(0, |gossip| gossip.age_ms));
+            let excluded = gossip.iter().flat_map(|gossip| &gossip.without).map(|id| (id.clone(), issued_ms));
+            Generation { number: 0, issued_ms, excluded: excluded.collect() }
+        });
+        let generation = running.secrets.generation().successor(&told);
+        let members = spread_rotation(&running.peers, rotation, &generation).await;
+        self.switch(running, token, members, generation).await
+    }
+
+    /// Reconnects with a new secret, which `members` may get from this node with the present one.
+    async fn switch(
+        &self,
+        running: Arc<Running>,
+        token: Token,
+        members: Vec<String>,
+        generation: Generation,
+    ) -> Result<(), SwarmError> {
+        let until_ms = self.runtime.clock.unix_ms() + FORMER_KEPT.as_millis() as u64;
+        // A node that crashes between the next steps needs a stored token, even if its own came from the configuration.
+        self.state.keep_token(&running.token).await?;
+        self.state.keep_former(&running.token, members, until_ms).await?;
+        running.save_members(&self.state).await?;
+        self.state
+            .save(GENERATION_FILE, &StoredGeneration { secret: fingerprint(&token), generation })
+            .await?;
+        self.state.keep_token(&token).await?;
+        drop(running);
+        self.rotations.fetch_add(1, SeqCst);
+        self.stop();
+        self.run(token, Entry::Joiner).await
+    }
+
+    /// What this node has stored about the secret of a token.
+    pub(super) async fn generation_of(&self, token: &Token) -> Generation {
+        let stored: StoredGeneration = self.state.load(GENERATION_FILE).await;
+        if stored.secret == fingerprint(token) { stored.generation } else { Generation::default() }
+    }
+
+    /// Acts on what the members say about the secret, for as long as the process runs.
+    pub(super) async fn watch_secret(self: Arc<Self>) {
+        loop {
+            let Some(secrets) = self.running().map(|running| running.secrets.clone()) else {
+                self.connected.notified().await;
+                continue;
+            };
+            let news = secrets.peers.until_stopped(Box::pin(secrets.news())).await;
+            drop(secrets);
+            if let Some(news) = news {
+                self.act_on(news).await;
+            }
+        }
+    }
+
+    pub(super) async fn act_on(&self, news: News) {
+        let mut done = Box::pin(self.take_step(news)).await;
+        let is_excluded =
+            |running: Arc<Running>| running.secrets.generation().excludes(&running.peers.discovery.id());
+        if done.is_ok() && self.running().is_some_and(is_excluded) {
+            done = self.replace_key("this machine was excluded, and has been given the new token").await;
+        }
+        if let Err(error) = done {
+            tracing::warn!(%error, "switching to the new secret of the swarm failed; check `dockless swarm status`, and join with the current token");
+            self.runtime.clock.sleep(RETRY_AFTER).await;
+        }
+    }
+
+    async fn take_step(&self, news: News) -> Result<(), SwarmError> {
+        let _changing = self.changing.lock().await;
+        let Some(running) = self.running().filter(|running| running.token.secret == news.asked_with) else {
+            return Ok(());
+        };
+        let (peers, own, now_ms) =
+            (&running.peers, running.secrets.generation(), self.runtime.clock.unix_ms());
+        let (Step::Learn(generation) | Step::Follow(generation) | Step::Renew(generation)) = &news.step;
+        // A new member has never met those that were excluded before.
+        let has_met = |id: &str| id.parse().is_ok_and(|node| peers.discovery.member(&node).is_some());
+        let mut late: BTreeMap<String, LateExclusion> = self.state.load(LATE_FILE).await;
+        for (id, at_ms) in generation.beyond(&own) {
+            if !matches!(news.step, Step::Learn(_)) || has_met(id) {
+                late.insert(
+                    id.clone(),
+                    LateExclusion { at_ms: *at_ms, here_ms: at_ms.saturating_add_signed(news.ahead_ms) },
+                );
+            }
+        }
+        if !late.is_empty() {
+            self.state.save(LATE_FILE, &late).await?;
+        }
+        let until_ms = late.values().map(|one| one.here_ms).chain(news.replaced_ms).fold(now_ms, u64::min);
+        let members = trusted_members(peers, generation, until_ms, &[news.from.to_string()]);
+        let members = members.iter().map(|member| member.node).chain([peers.discovery.id(), news.from]);
+        let members = members.map(|node| node.to_string()).collect();
+        match news.step {
+            Step::Learn(generation) => {
+                self.take_back_from_excluded(&peers.registry).await?;
+                let stored = StoredGeneration { secret: fingerprint(&running.token), generation };
+                // A member with a full disk must go on, and learns it again after its next start.
+                let _ = self.state.save(GENERATION_FILE, &stored).await;
+                *lock(&running.secrets.generation) = stored.generation;
+                Ok(())
+            }
+            Step::Follow(generation) => {
+                tracing::info!(
+                    "the secret of the swarm was rotated while this node was offline; switching to the new one"
+                );
+                self.switch(running, news.token, members, generation).await
+            }
+            Step::Renew(generation) => {
+                tracing::warn!(
+                    "concurrent rotations have excluded different members, so this node replaces both secrets; `dockless swarm token` prints the new one"
+                );
+                let token = self.new_token(&running);
+                self.switch(running, token, members, Generation { issued_ms: until_ms, ..generation }).await
+            }
+        }
+    }
+
+    /// Takes back what came from excluded machines before this node knew of that.
+    pub(super) async fn take_back_from_excluded(
+        &self,
+        registry: &InternalRegistry,
+    ) -> Result<(), SwarmError> {
+        let late: BTreeMap<String, LateExclusion> = self.state.load(LATE_FILE).await;
+        if late.is_empty() {
+            return Ok(());
+        }
+        let late: BTreeMap<NodeId, _> =
+            late.into_iter().filter_map(|(id, one)| Some((id.parse().ok()?, one))).collect();
+        self.accounts.store.distrust(late.iter().map(|(node, one)| (*node, one.here_ms)).collect()).await?;
+        let applies_to = |change: &NameChange| {
+            late.get(&change.stamp.node).is_some_and(|one| change.stamp.time_ms >= one.at_ms)
+        };
+        let count = Withdrawal { registry, applies_to: &applies_to }.run().await?;
+        if count > 0 {
+            tracing::warn!(
+                count,
+                "the manifests that were pushed to an excluded machine since its exclusion are now below {WITHDRAWN_PREFIX}"
+            );
+        }
+        Ok(self.state.save(LATE_FILE, &BTreeMap::<String, LateExclusion>::new()).await?)
+    }
+}
