@@ -213,7 +213,7 @@ fn has_file(data: &Path, blob: &Content) -> bool {
 }
 
 #[tokio::test]
-#[ignore = "long: the simulation checks the same"]
+#[ignore = "long: the simulation checks the same, except retention by pulls"]
 async fn a_cluster_loses_no_image() {
     for seed in tier::seeds(1, 6) {
         let mut model = Model::new(seed);

@@ -136,7 +136,7 @@ impl Mode for Swarm {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long: the simulation checks the same without libp2p"]
+#[ignore = "long: the simulation checks the same, except libp2p and retention by pulls"]
 async fn a_swarm_loses_no_image() {
     for seed in tier::seeds(1, 5) {
         let (mut model, mut swarm) = (Model::new(seed), Swarm::default());
