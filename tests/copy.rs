@@ -2,7 +2,9 @@
 #![expect(clippy::disallowed_methods, reason = "files and sockets of real processes")]
 
 mod history;
+mod hosted;
 mod move_in;
+mod profiles;
 mod rules;
 
 use std::io::{Read as _, Write as _};

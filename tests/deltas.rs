@@ -1,6 +1,7 @@
 //! Layers that cross slow links and air gaps as deltas.
 
 mod air_gap;
+mod outages;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -43,6 +44,8 @@ fn release_of(count: u64, packing: Packing, version: u8) -> Image {
 struct Link {
     is_slow: AtomicBool,
     sent: AtomicUsize,
+    /// Ends every connection that carries anything.
+    is_cut: AtomicBool,
     /// Text, and what it becomes.
     replaced: Option<(&'static [u8], &'static [u8])>,
 }
@@ -73,7 +76,7 @@ impl Link {
         loop {
             let length = from.read(&mut buffer).await?;
             let bytes = &mut buffer[..length];
-            if bytes.is_empty() {
+            if bytes.is_empty() || self.is_cut.load(Ordering::Relaxed) {
                 return Ok(());
             }
             if let Some((text, other)) = self.replaced
@@ -87,6 +90,11 @@ impl Link {
                 clock.sleep(Duration::from_secs_f64(length as f64 / SLOW_RATE as f64)).await;
             }
         }
+    }
+
+    /// Waits until so many bytes have crossed it.
+    async fn has_carried(&self, bytes: usize) {
+        until("the transfer goes on", async || self.sent.load(Ordering::Relaxed) > bytes).await;
     }
 
     /// Makes the link slow, and returns the percentage of an image that crosses it for a pull.
@@ -161,6 +169,21 @@ async fn a_mirror_on_a_slow_link_gets_a_delta_that_is_made_once() {
         assert_eq!(on(&node.data(), &["pulls"]).expect(0).stdout.matches("(deltas saved ").count(), 1);
         assert_eq!((deltas(&registry, "made").await, deltas(&node, "received").await), (1, 1));
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_second_delta_on_a_slow_link_begins_at_once() {
+    let [old, new] = [1, 2].map(|version| release(Packing::Tar, version));
+    let [small, rebuilt] = [1, 2].map(|version| {
+        let files = [file("program", random_bytes(7, 400_000)), file("version", vec![version; 100])];
+        image_of(&[(Packing::Tar, &[file("system", "same")]), (Packing::Tar, &files)])
+    });
+    let (registry, link) = (registry_with(&[&old, &new, &small, &rebuilt]).await, Arc::new(Link::default()));
+    let node = mirror(&registry, &link, &old).await;
+    pull(&node.client(), "hub/app", "3", &small).await;
+    link.share_of_pull(&node.client(), "hub/app", "2", &new).await;
+    link.share_of_pull(&node.client(), "hub/app", "4", &rebuilt).await;
+    assert_eq!(deltas(&node, "received").await, 2, "the small layer ends before a measurement would");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -290,6 +313,13 @@ async fn an_upload_takes_a_delta_only_from_a_layer_of_its_repository() {
     let upload = append("app", &delta.body).await.expect(202).location();
     target.put(&with_parameter(&upload, &format!("digest={}", layer.digest))).send().await.expect(201);
     assert!(target.get(&path).send().await.expect(200).body == layer.bytes);
+
+    // An upload may have a part of the first window.
+    let upload = target.post("/v2/app/blobs/uploads/").send().await.expect(202).location();
+    let upload = target.patch(&upload).body(layer.bytes.slice(..1_000)).send().await.expect(202).location();
+    let patch = target.patch(&upload).header("content-type", delta.header("content-type").unwrap());
+    let upload = patch.body(delta.body.clone()).send().await.expect(202).location();
+    target.put(&with_parameter(&upload, &format!("digest={}", layer.digest))).send().await.expect(201);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -143,6 +143,75 @@ async fn going_back_after_a_deletion_is_passed_on() {
     assert!(has(&other.client(), "app:1", &image(1)).await);
 }
 
+fn pushed_ms(node: &Process, repository: &str) -> serde_json::Value {
+    on(&node.data(), &["tags", repository, "--json"]).expect(0).json()["tags"][0]["pushed_ms"].clone()
+}
+
+#[tokio::test]
+async fn a_copy_keeps_its_push_time_and_a_follower_pulls_nothing() {
+    let (node, follower, target) = (start(), start(), start());
+    push(&node, "app:1", &image(1)).await;
+    let retention = "[[gc.retention]]\nrepositories = '**'\nkeep_pulled_within = '14d'\n";
+    apply(&follower, &rule("from", &node, "")).expect(0);
+    on(&follower.data(), &["replicate", "r"]).expect(0);
+    apply(&follower, &rule("to", &target, "")).expect(0);
+    on(&follower.data(), &["replicate", "r"]).expect(0);
+    on(&target.data(), &["copy", &format!("{}/app", follower.address()), "copied"]).expect(0);
+    for (copy, repository) in [(&follower, "app"), (&target, "app"), (&target, "copied")] {
+        assert_eq!(pushed_ms(copy, repository), pushed_ms(&node, "app"));
+    }
+    let file = node.directory().path().join("retention.toml");
+    std::fs::write(&file, retention).unwrap();
+    on(&node.data(), &["settings", "apply", "--yes", file.to_str().unwrap()]).expect(0);
+    on(&node.data(), &["gc"]).expect(0);
+    assert_eq!(digest(&node.client(), "app:1").await, None);
+}
+
+#[tokio::test]
+async fn a_deletion_at_the_target_lasts_until_the_next_push() {
+    let (node, other) = (start(), start());
+    push(&node, "app:1", &image(1)).await;
+    apply(&node, &rule("to", &other, "delete = true")).expect(0);
+    at_rest(&node).await;
+    on(&other.data(), &["rm", "app:1"]).expect(0);
+    let node = Process::start_in(node.kill(), &Options::default());
+    until("it is compared", async || rule_status(&node)["comparison"]["kept"] == 1).await;
+    assert_eq!(digest(&other.client(), "app:1").await, None);
+    push(&node, "app:1", &image(1)).await;
+    let _node = Process::start_in(node.kill(), &Options::default());
+    until("it is copied again", async || has(&other.client(), "app:1", &image(1)).await).await;
+}
+
+#[tokio::test]
+async fn backups_of_each_other_under_a_path_come_to_rest() {
+    let nodes = [start(), start()];
+    for (node, other, path) in [(&nodes[0], &nodes[1], "a"), (&nodes[1], &nodes[0], "b")] {
+        apply(node, &format!("[[replication]]\nname = 'r'\nto = 'http://{}/{path}'", other.address()))
+            .expect(0);
+    }
+    push(&nodes[0], "a/app:1", &image(1)).await;
+    for seed in [1, 2] {
+        push(&nodes[0], "app:1", &image(seed)).await;
+        for node in nodes.iter().cycle().take(4) {
+            on(&node.data(), &["replicate", "r"]).expect(0);
+        }
+    }
+    let catalog = nodes[1].client().get("/v2/_catalog").send().await.json();
+    assert_eq!(catalog["repositories"], serde_json::json!(["a/a/app", "a/app"]));
+    assert!(has(&nodes[1].client(), "a/app:1", &image(2)).await);
+}
+
+#[tokio::test]
+async fn a_small_image_does_not_wait_behind_a_large_one() {
+    let (node, other) = (start(), start());
+    push(&node, "large:1", &ImageBuilder::new(1).layers(1, 8 << 20).build()).await;
+    apply(&node, &rule("to", &other, "bandwidth = '32KiB'")).expect(0);
+    until("the large one has begun", async || rule_status(&node)["pending"] == 1).await;
+    push(&node, "small:1", &image(2)).await;
+    until("the small one arrives", async || has(&other.client(), "small:1", &image(2)).await).await;
+    assert_eq!(digest(&other.client(), "large:1").await, None);
+}
+
 #[test]
 fn a_wrong_rule_is_refused_with_its_cause() {
     let node = start();

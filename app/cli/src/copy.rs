@@ -1,11 +1,11 @@
 //! `dockless copy`: copies images between this node and other registries.
 
+mod journal;
 mod names;
 
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use clap::Args;
 use dockless_config::failure::{Exit, Failure, InvalidArgument};
@@ -13,20 +13,17 @@ use dockless_config::replication::is_platform;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{CopyEndpoint, SourceError, signature_subject};
 use dockless_runtime::Runtime;
-use dockless_store::DataDirectory;
-use dockless_sync::{Copied, Copier, IMAGES_AT_ONCE, Listed, Options, Route};
+use dockless_sync::{Copied, Copier, IMAGES_AT_ONCE, Listed, Options, Route, Transfers};
 use dockless_upstream::RemoteRegistry;
 use futures_util::stream::{self, StreamExt as _};
 use serde::Serialize;
 
+use self::journal::UploadFiles;
 use self::names::Selection;
 use super::NodeArgs;
 use super::logins::{self, ClientFiles};
-use super::progress::Progress;
+use super::progress::{DRAW_EVERY, Progress};
 use crate::output;
-
-/// How often the progress bar is updated.
-const DRAW_EVERY: Duration = Duration::from_millis(100);
 
 /// `dockless copy SOURCE TARGET`.
 #[derive(Args)]
@@ -130,7 +127,10 @@ impl CopyImages {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let files = ClientFiles::find()?;
         let (source, from) = Box::pin(self.open(&self.source, &files)).await?;
-        let (target, to) = Box::pin(self.open(&self.target, &files)).await?;
+        let (mut target, to) = Box::pin(self.open(&self.target, &files)).await?;
+        if target.prefix == source.prefix {
+            target.registry = source.registry.clone();
+        }
         let selection = Selection::new(&from, &to)?;
         let checks = tokio::join!(source.registry.check(), target.registry.check());
         // Public images can be read although the login has expired.
@@ -139,8 +139,14 @@ impl CopyImages {
             .or_else(|error| if matches!(error, SourceError::Denied(_)) { Ok(()) } else { Err(error) })
             .map_err(unusable)?;
         checks.1.map_err(unusable)?;
-        let options =
-            Options { platforms: self.platforms.clone(), is_dry_run: self.dry_run, ..Options::default() };
+        let options = Options {
+            platforms: self.platforms.clone(),
+            needs_all_platforms: true,
+            is_dry_run: self.dry_run,
+            guesses_times: target.prefix.is_empty(),
+            transfers: Arc::new(Transfers::new(&Runtime::real(), None, Arc::new(UploadFiles::find()?))),
+            ..Options::default()
+        };
         let copier = Copier::new(Runtime::real(), source.registry.clone(), target.registry.clone(), options);
         let report = Report { dry_run: self.dry_run, ..Report::default() };
         let mut run = Run { command: self, copier, source, target, report, copied: HashSet::new() };
@@ -162,17 +168,7 @@ impl CopyImages {
         }
         // It explains best why no node answers.
         self.node.connect().await?;
-        let registry = match &self.node.remote {
-            Some(remote) => logins::open(
-                files.settings(logins::split_address(&remote.to_string()).await?.0, token_server),
-            )?,
-            None => {
-                let runtime = Runtime::real();
-                let socket = DataDirectory::find_admin_socket(&*runtime.disk, &self.node.data()?);
-                RemoteRegistry::at_socket(runtime, &socket)
-                    .map_err(|error| Failure::failed(error.to_string()))?
-            }
-        };
+        let registry = logins::open_node(&self.node, token_server, &[])?;
         let path = argument.strip_prefix('/').unwrap_or(argument);
         if argument.is_empty() {
             return Err(Failure::usage("an argument is empty").hint("`/` means all of this node"));
@@ -226,6 +222,9 @@ impl Run<'_> {
         for (repository, error) in listing.failures {
             let name = repository.map(|repository| format!("{}{repository}", self.source.prefix));
             fail(&mut self.report, name.unwrap_or_else(|| self.command.source.clone()), error.to_string());
+        }
+        for (name, why) in listing.invalid {
+            fail(&mut self.report, format!("{}{name}", self.source.prefix), why);
         }
         let tasks = listing.repositories.into_iter().flat_map(|Listed { route, tags }| {
             tags.into_iter().map(move |tag| Task {

@@ -10,7 +10,10 @@ use dockless_registry::CopyEndpoint as _;
 use dockless_registry::access::read_secret_file;
 use dockless_runtime::disk::{RealDisk, read_file};
 use dockless_runtime::{Disk as _, Runtime, timeout};
+use dockless_store::DataDirectory;
 use dockless_upstream::{Account, Credentials, RemoteRegistry, Settings, UpstreamAddress, accounts};
+
+use super::NodeArgs;
 
 /// The maximum size of a file with certificates.
 const FILE_BYTES_MAX: usize = 1 << 20;
@@ -127,6 +130,22 @@ pub(super) async fn split_address(text: &str) -> Result<(UpstreamAddress, &str),
     let probe = open(Settings::new(plain.clone()))?;
     let is_plain = matches!(timeout(&*Runtime::real().clock, PROBE_MAX, probe.check()).await, Ok(Ok(())));
     Ok((if is_plain { plain } else { address }, rest))
+}
+
+/// A client for the registry API of the node that a command means. `headers` are as in [`Settings::headers`].
+pub(super) fn open_node(
+    node: &NodeArgs,
+    token_server: Option<&str>,
+    headers: &'static [(&'static str, &'static str)],
+) -> Result<RemoteRegistry, Failure> {
+    let Some(remote) = &node.remote else {
+        let socket = DataDirectory::find_admin_socket(&RealDisk, &node.data()?);
+        let opened = RemoteRegistry::at_socket(Runtime::real(), &socket, headers);
+        return opened.map_err(|error| Failure::failed(error.to_string()));
+    };
+    let url = remote.to_string();
+    let (address, _) = UpstreamAddress::split(&url).map_err(|error| Failure::usage(error.to_string()))?;
+    open(Settings { headers, ..ClientFiles::find()?.settings(address, token_server) })
 }
 
 /// A client for a registry.

@@ -53,6 +53,9 @@ pub(crate) struct MoveIn {
     /// End the move if nothing fails: the old registry is not asked any more
     #[arg(long)]
     finish: bool,
+    /// End the move although something has failed. That is named, and stays behind
+    #[arg(long, requires = "finish")]
+    skip_failed: bool,
     /// The address by which the move has known the same registry so far
     #[arg(long, value_name = "REGISTRY")]
     replaces: Option<String>,
@@ -66,7 +69,7 @@ pub(crate) struct MoveIn {
 impl MoveIn {
     /// Adds or updates the rule, runs it, and prints the comparison.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
-        let (address, path) = logins::split_address(&self.registry).await?;
+        let (mut address, path) = logins::split_address(&self.registry).await?;
         let path = path.trim_end_matches('/');
         if logins::is_loopback(&address.host())
             && self.node.remote.as_ref().is_some_and(|node| !logins::is_loopback(&node.address()))
@@ -87,6 +90,14 @@ impl MoveIn {
         }
         let (_, rules, _) = read(&mut client).await?;
         let (name, before) = self.find(&rules, &address, path)?;
+        // Without a scheme, the move keeps the one that it has.
+        let stored =
+            before.as_ref().and_then(|rule| UpstreamAddress::split(rule.get("from")?.as_str()?).ok());
+        if let Some((stored, _)) = stored.filter(|(stored, _)| stored.host() == address.host())
+            && !self.registry.contains("://")
+        {
+            address = stored;
+        }
         if self.finish && before.is_none() {
             let failure = Failure::failed(format!("no move from `{}` has begun", self.registry));
             return Err(Failure {
@@ -124,8 +135,17 @@ impl MoveIn {
         if copied(&status) > 0 {
             status = replicate::compare(&mut client, &name).await?;
         }
-        replicate::report(&self.node, &status)
-            .map_err(|failure| failure.hint("the move goes on; repeat the command when the cause is gone"))?;
+        match replicate::report(&self.node, &status) {
+            Err(_) if self.skip_failed && status.failed > 0 => {
+                output::note(&format!("warning: {} failed and will stay behind", status.failed));
+            }
+            reported => reported.map_err(|failure| {
+                failure.hint(
+                    "the move goes on; repeat the command when the cause is gone, or end it without what has failed: \
+                     --finish --skip-failed",
+                )
+            })?,
+        }
         if self.finish {
             set_rule(&mut client, &name, None).await?;
             output::note("the move is finished: the old registry is not asked any more");
@@ -239,11 +259,19 @@ impl MoveIn {
                 .into_iter()
                 .for_each(|bytes| set(field, String::from_utf8_lossy(&bytes).into_owned().into()));
         }
-        let credentials = logins::open(settings)?.credentials(path).await;
+        let registry = logins::open(settings)?;
+        let credentials = registry.credentials(path).await;
         match credentials.map_err(|why| Failure::failed(format!("`{}` {why}", self.registry)))? {
             Some(Credentials::Password { username, password }) => {
                 set("username", username.into());
                 set("password", password.into());
+                if let Some(helper) = registry.helper(path).filter(|_| !self.finish) {
+                    output::note(&format!(
+                        "warning: the password is from the credential helper {helper}, and the node cannot renew it. \
+                         Those of cloud providers expire within hours: repeat this command before that, or log in with \
+                         a lasting password"
+                    ));
+                }
             }
             Some(_) => {
                 return Err(Failure::failed(format!(

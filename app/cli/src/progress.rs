@@ -1,6 +1,11 @@
 //! A progress bar. Not shown if standard error is not a terminal.
 
+use std::time::Duration;
+
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+
+/// How often the bar is updated during a copy.
+pub(crate) const DRAW_EVERY: Duration = Duration::from_millis(100);
 
 /// The progress of copying, in bytes.
 pub(crate) struct Progress(ProgressBar);

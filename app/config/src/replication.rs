@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dockless_oci::RepositoryName;
 use dockless_registry::access::Pattern;
-use dockless_registry::{CopyEndpoint, MOVE_IN_VIA};
+use dockless_registry::{CopyEndpoint, MOVE_IN_VIA, REPLICATION_AGENT};
 use dockless_runtime::Disk;
 use dockless_sync::{Direction, ImageSet, Rule};
 use dockless_upstream::{FRESH_FOR, UpstreamAddress};
@@ -217,7 +217,9 @@ impl Replication {
             proxy,
         };
         let via = if self.move_in { MOVE_IN_VIA } else { via };
-        Ok(dockless_upstream::Settings { via: Some(via.to_owned()), ..upstream.settings(disk)? })
+        // During a move, the old registry serves real pulls and must keep its images.
+        let headers: &[_] = if self.move_in { &[] } else { &[("user-agent", REPLICATION_AGENT)] };
+        Ok(dockless_upstream::Settings { via: Some(via.to_owned()), headers, ..upstream.settings(disk)? })
     }
 
     /// The rule, with the client for the other registry.

@@ -144,6 +144,7 @@ impl Upstream {
             identity,
             proxy: self.proxy.as_ref().map(|proxy| proxy.reveal().to_owned()),
             via: None,
+            headers: &[],
         })
     }
 }

@@ -8,6 +8,7 @@ mod bases;
 pub(crate) mod cache;
 pub(crate) mod link;
 mod maker;
+mod pushed;
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -15,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_delta::{DeltaError, WINDOW_BYTES_MAX, Window, window_buffer};
+use dockless_delta::{DeltaError, HEAD_BYTES, WINDOW_BYTES_MAX, Window, WindowHead, window_buffer};
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::metric::{Counter, Family};
 use dockless_runtime::{Lru, MetricRegistry, Runtime};
@@ -24,8 +25,9 @@ use tokio::sync::Semaphore;
 
 pub use self::bases::similar_layers;
 use self::cache::DeltaCache;
-pub use self::link::LinkSamples;
+pub use self::link::{LinkMemory, LinkSamples, LinkSpeed};
 use self::maker::Maker;
+pub use self::pushed::{IncomingLayer, LayerDelta, PushedLayers};
 use crate::error::Error;
 use crate::local::LocalStorage;
 use crate::pulls::{Pull, PulledContent};
@@ -105,6 +107,19 @@ impl<T> DeltaAnswer<T> {
     }
 }
 
+/// The number of bytes of the complete windows in a response that broke off, for a layer of `size` bytes.
+#[must_use]
+pub fn whole_windows(bytes: &[u8], size: u64) -> usize {
+    let mut length = 0;
+    while let Some(Ok(head)) =
+        bytes.get(length..length + HEAD_BYTES).map(|head| WindowHead::parse(head, size))
+        && length + head.bytes <= bytes.len()
+    {
+        length += head.bytes;
+    }
+    length
+}
+
 /// The two layers of a delta.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Pair {
@@ -131,6 +146,8 @@ pub(crate) struct Deltas {
     rebuilds: Semaphore,
     /// Until when a sender is not asked, because it knows no deltas.
     pub(crate) unsupported: Lru<Arc<str>, Duration>,
+    /// The links to upstream registries and servers, by their names.
+    pub(crate) links: Lru<Arc<str>, Arc<LinkMemory>>,
     expected: Mutex<Vec<Weak<Layer>>>,
     /// The bytes that the latest download of a layer has saved, and when, in milliseconds since 1970.
     savings: Lru<Layer, (u64, u64)>,
@@ -148,6 +165,7 @@ impl Deltas {
             maker: Maker::new(),
             rebuilds: Semaphore::new(REBUILDS_MAX),
             unsupported: Lru::default(),
+            links: Lru::default(),
             expected: Mutex::default(),
             savings: Lru::default(),
             saved_bytes: Counter::default(),
@@ -157,7 +175,7 @@ impl Deltas {
 
     pub(crate) fn register(&self, metrics: &MetricRegistry) {
         metrics.register("deltas", "Deltas between layers, by what became of them", self.events.clone());
-        let help = "Bytes of layers that this node did not have to receive thanks to deltas";
+        let help = "Bytes of layers that this node did not have to receive or push thanks to deltas";
         metrics.register("delta_saved_bytes", help, self.saved_bytes.clone());
     }
 

@@ -4,10 +4,12 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use dockless_meta::command::TagCondition;
-use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
+use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag, media_type};
 use dockless_runtime::async_trait;
+use serde_json::json;
 
 use crate::content::Manifest;
+use crate::contents::history::TaggedImage;
 use crate::deltas::{DeltaAnswer, DeltaRequest};
 use crate::source::{BlobStream, SourceError};
 
@@ -17,6 +19,16 @@ pub const STORED_HEADER: &str = "dockless-stored";
 
 /// See [`STORED_HEADER`].
 pub const WITH_EARLIER: &str = "earlier";
+
+/// The header with the time at which a tag was pushed, in milliseconds since 1970: of the response to a request with
+/// [`STORED_HEADER`], where 0 is an unknown time, and of a copier's `PUT`.
+pub const PUSHED_HEADER: &str = "dockless-pushed-ms";
+
+/// The header of a 404 for a request with [`WITH_EARLIER`], if the tag was deleted. Its value is a [`Deletion`].
+pub const DELETED_HEADER: &str = "dockless-deleted";
+
+/// The `User-Agent` of replication rules. What they read does not count as pulled.
+pub const REPLICATION_AGENT: &str = "dockless-replication";
 
 /// The `Via` of requests to a registry that is being moved in. A node that moves one in refuses them, because the old
 /// address may lead to itself or to another member by now.
@@ -35,7 +47,67 @@ pub struct BlobUpload {
     pub from: Option<RepositoryName>,
 }
 
-/// A registry as the source or target of a copy: this node, or any other. All requests have time limits.
+/// What a registry tells of the past of a tag.
+#[derive(Clone, Debug, Default)]
+pub struct TagPast {
+    /// The latest manifests that the tag has left.
+    pub earlier: Vec<Digest>,
+    /// Set if the tag was deleted.
+    pub deletion: Option<Deletion>,
+}
+
+/// The deletion of a tag.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Deletion {
+    /// The manifest that it had.
+    pub digest: Digest,
+    /// When it was deleted, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// Whether a retention rule applies to its repository, and so may delete it again.
+    pub has_retention: bool,
+}
+
+impl Deletion {
+    /// The deletion that a tag's history ends with, if the tag does not exist now.
+    #[must_use]
+    pub fn of(history: &[TaggedImage], has_retention: bool) -> Option<Self> {
+        let latest = history.first()?;
+        Some(Self { digest: latest.digest.clone(), at_ms: latest.until_ms?, has_retention })
+    }
+
+    /// The value of [`DELETED_HEADER`]: `DIGEST TIME [retention]`.
+    #[must_use]
+    pub fn to_header(&self) -> String {
+        format!("{} {}{}", self.digest, self.at_ms, if self.has_retention { " retention" } else { "" })
+    }
+
+    /// Parses the value of [`DELETED_HEADER`].
+    #[must_use]
+    pub fn from_header(text: &str) -> Option<Self> {
+        let mut words = text.split(' ');
+        let (digest, at_ms) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+        Some(Self { digest, at_ms, has_retention: words.any(|word| word == "retention") })
+    }
+}
+
+/// The empty index to which a tag is moved in order to delete it, where only manifests can be deleted. It is the same
+/// each time, so that an interrupted deletion is recognised.
+#[must_use]
+pub fn deletion_placeholder(tag: &Tag, image: &Digest) -> Manifest {
+    let index = json!({
+        "schemaVersion": 2, "mediaType": media_type::OCI_INDEX, "manifests": [],
+        "annotations": { "dockless.deleted": format!("{tag}@{image}") },
+    });
+    let bytes = Bytes::from(index.to_string());
+    Manifest { digest: Digest::sha256(&bytes), media_type: media_type::OCI_INDEX.to_owned(), bytes }
+}
+
+fn unsupported<T>(endpoint: &str, what: &str) -> Result<T, SourceError> {
+    Err(SourceError::Refused(format!("{endpoint} cannot {what}")))
+}
+
+/// The source or target of a copy: this node, another registry, or files. All requests have time limits. The provided
+/// methods are those of an endpoint that lacks the ability.
 ///
 /// Each error names the registry. [`SourceError::Unavailable`] means that the same request may work in a moment.
 #[async_trait]
@@ -44,18 +116,32 @@ pub trait CopyEndpoint: Send + Sync {
     fn name(&self) -> &str;
 
     /// Checks that it answers, and accepts the login if there is one.
-    async fn check(&self) -> Result<(), SourceError>;
+    async fn check(&self) -> Result<(), SourceError> {
+        Ok(())
+    }
+
+    /// Whether it has logins and is read without one, so that its lists have only what is public.
+    async fn lists_only_public(&self) -> Result<bool, SourceError> {
+        Ok(false)
+    }
 
     /// How many of its lists have come with the warning that a member which may have more does not answer.
-    fn incomplete_lists(&self) -> u64;
+    fn incomplete_lists(&self) -> u64 {
+        0
+    }
 
-    /// All repositories that it lists.
-    async fn repositories(&self) -> Result<Vec<RepositoryName>, SourceError>;
+    /// All repositories that it lists. Some registries accept names that the specification does not.
+    async fn repositories(&self) -> Result<Vec<String>, SourceError> {
+        unsupported(self.name(), "list repositories")
+    }
 
     /// All tags of a repository; `None` if that does not exist.
-    async fn tags(&self, repository: &RepositoryName) -> Result<Option<Vec<Tag>>, SourceError>;
+    async fn tags(&self, _repository: &RepositoryName) -> Result<Option<Vec<Tag>>, SourceError> {
+        unsupported(self.name(), "list tags")
+    }
 
-    /// The digest of a manifest. With `is_stored`, one that the registry only passes on from elsewhere does not count.
+    /// The digest of a manifest. With `is_stored`, one that the registry only passes on from elsewhere does not count,
+    /// and every refusal to tell is [`SourceError::Denied`].
     async fn resolve(
         &self,
         repository: &RepositoryName,
@@ -63,8 +149,19 @@ pub trait CopyEndpoint: Send + Sync {
         is_stored: bool,
     ) -> Result<Option<Digest>, SourceError>;
 
-    /// The latest manifests that a tag has left, if the registry tells.
-    async fn earlier(&self, repository: &RepositoryName, tag: &Tag) -> Result<Vec<Digest>, SourceError>;
+    /// The manifest of a tag and when it was pushed, in milliseconds since 1970, if the registry tells.
+    async fn pushed(
+        &self,
+        _repository: &RepositoryName,
+        _tag: &Tag,
+    ) -> Result<Option<(Digest, u64)>, SourceError> {
+        Ok(None)
+    }
+
+    /// The past of a tag, as far as the registry tells.
+    async fn past(&self, _repository: &RepositoryName, _tag: &Tag) -> Result<TagPast, SourceError> {
+        Ok(TagPast::default())
+    }
 
     /// A manifest. The caller verifies its digest.
     async fn manifest(
@@ -90,56 +187,77 @@ pub trait CopyEndpoint: Send + Sync {
     /// The `rest` of a blob, which ends with it; `None` if the repository lacks the blob.
     async fn read_blob(
         &self,
-        repository: &RepositoryName,
-        digest: &Digest,
-        rest: Range<u64>,
-    ) -> Result<Option<BlobStream>, SourceError>;
+        _repository: &RepositoryName,
+        _digest: &Digest,
+        _rest: Range<u64>,
+    ) -> Result<Option<BlobStream>, SourceError> {
+        unsupported(self.name(), "be read")
+    }
 
     /// The layers from which the registry may make a delta to one, the best first; `None` if it knows no deltas.
-    async fn similar_layers(&self, repository: &RepositoryName, digest: &Digest) -> Option<Vec<Digest>>;
+    async fn similar_layers(&self, _repository: &RepositoryName, _digest: &Digest) -> Option<Vec<Digest>> {
+        None
+    }
 
     /// A part of a delta.
-    async fn delta(&self, request: &DeltaRequest) -> Result<DeltaAnswer<BlobStream>, SourceError>;
+    async fn delta(&self, _request: &DeltaRequest) -> Result<DeltaAnswer<BlobStream>, SourceError> {
+        Ok(DeltaAnswer::Unsupported)
+    }
 
     /// Appends to an upload what windows rebuild. Only for a registry that answers [`CopyEndpoint::similar_layers`].
-    async fn append_delta(&self, upload: &mut BlobUpload, windows: Bytes) -> Result<(), SourceError>;
+    async fn append_delta(&self, _upload: &mut BlobUpload, _windows: Bytes) -> Result<(), SourceError> {
+        unsupported(self.name(), "apply a delta")
+    }
 
     /// Mounts a blob from the repository `from`, or from any; or else begins its upload.
     async fn mount_or_begin(
         &self,
-        repository: &RepositoryName,
-        digest: &Digest,
-        from: Option<&RepositoryName>,
-    ) -> Result<Option<BlobUpload>, SourceError>;
+        _repository: &RepositoryName,
+        _digest: &Digest,
+        _from: Option<&RepositoryName>,
+    ) -> Result<Option<BlobUpload>, SourceError> {
+        unsupported(self.name(), "be written")
+    }
 
     /// Sends the `rest` of a blob and finishes the upload. The registry verifies the digest.
     async fn upload(
         &self,
-        upload: &mut BlobUpload,
-        rest: Range<u64>,
-        bytes: BlobStream,
-    ) -> Result<(), SourceError>;
+        _upload: &mut BlobUpload,
+        _rest: Range<u64>,
+        _bytes: BlobStream,
+    ) -> Result<(), SourceError> {
+        unsupported(self.name(), "be written")
+    }
 
-    /// The offset at which an interrupted upload continues; `None` if it cannot.
-    async fn upload_offset(&self, upload: &mut BlobUpload) -> Option<u64>;
+    /// The offset at which an interrupted upload continues; `None` if it cannot, and an error if that is unknown.
+    async fn upload_offset(&self, _upload: &mut BlobUpload) -> Result<Option<u64>, SourceError> {
+        Ok(None)
+    }
 
     /// Cancels an upload. If that fails, it expires.
-    async fn cancel(&self, upload: &BlobUpload);
+    async fn cancel(&self, _upload: &BlobUpload) {}
 
-    /// Stores a manifest; `false` if the tag does not meet `only_if`, which other registries may ignore.
+    /// Stores a manifest; `false` if the tag does not meet `only_if`. A new tag gets the time `pushed_ms`. Other
+    /// registries may ignore both.
     async fn put_manifest(
         &self,
-        repository: &RepositoryName,
-        reference: &Reference,
-        manifest: &Manifest,
-        only_if: Option<TagCondition>,
-    ) -> Result<bool, SourceError>;
+        _repository: &RepositoryName,
+        _reference: &Reference,
+        _manifest: &Manifest,
+        _only_if: Option<TagCondition>,
+        _pushed_ms: Option<u64>,
+    ) -> Result<bool, SourceError> {
+        unsupported(self.name(), "be written")
+    }
 
-    /// Deletes a tag that points to `digest`, and no other tag. Deleting a missing one succeeds.
+    /// Deletes a tag that points to `digest` or its [`deletion_placeholder`], and no other tag. Deleting a missing one
+    /// succeeds.
     async fn delete_tag(
         &self,
-        repository: &RepositoryName,
-        tag: &Tag,
-        digest: &Digest,
-    ) -> Result<(), SourceError>;
+        _repository: &RepositoryName,
+        _tag: &Tag,
+        _digest: &Digest,
+    ) -> Result<(), SourceError> {
+        unsupported(self.name(), "delete tags")
+    }
 }

@@ -132,6 +132,11 @@ impl<'a> Gate<'a> {
         self.purpose == Purpose::Replication
     }
 
+    /// Replication is no use of an image, whether between members or between registries.
+    fn is_use_by(self, client: &ClientInfo) -> bool {
+        !self.is_for_member() && client.agent.as_deref() != Some(crate::endpoint::REPLICATION_AGENT)
+    }
+
     /// A manifest by tag or digest, from the repository or from a source. Counts as a pull by `client`.
     pub fn manifest(
         self,
@@ -144,8 +149,7 @@ impl<'a> Gate<'a> {
             let (registry, began) = (self.registry, self.registry.local.runtime.clock.monotonic());
             let (manifest, origin) = registry.mirror.find_manifest(context, reference).await?;
             let warning = self.admit_for_client(context, reference, &manifest.digest, &client).await?;
-            // Replication is no use of an image.
-            if !self.is_for_member() {
+            if self.is_use_by(&client) {
                 registry.reader.note_pull(context, reference, &manifest, origin, &client).await;
             }
             let mut delivery =
@@ -172,7 +176,7 @@ impl<'a> Gate<'a> {
             let head = registry.mirror.unless_unreachable(repository, Some(reference), found).await?;
             self.admit_for_client(context, reference, &head.digest, client).await?;
             // An engine that has the image already pulls it with one HEAD request.
-            if !self.is_for_member() {
+            if self.is_use_by(client) {
                 registry.reader.note_use(repository, reference, &head.digest).await;
             }
             if let Reference::Tag(tag) = reference {

@@ -72,10 +72,14 @@ pub use contents::summaries::{ImageSummary, RepositorySize};
 pub use decryption::{DECRYPTED_PREFIX, Decrypted};
 pub use delete::{Deleter, Removed};
 pub use deltas::{
-    DELTA_BASES_MAX, DELTA_BYTES_MAX, DELTA_MEDIA_TYPE, DELTA_SUFFIX, DeltaAnswer, DeltaRequest, LinkSamples,
-    SIMILAR_SUFFIX, similar_layers,
+    DELTA_BASES_MAX, DELTA_BYTES_MAX, DELTA_MEDIA_TYPE, DELTA_SUFFIX, DeltaAnswer, DeltaRequest,
+    IncomingLayer, LayerDelta, LinkMemory, LinkSamples, LinkSpeed, PushedLayers, SIMILAR_SUFFIX,
+    similar_layers, whole_windows,
 };
-pub use endpoint::{BlobUpload, CopyEndpoint, MOVE_IN_VIA, STORED_HEADER, WITH_EARLIER};
+pub use endpoint::{
+    BlobUpload, CopyEndpoint, DELETED_HEADER, Deletion, MOVE_IN_VIA, PUSHED_HEADER, REPLICATION_AGENT,
+    STORED_HEADER, TagPast, WITH_EARLIER, deletion_placeholder,
+};
 pub use error::Error;
 pub use gate::{Gate, MemberRegistry, ReadBack};
 pub use gc::eviction::ReplicaHolders;

@@ -10,7 +10,8 @@ use dockless_oci::reference::ReferenceError;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName, Tag};
 use dockless_registry::access::Action;
 use dockless_registry::{
-    Error, Freshness, PutDone, PutRequest, RequestContext, STORED_HEADER, TAGS_PER_PUT_MAX, WITH_EARLIER,
+    DELETED_HEADER, Deletion, Error, Freshness, PUSHED_HEADER, PutDone, PutRequest, RequestContext,
+    STORED_HEADER, TAGS_PER_PUT_MAX, WITH_EARLIER,
 };
 use dockless_runtime::BoxFuture;
 use http::{HeaderValue, Method, Response, StatusCode, header};
@@ -92,15 +93,27 @@ async fn stored(
     with_earlier: bool,
 ) -> Answer {
     let registry = call.registry;
-    let digest = match reference {
+    let found = match reference {
         Reference::Tag(tag) => {
-            registry.contents().stored_tag(repository, tag).await?.map(|image| image.digest)
+            registry.contents().stored_tag(repository, tag).await?.map(|image| (image.digest, image.since_ms))
         }
         Reference::Digest(digest) => {
-            registry.contents().has_manifest(repository, digest).await?.then(|| digest.clone())
+            registry.contents().has_manifest(repository, digest).await?.then(|| (digest.clone(), None))
         }
     };
-    let digest = digest.ok_or(Error::ManifestUnknown)?;
+    let history = match reference {
+        Reference::Tag(tag) if with_earlier => registry.contents().tag_history(repository, tag).await?,
+        _ => Vec::new(),
+    };
+    let Some((digest, pushed_ms)) = found else {
+        let unknown = ApiError::from(Error::ManifestUnknown);
+        return Err(match Deletion::of(&history, registry.retention().rule_of(repository).is_some()) {
+            Some(deletion) => {
+                unknown.with(header::HeaderName::from_static(DELETED_HEADER), deletion.to_header())
+            }
+            None => unknown,
+        });
+    };
     let (context, gate) = (call.context(repository), call.gate().for_report());
     let head = gate.manifest_head(&context, &Reference::Digest(digest), &call.client()).await?;
     let mut response = reply::empty(StatusCode::OK);
@@ -108,8 +121,8 @@ async fn stored(
     response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(head.size));
     reply::set_digest(response.headers_mut(), &head.digest);
     reply::set(response.headers_mut(), header::CACHE_CONTROL, "no-store");
-    if let (true, Reference::Tag(tag)) = (with_earlier, reference) {
-        let history = registry.contents().tag_history(repository, tag).await?;
+    response.headers_mut().insert(PUSHED_HEADER, HeaderValue::from(pushed_ms.unwrap_or(0)));
+    if with_earlier {
         let earlier: Vec<_> =
             history.iter().skip(1).take(EARLIER_MAX).map(|one| one.digest.as_str()).collect();
         reply::set(
@@ -210,10 +223,11 @@ pub(super) async fn put(call: &mut Call<'_>, repository: &RepositoryName, refere
     Ok(response)
 }
 
-/// The parameter `pushed_ms`, with which `dockless import` keeps the time of the original push.
+/// The time of the original push of a copied or imported image: a parameter, or a header.
 fn pushed_ms(call: &Call<'_>) -> Result<Option<u64>, ApiError> {
     let invalid = |_| ApiError::bad(ErrorCode::Unsupported, "`pushed_ms` must be milliseconds since 1970");
-    call.query.get("pushed_ms").map(str::parse).transpose().map_err(invalid)
+    let header = call.header(header::HeaderName::from_static(PUSHED_HEADER));
+    call.query.get("pushed_ms").or(header).map(str::parse).transpose().map_err(invalid)
 }
 
 /// The `tag` parameters, which only a PUT by digest may have.

@@ -2,6 +2,7 @@
 
 mod absence;
 mod authenticate;
+mod pace;
 mod rejection;
 mod write;
 
@@ -13,14 +14,16 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use dockless_http::{ClientOptions, DownloadError};
 use dockless_registry::SourceError;
-use dockless_runtime::{Lru, Reporter, Runtime, timeout};
+use dockless_runtime::{BoxFuture, Lru, Reporter, Runtime, timeout};
 use futures_util::future::Either;
-use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use reqwest::{ClientBuilder, Response, Url};
 
+pub(crate) use self::pace::Pace;
 use self::rejection::LoginChecks;
 pub(crate) use self::write::Write;
 use crate::address::UpstreamAddress;
+use crate::credential_program::HelperCache;
 use crate::error::{RequestError, UpstreamSetupError};
 use crate::limits::{Limits, Operation, Pulls};
 use crate::login::{Account, AccountFiles, Logins};
@@ -67,11 +70,14 @@ pub(crate) struct UpstreamClient {
     token_server: Option<String>,
     via: Option<HeaderValue>,
     logins: Logins,
+    helper: Arc<HelperCache>,
     /// `None` if the login is not the node's own.
     login_checks: Option<LoginChecks>,
     /// Until when repositories are read with the token of a client.
     borrowed: Lru<String, Duration>,
     pub(crate) limits: Limits,
+    /// Set for a copier, which waits for its turn. A mirror fails instead, because its clients would give up.
+    pub(crate) pace: Option<Arc<Pace>>,
     metrics: UpstreamMetrics,
     problem: Mutex<Option<String>>,
     /// The responses of a swarm that warn of missing entries.
@@ -142,9 +148,14 @@ impl UpstreamClient {
     }
 
     /// A client for the admin socket of a node.
-    pub(crate) fn at_socket(runtime: Runtime, socket: &std::path::Path) -> Result<Self, UpstreamSetupError> {
+    pub(crate) fn at_socket(
+        runtime: Runtime,
+        socket: &std::path::Path,
+        headers: &'static [(&'static str, &'static str)],
+    ) -> Result<Self, UpstreamSetupError> {
         let builder = dockless_http::direct_client(None)?.unix_socket(socket);
-        Self::build(runtime, Settings::new("http://localhost".parse()?), UpstreamMetrics::default(), builder)
+        let settings = Settings { headers, ..Settings::new("http://localhost".parse()?) };
+        Self::build(runtime, settings, UpstreamMetrics::default(), builder)
     }
 
     fn build(
@@ -153,7 +164,9 @@ impl UpstreamClient {
         metrics: UpstreamMetrics,
         builder: ClientBuilder,
     ) -> Result<Self, UpstreamSetupError> {
-        let http = builder.connect_timeout(CONNECT_MAX).build()?;
+        let header = |&(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value));
+        let headers = settings.headers.iter().map(header).collect();
+        let http = builder.connect_timeout(CONNECT_MAX).default_headers(headers).build()?;
         let Settings { address, accounts, account_files, token_server, via, .. } = settings;
         let via = via.and_then(|via| HeaderValue::from_str(&via).ok());
         let accounts = Mutex::new(accounts);
@@ -168,9 +181,11 @@ impl UpstreamClient {
             token_server,
             via,
             logins,
+            helper: Arc::default(),
             login_checks: Some(LoginChecks::default()),
             borrowed: Lru::new(BORROWED_MAX),
             limits,
+            pace: None,
             metrics,
             problem,
             incomplete_lists: Arc::default(),
@@ -190,9 +205,11 @@ impl UpstreamClient {
             token_server: self.token_server.clone(),
             via: self.via.clone(),
             logins: Logins::new(),
+            helper: self.helper.clone(),
             login_checks: None,
             borrowed: Lru::new(1),
             limits: Limits::default(),
+            pace: self.pace.clone(),
             metrics: self.metrics.clone(),
             problem: Mutex::default(),
             incomplete_lists: self.incomplete_lists.clone(),
@@ -287,6 +304,15 @@ impl UpstreamClient {
     pub(crate) async fn exchange(&self, request: &Request<'_>) -> Result<Response, SourceError> {
         let (operation, clock) = (request.operation(), &self.runtime.clock);
         let limit = if operation == Operation::Blob { self.spool_max() } else { ANSWER_MAX };
+        let send = || -> BoxFuture<'_, _> {
+            Box::pin(async move {
+                let answer = self.within(limit, Box::pin(self.follow(request))).await;
+                answer.map_err(|why| self.unavailable(&why))
+            })
+        };
+        if let Some(pace) = &self.pace {
+            return pace.send((operation, request.repository), send).await;
+        }
         let pause = || self.limits.pause(operation, clock.monotonic()).unwrap_or_default();
         let (mut wait, mut wait_left, mut retries) = (pause(), PAUSED_MAX, 0);
         if wait > wait_left {
@@ -298,8 +324,7 @@ impl UpstreamClient {
                 clock.sleep(wait).await;
                 wait_left -= wait;
             }
-            let answer = self.within(limit, Box::pin(self.follow(request))).await;
-            let answer = answer.map_err(|why| self.unavailable(&why))?;
+            let answer = send().await?;
             wait = pause();
             let is_limited = answer.status() == StatusCode::TOO_MANY_REQUESTS;
             if !is_limited || wait.is_zero() || wait > wait_left || retries == RETRIES_MAX {
@@ -387,12 +412,10 @@ impl UpstreamClient {
         Err(RequestError::TooManyRedirects(REDIRECTS_MAX))
     }
 
-    /// Sends a request to one server, and logs in there at most once.
+    /// Sends a request to one server, and logs in there if necessary.
     async fn log_in_and_send(&self, request: &Request<'_>, url: &Url) -> Result<Response, RequestError> {
-        let is_rejected =
-            |answer: &Response| matches!(answer.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
-        let repository = request.repository;
-        let cached = self.logins.find(url, repository, self.runtime.clock.monotonic());
+        let (repository, began) = (request.repository, self.runtime.clock.monotonic());
+        let cached = self.logins.find(url, repository, began);
         // Without a login, a registry may list its public repositories instead of sending a challenge.
         let needs_login = request.is_catalog() && self.is_own(url) && self.account(repository).is_some();
         let cached = match cached {
@@ -400,8 +423,8 @@ impl UpstreamClient {
             cached => cached,
         };
         let mut answer = self.send_once(request, url, cached.as_ref()).await?;
-        if cached.is_some() && is_rejected(&answer) {
-            self.logins.forget(url, repository);
+        if let Some(cached) = cached.filter(|_| is_rejected(&answer)) {
+            self.logins.forget(url, repository, &cached);
             // Amazon ECR answers an expired password with 403, and challenges only requests without one.
             if !needs_login && !answer.headers().contains_key(header::WWW_AUTHENTICATE) {
                 answer = self.send_once(request, url, None).await?;
@@ -411,13 +434,10 @@ impl UpstreamClient {
         if !is_rejected(&answer) || request.rest.is_empty() {
             return Ok(answer);
         }
-        let login = self.within(ANSWER_MAX, self.log_in(repository, &answer)).await?;
-        let Some((authorization, until)) = login else { return Ok(answer) };
-        let answer = self.send_once(request, url, Some(&authorization)).await?;
-        if !is_rejected(&answer) {
-            self.logins.keep(url, repository, authorization, until);
-        }
-        Ok(answer)
+        let send = |login: HeaderValue| -> BoxFuture<'_, _> {
+            Box::pin(async move { self.send_once(request, url, Some(&login)).await })
+        };
+        self.repeat_with_login((repository, repository), (answer, began), send).await
     }
 
     async fn send_once(
@@ -499,6 +519,10 @@ pub(crate) fn may_be_incomplete(answer: &Response) -> bool {
     let mut warnings =
         answer.headers().get_all(header::WARNING).iter().filter_map(|value| value.to_str().ok());
     warnings.any(|warning| warning.contains("may be incomplete"))
+}
+
+fn is_rejected(answer: &Response) -> bool {
+    matches!(answer.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
 }
 
 /// Whether a response is HTML, which gateways send and registries do not.

@@ -14,6 +14,9 @@ use crate::login::Credentials;
 /// The time limit for a program. Some request a new password from a service.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 
+/// How long an answer is used, unless the registry rejects it.
+const ANSWER_HOLDS: Duration = Duration::from_secs(5 * 60);
+
 /// The maximum size of the output. Identity tokens have some kilobytes.
 const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
@@ -31,6 +34,42 @@ const NOT_FOUND: &[u8] = b"credentials not found in native keychain";
 pub struct CredentialProgram {
     program: String,
     registry: String,
+}
+
+/// The latest answer of a helper, which the logins of one client share.
+#[derive(Default)]
+pub(crate) struct HelperCache(tokio::sync::Mutex<Option<CachedAnswer>>);
+
+struct CachedAnswer {
+    program: CredentialProgram,
+    credentials: Option<Credentials>,
+    /// On the monotonic clock.
+    at: Duration,
+}
+
+impl HelperCache {
+    /// The answer of a helper, which runs unless it has answered lately.
+    pub(crate) async fn ask(
+        &self,
+        runtime: &Runtime,
+        program: CredentialProgram,
+    ) -> Result<Option<Credentials>, CredentialHelperError> {
+        let mut cached = self.0.lock().await;
+        let now = runtime.clock.monotonic();
+        let is_usable = |one: &&CachedAnswer| one.program == program && now < one.at + ANSWER_HOLDS;
+        if let Some(known) = cached.as_ref().filter(is_usable) {
+            return Ok(known.credentials.clone());
+        }
+        let credentials = program.ask(runtime).await?;
+        *cached =
+            Some(CachedAnswer { program, credentials: credentials.clone(), at: runtime.clock.monotonic() });
+        Ok(credentials)
+    }
+
+    /// Forgets an answer from before this time, because it may have expired. Returns whether there was one.
+    pub(crate) async fn forget_before(&self, time: Duration) -> bool {
+        self.0.lock().await.take_if(|cached| cached.at < time).is_some()
+    }
 }
 
 /// Why a credential helper returned no login.

@@ -35,6 +35,9 @@ pub enum RequestError {
     /// No connection was established.
     #[error("cannot be reached: {}", root_cause(.0))]
     Unreachable(#[source] reqwest::Error),
+    /// The server answered the TLS handshake with plain text.
+    #[error("cannot be reached with TLS: if it speaks plain HTTP, write `http://` before its address")]
+    PlainHttp(#[source] reqwest::Error),
     /// The connection failed during the request.
     #[error("broke off: {}", root_cause(.0))]
     Interrupted(#[source] reqwest::Error),
@@ -112,7 +115,10 @@ impl From<reqwest::Error> for RequestError {
     fn from(error: reqwest::Error) -> Self {
         // The URL may contain a signature.
         let error = error.without_url();
-        if error.is_connect() || error.is_timeout() {
+        // The error of rustls is wrapped in I/O errors that hide its type.
+        if error.is_connect() && root_cause(&error).to_string().contains("InvalidContentType") {
+            Self::PlainHttp(error)
+        } else if error.is_connect() || error.is_timeout() {
             Self::Unreachable(error)
         } else {
             Self::Interrupted(error)

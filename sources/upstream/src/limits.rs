@@ -65,11 +65,7 @@ impl Limits {
         {
             state.pulls = Some(Pulls { left, limit, within });
         }
-        let retry = headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
-        let retry = retry.and_then(|text| text.trim().parse::<u64>().ok()).map(|seconds| match seconds {
-            SINCE_1970.. => Duration::from_secs(seconds.saturating_sub(unix_ms / 1_000)),
-            _ => Duration::from_secs(seconds),
-        });
+        let retry = retry_after(headers, unix_ms);
         let is_paused = state.paused_until.get(&operation).is_some_and(|until| now < *until);
         let pauses = state.pauses.entry(operation).or_default();
         let pause = match (status, retry) {
@@ -87,7 +83,7 @@ impl Limits {
                 return;
             }
         };
-        let until = now + pause.min(PAUSE_MAX);
+        let until = now + pause;
         // A `GET` would only be a more expensive way to ask the same.
         let implied = (operation == Operation::HeadManifest).then_some(Operation::GetManifest);
         for operation in implied.into_iter().chain([operation]) {
@@ -102,11 +98,6 @@ impl Limits {
         Some(after.saturating_sub(now)).filter(|left| !left.is_zero())
     }
 
-    /// Lets requests of a kind be sent again.
-    pub(crate) fn end_pause(&self, operation: Operation) {
-        self.state().paused_until.remove(&operation);
-    }
-
     /// The remaining pulls, if the registry reports them.
     pub(crate) fn pulls(&self) -> Option<Pulls> {
         self.state().pulls
@@ -115,6 +106,15 @@ impl Limits {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// The pause that a response asks for. `unix_ms` is the time in milliseconds since 1970.
+pub(crate) fn retry_after(headers: &HeaderMap, unix_ms: u64) -> Option<Duration> {
+    let seconds = match headers.get(header::RETRY_AFTER)?.to_str().ok()?.trim().parse::<u64>().ok()? {
+        seconds @ SINCE_1970.. => seconds.saturating_sub(unix_ms / 1_000),
+        seconds => seconds,
+    };
+    Some(Duration::from_secs(seconds).min(PAUSE_MAX))
 }
 
 /// Parses a number with its period: `100;w=21600`.

@@ -3,6 +3,7 @@
 //! A password is sent only to its registry and to the token server of that registry, a token only to the registry.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -102,7 +103,11 @@ impl Credentials {
 }
 
 /// The cached values of `Authorization`, by origin and repository.
-pub(crate) struct Logins(Lru<(String, String), Login>);
+pub(crate) struct Logins {
+    cached: Lru<(String, String), Login>,
+    /// Held while a login is made, so that concurrent requests share it.
+    locks: Lru<(String, String), Arc<tokio::sync::Mutex<()>>>,
+}
 
 #[derive(Clone)]
 struct Login {
@@ -120,22 +125,33 @@ pub(crate) struct Issued {
 
 impl Logins {
     pub(crate) fn new() -> Self {
-        Self(Lru::new(TOKENS_MAX))
+        Self { cached: Lru::new(TOKENS_MAX), locks: Lru::new(TOKENS_MAX) }
     }
 
     /// The value of `Authorization` for a request to `url` about a repository.
     pub(crate) fn find(&self, url: &Url, repository: &str, now: Duration) -> Option<HeaderValue> {
-        self.0.get(&key(url, repository)).filter(|login| now < login.until).map(|login| login.authorization)
+        self.cached
+            .get(&key(url, repository))
+            .filter(|login| now < login.until)
+            .map(|login| login.authorization)
     }
 
     /// Caches `authorization` for requests to the origin of `url` about a repository.
     pub(crate) fn keep(&self, url: &Url, repository: &str, authorization: HeaderValue, until: Duration) {
-        self.0.insert(key(url, repository), Login { authorization, until });
+        self.cached.insert(key(url, repository), Login { authorization, until });
     }
 
-    /// Forgets a value that was rejected.
-    pub(crate) fn forget(&self, url: &Url, repository: &str) {
-        self.0.remove(&key(url, repository));
+    /// Forgets a value that was rejected, unless another request has replaced it.
+    pub(crate) fn forget(&self, url: &Url, repository: &str, rejected: &HeaderValue) {
+        let key = key(url, repository);
+        if self.cached.get(&key).is_some_and(|login| login.authorization == *rejected) {
+            self.cached.remove(&key);
+        }
+    }
+
+    /// Waits until no other request logs in for the same origin and repository.
+    pub(crate) async fn lock(&self, url: &Url, repository: &str) -> tokio::sync::OwnedMutexGuard<()> {
+        self.locks.get_or_insert_with(&key(url, repository), 0, Arc::default).lock_owned().await
     }
 }
 

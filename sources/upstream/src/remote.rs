@@ -1,29 +1,30 @@
 //! Any registry as the source or target of a copy.
 
+mod delete;
 mod upload;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
-use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag, media_type};
+use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
-    BlobStream, BlobUpload, CopyEndpoint, DeltaAnswer, DeltaRequest, Manifest, STORED_HEADER, SourceError,
-    TagCondition, WITH_EARLIER,
+    BlobStream, BlobUpload, CopyEndpoint, DELETED_HEADER, Deletion, DeltaAnswer, DeltaRequest, Manifest,
+    PUSHED_HEADER, STORED_HEADER, SourceError, TagCondition, TagPast, WITH_EARLIER,
 };
-use dockless_runtime::entropy::hex_id;
-use dockless_runtime::{Lru, Runtime, async_trait};
-use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use dockless_runtime::{BoxFuture, Lru, Runtime, async_trait};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use reqwest::{Response, Url};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::blob::Download;
-use crate::client::{CATALOG, Request, UpstreamClient, Write, is_web_page, may_be_incomplete};
+use crate::client::{CATALOG, Pace, Request, UpstreamClient, Write, is_web_page, may_be_incomplete};
 use crate::error::{RequestError, UpstreamSetupError};
 use crate::limits::Operation;
 use crate::login::Credentials;
@@ -33,14 +34,8 @@ use crate::upstream::{
     CONTENT_DIGEST, Catalog, Tags, UpstreamRegistry, lacks_referrers_api, manifest_request,
 };
 
-/// The longest pause after 429 that a request waits for. After a longer one, it fails.
-const PAUSE_MAX: Duration = Duration::from_secs(10);
-
-/// The long pauses that are remembered.
-const PAUSED_MAX: usize = 10_000;
-
-/// How often a request is sent while it gets 429.
-const ATTEMPTS_MAX: usize = 4;
+/// How long it is remembered that a registry lacks an ability. It may be upgraded or reconfigured.
+const LACKS_FOR: Duration = Duration::from_secs(10 * 60);
 
 /// The maximum size of an error response, and the characters of it that are shown.
 const ERROR_BYTES_MAX: usize = 16 << 10;
@@ -50,8 +45,20 @@ const SHOWN_MAX: usize = 300;
 pub struct RemoteRegistry {
     client: Arc<UpstreamClient>,
     name: String,
-    /// The ends of long pauses after 429, by kind of request and repository.
-    paused_until: Lru<(Operation, String), Duration>,
+    pace: Arc<Pace>,
+    /// Set once it has refused the `HEAD` of a blob that it serves.
+    refuses_blob_heads: AtomicBool,
+    /// The largest body that an upload sends in one request.
+    chunk_bytes_max: AtomicU64,
+    /// Until when abilities are not tried.
+    lacks_until: Lru<Ability, Duration>,
+}
+
+/// What only some registries can do.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Ability {
+    PushTimes,
+    TagDeletion,
 }
 
 #[derive(Deserialize)]
@@ -67,20 +74,41 @@ impl RemoteRegistry {
     pub fn new(runtime: Runtime, settings: Settings) -> Result<Self, UpstreamSetupError> {
         let name = settings.address.host();
         let client = UpstreamClient::new(runtime, settings, UpstreamMetrics::default())?;
-        Ok(Self { client: Arc::new(client), name, paused_until: Lru::new(PAUSED_MAX) })
+        Ok(Self::with_client(client, name))
     }
 
-    /// The node with this admin socket.
+    /// The node with this admin socket. `headers` are as in [`Settings::headers`].
     ///
     /// # Errors
     /// If the HTTP client cannot be created.
-    pub fn at_socket(runtime: Runtime, socket: &Path) -> Result<Self, UpstreamSetupError> {
-        let client = UpstreamClient::at_socket(runtime, socket)?;
-        Ok(Self {
+    pub fn at_socket(
+        runtime: Runtime,
+        socket: &Path,
+        headers: &'static [(&'static str, &'static str)],
+    ) -> Result<Self, UpstreamSetupError> {
+        Ok(Self::with_client(UpstreamClient::at_socket(runtime, socket, headers)?, "this node".to_owned()))
+    }
+
+    fn with_client(mut client: UpstreamClient, name: String) -> Self {
+        let pace = Arc::new(Pace::new(client.runtime.clock.clone(), name.clone()));
+        client.pace = Some(pace.clone());
+        Self {
             client: Arc::new(client),
-            name: "this node".to_owned(),
-            paused_until: Lru::new(PAUSED_MAX),
-        })
+            name,
+            pace,
+            refuses_blob_heads: AtomicBool::new(false),
+            chunk_bytes_max: AtomicU64::new(u64::MAX),
+            lacks_until: Lru::default(),
+        }
+    }
+
+    /// The name of the credential helper from which the login for a repository comes, if it does.
+    #[must_use]
+    pub fn helper(&self, repository: &str) -> Option<String> {
+        match self.client.account(repository)?.credentials {
+            Credentials::Program(program) => Some(program.name().to_owned()),
+            Credentials::Password { .. } | Credentials::IdentityToken(_) => None,
+        }
     }
 
     /// The login that applies to a repository now. A credential helper is asked for it.
@@ -91,64 +119,33 @@ impl RemoteRegistry {
         self.client.credentials(repository).await
     }
 
-    /// Sends a request that changes nothing, and returns the response whatever its status.
-    async fn read(&self, request: &Request<'_>) -> Result<Response, SourceError> {
-        self.patiently((request.operation(), request.repository), || Box::pin(self.client.exchange(request)))
-            .await
+    fn lacks(&self, ability: Ability) -> bool {
+        self.lacks_until.get(&ability).is_some_and(|until| self.client.runtime.clock.monotonic() < until)
+    }
+
+    fn note_lack(&self, ability: Ability) {
+        self.lacks_until.insert(ability, self.client.runtime.clock.monotonic() + LACKS_FOR);
     }
 
     /// Sends a request that changes something, and returns the response whatever its status.
     async fn write(&self, write: &Write<'_>, body: Bytes) -> Result<Response, SourceError> {
-        let send = || async {
-            Box::pin(self.client.write(write, body.clone())).await.map_err(|why| self.failed(&why))
+        let send = || -> BoxFuture<'_, _> {
+            let body = body.clone();
+            Box::pin(async move { self.client.write(write, body).await.map_err(|why| self.failed(&why)) })
         };
-        self.patiently((Operation::Write, write.repository), send).await
-    }
-
-    /// Waits for the short pauses that the registry asks for. A longer one holds only for the repository that got it,
-    /// because some registries limit each by itself.
-    async fn patiently<F: Future<Output = Result<Response, SourceError>>>(
-        &self,
-        (operation, repository): (Operation, &str),
-        send: impl Fn() -> F,
-    ) -> Result<Response, SourceError> {
-        let (clock, limits) = (&self.client.runtime.clock, &self.client.limits);
-        let (key, mut attempts) = ((operation, repository.to_owned()), 0);
-        loop {
-            if let Some(left) =
-                self.paused_until.get(&key).and_then(|until| until.checked_sub(clock.monotonic()))
-            {
-                return Err(SourceError::Refused(format!(
-                    "{} answered 429 Too Many Requests, and accepts no more such requests for {} s",
-                    self.name,
-                    left.as_secs()
-                )));
-            }
-            match limits.pause(operation, clock.monotonic()) {
-                Some(pause) if pause > PAUSE_MAX => limits.end_pause(operation),
-                Some(pause) => clock.sleep(pause).await,
-                None => {}
-            }
-            attempts += 1;
-            match send().await {
-                Ok(answer) if answer.status() == StatusCode::TOO_MANY_REQUESTS => {
-                    let now = clock.monotonic();
-                    match limits.pause(operation, now).filter(|pause| *pause > PAUSE_MAX) {
-                        Some(pause) => self.paused_until.insert(key.clone(), now + pause),
-                        None if attempts >= ATTEMPTS_MAX => return Ok(answer),
-                        None => {}
-                    }
-                }
-                // Another request has got a pause meanwhile.
-                Err(SourceError::Refused(_)) if attempts < ATTEMPTS_MAX => {}
-                sent => return sent,
-            }
-        }
+        self.pace.send((Operation::Write, write.repository), send).await
     }
 
     /// The response with the content; `None` if the registry does not have it.
     async fn get(&self, request: &Request<'_>) -> Result<Option<Response>, SourceError> {
-        let answer = self.read(request).await?;
+        self.content(request, self.client.exchange(request).await?).await
+    }
+
+    async fn content(
+        &self,
+        request: &Request<'_>,
+        answer: Response,
+    ) -> Result<Option<Response>, SourceError> {
         match answer.status() {
             StatusCode::NOT_FOUND => self.client.evaluate(request, answer).await,
             status if status.is_success() && !is_web_page(&answer) => Ok(Some(answer)),
@@ -208,62 +205,47 @@ impl RemoteRegistry {
         url
     }
 
-    async fn head_manifest(
+    /// Asks for what the registry stores under a name, and returns the response whatever its status.
+    async fn head_stored(
         &self,
         repository: &RepositoryName,
-        reference: &Reference,
-        stored: Option<&'static str>,
-    ) -> Result<Option<Response>, SourceError> {
-        let rest = format!("manifests/{reference}");
-        let mut request = manifest_request(Method::HEAD, repository.as_str(), &rest);
-        if let Some(value) = stored {
-            request.headers.insert(STORED_HEADER, HeaderValue::from_static(value));
-        }
-        match self.get(&request).await {
-            // A target may let only pushers read, and only once they have pushed. Its answer to the push tells.
-            Err(SourceError::Denied(_)) if stored.is_some() => Ok(None),
-            found => found,
-        }
-    }
-
-    async fn delete_manifest(
-        &self,
-        repository: &RepositoryName,
-        reference: &str,
+        tag: &Tag,
+        value: &'static str,
     ) -> Result<Response, SourceError> {
-        let url = self.url(repository, &format!("manifests/{reference}"));
-        let (repository, headers) = (repository.as_str(), HeaderMap::new());
-        self.write(
-            &Write { method: Method::DELETE, url, repository, purpose: "delete", headers },
-            Bytes::new(),
-        )
-        .await
+        let rest = format!("manifests/{tag}");
+        let mut request = manifest_request(Method::HEAD, repository.as_str(), &rest);
+        request.headers.insert(STORED_HEADER, HeaderValue::from_static(value));
+        let answer = self.client.exchange(&request).await?;
+        if answer.status().is_server_error() || answer.status() == StatusCode::TOO_MANY_REQUESTS {
+            return Err(self.refusal(answer, &format!("read {repository}")).await);
+        }
+        Ok(answer)
     }
 
-    /// Deletes a tag where only manifests can be deleted, with all their tags: it is moved to a manifest of its own
-    /// first.
-    async fn delete_by_placeholder(&self, repository: &RepositoryName, tag: &Tag) -> Result<(), SourceError> {
-        let id = hex_id(&*self.client.runtime.entropy, 16);
-        let index = json!({
-            "schemaVersion": 2, "mediaType": media_type::OCI_INDEX, "manifests": [],
-            "annotations": { "dockless.deleted": id },
-        });
-        let bytes = Bytes::from(index.to_string());
-        let digest = Digest::sha256(&bytes);
-        let placeholder =
-            Manifest { digest: digest.clone(), media_type: media_type::OCI_INDEX.to_owned(), bytes };
-        // The first attempt finds out whether deleting is allowed, before the tag is touched.
-        for is_stored in [false, true] {
-            if is_stored {
-                self.put_manifest(repository, &Reference::Tag(tag.clone()), &placeholder, None).await?;
-            }
-            let answer = self.delete_manifest(repository, digest.as_str()).await?;
-            if !answer.status().is_success() && answer.status() != StatusCode::NOT_FOUND {
-                return Err(self.refusal(answer, &format!("delete {repository}:{tag}")).await);
-            }
+    /// The size of a blob by a `GET` of its first byte, which `docker pull` is allowed too.
+    async fn size_by_get(&self, repository: &str, rest: &str) -> Result<Option<u64>, SourceError> {
+        let headers = HeaderMap::from_iter([(header::RANGE, HeaderValue::from_static("bytes=0-0"))]);
+        let request = Request { method: Method::GET, repository, rest, headers };
+        let answer = self.client.exchange(&request).await?;
+        // Only an empty blob lacks a first byte.
+        if answer.status() == StatusCode::RANGE_NOT_SATISFIABLE {
+            return Ok(Some(0));
         }
-        Ok(())
+        Ok(self.content(&request, answer).await?.map(|answer| {
+            let total = text(&answer, header::CONTENT_RANGE.as_str()).rsplit_once('/');
+            total.and_then(|(_, total)| total.parse().ok()).or(length(&answer)).unwrap_or(0)
+        }))
     }
+}
+
+/// The value of a header; empty if it is missing.
+fn text<'a>(answer: &'a Response, name: &str) -> &'a str {
+    answer.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+/// Whether a response refuses a request as such, so that another way to ask may work.
+fn is_refused(answer: &Response) -> bool {
+    answer.status().is_client_error() && !matches!(answer.status().as_u16(), 404 | 408 | 429)
 }
 
 #[async_trait]
@@ -280,11 +262,17 @@ impl CopyEndpoint for RemoteRegistry {
         }
     }
 
-    fn incomplete_lists(&self) -> u64 {
-        self.client.incomplete_lists.load(std::sync::atomic::Ordering::Relaxed)
+    async fn lists_only_public(&self) -> Result<bool, SourceError> {
+        let answer = self.client.greet().await.map_err(|why| self.failed(&why))?;
+        let has_partial_login = !self.client.with_each_partial_account().is_empty();
+        Ok(answer.status() == StatusCode::UNAUTHORIZED && !has_partial_login)
     }
 
-    async fn repositories(&self) -> Result<Vec<RepositoryName>, SourceError> {
+    fn incomplete_lists(&self) -> u64 {
+        self.client.incomplete_lists.load(Ordering::Relaxed)
+    }
+
+    async fn repositories(&self) -> Result<Vec<String>, SourceError> {
         let (partial, mut names) = (self.client.with_each_partial_account(), BTreeSet::new());
         let whole = Some(&*self.client).filter(|client| partial.is_empty() || client.account("").is_some());
         // Dockless then leaves out its caches of other registries, and what is no image.
@@ -306,12 +294,7 @@ impl CopyEndpoint for RemoteRegistry {
                 Err(error) => return self.check().await.and(Err(error)),
             }
         }
-        let parse = |name: &String| {
-            let invalid =
-                |error| SourceError::Refused(format!("the catalog of {} has {name:?}: {error}", self.name));
-            RepositoryName::parse(name).map_err(invalid)
-        };
-        names.iter().map(parse).collect()
+        Ok(names.into_iter().collect())
     }
 
     async fn tags(&self, repository: &RepositoryName) -> Result<Option<Vec<Tag>>, SourceError> {
@@ -331,20 +314,51 @@ impl CopyEndpoint for RemoteRegistry {
         reference: &Reference,
         is_stored: bool,
     ) -> Result<Option<Digest>, SourceError> {
-        let Some(answer) = self.head_manifest(repository, reference, is_stored.then_some("true")).await?
-        else {
-            return Ok(None);
-        };
-        match answer.headers().get(CONTENT_DIGEST).and_then(|digest| digest.to_str().ok()?.parse().ok()) {
-            Some(digest) => Ok(Some(digest)),
-            None => Ok(self.manifest(repository, reference).await?.map(|manifest| manifest.digest)),
+        let rest = format!("manifests/{reference}");
+        let mut request = manifest_request(Method::HEAD, repository.as_str(), &rest);
+        if is_stored {
+            request.headers.insert(STORED_HEADER, HeaderValue::from_static("true"));
         }
+        let answer = self.client.exchange(&request).await?;
+        // Harbor answers 412 for an image that it blocks, and accepts a push to its tag.
+        if is_stored && is_refused(&answer) {
+            let (name, status) = (&self.name, answer.status());
+            return Err(SourceError::Denied(format!("cannot read {repository}: {name} answers {status}")));
+        }
+        if answer.status() != StatusCode::METHOD_NOT_ALLOWED {
+            let Some(answer) = self.content(&request, answer).await? else { return Ok(None) };
+            if let Ok(digest) = text(&answer, CONTENT_DIGEST.as_str()).parse() {
+                return Ok(Some(digest));
+            }
+        }
+        Ok(self.manifest(repository, reference).await?.map(|manifest| manifest.digest))
     }
 
-    async fn earlier(&self, repository: &RepositoryName, tag: &Tag) -> Result<Vec<Digest>, SourceError> {
-        let answer = self.head_manifest(repository, &Reference::Tag(tag.clone()), Some(WITH_EARLIER)).await?;
-        let listed = answer.as_ref().and_then(|answer| answer.headers().get(STORED_HEADER)?.to_str().ok());
-        Ok(listed.unwrap_or_default().split(',').filter_map(|digest| digest.parse().ok()).collect())
+    async fn pushed(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+    ) -> Result<Option<(Digest, u64)>, SourceError> {
+        if self.lacks(Ability::PushTimes) {
+            return Ok(None);
+        }
+        let answer = self.head_stored(repository, tag, "true").await?;
+        if answer.status().is_success() && !answer.headers().contains_key(PUSHED_HEADER) {
+            self.note_lack(Ability::PushTimes);
+        }
+        let pushed_ms = text(&answer, PUSHED_HEADER).parse::<u64>().ok().filter(|pushed_ms| *pushed_ms > 0);
+        Ok(text(&answer, CONTENT_DIGEST.as_str()).parse().ok().zip(pushed_ms))
+    }
+
+    async fn past(&self, repository: &RepositoryName, tag: &Tag) -> Result<TagPast, SourceError> {
+        let answer = self.head_stored(repository, tag, WITH_EARLIER).await?;
+        Ok(TagPast {
+            earlier: text(&answer, STORED_HEADER)
+                .split(',')
+                .filter_map(|digest| digest.parse().ok())
+                .collect(),
+            deletion: Deletion::from_header(text(&answer, DELETED_HEADER)),
+        })
     }
 
     async fn manifest(
@@ -356,9 +370,8 @@ impl CopyEndpoint for RemoteRegistry {
         let Some(answer) = self.get(&manifest_request(Method::GET, repository.as_str(), &rest)).await? else {
             return Ok(None);
         };
-        let text =
-            |name| answer.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-        let (media_type, stated) = (text(header::CONTENT_TYPE).to_owned(), text(CONTENT_DIGEST).parse().ok());
+        let media_type = text(&answer, header::CONTENT_TYPE.as_str()).to_owned();
+        let stated = text(&answer, CONTENT_DIGEST.as_str()).parse().ok();
         let bytes = self.client.collect(answer, MANIFEST_BYTES_MAX).await.map_err(|why| self.failed(&why))?;
         let digest = match reference {
             Reference::Digest(digest) => digest.clone(),
@@ -374,10 +387,11 @@ impl CopyEndpoint for RemoteRegistry {
     ) -> Result<Option<Vec<Descriptor>>, SourceError> {
         let (repository, rest) = (repository.as_str(), format!("referrers/{subject}"));
         let answer = self
-            .read(&Request { method: Method::GET, repository, rest: &rest, headers: HeaderMap::new() })
+            .client
+            .exchange(&Request { method: Method::GET, repository, rest: &rest, headers: HeaderMap::new() })
             .await?;
         // Some registries deny every path that they do not know.
-        let is_unknown = matches!(answer.status().as_u16(), 401 | 404);
+        let is_unknown = matches!(answer.status().as_u16(), 401 | 403 | 404);
         if is_unknown || lacks_referrers_api(&answer) {
             // Read to its end, so that the connection is used again.
             drop(self.client.collect(answer, ERROR_BYTES_MAX).await);
@@ -404,13 +418,18 @@ impl CopyEndpoint for RemoteRegistry {
         digest: &Digest,
     ) -> Result<Option<u64>, SourceError> {
         let (repository, rest) = (repository.as_str(), format!("blobs/{digest}"));
-        let request = Request { method: Method::HEAD, repository, rest: &rest, headers: HeaderMap::new() };
-        let answer = self.read(&request).await?;
-        match answer.status().as_u16() {
-            200 if !is_web_page(&answer) => Ok(Some(length(&answer).unwrap_or(0))),
-            404 => self.client.evaluate(&request, answer).await.map(|_| None),
-            _ => Err(self.refusal(answer, &format!("read {repository}")).await),
+        if !self.refuses_blob_heads.load(Ordering::Relaxed) {
+            let request =
+                Request { method: Method::HEAD, repository, rest: &rest, headers: HeaderMap::new() };
+            let answer = self.client.exchange(&request).await?;
+            if !is_refused(&answer) {
+                return Ok(self.content(&request, answer).await?.map(|answer| length(&answer).unwrap_or(0)));
+            }
         }
+        // Amazon's public registry answers every `HEAD` of a blob with 401.
+        let size = self.size_by_get(repository, &rest).await?;
+        self.refuses_blob_heads.fetch_or(size.is_some(), Ordering::Relaxed);
+        Ok(size)
     }
 
     async fn read_blob(
@@ -421,7 +440,7 @@ impl CopyEndpoint for RemoteRegistry {
     ) -> Result<Option<BlobStream>, SourceError> {
         let (path, headers) = (format!("blobs/{digest}"), dockless_http::range_from(rest.start));
         let request = Request { method: Method::GET, repository: repository.as_str(), rest: &path, headers };
-        let answer = self.read(&request).await?;
+        let answer = self.client.exchange(&request).await?;
         match answer.status() {
             StatusCode::NOT_FOUND => self.client.evaluate(&request, answer).await.map(|_| None),
             status if status.is_success() => Ok(Some(Download::begin(
@@ -465,7 +484,7 @@ impl CopyEndpoint for RemoteRegistry {
         self.finish_upload(upload, rest, bytes).await
     }
 
-    async fn upload_offset(&self, upload: &mut BlobUpload) -> Option<u64> {
+    async fn upload_offset(&self, upload: &mut BlobUpload) -> Result<Option<u64>, SourceError> {
         self.read_offset(upload).await
     }
 
@@ -479,6 +498,7 @@ impl CopyEndpoint for RemoteRegistry {
         reference: &Reference,
         manifest: &Manifest,
         only_if: Option<TagCondition>,
+        pushed_ms: Option<u64>,
     ) -> Result<bool, SourceError> {
         let condition = only_if.as_ref().map(|condition| match condition {
             TagCondition::Absent => (header::IF_NONE_MATCH, "*".to_owned()),
@@ -488,7 +508,10 @@ impl CopyEndpoint for RemoteRegistry {
                 (header::IF_MATCH, quoted.join(", "))
             }
         });
-        let headers = [(header::CONTENT_TYPE, manifest.media_type.clone())].into_iter().chain(condition);
+        let pushed =
+            pushed_ms.map(|pushed_ms| (HeaderName::from_static(PUSHED_HEADER), pushed_ms.to_string()));
+        let headers =
+            [(header::CONTENT_TYPE, manifest.media_type.clone())].into_iter().chain(condition).chain(pushed);
         let headers = headers.filter_map(|(name, value)| Some((name, value.try_into().ok()?))).collect();
         let url = self.url(repository, &format!("manifests/{reference}"));
         let write =
@@ -505,13 +528,8 @@ impl CopyEndpoint for RemoteRegistry {
         &self,
         repository: &RepositoryName,
         tag: &Tag,
-        _: &Digest,
+        digest: &Digest,
     ) -> Result<(), SourceError> {
-        let answer = self.delete_manifest(repository, tag.as_str()).await?;
-        match answer.status().as_u16() {
-            200..300 | 404 => Ok(()),
-            400 | 405 => self.delete_by_placeholder(repository, tag).await,
-            _ => Err(self.refusal(answer, &format!("delete {repository}:{tag}")).await),
-        }
+        self.remove_tag(repository, tag, digest).await
     }
 }

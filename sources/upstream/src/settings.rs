@@ -38,6 +38,8 @@ pub struct Settings {
     pub proxy: Option<String>,
     /// The value of `Via`, with which a node detects that it sends requests to itself.
     pub via: Option<String>,
+    /// Further headers of all requests, as names in lower case and values.
+    pub headers: &'static [(&'static str, &'static str)],
 }
 
 impl Settings {
@@ -55,6 +57,7 @@ impl Settings {
             identity: None,
             proxy: None,
             via: None,
+            headers: &[],
         }
     }
 }

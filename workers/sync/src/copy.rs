@@ -8,11 +8,13 @@ mod blob;
 mod delta;
 mod images;
 mod plan;
+mod push_time;
 mod side;
+mod transfer;
+mod transfers;
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
@@ -21,12 +23,11 @@ use dockless_runtime::{Lru, Runtime};
 use futures_util::stream::{self, StreamExt as _};
 
 pub(crate) use self::attachments::fallback_entries;
-use self::blob::Blobs;
-pub use self::blob::Holders;
 pub use self::images::{ImageSet, Listed, Listing};
 use self::plan::Part;
-pub(crate) use self::plan::Plan;
+pub use self::plan::Plan;
 use self::side::Side;
+pub use self::transfers::{Progress, Transfers, UploadJournal};
 
 /// The images that are copied at once. Most of their time is spent waiting for responses.
 pub const IMAGES_AT_ONCE: usize = 32;
@@ -37,19 +38,27 @@ const PARTS_AT_ONCE: usize = 8;
 /// The repositories, and the tags of signatures, about which something is remembered.
 const REPOSITORIES_MAX: usize = 10_000;
 
+/// The blobs of the target that are remembered, about 300 bytes each. A forgotten one costs a request.
+const BLOBS_MAX: usize = 50_000;
+
 /// How to copy.
 #[derive(Clone, Default)]
 pub struct Options {
     /// Platforms such as `linux/amd64`; without any, all of them.
     pub platforms: Vec<String>,
-    /// The limit for all blobs together, in bytes per second.
-    pub bandwidth: Option<u64>,
+    /// Whether an image fails that lacks one of `platforms`. One that lacks all of them always does.
+    pub needs_all_platforms: bool,
     /// Whether to change nothing, and report what would be copied.
     pub is_dry_run: bool,
     /// Whether the target is this node. Manifests that it has are then not read from the source, which may count them.
     pub is_target_near: bool,
-    /// Where the target has blobs, from earlier copies.
-    pub holders: Holders,
+    /// Whether listed tags whose push time is unknown get the time at which their image was built. That is read from
+    /// the target.
+    pub guesses_times: bool,
+    /// Whether scan results are copied too. They count only in the registry that made them.
+    pub takes_scans: bool,
+    /// What is shared with other copies between the same registries.
+    pub transfers: Arc<Transfers>,
 }
 
 /// A repository of the source, and that of the target to which it is copied.
@@ -61,15 +70,6 @@ pub struct Route {
     pub to: RepositoryName,
     /// The tags in `from` that attach signatures, if all its tags were listed. Otherwise each is asked for.
     pub signature_tags: Option<Arc<HashSet<Tag>>>,
-}
-
-/// The bytes of blobs that are being transferred, or were.
-#[derive(Debug, Default)]
-pub struct Progress {
-    /// Of all transfers that have begun.
-    pub total: AtomicU64,
-    /// Those that were sent.
-    pub sent: AtomicU64,
 }
 
 /// The result of copying an image.
@@ -93,8 +93,8 @@ pub struct Copier {
     pub(crate) source: Side,
     pub(crate) target: Side,
     options: Options,
-    blobs: Blobs,
-    progress: Arc<Progress>,
+    /// Whether a repository of the target has a blob. Locked while that is found out or changed.
+    present: Lru<(RepositoryName, Digest), Arc<tokio::sync::Mutex<bool>>>,
     /// Whether repositories of the source and of the target have the referrers API.
     source_apis: Lru<RepositoryName, bool>,
     target_apis: Lru<RepositoryName, bool>,
@@ -112,8 +112,7 @@ impl Copier {
         Self {
             source: Side::new(runtime.clone(), source),
             target: Side::new(runtime.clone(), target),
-            blobs: Blobs::new(&runtime, &options),
-            progress: Arc::default(),
+            present: Lru::new(BLOBS_MAX),
             source_apis: Lru::new(REPOSITORIES_MAX),
             target_apis: Lru::new(REPOSITORIES_MAX),
             tag_locks: Lru::new(REPOSITORIES_MAX),
@@ -124,7 +123,11 @@ impl Copier {
 
     /// The progress of all its copies.
     pub fn progress(&self) -> &Progress {
-        &self.progress
+        &self.options.transfers.progress
+    }
+
+    fn is_one_registry(&self) -> bool {
+        self.source.endpoint.name() == self.target.endpoint.name()
     }
 
     /// Copies an image, and sets `tag` to it whatever that was before. `None` if the source does not have the image.
@@ -138,22 +141,56 @@ impl Copier {
         tag: Option<&Tag>,
     ) -> Result<Option<Copied>, SourceError> {
         let Some(plan) = self.plan(route, image).await? else { return Ok(None) };
-        let is_tagged = match tag {
-            Some(tag) => self.target_tag(route, tag).await?.as_ref() == Some(plan.digest()),
-            None => false,
-        };
-        let mut copied = self.copy_content(route, &plan, tag.is_some()).await?;
-        if let Some(tag) = tag.filter(|_| !is_tagged) {
-            self.set_tag(route, tag, &plan, None).await?;
-            copied.is_changed = true;
-        }
-        Ok(Some(copied))
+        self.copy_plan(route, &plan, image, tag).await.map(Some)
     }
 
-    /// The image of a tag at the target.
+    /// The second half of [`Copier::copy`], for the [plan](Copier::plan) of `image`.
+    ///
+    /// # Errors
+    /// As [`Copier::copy`].
+    pub async fn copy_plan(
+        &self,
+        route: &Route,
+        plan: &Plan,
+        image: &Reference,
+        tag: Option<&Tag>,
+    ) -> Result<Copied, SourceError> {
+        let is_tagged = match tag {
+            Some(tag) => self.or_absent(self.target_tag(route, tag).await)?.as_ref() == Some(plan.digest()),
+            None => false,
+        };
+        let mut copied = self.copy_content(route, plan, tag.is_some()).await?;
+        if let Some(tag) = tag.filter(|_| !is_tagged) {
+            // Under another tag, or within one registry, an image is promoted. That is a new push.
+            let is_same_tag = matches!(image, Reference::Tag(source) if source == tag);
+            let mut pushed_ms = None;
+            if is_same_tag && !self.is_one_registry() && !self.options.is_dry_run {
+                pushed_ms = self.pushed_ms(route, tag, plan).await?;
+                if pushed_ms.is_none() && self.options.guesses_times && route.signature_tags.is_some() {
+                    pushed_ms = self.built_ms(route, plan).await;
+                }
+            }
+            self.set_tag(route, tag, plan, None, pushed_ms).await?;
+            copied.is_changed = true;
+        }
+        Ok(copied)
+    }
+
+    /// The image of a tag at the target. That may let only pushers read, and only once they have pushed.
     pub(crate) async fn target_tag(&self, route: &Route, tag: &Tag) -> Result<Option<Digest>, SourceError> {
         let tag = Reference::Tag(tag.clone());
-        self.target.ask(|target| target.resolve(&route.to, &tag, true)).await
+        match self.target.ask(|target| target.resolve(&route.to, &tag, true)).await {
+            Err(SourceError::Denied(_)) => Ok(None),
+            found => found,
+        }
+    }
+
+    /// The result of a probe of the target that only saves work. If it fails, the answer to the push tells.
+    fn or_absent<T>(&self, probe: Result<Option<T>, SourceError>) -> Result<Option<T>, SourceError> {
+        match probe {
+            Err(outage @ SourceError::Unavailable(_)) if self.target.is_down() => Err(outage),
+            probe => Ok(probe.unwrap_or(None)),
+        }
     }
 
     /// Copies all of an image but its tag. If that `is_tagged` afterwards, a lone manifest is left to that request.
@@ -197,11 +234,13 @@ impl Copier {
             Some(tag) => Some(self.tag_lock(route, &tag).lock_owned().await),
             None => None,
         };
-        if self.target.ask(|target| target.resolve(&route.to, &name, true)).await?.is_some() {
+        if self.or_absent(self.target.ask(|target| target.resolve(&route.to, &name, true)).await)?.is_some() {
             return Ok(false);
         }
         if !self.options.is_dry_run {
-            self.target.ask(|target| target.put_manifest(&route.to, &name, &part.manifest, None)).await?;
+            self.target
+                .ask(|target| target.put_manifest(&route.to, &name, &part.manifest, None, None))
+                .await?;
         }
         Ok(true)
     }
@@ -213,12 +252,15 @@ impl Copier {
         tag: &Tag,
         plan: &Plan,
         only_if: Option<TagCondition>,
+        pushed_ms: Option<u64>,
     ) -> Result<bool, SourceError> {
         let (tag, manifest) = (Reference::Tag(tag.clone()), &plan.parts[0].manifest);
         if self.options.is_dry_run {
             return Ok(true);
         }
-        self.target.ask(|target| target.put_manifest(&route.to, &tag, manifest, only_if.clone())).await
+        self.target
+            .ask(|target| target.put_manifest(&route.to, &tag, manifest, only_if.clone(), pushed_ms))
+            .await
     }
 }
 

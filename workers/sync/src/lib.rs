@@ -5,6 +5,7 @@ mod copy;
 mod local;
 mod replication;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dockless_oci::{Digest, Reference};
@@ -13,7 +14,8 @@ use dockless_registry::{Error, ImagePattern, Matches, Registry, Selection};
 use dockless_runtime::{BoxFuture, Problem, ProblemKind, Runtime};
 
 pub use self::copy::{
-    Copied, Copier, Holders, IMAGES_AT_ONCE, ImageSet, Listed, Listing, Options, Progress, Route,
+    Copied, Copier, IMAGES_AT_ONCE, ImageSet, Listed, Listing, Options, Plan, Progress, Route, Transfers,
+    UploadJournal,
 };
 pub use self::replication::{Direction, Replication, Rule};
 
@@ -114,4 +116,8 @@ async fn fetch(registry: &Registry, patterns: &[ImagePattern], selection: &Selec
         }
     }
     problem
+}
+
+fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,34 +1,38 @@
 //! This node as the source or target of a replication rule. What is read from it passes the trust policy.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
-    BlobStream, BlobUpload, Caller, CopyEndpoint, DeltaAnswer, DeltaRequest, Error, Freshness,
-    InternalRegistry, Manifest, PutRequest, RequestContext, SourceError, TagCondition, UploadId,
-    signature_subject,
+    BlobStream, BlobUpload, Caller, CopyEndpoint, Deletion, DeltaAnswer, DeltaRequest, Error, Freshness,
+    InternalRegistry, Manifest, PutRequest, RequestContext, SourceError, TagCondition, TagPast, UploadId,
+    UploadWriter, signature_subject,
 };
-use dockless_runtime::async_trait;
+use dockless_runtime::{Clock, async_trait, timeout};
 use futures_util::stream::{self, StreamExt as _};
 
+/// How often an upload records its progress. After a restart, it goes on from there.
+const RECORD_EVERY: Duration = Duration::from_secs(2);
+
 pub(crate) struct LocalRegistry {
+    clock: Arc<dyn Clock>,
     registry: InternalRegistry,
     caller: Caller,
-    /// The time that new tags get. In a swarm, a push at the same moment to another member then wins.
-    pushed_ms: Option<u64>,
     /// As the target, it has only the blobs that are linked on this node.
     is_target: bool,
     incomplete_lists: AtomicU64,
 }
 
 impl LocalRegistry {
-    pub(crate) fn new(registry: InternalRegistry, is_target: bool, pushed_ms: Option<u64>) -> Self {
+    pub(crate) fn new(clock: Arc<dyn Clock>, registry: InternalRegistry, is_target: bool) -> Self {
         Self {
+            clock,
             registry,
             caller: Caller::administrator(),
-            pushed_ms,
             is_target,
             incomplete_lists: AtomicU64::new(0),
         }
@@ -41,27 +45,41 @@ impl LocalRegistry {
         }
     }
 
+    /// Writes bytes for [`RECORD_EVERY`]. Returns how their stream has ended, if it has.
+    async fn write_for_a_while(
+        &self,
+        writer: &mut dyn UploadWriter,
+        bytes: &mut BlobStream,
+    ) -> Result<Option<Result<(), SourceError>>, SourceError> {
+        let (mut next, until) = (bytes.next().await, self.clock.monotonic() + RECORD_EVERY);
+        loop {
+            match next {
+                Some(Ok(piece)) => writer.write(piece).await.map_err(failed)?,
+                end => return Ok(Some(end.transpose().map(drop))),
+            }
+            let Some(left) = until.checked_sub(self.clock.monotonic()) else { return Ok(None) };
+            let Ok(more) = timeout(&*self.clock, left, bytes.next()).await else { return Ok(None) };
+            next = more;
+        }
+    }
+
     async fn receive(
         &self,
         upload: &BlobUpload,
-        offset: u64,
+        mut offset: u64,
         mut bytes: BlobStream,
     ) -> Result<(), SourceError> {
         let (registry, repository, id) = (&self.registry, &upload.repository, id_of(upload)?);
-        let mut writer =
-            registry.uploads().append(&self.caller, repository, &id, Some(offset)).await.map_err(failed)?;
-        let mut received = Ok(());
-        while let Some(next) = bytes.next().await {
-            match next {
-                Ok(next) => writer.write(next).await.map_err(failed)?,
-                Err(error) => {
-                    received = Err(error);
-                    break;
-                }
+        let received = loop {
+            let appending = registry.uploads().append(&self.caller, repository, &id, Some(offset));
+            let mut writer = appending.await.map_err(failed)?;
+            let end = self.write_for_a_while(&mut *writer, &mut bytes).await?;
+            // Also after a failure of the source, so that the next attempt continues here.
+            offset = writer.close().await.map_err(failed)?;
+            if let Some(received) = end {
+                break received;
             }
-        }
-        // Also after a failure of the source, so that the next attempt continues here.
-        writer.close().await.map_err(failed)?;
+        };
         received?;
         registry
             .uploads()
@@ -108,12 +126,12 @@ impl CopyEndpoint for LocalRegistry {
         self.incomplete_lists.load(Ordering::Relaxed)
     }
 
-    async fn repositories(&self) -> Result<Vec<RepositoryName>, SourceError> {
+    async fn repositories(&self) -> Result<Vec<String>, SourceError> {
         let (mut all, completeness) =
             self.registry.contents().repositories().await.map_err(failed)?.with_gap();
         self.note_list(completeness == Ok(Freshness::Current));
         all.retain(|repository| self.registry.holds_own_images(repository));
-        Ok(all)
+        Ok(all.iter().map(ToString::to_string).collect())
     }
 
     async fn tags(&self, repository: &RepositoryName) -> Result<Option<Vec<Tag>>, SourceError> {
@@ -151,9 +169,20 @@ impl CopyEndpoint for LocalRegistry {
         }
     }
 
-    async fn earlier(&self, repository: &RepositoryName, tag: &Tag) -> Result<Vec<Digest>, SourceError> {
+    async fn pushed(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+    ) -> Result<Option<(Digest, u64)>, SourceError> {
+        let stored = self.registry.contents().stored_tag(repository, tag).await.map_err(failed)?;
+        Ok(stored.and_then(|image| Some((image.digest, image.since_ms.filter(|since_ms| *since_ms > 0)?))))
+    }
+
+    async fn past(&self, repository: &RepositoryName, tag: &Tag) -> Result<TagPast, SourceError> {
         let history = self.registry.contents().tag_history(repository, tag).await.map_err(failed)?;
-        Ok(history.into_iter().filter(|image| image.until_ms.is_some()).map(|image| image.digest).collect())
+        let deletion = Deletion::of(&history, self.registry.retention().rule_of(repository).is_some());
+        let earlier = history.into_iter().filter(|image| image.until_ms.is_some()).map(|image| image.digest);
+        Ok(TagPast { earlier: earlier.collect(), deletion })
     }
 
     async fn manifest(
@@ -277,9 +306,9 @@ impl CopyEndpoint for LocalRegistry {
         self.receive(upload, rest.start, bytes).await
     }
 
-    async fn upload_offset(&self, upload: &mut BlobUpload) -> Option<u64> {
-        let id = id_of(upload).ok()?;
-        Some(self.registry.uploads().upload(&self.caller, &upload.repository, &id).await.ok()?.offset)
+    async fn upload_offset(&self, upload: &mut BlobUpload) -> Result<Option<u64>, SourceError> {
+        let status = self.registry.uploads().upload(&self.caller, &upload.repository, &id_of(upload)?).await;
+        Ok(status.ok().map(|status| status.offset))
     }
 
     async fn cancel(&self, upload: &BlobUpload) {
@@ -294,9 +323,9 @@ impl CopyEndpoint for LocalRegistry {
         reference: &Reference,
         manifest: &Manifest,
         only_if: Option<TagCondition>,
+        pushed_ms: Option<u64>,
     ) -> Result<bool, SourceError> {
         self.registry.check_not_mirrored(repository).map_err(failed)?;
-        let pushed_ms = self.pushed_ms.filter(|_| only_if == Some(TagCondition::Absent));
         // By its digest, which a push by tag would change to SHA-256.
         let request = PutRequest {
             reference: Reference::Digest(manifest.digest.clone()),

@@ -6,11 +6,13 @@
 mod changes;
 mod fall_through;
 mod metrics;
+mod origin;
 mod pass;
 mod rows;
 mod runner;
+mod schedule;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dockless_meta::Ledger;
@@ -25,6 +27,7 @@ use self::fall_through::FallThrough;
 use self::rows::Rows;
 use self::runner::Runner;
 use crate::copy::ImageSet;
+use crate::lock;
 
 /// The beginning of the names under which rules are offered to other members.
 const JOB_PREFIX: &str = "replication/";
@@ -141,10 +144,9 @@ impl Replication {
         for Started { runner, .. } in
             started.iter().filter(|one| one.runner.rule.direction == Direction::Push)
         {
-            let ends = runner.rule.ends();
-            let moves =
-                rules.iter().filter(|rule| rule.direction == Direction::MoveIn && rule.ends() == ends);
-            *lock(&runner.moves) = moves.map(|rule| Rows::new(self.ledger.clone(), rule)).collect();
+            let inbound = rules.iter().filter(|rule| rule.direction != Direction::Push);
+            *lock(&runner.inbound) =
+                inbound.map(|rule| (rule.clone(), Rows::new(self.ledger.clone(), rule))).collect();
         }
         started.iter().filter_map(|one| one.fall_through.clone()).collect()
     }
@@ -184,8 +186,4 @@ impl Replication {
         };
         runner.request().await.map(Some)
     }
-}
-
-fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,4 +1,5 @@
-//! The deltas on the disk: one file for each pair of layers, which gives way when the disk is needed.
+//! The deltas on the disk: one file for each pair of layers, which gives way when the disk is needed. The
+//! [bases](super::pushed) of an agent are kept in the same way.
 
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
@@ -22,12 +23,17 @@ const KEPT_MS: u64 = 7 * 24 * 3_600 * 1_000;
 /// How often old deltas, and those of deleted layers, are removed.
 const TRIM_EVERY: Duration = Duration::from_secs(10 * 60);
 
+/// The extension of [`Stage::Pushed`].
+const PUSHED: &str = ".pushed";
+
 /// The state of a delta, which is the extension of its file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
     Making,
     Arriving,
     Complete,
+    /// No delta, but the layer `target` itself. `base` stands for its repository.
+    Pushed,
 }
 
 /// The directory `deltas`.
@@ -63,6 +69,7 @@ impl DeltaCache {
             Stage::Making => ".making",
             Stage::Arriving => ".arriving",
             Stage::Complete => "",
+            Stage::Pushed => PUSHED,
         };
         self.directory.join(format!(
             "{}-{}-{}{extension}",
@@ -72,7 +79,7 @@ impl DeltaCache {
         ))
     }
 
-    async fn on_disk<T: Send + 'static>(
+    pub(super) async fn on_disk<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn Disk) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
@@ -100,6 +107,23 @@ impl DeltaCache {
             }
         };
         self.on_disk(read).await.ok()?
+    }
+
+    /// The pushed layers of the repository for which `owner` stands, with their sizes, the newest first.
+    pub(super) async fn pushed(&self, owner: &Digest) -> Vec<(Digest, u64)> {
+        let (mut files, suffix) = (self.list().await, format!("-{}{PUSHED}", owner.hex()));
+        files.retain(|file| file.has_suffix(&suffix));
+        files.sort_by_key(|file| std::cmp::Reverse(file.written_ms));
+        files.into_iter().filter_map(|file| Some((file.target()?, file.bytes))).collect()
+    }
+
+    pub(super) async fn open_pushed(&self, pair: &Pair) -> io::Result<Arc<dyn DiskFile>> {
+        let path = self.path(pair, Stage::Pushed);
+        self.on_disk(move |disk| disk.open(&path, OpenMode::Read)).await
+    }
+
+    pub(super) async fn remove_pushed(&self, pair: &Pair) {
+        self.remove(self.path(pair, Stage::Pushed)).await;
     }
 
     /// `AlreadyExists` if the delta is being written.
@@ -151,7 +175,11 @@ impl DeltaCache {
 
 impl Listed {
     fn is_complete(&self) -> bool {
-        self.path.extension().is_none()
+        self.path.extension().is_none() || self.has_suffix(PUSHED)
+    }
+
+    fn has_suffix(&self, suffix: &str) -> bool {
+        self.path.to_str().is_some_and(|path| path.ends_with(suffix))
     }
 
     fn target(&self) -> Option<Digest> {
@@ -193,8 +221,17 @@ impl DeltaWriter {
     }
 
     /// Nothing is synced: each window is verified whenever it is read.
-    pub(crate) async fn finish(mut self) -> io::Result<()> {
-        let (from, to) = (self.path.clone(), self.cache.path(&self.pair, Stage::Complete));
+    pub(crate) async fn finish(self) -> io::Result<()> {
+        let pair = self.pair.clone();
+        self.finish_as(&pair, Stage::Complete).await
+    }
+
+    pub(super) fn file(&self) -> Arc<dyn DiskFile> {
+        self.file.clone()
+    }
+
+    pub(super) async fn finish_as(mut self, pair: &Pair, stage: Stage) -> io::Result<()> {
+        let (from, to) = (self.path.clone(), self.cache.path(pair, stage));
         self.cache.on_disk(move |disk| disk.rename(&from, &to)).await?;
         self.is_finished = true;
         Ok(())
@@ -234,9 +271,8 @@ pub(crate) async fn trim(local: Weak<LocalStorage>, cache: Arc<DeltaCache>, stop
                 .is_ok_and(|view| view.blob_holders(&target, None, 1).is_ok_and(|holders| holders.is_empty()))
         };
         let is_old = |file: &Listed| file.written_ms + KEPT_MS < clock.unix_ms();
-        cache
-            .remove_if(|file| file.is_complete() && (is_old(file) || file.target().is_none_or(is_gone)))
-            .await;
+        let is_useless = |file: &Listed| !file.has_suffix(PUSHED) && file.target().is_none_or(is_gone);
+        cache.remove_if(|file| file.is_complete() && (is_old(file) || is_useless(file))).await;
         drop(local);
         futures_util::future::select(clock.sleep(TRIM_EVERY), std::pin::pin!(stopping.requested())).await;
     }

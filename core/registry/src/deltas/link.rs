@@ -1,6 +1,9 @@
 //! Decides from the bytes that cross a link whether it is slow enough for a delta. No I/O and no clock.
 
+use std::sync::Mutex;
 use std::time::Duration;
+
+use super::lock;
 
 /// Below this many bytes per second (64 Mbit/s), making and applying a delta takes less time than it saves.
 pub(crate) const SLOW_RATE: u64 = 8_000_000;
@@ -10,6 +13,121 @@ const SAMPLE: Duration = Duration::from_millis(200);
 
 /// How long a fast sample counts. A pause of the sender or its disk does not make a link slow.
 const FAST_HOLDS: Duration = Duration::from_secs(5);
+
+/// On a link that is known to be slow, a layer gets a delta if it has this size and would take this long. Asking costs
+/// a few round trips.
+const AT_ONCE_BYTES_MIN: u64 = 128 << 10;
+const AT_ONCE_TIME_MIN: Duration = Duration::from_millis(200);
+
+/// After so many layers without a measurement, the link is measured again. It may have become fast.
+const USES_MAX: u32 = 16;
+
+/// A whole transfer shows a fast link only with so many bytes, and a slow one only after this time.
+const TRANSFER_BYTES_MIN: u64 = 1 << 20;
+const TRANSFER_TIME_MIN: Duration = Duration::from_millis(500);
+
+/// A shorter wait for a delta says little about the time that making one takes.
+const WAIT_MIN: Duration = Duration::from_secs(2);
+
+/// How long no deltas are used after one did not pay.
+const PAUSED_FOR: Duration = Duration::from_secs(10 * 60);
+
+/// What is known about the speed of a link.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LinkSpeed {
+    /// It was not measured.
+    #[default]
+    Unknown,
+    /// Deltas pay. In bytes per second.
+    Slow(u64),
+    /// They do not.
+    Fast,
+}
+
+/// What earlier transfers have shown about a link, and about the deltas from its other end.
+#[derive(Default)]
+pub struct LinkMemory(Mutex<Known>);
+
+#[derive(Default)]
+struct Known {
+    speed: LinkSpeed,
+    /// The layers that have relied on `speed` since it was measured.
+    uses: u32,
+    paused_until: Duration,
+}
+
+impl LinkMemory {
+    /// The latest measured speed.
+    #[must_use]
+    pub fn speed(&self) -> LinkSpeed {
+        lock(&self.0).speed
+    }
+
+    fn set_speed(&self, speed: LinkSpeed) {
+        let mut known = lock(&self.0);
+        (known.speed, known.uses) = (speed, 0);
+    }
+
+    /// Learns from a transfer that runs. `measured` is the result of [`LinkSamples::record`].
+    pub fn note_samples(&self, now: Duration, samples: &LinkSamples, measured: Option<u64>) {
+        match measured {
+            _ if samples.was_fast(now) => self.set_speed(LinkSpeed::Fast),
+            Some(rate) => self.set_speed(LinkSpeed::Slow(rate)),
+            None => {}
+        }
+    }
+
+    /// Learns that the link is fast, if it has carried enough bytes in this time. Returns whether it has.
+    pub fn note_burst(&self, bytes: u64, took: Duration) -> bool {
+        let is_fast = bytes >= TRANSFER_BYTES_MIN && time_for(bytes, SLOW_RATE) >= took;
+        if is_fast {
+            self.set_speed(LinkSpeed::Fast);
+        }
+        is_fast
+    }
+
+    /// Learns from a whole transfer, which waited only for the link.
+    pub fn note_transfer(&self, bytes: u64, took: Duration) {
+        let rate = (bytes as f64 / took.as_secs_f64()) as u64;
+        if !self.note_burst(bytes, took) && took >= TRANSFER_TIME_MIN && rate > 0 {
+            self.set_speed(LinkSpeed::Slow(rate));
+        }
+    }
+
+    /// The rate of the link, if a layer of this size should be a delta from its first byte.
+    pub fn rate_for_delta(&self, now: Duration, size: u64) -> Option<u64> {
+        let mut known = lock(&self.0);
+        let LinkSpeed::Slow(rate) = known.speed else { return None };
+        let is_long = size >= AT_ONCE_BYTES_MIN && time_for(size, rate) >= AT_ONCE_TIME_MIN;
+        if !is_long || known.uses >= USES_MAX || now < known.paused_until {
+            return None;
+        }
+        known.uses += 1;
+        Some(rate)
+    }
+
+    /// Learns how long a delta has taken to begin, for a layer of `size` bytes.
+    pub fn note_wait(&self, now: Duration, waited: Duration, size: u64) {
+        if matches!(self.speed(), LinkSpeed::Slow(rate) if waited > time_for(size, rate).max(WAIT_MIN)) {
+            self.pause_deltas(now);
+        }
+    }
+
+    /// Lets no deltas be used for a while.
+    pub fn pause_deltas(&self, now: Duration) {
+        lock(&self.0).paused_until = now + PAUSED_FOR;
+    }
+
+    /// Whether deltas may be used.
+    #[must_use]
+    pub fn allows_deltas(&self, now: Duration) -> bool {
+        now >= lock(&self.0).paused_until
+    }
+}
+
+fn time_for(bytes: u64, rate: u64) -> Duration {
+    Duration::from_millis(bytes.saturating_mul(1_000) / rate.max(1))
+}
 
 /// The latest samples of a link. Times are those of the runtime's monotonic clock.
 #[derive(Default)]
@@ -91,5 +209,28 @@ mod tests {
     #[test]
     fn a_link_that_has_become_slow_is_noticed() {
         assert_eq!(first_slow(&[[900].as_slice(), &[10; 50]].concat(), Duration::ZERO), Some(25));
+    }
+
+    #[test]
+    fn a_slow_link_is_remembered_until_it_is_measured_again() {
+        let (memory, now, second) = (LinkMemory::default(), Duration::ZERO, Duration::from_secs(1));
+        assert_eq!(memory.rate_for_delta(now, 1 << 30), None);
+        memory.note_transfer(2_000_000, 2 * second);
+        assert_eq!(memory.rate_for_delta(now, 100_000), None, "asking takes longer");
+        let uses = (0..100).filter_map(|_| memory.rate_for_delta(now, 300_000));
+        assert_eq!(uses.collect::<Vec<_>>(), [1_000_000; USES_MAX as usize]);
+        memory.note_transfer(20_000_000, second);
+        assert_eq!(memory.speed(), LinkSpeed::Fast);
+    }
+
+    #[test]
+    fn a_delta_that_takes_longer_than_its_layer_pauses_deltas() {
+        let (memory, now, second) = (LinkMemory::default(), Duration::ZERO, Duration::from_secs(1));
+        memory.note_transfer(2_000_000, 2 * second);
+        memory.note_wait(now, 4 * second, 5_000_000);
+        assert!(memory.allows_deltas(now));
+        memory.note_wait(now, 6 * second, 5_000_000);
+        assert_eq!(memory.rate_for_delta(now, 5_000_000), None);
+        assert_eq!(memory.rate_for_delta(PAUSED_FOR, 5_000_000), Some(1_000_000));
     }
 }

@@ -72,18 +72,18 @@ impl<'a> Gate<'a> {
             let base = base.filter(|base| matches!(local.patchable_size(repository, base), Ok(Some(_))));
             let base = base.ok_or_else(|| invalid("the base of the delta is not available"))?;
             let base = local.blob(repository, &base).await?.0.into_blob();
-            let mut writer = self
-                .registry
-                .uploads
-                .append(self.caller, repository, upload, Some(first.target.start))
-                .await?;
+            // A request that broke off may have left a part of the first window.
+            let held = self.registry.uploads.upload(self.caller, repository, upload).await?.offset;
+            let at = if first.target.contains(&held) { held } else { first.target.start };
+            let mut known = (at - first.target.start) as usize;
+            let mut writer = self.registry.uploads.append(self.caller, repository, upload, Some(at)).await?;
             let (received, mut rebuilt) =
                 (windows.iter().map(|window| window.to_bytes().len() as u64).sum(), 0);
             for window in windows {
                 let bytes =
                     local.apply_window(&base, window).await?.map_err(|error| invalid(&error.to_string()))?;
                 rebuilt += bytes.len() as u64;
-                writer.write(bytes).await?;
+                writer.write(bytes.slice(std::mem::take(&mut known)..)).await?;
             }
             local.deltas.saved_bytes.inc_by(rebuilt.saturating_sub(received));
             Ok(writer.close().await?)

@@ -2,6 +2,7 @@
 //!
 //! Every download begins with the layer itself, so a fast link never waits for anything. If the link turns out to be
 //! slow, its sender is asked for a delta, which the download then [`receive`]s from the byte that it has reached.
+//! An upstream whose link is known to be slow is asked at once.
 
 mod receive;
 
@@ -16,7 +17,7 @@ use futures_util::future::Shared;
 
 use self::receive::{Batch, DeltaDownload, DeltaFailure};
 use super::failover::Failover;
-use crate::deltas::link::{LinkSamples, SLOW_RATE};
+use crate::deltas::link::{LinkMemory, LinkSamples, SLOW_RATE};
 use crate::deltas::{DELTA_BASES_MAX, DeltaRequest};
 use crate::local::LocalStorage;
 use crate::source::{ArrivingFile, BlobStream};
@@ -61,6 +62,8 @@ pub(super) struct DeltaSwitch {
     /// Counts the bytes of the delta, so that the transfer does not count as stalled.
     pub(super) arrived: Arc<AtomicU64>,
     link: LinkSamples,
+    /// What is known of the link to the sender, once the download has been observed. Nothing is kept for members.
+    memory: Option<Arc<LinkMemory>>,
     /// The latest rate that has shown a slow link, or the one at which the sender was asked; 0 if there was none.
     link_rate: u64,
     lacks_base: bool,
@@ -85,6 +88,7 @@ impl DeltaSwitch {
             local,
             arrived,
             link,
+            memory: None,
             link_rate: 0,
             lacks_base: false,
             state,
@@ -102,10 +106,22 @@ impl DeltaSwitch {
     pub(super) fn observe(&mut self, failover: &Failover, status: &Status<'_>) {
         let measured = self.link.record(status.now, status.total);
         let State::Measuring(due) = self.state else { return };
-        let link_rate = if self.link.was_fast(status.now) { 0 } else { measured.unwrap_or(self.link_rate) };
+        let is_first = self.memory.is_none();
+        let memory =
+            self.memory.get_or_insert_with(|| match failover.sources[status.source].source.upstream() {
+                Some(_) => self.local.deltas.links.get_or_insert_with(status.sender, 0, Arc::default),
+                None => Arc::default(),
+            });
+        memory.note_samples(status.now, &self.link, measured);
+        let rest = failover.size.saturating_sub(status.offset);
+        let remembered = if is_first { memory.rate_for_delta(status.now, rest) } else { None };
+        let is_fast = self.link.was_fast(status.now);
+        let link_rate = if is_fast { 0 } else { measured.or(remembered).unwrap_or(self.link_rate) };
         self.link_rate = link_rate;
-        let Some(own_rate) = status.rate.filter(|_| link_rate > 0 && due <= status.now) else { return };
-        let is_long = failover.size.saturating_sub(status.offset) / link_rate >= REST_MIN.as_secs();
+        let is_due = link_rate > 0 && due <= status.now && memory.allows_deltas(status.now);
+        let Some(own_rate) = remembered.or(status.rate).filter(|_| is_due) else { return };
+        let (is_long, memory) =
+            (remembered.is_some() || rest / link_rate >= REST_MIN.as_secs(), memory.clone());
         // An exchange falls silent while the member that fetches for all waits for a delta. A node without a base then
         // asks too, only to wait with it instead of turning to the far sender itself.
         let has_reason = !self.lacks_base || status.file.is_some() && self.link.is_silent();
@@ -124,6 +140,8 @@ impl DeltaSwitch {
             arrived: self.arrived.clone(),
             began: (status.now, status.offset),
             plain_rate: own_rate.clamp(1, link_rate),
+            memory,
+            outage: Arc::default(),
             unread: Arc::default(),
             expected: None,
         };
@@ -162,7 +180,7 @@ impl DeltaSwitch {
             State::Measuring(_) | State::Asking(_) => State::Measuring(Duration::ZERO),
             State::Receiving | State::Over => State::Over,
         };
-        (self.link, self.link_rate, self.expected) = Default::default();
+        (self.link, self.link_rate, self.memory, self.expected) = Default::default();
     }
 
     /// The least rate with which another sender can win. A delta is silent while it is made, so any would beat it.

@@ -12,11 +12,12 @@ use super::selection::Selection;
 use super::tracked_source::TrackedSource;
 use crate::source::{BlobStream, RequestContext, SourceKind};
 
-/// How long after the last bytes the members are asked again: a short network fault should not break a download.
-const MEMBERS_RETRIED_WITHIN: Duration = Duration::from_secs(20);
+/// How long after the last bytes members and upstreams are asked again: a short network fault should not break a
+/// download.
+pub(super) const RETRIED_WITHIN: Duration = Duration::from_secs(20);
 
 /// The pause between these attempts.
-const RETRY_AFTER: Duration = Duration::from_millis(500);
+pub(super) const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// The number of senders of one source that are tried against a slow one.
 const SENDERS_TRIED: usize = 2;
@@ -49,6 +50,7 @@ impl Failover {
         failed: usize,
         offset: u64,
         received_at: Duration,
+        is_outage: bool,
     ) -> Option<(usize, BlobStream)> {
         if offset >= self.size {
             return None;
@@ -70,8 +72,10 @@ impl Failover {
         let is_mirrored = self.sources.iter().any(|tracked| {
             tracked.source.upstream().is_some_and(|upstream| upstream.owns(&self.context.repository))
         });
-        let retries = is_mirrored && self.sources[failed].traits.kind == SourceKind::Member;
-        while retries && self.clock.monotonic() < received_at + MEMBERS_RETRIED_WITHIN {
+        let kind = self.sources[failed].traits.kind;
+        let retries =
+            is_mirrored && (kind == SourceKind::Member || (kind == SourceKind::Upstream && is_outage));
+        while retries && self.clock.monotonic() < received_at + RETRIED_WITHIN {
             self.clock.sleep(RETRY_AFTER).await;
             if let Some(bytes) = self.resume(failed, offset).await {
                 return Some((failed, bytes));
@@ -83,12 +87,12 @@ impl Failover {
     /// The source that sends the blob from `offset` on, after a delta from `source` has failed. The link may be down for
     /// a moment, which a download of the blob itself would outlast too.
     pub(super) async fn after_delta(&self, source: usize, offset: u64) -> Option<(usize, BlobStream)> {
-        let until = self.clock.monotonic() + MEMBERS_RETRIED_WITHIN;
+        let until = self.clock.monotonic() + RETRIED_WITHIN;
         while self.clock.monotonic() < until {
             if let Some(bytes) = self.resume(source, offset).await {
                 return Some((source, bytes));
             }
-            if let Some(next) = self.next_source(source, offset, Duration::ZERO).await {
+            if let Some(next) = self.next_source(source, offset, Duration::ZERO, false).await {
                 return Some(next);
             }
             self.clock.sleep(4 * RETRY_AFTER).await;

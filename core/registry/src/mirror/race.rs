@@ -201,7 +201,8 @@ impl Race {
         let next = match on_trial {
             Some(feed) => feed,
             None => {
-                let next = failover.next_source(failed, offset, self.received_at).await;
+                let is_outage = offset > 0 && matches!(error, SourceError::Unavailable(_));
+                let next = failover.next_source(failed, offset, self.received_at, is_outage).await;
                 let (source, bytes) = next.ok_or_else(|| error.clone())?;
                 let name = failover.sources[source].traits.label.as_str().into();
                 Feed { source, sender: BlobSender { name, bytes }, offset, is_delta: false }

@@ -3,11 +3,11 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use dockless_runtime::ProblemKind;
+use dockless_runtime::{BoxFuture, ProblemKind};
 use http::{HeaderValue, StatusCode, header};
 use reqwest::{Response, Url};
 
-use super::{Request, UpstreamClient, lock};
+use super::{ANSWER_MAX, Request, UpstreamClient, is_rejected, lock};
 use crate::challenge::Challenge;
 use crate::error::RequestError;
 use crate::login::{Account, Credentials, Issued, is_trusted};
@@ -17,6 +17,9 @@ const FORM: &str = "application/x-www-form-urlencoded";
 
 /// The maximum size of the response of a token server.
 const TOKEN_BYTES_MAX: usize = 64 << 10;
+
+/// The logins that one request tries: that of another request, its own, and its own with a renewed password.
+const LOGINS_MAX: usize = 3;
 
 const UNREADABLE: ProblemKind = ProblemKind::warning(
     "secret",
@@ -47,6 +50,7 @@ impl UpstreamClient {
 
     /// Logs in with the challenge for `/v2/`; `None` if a credential helper has no login.
     pub(super) async fn log_in_for_catalog(&self) -> Result<Option<HeaderValue>, RequestError> {
+        let began = self.runtime.clock.monotonic();
         let Some(credentials) = self.credentials("").await? else { return Ok(None) };
         let ping = Request::ping();
         let answer = self.send_once(&ping, &self.url(&ping)?, None).await?;
@@ -54,12 +58,16 @@ impl UpstreamClient {
             return Ok(credentials.basic());
         }
         let rejected = || RequestError::LoginRejected(credentials.owner());
-        let (authorization, until) = self.log_in("", &answer).await?.ok_or_else(rejected)?;
+        let mut login = self.log_in("", &answer).await?;
+        if login.is_none() && self.helper.forget_before(began).await {
+            login = self.log_in("", &answer).await?;
+        }
+        let (authorization, until) = login.ok_or_else(rejected)?;
         self.logins.keep(&self.address.url, "", authorization.clone(), until);
         Ok(Some(authorization))
     }
 
-    /// The current credentials for a repository. Files are read and helpers are run each time, because passwords expire.
+    /// The current credentials for a repository. Files are read each time, because passwords expire.
     pub(crate) async fn credentials(&self, repository: &str) -> Result<Option<Credentials>, RequestError> {
         if let Some((files, reporter)) = &self.account_files {
             let (files, disk) = (files.clone(), self.runtime.disk.clone());
@@ -72,9 +80,53 @@ impl UpstreamClient {
             }
         }
         match self.account(repository).map(|account| account.credentials) {
-            Some(Credentials::Program(program)) => Ok(program.ask(&self.runtime).await?),
+            Some(Credentials::Program(program)) => Ok(self.helper.ask(&self.runtime, program).await?),
             known => Ok(known),
         }
+    }
+
+    /// Repeats a request that was `rejected` with a login, and caches that under `key`. Concurrent requests share one
+    /// login. `began` is when the request was first sent.
+    pub(super) async fn repeat_with_login<'a>(
+        &self,
+        (repository, key): (&str, &str),
+        (rejected, began): (Response, Duration),
+        send: impl Fn(HeaderValue) -> BoxFuture<'a, Result<Response, RequestError>>,
+    ) -> Result<Response, RequestError> {
+        let (url, mut latest) = (rejected.url(), None);
+        let is_basic = matches!(Challenge::of(rejected.headers()), Some(Challenge::Basic));
+        for attempt in 0..LOGINS_MAX {
+            let log_in = async {
+                let _alone = self.logins.lock(url, key).await;
+                let shared = self.logins.find(url, key, self.runtime.clock.monotonic());
+                if let Some(shared) = shared.filter(|_| attempt == 0) {
+                    return Ok(Some((shared, true)));
+                }
+                let Some((own, until)) = self.log_in(repository, &rejected).await? else { return Ok(None) };
+                self.logins.keep(url, key, own.clone(), until);
+                Ok(Some((own, false)))
+            };
+            // A token that lacks a permission says nothing about the password.
+            let may_have_expired = match self.within(ANSWER_MAX, Box::pin(log_in)).await? {
+                Some((authorization, is_shared)) => {
+                    let answer = send(authorization.clone()).await?;
+                    if !is_rejected(&answer) {
+                        return Ok(answer);
+                    }
+                    self.logins.forget(url, key, &authorization);
+                    latest = Some(answer);
+                    if is_shared {
+                        continue;
+                    }
+                    is_basic
+                }
+                None => Challenge::of(rejected.headers()).is_some(),
+            };
+            if !may_have_expired || !self.helper.forget_before(began).await {
+                break;
+            }
+        }
+        Ok(latest.unwrap_or(rejected))
     }
 
     /// The `Authorization` for a server that rejected a request, and when it expires; `None` if there is no suitable

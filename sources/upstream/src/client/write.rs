@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_registry::{BlobStream, SourceError};
-use dockless_runtime::timeout;
+use dockless_runtime::{BoxFuture, timeout};
 use futures_util::StreamExt as _;
-use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, header};
 use http_body::{Frame, SizeHint};
 use reqwest::{Body, Response, Url};
 
-use super::{ANSWER_MAX, Request, UpstreamClient, lock};
+use super::{ANSWER_MAX, Request, UpstreamClient, is_rejected, lock};
 use crate::challenge::Challenge;
 use crate::error::RequestError;
 use crate::limits::Operation;
@@ -69,29 +69,26 @@ impl Write<'_> {
 }
 
 impl UpstreamClient {
-    /// Sends a request with a small body, logs in at most once, and returns the response whatever its status.
+    /// Sends a request with a small body, logs in if necessary, and returns the response whatever its status.
     pub(crate) async fn write(&self, write: &Write<'_>, body: Bytes) -> Result<Response, RequestError> {
         let (key, url) = (write.login_key(), &write.url);
-        let send = async |authorization: Option<HeaderValue>| {
+        let send = |authorization: Option<HeaderValue>| -> BoxFuture<'_, _> {
             let sending = self.write_once(write, authorization, body.len() as u64, body.clone().into());
-            self.within(SILENCE_MAX, sending).await
+            Box::pin(self.within(SILENCE_MAX, sending))
         };
-        let cached = self.logins.find(url, &key, self.runtime.clock.monotonic());
+        let began = self.runtime.clock.monotonic();
+        let cached = self.logins.find(url, &key, began);
         let mut answer = send(cached.clone()).await?;
-        if cached.is_some() && is_rejected(&answer) && Challenge::of(answer.headers()).is_none() {
-            answer = send(None).await?;
+        if let Some(cached) = cached.filter(|_| is_rejected(&answer)) {
+            self.logins.forget(url, &key, &cached);
+            if Challenge::of(answer.headers()).is_none() {
+                answer = send(None).await?;
+            }
         }
         if !is_rejected(&answer) {
             return Ok(answer);
         }
-        self.logins.forget(url, &key);
-        let login = self.within(ANSWER_MAX, self.log_in(write.repository, &answer)).await?;
-        let Some((authorization, until)) = login else { return Ok(answer) };
-        let answer = send(Some(authorization.clone())).await?;
-        if !is_rejected(&answer) {
-            self.logins.keep(url, &key, authorization, until);
-        }
-        Ok(answer)
+        self.repeat_with_login((write.repository, &key), (answer, began), |login| send(Some(login))).await
     }
 
     /// Sends a body that cannot be repeated, with the login of an earlier [`UpstreamClient::write`].
@@ -143,6 +140,15 @@ impl UpstreamClient {
 
     /// The same with the login for a repository.
     pub(super) async fn greet_for(&self, repository: &str) -> Result<Response, RequestError> {
+        let began = self.runtime.clock.monotonic();
+        let greeted = self.greet_once(repository).await;
+        if matches!(greeted, Err(RequestError::LoginRejected(_))) && self.helper.forget_before(began).await {
+            return self.greet_once(repository).await;
+        }
+        greeted
+    }
+
+    async fn greet_once(&self, repository: &str) -> Result<Response, RequestError> {
         let greet = async {
             let ping = Request::ping();
             let url = self.url(&ping)?;
@@ -159,8 +165,4 @@ impl UpstreamClient {
         };
         self.within(ANSWER_MAX, Box::pin(greet)).await
     }
-}
-
-fn is_rejected(answer: &Response) -> bool {
-    matches!(answer.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
 }

@@ -60,15 +60,16 @@ impl Copier {
                 referrers.extend(fallback_entries(subject, &index.manifest).unwrap_or_default());
             }
         }
-        // A scan counts only in the registry that made it.
-        referrers.retain(|one| !matches!(one.artifact_type.as_deref(), Some(RESULT_TYPE | REQUEST_TYPE)));
+        let is_scan =
+            |one: &Descriptor| matches!(one.artifact_type.as_deref(), Some(RESULT_TYPE | REQUEST_TYPE));
+        referrers.retain(|one| self.options.takes_scans || !is_scan(one));
         found.extend(referrers.into_iter().map(|one| (None, one.digest)));
         Ok(found)
     }
 
     async fn source_tag(&self, route: &Route, tag: Tag) -> Result<Option<(Tag, Digest)>, SourceError> {
-        let name = Reference::Tag(tag.clone());
-        let digest = self.source.ask(|source| source.resolve(&route.from, &name, false)).await?;
+        let is_listed = route.signature_tags.is_some();
+        let digest = self.source.find_tag((&route.from, &tag), false, is_listed).await?;
         Ok(digest.map(|digest| (tag, digest)))
     }
 
@@ -153,7 +154,7 @@ impl Copier {
         let (name, lock) = (Reference::Tag(tag.clone()), self.tag_lock(route, tag));
         let _alone = lock.lock().await;
         for _ in 0..ATTEMPTS_MAX {
-            let digest = self.target_tag(route, tag).await?;
+            let digest = self.target.find_tag((&route.to, tag), true, false).await?;
             let current = match digest.clone().map(Reference::Digest) {
                 Some(stored) => self.target.ask(|target| target.manifest(&route.to, &stored)).await?,
                 None => None,
@@ -163,7 +164,7 @@ impl Copier {
             if self.options.is_dry_run
                 || self
                     .target
-                    .ask(|target| target.put_manifest(&route.to, &name, &new, only_if.clone()))
+                    .ask(|target| target.put_manifest(&route.to, &name, &new, only_if.clone(), None))
                     .await?
             {
                 return Ok(true);

@@ -12,9 +12,11 @@ use dockless_oci::Digest;
 use dockless_oci::manifest::ReferenceFact;
 use dockless_registry::{
     BlobStream, BlobUpload, DELTA_BYTES_MAX, DeltaAnswer, DeltaRequest, LinkSamples, SourceError,
+    whole_windows,
 };
 use futures_util::future::{Either, pending, select};
-use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use futures_util::stream::{self, StreamExt as _};
+use serde::{Deserialize, Serialize};
 
 use super::{Copier, PARTS_AT_ONCE, Route};
 
@@ -30,95 +32,110 @@ const PATIENCE_MIN: Duration = Duration::from_secs(5);
 const PATIENCE_MAX: Duration = Duration::from_secs(600);
 
 /// A layer that both registries have, and how long the source may take to make windows from it.
-struct Base {
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Base {
     digest: Digest,
     patience: Duration,
 }
 
 impl Copier {
-    /// Sends a whole blob into `upload`, or else its delta into another one. Returns the bytes that were transferred.
-    /// If the delta fails, the error is [`SourceError::Unavailable`], so that `upload` is resumed.
-    pub(super) async fn send_or_patch(
+    /// The base of a delta that replaces a layer from its first byte, if the link is known to be slow.
+    pub(super) async fn base_at_once(&self, route: &Route, blob: &ReferenceFact) -> Option<Base> {
+        let rate = self.options.transfers.link.rate_for_delta(self.runtime.clock.monotonic(), blob.size)?;
+        self.find_base(route, blob, rate).await
+    }
+
+    /// Sends a whole blob, unless the link turns out to be slow and there is a base for a delta.
+    pub(super) async fn send_until_slow(
         &self,
         route: &Route,
         upload: &mut BlobUpload,
         blob: &ReferenceFact,
-    ) -> Result<u64, SourceError> {
+    ) -> Result<Option<Base>, SourceError> {
         let finding = async {
-            match self.find_base(route, blob).await {
-                Some(base) => base,
-                None => pending().await,
+            if let Some(rate) = self.await_slow_link(blob).await
+                && let Some(base) = self.find_base(route, blob, rate).await
+            {
+                return base;
             }
+            pending().await
         };
-        let base = match select(Box::pin(self.send(route, upload, 0..blob.size)), Box::pin(finding)).await {
-            Either::Left((sent, _)) => return sent.map(|()| blob.size),
-            Either::Right((base, _)) => base,
-        };
-        let target = &self.target.endpoint;
-        let patched = match target.mount_or_begin(&route.to, &blob.digest, None).await {
-            Ok(Some(mut other)) => {
-                let patched = self.patch(route, &mut other, blob, base).await;
-                if patched.is_err() {
-                    target.cancel(&other).await;
-                }
-                patched
+        let (clock, began) = (&self.runtime.clock, self.runtime.clock.monotonic());
+        match select(Box::pin(self.send(route, upload, 0..blob.size)), Box::pin(finding)).await {
+            Either::Left((sent, _)) => {
+                sent?;
+                self.options.transfers.link.note_burst(blob.size, clock.monotonic().saturating_sub(began));
+                Ok(None)
             }
-            begun => begun.map(|_| 0),
-        };
-        match &patched {
-            Ok(_) => target.cancel(upload).await,
-            Err(error) => {
-                tracing::info!(digest = %blob.digest, %error, "a delta cannot be used; copying the whole layer")
-            }
+            Either::Right((base, _)) => Ok(Some(base)),
         }
-        patched.map_err(|error| SourceError::Unavailable(error.to_string()))
     }
 
-    /// Waits until the link turns out to be slow, and looks for a similar layer that the target has.
-    async fn find_base(&self, route: &Route, blob: &ReferenceFact) -> Option<Base> {
-        let (clock, mut link) = (&self.runtime.clock, LinkSamples::default());
+    /// Measures the link, and returns its rate once that makes a delta worthwhile.
+    async fn await_slow_link(&self, blob: &ReferenceFact) -> Option<u64> {
+        let (clock, mut samples) = (&self.runtime.clock, LinkSamples::default());
         let until = clock.monotonic() + WATCHED_FOR;
-        let seconds = loop {
+        loop {
             let now = Some(clock.monotonic()).filter(|now| *now < until)?;
-            let rate = link.record(now, self.progress.sent.load(Ordering::Relaxed));
-            if let Some(seconds) = rate.map(|rate| blob.size / rate).filter(|seconds| *seconds >= SECONDS_MIN)
-            {
-                break seconds;
+            let rate = samples.record(now, self.progress().sent.load(Ordering::Relaxed));
+            self.options.transfers.link.note_samples(now, &samples, rate);
+            if let Some(rate) = rate.filter(|rate| blob.size / rate >= SECONDS_MIN) {
+                return Some(rate);
             }
             clock.sleep(CHECK_EVERY).await;
+        }
+    }
+
+    /// Looks for a similar layer that the target has. `rate` is that of the link.
+    async fn find_base(&self, route: &Route, blob: &ReferenceFact, rate: u64) -> Option<Base> {
+        let (target, link, clock) =
+            (&self.target.endpoint, &self.options.transfers.link, &self.runtime.clock);
+        if !link.allows_deltas(clock.monotonic()) {
+            return None;
+        }
+        // A registry that answers this knows deltas. Others must not be asked for each layer.
+        let or_pause = |similar: Option<Vec<Digest>>| {
+            if similar.is_none() {
+                link.pause_deltas(clock.monotonic());
+            }
+            similar
         };
-        let target = &self.target.endpoint;
-        let similar = self.source.endpoint.similar_layers(&route.from, &blob.digest).await?;
+        let similar = or_pause(self.source.endpoint.similar_layers(&route.from, &blob.digest).await)?;
         let held =
             |digest: Digest| async move { target.blob_size(&route.to, &digest).await.ok()?.map(|_| digest) };
         let digest =
             pin!(stream::iter(similar).map(held).buffered(PARTS_AT_ONCE).filter_map(std::future::ready))
                 .next()
                 .await?;
-        // A registry that answers this takes deltas.
-        target.similar_layers(&route.to, &digest).await?;
-        Some(Base { digest, patience: Duration::from_secs(seconds / 2).clamp(PATIENCE_MIN, PATIENCE_MAX) })
+        or_pause(target.similar_layers(&route.to, &digest).await)?;
+        let patience = Duration::from_secs(blob.size / rate / 2).clamp(PATIENCE_MIN, PATIENCE_MAX);
+        Some(Base { digest, patience })
     }
 
-    /// Passes the windows of a delta on, and finishes the upload. Returns their size.
-    async fn patch(
+    /// Passes the windows of a delta on from `offset`, and finishes the upload. Adds their size to `bytes`.
+    pub(super) async fn patch(
         &self,
         route: &Route,
         upload: &mut BlobUpload,
         blob: &ReferenceFact,
-        base: Base,
-    ) -> Result<u64, SourceError> {
-        let (repository, digest) = (route.from.clone(), blob.digest.clone());
-        let (mut request, mut bytes) =
-            (DeltaRequest { repository, digest, bases: vec![base.digest], offset: 0 }, 0);
+        (base, offset): (Base, u64),
+        bytes: &mut u64,
+    ) -> Result<(), SourceError> {
+        let (repository, digest, clock) = (route.from.clone(), blob.digest.clone(), &self.runtime.clock);
+        let mut request = DeltaRequest { repository, digest, bases: vec![base.digest], offset };
         while request.offset < blob.size {
-            let windows = self.read_windows(self.await_windows(&request, base.patience).await?).await?;
+            let began = clock.monotonic();
+            let body = self.await_windows(&request, base.patience).await;
+            if request.offset == 0 && !matches!(body, Err(SourceError::Unavailable(_))) {
+                let now = clock.monotonic();
+                self.options.transfers.link.note_wait(now, now.saturating_sub(began), blob.size);
+            }
+            let windows = self.read_windows(body?, blob.size).await?;
             request.offset = end_of(&windows, request.offset, blob.size)?;
-            bytes += windows.len() as u64;
+            *bytes += windows.len() as u64;
             self.target.endpoint.append_delta(upload, windows).await?;
         }
-        self.target.endpoint.upload(upload, blob.size..blob.size, stream::empty().boxed()).await?;
-        Ok(bytes)
+        self.target.endpoint.upload(upload, blob.size..blob.size, stream::empty().boxed()).await
     }
 
     async fn await_windows(
@@ -142,13 +159,21 @@ impl Copier {
         }
     }
 
-    async fn read_windows(&self, body: BlobStream) -> Result<Bytes, SourceError> {
-        let (mut body, mut windows) = (self.blobs.limited(body), Vec::new());
-        while let Some(part) = body.try_next().await? {
+    /// The windows of a response. If that breaks off, those that are complete.
+    async fn read_windows(&self, body: BlobStream, size: u64) -> Result<Bytes, SourceError> {
+        let (mut body, mut windows) = (self.options.transfers.limited(body), Vec::new());
+        while let Some(part) = body.next().await {
+            let part = match part {
+                Ok(part) => part,
+                Err(error) => {
+                    windows.truncate(whole_windows(&windows, size));
+                    return if windows.is_empty() { Err(error) } else { Ok(windows.into()) };
+                }
+            };
             if windows.len() + part.len() > DELTA_BYTES_MAX {
                 return Err(SourceError::Damaged("a part of the delta is too long".to_owned()));
             }
-            for counter in [&self.progress.total, &self.progress.sent] {
+            for counter in [&self.progress().total, &self.progress().sent] {
                 counter.fetch_add(part.len() as u64, Ordering::Relaxed);
             }
             windows.extend_from_slice(&part);
@@ -157,12 +182,12 @@ impl Copier {
     }
 }
 
-/// Where windows end that must begin at `offset`, and stay within the `size` that the manifest states.
+/// Where windows end that must cover `offset`, and stay within the `size` that the manifest states.
 fn end_of(mut windows: &[u8], mut offset: u64, size: u64) -> Result<u64, SourceError> {
     loop {
         let window =
             Window::take(&mut windows, size).map_err(|error| SourceError::Damaged(error.to_string()))?;
-        if window.target.start != offset {
+        if !window.target.contains(&offset) {
             return Err(SourceError::Damaged("the delta lacks a part".to_owned()));
         }
         offset = window.target.end;

@@ -39,6 +39,8 @@ pub struct Listing {
     pub repositories: Vec<Listed>,
     /// The repositories that were named, but do not exist.
     pub absent: Vec<RepositoryName>,
+    /// The selected repositories whose names the specification does not allow, each with the reason.
+    pub invalid: Vec<(String, String)>,
     /// The tag lists that could not be read, and the catalog as `None`.
     pub failures: Vec<(Option<RepositoryName>, SourceError)>,
 }
@@ -67,7 +69,11 @@ impl ImageSet {
 
     /// The name below the prefix, if a repository of the source is selected.
     pub(crate) fn inner<'a>(&self, repository: &'a RepositoryName) -> Option<&'a str> {
-        let inner = repository.as_str().strip_prefix(&self.from)?;
+        self.inner_of(repository.as_str())
+    }
+
+    fn inner_of<'a>(&self, repository: &'a str) -> Option<&'a str> {
+        let inner = repository.strip_prefix(&self.from)?;
         (self.names.contains(inner) || self.patterns.iter().any(|one| one.matches(inner))).then_some(inner)
     }
 
@@ -80,6 +86,19 @@ impl ImageSet {
     /// The repository of the source that is copied to this one.
     pub(crate) fn source_of(&self, target: &RepositoryName) -> Option<RepositoryName> {
         self.source(target.as_str().strip_prefix(&self.to)?)
+    }
+
+    /// The selected repositories of the source of which this one may be a copy that has come back: its name has the
+    /// prefix of the target, and then theirs.
+    pub(crate) fn originals_of(&self, repository: &RepositoryName) -> Vec<RepositoryName> {
+        let inner = self.inner(repository).filter(|_| !self.to.is_empty()).unwrap_or_default();
+        let starts = [0].into_iter().chain(inner.match_indices('/').map(|(at, _)| at + 1));
+        starts.filter_map(|start| self.source(inner[start..].strip_prefix(&self.to)?)).collect()
+    }
+
+    /// Whether it needs the catalog of the source.
+    pub(crate) fn has_patterns(&self) -> bool {
+        !self.patterns.is_empty()
     }
 
     /// Whether a tag is selected.
@@ -102,9 +121,16 @@ impl Copier {
         let (mut listing, incomplete) = (Listing::default(), self.source.endpoint.incomplete_lists());
         let mut repositories: BTreeSet<_> =
             images.names.iter().filter_map(|name| images.source(name)).collect();
-        if !images.patterns.is_empty() {
+        if images.has_patterns() {
             match self.source.ask(|source| source.repositories()).await {
-                Ok(all) => repositories.extend(all.into_iter().filter(|one| images.inner(one).is_some())),
+                Ok(all) => {
+                    for name in all.into_iter().filter(|name| images.inner_of(name).is_some()) {
+                        match RepositoryName::parse(&name) {
+                            Ok(repository) => drop(repositories.insert(repository)),
+                            Err(error) => listing.invalid.push((name, error.to_string())),
+                        }
+                    }
+                }
                 Err(error) => listing.failures.push((None, error)),
             }
         }

@@ -48,19 +48,25 @@ impl Part {
 }
 
 /// The manifests of an image.
-pub(crate) struct Plan {
+pub struct Plan {
     /// Never empty. The first is the image itself.
     pub(super) parts: Vec<Part>,
     /// The tags of cosign, with their manifests.
     pub(super) signatures: Vec<(Tag, Digest)>,
     /// The manifests that an index lists, and that the source lacks.
-    pub(crate) missing: Vec<String>,
+    pub missing: Vec<String>,
 }
 
 impl Plan {
     /// The digest that the image has at the target.
-    pub(crate) fn digest(&self) -> &Digest {
+    #[must_use]
+    pub fn digest(&self) -> &Digest {
         &self.parts[0].manifest.digest
+    }
+
+    /// Its manifests, that of the image itself first.
+    pub fn manifests(&self) -> impl Iterator<Item = (&Manifest, &ManifestFacts)> {
+        self.parts.iter().map(|part| (&part.manifest, &part.facts))
     }
 
     /// Changes with the image, and with each of its attachments.
@@ -73,7 +79,10 @@ impl Plan {
 
 impl Copier {
     /// Reads the manifests of an image; `None` if the source does not have it.
-    pub(crate) async fn plan(&self, route: &Route, image: &Reference) -> Result<Option<Plan>, SourceError> {
+    ///
+    /// # Errors
+    /// If the source does not answer, or the image is damaged or too large.
+    pub async fn plan(&self, route: &Route, image: &Reference) -> Result<Option<Plan>, SourceError> {
         let Some(whole) = self.read(route, image).await? else { return Ok(None) };
         let root = self.select_platforms(route, whole).await?;
         let mut walk = ImageWalk::new(root.manifest.digest.clone());
@@ -131,15 +140,24 @@ impl Copier {
     }
 
     pub(super) async fn read(&self, route: &Route, name: &Reference) -> Result<Option<Part>, SourceError> {
+        let from_source = || self.source.ask(|source| source.manifest(&route.from, name));
+        let (true, Reference::Digest(digest)) = (self.options.is_target_near, name) else {
+            return from_source().await?.map(Part::new).transpose();
+        };
         let target = &self.target.endpoint;
-        if self.options.is_target_near
-            && matches!(name, Reference::Digest(_))
-            && let Ok(Some(_)) = target.resolve(&route.to, name, true).await
+        if let Ok(Some(_)) = target.resolve(&route.to, name, true).await
             && let Ok(Some(manifest)) = target.manifest(&route.to, name).await
         {
             return Part::new(manifest).map(Some);
         }
-        self.source.ask(|source| source.manifest(&route.from, name)).await?.map(Part::new).transpose()
+        // The target never gets some, such as the lists of the referrers tag schema.
+        let (known, key) = (&self.options.transfers.manifests, (route.from.clone(), digest.clone()));
+        if let Some(manifest) = known.get(&key) {
+            return Part::new(manifest).map(Some);
+        }
+        let Some(part) = from_source().await?.map(Part::new).transpose()? else { return Ok(None) };
+        known.insert_with_cost(key, part.manifest.clone(), part.manifest.bytes.len() as u64);
+        Ok(Some(part))
     }
 
     /// Of an index, the selected platform, or a new index if several but not all are selected.
@@ -153,13 +171,12 @@ impl Copier {
             entry.platform.is_some() && may_be_platform(entry.platform.as_ref(), wanted)
         };
         let is_wanted = |entry: &&IndexEntry| wanted.iter().any(|wanted| is(entry, wanted));
-        if let Some(absent) =
-            wanted.iter().find(|wanted| !index.manifests.iter().any(|entry| is(entry, wanted)))
-        {
-            return Err(SourceError::Refused(format!("the image has no platform {absent}")));
-        }
+        let absent = wanted.iter().find(|wanted| !index.manifests.iter().any(|entry| is(entry, wanted)));
         let platforms: Vec<&Digest> =
             index.manifests.iter().filter(is_wanted).map(|entry| &entry.digest).collect();
+        if let Some(absent) = absent.filter(|_| self.options.needs_all_platforms || platforms.is_empty()) {
+            return Err(SourceError::Refused(format!("the image has no platform {absent}")));
+        }
         let is_kept = |entry: &IndexEntry| {
             let attested = entry.annotations.as_ref().and_then(|annotations| annotations.get(ATTESTED));
             platforms
@@ -170,8 +187,9 @@ impl Copier {
         if !kept.contains(&false) {
             return Ok(whole);
         }
-        if let [only] = platforms[..] {
-            let part = self.read(route, &Reference::Digest(only.clone())).await?;
+        // Without an index, a machine of the absent platform would pull the other one.
+        if let ([only], None) = (&platforms[..], absent) {
+            let part = self.read(route, &Reference::Digest((*only).clone())).await?;
             return part.ok_or_else(|| SourceError::Damaged(format!("the source lacks the manifest {only}")));
         }
         let (mut json, mut kept) =

@@ -1,10 +1,14 @@
 //! One side of a copy: repeats requests that may work a moment later, and gives up on a registry that is down.
 
-use std::sync::{Arc, OnceLock};
+use std::collections::HashSet;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{CopyEndpoint, SourceError};
-use dockless_runtime::{Backoff, BoxFuture, Runtime};
+use dockless_runtime::{Backoff, BoxFuture, Lru, Runtime};
+
+use crate::lock;
 
 /// How often a request, or a transfer that makes no progress, is tried.
 pub(super) const ATTEMPTS_MAX: usize = 4;
@@ -12,16 +16,25 @@ pub(super) const ATTEMPTS_MAX: usize = 4;
 /// The delays between the attempts. Together they outlast the restart of a registry.
 pub(super) const RETRY: Backoff = Backoff::new(Duration::from_millis(400), Duration::from_secs(2));
 
+/// How long requests fail at once after a registry has not answered at all, so that the remaining images do not each
+/// wait for it.
+const OUTAGE_HOLDS: Duration = Duration::from_secs(5);
+
+/// The repositories whose tag lists are remembered.
+const LISTS_MAX: usize = 100;
+
 pub(crate) struct Side {
     runtime: Runtime,
     pub(crate) endpoint: Arc<dyn CopyEndpoint>,
-    /// Set once the registry does not answer at all. The remaining images then fail without waiting for it.
-    outage: OnceLock<SourceError>,
+    /// The latest outage, and until when it holds.
+    outage: Mutex<Option<(SourceError, Duration)>>,
+    /// The tag lists that were read after a refusal; `None` if they were refused too.
+    lists: Lru<RepositoryName, Option<Arc<HashSet<Tag>>>>,
 }
 
 impl Side {
     pub(super) fn new(runtime: Runtime, endpoint: Arc<dyn CopyEndpoint>) -> Self {
-        Self { runtime, endpoint, outage: OnceLock::new() }
+        Self { runtime, endpoint, outage: Mutex::default(), lists: Lru::new(LISTS_MAX) }
     }
 
     /// Sends a request, several times if necessary.
@@ -31,8 +44,9 @@ impl Side {
     ) -> Result<T, SourceError> {
         let (mut backoff, mut attempts) = (RETRY, 0);
         loop {
-            if let Some(outage) = self.outage.get() {
-                return Err(outage.clone());
+            let outage = lock(&self.outage).clone();
+            if let Some((outage, _)) = outage.filter(|(_, until)| self.runtime.clock.monotonic() < *until) {
+                return Err(outage);
             }
             attempts += 1;
             let error = match request(&*self.endpoint).await {
@@ -40,12 +54,48 @@ impl Side {
                 answer => return answer,
             };
             if attempts == ATTEMPTS_MAX {
-                if let Err(outage @ SourceError::Unavailable(_)) = self.endpoint.check().await {
-                    self.outage.get_or_init(|| outage);
-                }
+                self.is_reachable().await;
                 return Err(error);
             }
             self.runtime.clock.sleep(backoff.next_delay(&*self.runtime.entropy)).await;
         }
+    }
+
+    /// Whether the registry did not answer at all when that was last checked.
+    pub(super) fn is_down(&self) -> bool {
+        lock(&self.outage).is_some()
+    }
+
+    /// Whether the registry answers now.
+    pub(super) async fn is_reachable(&self) -> bool {
+        let outage =
+            self.endpoint.check().await.err().filter(|error| matches!(error, SourceError::Unavailable(_)));
+        let is_reachable = outage.is_none();
+        *lock(&self.outage) = outage.map(|outage| (outage, self.runtime.clock.monotonic() + OUTAGE_HOLDS));
+        is_reachable
+    }
+
+    /// The image of a tag that may not exist. Some registries deny such a tag, so after a denial its tag list decides.
+    /// If that is refused too, the denial stands only if the caller `needs_proof`.
+    pub(crate) async fn find_tag(
+        &self,
+        (repository, tag): (&RepositoryName, &Tag),
+        is_stored: bool,
+        needs_proof: bool,
+    ) -> Result<Option<Digest>, SourceError> {
+        let name = Reference::Tag(tag.clone());
+        let denial = match self.ask(|side| side.resolve(repository, &name, is_stored)).await {
+            Err(denial @ SourceError::Denied(_)) => denial,
+            found => return found,
+        };
+        let listed = match self.lists.get(repository) {
+            Some(listed) => listed,
+            None => match self.ask(|side| side.tags(repository)).await {
+                Err(SourceError::Denied(_)) => None,
+                listed => Some(Arc::new(listed?.into_iter().flatten().collect())),
+            },
+        };
+        self.lists.insert(repository.clone(), listed.clone());
+        if listed.map_or(needs_proof, |listed| listed.contains(tag)) { Err(denial) } else { Ok(None) }
     }
 }

@@ -4,11 +4,11 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_registry::{CopyEndpoint, SourceError, signature_subject, signature_tags};
+use dockless_registry::{CopyEndpoint, SourceError, deletion_placeholder, signature_subject, signature_tags};
 
+use super::Direction;
 use super::rows::Record;
 use super::runner::Runner;
-use super::{Direction, lock};
 use crate::copy::{Copier, Listed, Options, Plan, Route, unchanged_from};
 use crate::local::{LocalRegistry, failed};
 
@@ -21,6 +21,8 @@ pub(super) struct Task {
     pub(super) tag: Tag,
     /// Whether it probably needs work. Only then does it count as pending, and is the target asked in any case.
     pub(super) is_due: bool,
+    /// Whether the target must be asked, because it has refused its tag list.
+    pub(super) is_unlisted: bool,
 }
 
 /// What became of a tag.
@@ -31,7 +33,7 @@ pub(super) enum Outcome {
     Deleted,
     /// The source has no such tag, and the target was left alone.
     Absent,
-    /// The target has changed it.
+    /// The target has changed or deleted it, or keeps it.
     Kept,
     /// The trust policy refuses it.
     Withheld,
@@ -52,32 +54,34 @@ impl Done {
 
 /// One run of a rule over some or all tags.
 pub(super) struct Pass<'a> {
-    runner: &'a Runner,
-    copier: Copier,
+    pub(super) runner: &'a Runner,
+    pub(super) copier: Copier,
     /// Whether all content is checked at the target, also where nothing has changed.
-    is_thorough: bool,
+    pub(super) is_thorough: bool,
+    /// Whether the comparison before has left nothing, so that a new tag was pushed since then.
+    is_following: bool,
+    began_ms: u64,
 }
 
 impl<'a> Pass<'a> {
-    pub(super) fn new(runner: &'a Runner, is_thorough: bool) -> Self {
+    pub(super) fn new(runner: &'a Runner, is_thorough: bool, is_following: bool) -> Self {
         let (rule, runtime) = (&runner.rule, &runner.runtime);
-        let pushed_ms = (rule.direction == Direction::MoveIn).then(|| runtime.clock.unix_ms());
         let is_push = rule.direction == Direction::Push;
         let local: Arc<dyn CopyEndpoint> =
-            Arc::new(LocalRegistry::new(runner.registry.clone(), !is_push, pushed_ms));
+            Arc::new(LocalRegistry::new(runtime.clock.clone(), runner.registry.clone(), !is_push));
         let (source, target) =
             if is_push { (local, rule.remote.clone()) } else { (rule.remote.clone(), local) };
         let options = Options {
             platforms: rule.platforms.clone(),
-            bandwidth: rule.bandwidth,
-            is_dry_run: false,
             is_target_near: !is_push,
-            holders: runner.holders.clone(),
+            transfers: runner.transfers.clone(),
+            ..Options::default()
         };
-        Self { runner, copier: Copier::new(runtime.clone(), source, target, options), is_thorough }
+        let copier = Copier::new(runtime.clone(), source, target, options);
+        Self { runner, copier, is_thorough, is_following, began_ms: runtime.clock.unix_ms() }
     }
 
-    fn is_move(&self) -> bool {
+    pub(super) fn is_move(&self) -> bool {
         self.runner.rule.direction == Direction::MoveIn
     }
 
@@ -98,16 +102,19 @@ impl<'a> Pass<'a> {
                 images.inner(&route.from).and_then(|inner| recorded.remove(inner)).unwrap_or_default();
             // Signatures go with their images. A move also takes images that have no other tag.
             tags.retain(|tag| self.is_move() || !is_attachment(tag));
-            let mut at_target = None;
+            let (mut at_target, mut is_unlisted) = (None, false);
             if !known.is_empty() && !self.is_move() {
                 match self.copier.target.ask(|target| target.tags(&route.to)).await {
                     Ok(listed) => at_target = Some(listed.into_iter().flatten().collect::<HashSet<_>>()),
-                    Err(error) => drop(failures.insert(error.to_string())),
+                    Err(error @ SourceError::Unavailable(_)) => drop(failures.insert(error.to_string())),
+                    // A push needs no list.
+                    Err(_) => is_unlisted = true,
                 }
             }
             for tag in tags {
                 let is_lost = at_target.as_ref().is_some_and(|listed| !listed.contains(&tag));
-                tasks.push(Task { route: route.clone(), is_due: !known.remove(&tag) || is_lost, tag });
+                let is_due = !known.remove(&tag) || is_lost;
+                tasks.push(Task { route: route.clone(), tag, is_due, is_unlisted });
             }
             tasks.extend(self.former(&route, known));
         }
@@ -123,7 +130,20 @@ impl<'a> Pass<'a> {
             Some(name) => format!("{name}: {error}"),
             None => error.to_string(),
         }));
+        failures.extend(listing.invalid.iter().map(|(name, why)| format!("{name:?}: {why}")));
         if self.is_move() {
+            let source = &self.copier.source;
+            if images.has_patterns() && listing.failures.is_empty() {
+                match source.ask(|source| source.lists_only_public()).await {
+                    Ok(false) => {}
+                    Ok(true) => drop(failures.insert(format!(
+                        "without a login, {0} lists no private repositories: run `dockless login {0}`, or name the \
+                         repositories",
+                        source.endpoint.name()
+                    ))),
+                    Err(error) => drop(failures.insert(error.to_string())),
+                }
+            }
             failures.extend(listing.absent.iter().map(|name| {
                 format!("{name}: the repository does not exist; remove it with `dockless settings`")
             }));
@@ -135,7 +155,7 @@ impl<'a> Pass<'a> {
     fn former(&self, route: &Arc<Route>, tags: BTreeSet<Tag>) -> Vec<Task> {
         let tags = tags.into_iter().filter(|tag| self.runner.rule.images.has_tag(tag));
         tags.filter(|tag| !self.is_move() && !is_attachment(tag))
-            .map(|tag| Task { route: route.clone(), tag, is_due: true })
+            .map(|tag| Task { route: route.clone(), tag, is_due: true, is_unlisted: false })
             .collect()
     }
 
@@ -148,22 +168,37 @@ impl<'a> Pass<'a> {
             return self.pass_on_deletion(task, record).await.map(Some);
         };
         let subject = if self.is_move() { self.copier.subject_of(route, tag).await? } else { None };
-        let plan = match self
-            .copier
-            .plan(route, &Reference::Digest(subject.clone().unwrap_or(digest.clone())))
-            .await
-        {
+        let image = subject.clone().unwrap_or(digest.clone());
+        let selection = (!rule.platforms.is_empty()).then(|| {
+            format!("{:.16}", Digest::sha256(format!("{image} {:?}", rule.platforms).as_bytes()).hex())
+        });
+        let selected = record.as_ref().filter(|record| selection.is_some() && record.selection == selection);
+        let plan = match self.plan(route, image, selected).await {
             Err(SourceError::Denied(_)) if rule.direction == Direction::Push => {
                 return Ok(Some(Done::without_copy(Outcome::Withheld, record)));
             }
-            plan => plan?
-                .ok_or_else(|| SourceError::Damaged(format!("the source lacks the manifest {digest}")))?,
+            plan => plan?,
         };
-        let mut new =
-            Record { digest: plan.digest().clone(), fingerprint: plan.fingerprint(), moved_ms: None };
+        let same_image = record.as_ref().filter(|record| record.digest == *plan.digest());
+        let mut new = Record {
+            digest: plan.digest().clone(),
+            fingerprint: plan.fingerprint(),
+            moved_ms: None,
+            selection: selection.clone(),
+            deleted_ms: None,
+            is_guessed: same_image.is_some_and(|record| record.is_guessed),
+            is_echo: false,
+        };
         let is_unchanged = record.as_ref().is_some_and(|record| record.fingerprint == new.fingerprint);
-        if is_unchanged && !task.is_due && !self.is_thorough && !self.is_move() {
-            return Ok(Some(Done::without_copy(Outcome::Equal, record)));
+        let unchanged =
+            || Done::without_copy(Outcome::Equal, record.clone().map(|old| Record { selection, ..old }));
+        if is_unchanged && !task.is_due && !task.is_unlisted && !self.is_thorough && !self.is_move() {
+            return Ok(Some(unchanged()));
+        }
+        if same_image.is_some_and(|record| record.is_echo)
+            || self.is_echo(task, &digest, record.as_ref()).await?
+        {
+            return Ok(Some(Done::without_copy(Outcome::Equal, Some(Record { is_echo: true, ..new }))));
         }
         // The tag of a signature is set with the content of its image.
         let current = if subject.is_some() {
@@ -174,9 +209,14 @@ impl<'a> Pass<'a> {
         let is_tagged = current.as_ref() == Some(&new.digest);
         // What has arrived in a move and is missing now, such as a signature, was deleted on purpose.
         if is_tagged && is_unchanged && (!self.is_thorough || self.is_move()) {
-            return Ok(Some(Done::without_copy(Outcome::Equal, record)));
+            return Ok(Some(unchanged()));
         }
-        if !is_tagged && self.must_keep(task, &plan, current.as_ref(), record.as_ref()).await? {
+        if let Some(record) = same_image.filter(|_| current.is_none()) {
+            new.deleted_ms = self.lasting_deletion(task, record).await?;
+        }
+        if new.deleted_ms.is_some()
+            || !is_tagged && self.must_keep(task, &plan, current.as_ref(), record.as_ref()).await?
+        {
             return Ok(Some(Done::without_copy(Outcome::Kept, Some(new))));
         }
         // Clients may push single platforms here, so only another registry's index counts as damaged.
@@ -188,20 +228,63 @@ impl<'a> Pass<'a> {
             return Err(SourceError::Damaged(why));
         }
         let copied = self.copier.copy_content(route, &plan, subject.is_none()).await?;
+        if rule.direction == Direction::Push && rule.deletes && same_image.is_none() {
+            // A tag that both have without this rule has come from there, or was pushed twice.
+            new.is_guessed = self.was_brought_with_guess(task, plan.digest())?
+                || (is_tagged
+                    && self.copier.target.ask(|target| target.pushed(&route.to, tag)).await?.is_none());
+        }
         if is_tagged {
-            new.moved_ms =
-                record.filter(|record| record.digest == new.digest).and_then(|record| record.moved_ms);
+            new.moved_ms = same_image.and_then(|record| record.moved_ms);
         } else {
             // Two registries that copy to each other must not swap their images.
-            let is_outdated =
-                rule.direction == Direction::Push && self.at_source(task).await? != Some(digest);
-            if is_outdated || !self.copier.set_tag(route, tag, &plan, Some(unchanged_from(current))).await? {
+            if rule.direction == Direction::Push && self.at_source(task).await? != Some(digest) {
+                return Ok(None);
+            }
+            let mut pushed_ms = None;
+            // A tag that exists moves at the present time.
+            if current.is_none() {
+                pushed_ms = self.push_time(task, &plan, &mut new).await?;
+            }
+            if !self.copier.set_tag(route, tag, &plan, Some(unchanged_from(current)), pushed_ms).await? {
                 return Ok(None);
             }
             new.moved_ms = self.is_move().then(|| self.runner.runtime.clock.unix_ms());
         }
         let outcome = if copied.is_changed || !is_tagged { Outcome::Copied } else { Outcome::Equal };
         Ok(Some(Done { outcome, record: Some(new), bytes: copied.bytes }))
+    }
+
+    /// The plan of an image. If its platforms were `selected` before, this node has the result, and the index is not read.
+    async fn plan(
+        &self,
+        route: &Route,
+        image: Digest,
+        selected: Option<&Record>,
+    ) -> Result<Plan, SourceError> {
+        let selected = selected.filter(|_| self.runner.rule.direction == Direction::Pull);
+        for digest in selected.map(|record| record.digest.clone()).into_iter().chain([image.clone()]) {
+            if let Some(plan) = self.copier.plan(route, &Reference::Digest(digest)).await? {
+                return Ok(plan);
+            }
+        }
+        Err(SourceError::Damaged(format!("the source lacks the manifest {image}")))
+    }
+
+    /// The time that a new tag gets at the target. Notes in its `record` if that is a guess.
+    async fn push_time(
+        &self,
+        task: &Task,
+        plan: &Plan,
+        record: &mut Record,
+    ) -> Result<Option<u64>, SourceError> {
+        let mut pushed_ms = self.copier.pushed_ms(&task.route, &task.tag, plan).await?;
+        if pushed_ms.is_none() && !self.is_following && self.runner.rule.direction != Direction::Push {
+            (pushed_ms, record.is_guessed) = (self.copier.built_ms(&task.route, plan).await, true);
+        }
+        // In a swarm, a push to another member during a move must win.
+        let latest_ms = self.is_move().then_some(self.began_ms);
+        Ok(pushed_ms.into_iter().chain(latest_ms).min())
     }
 
     /// Deals with a tag, and starts again at once when somebody changes it meanwhile.
@@ -251,37 +334,28 @@ impl<'a> Pass<'a> {
         }
         // The target is ahead if it has had this image already, unless the source has gone back from the target's.
         let Copier { source, target, .. } = &self.copier;
-        Ok(target.ask(|target| target.earlier(&route.to, tag)).await?.contains(plan.digest())
-            && !source.ask(|source| source.earlier(&route.from, tag)).await?.contains(current))
-    }
-
-    /// Whether a move has brought this image of a tag from the target.
-    fn was_moved_in(&self, task: &Task, digest: &Digest) -> Result<bool, SourceError> {
-        let inner = self.runner.rule.images.inner(&task.route.from).unwrap_or_default();
-        let moves = lock(&self.runner.moves).clone();
-        for rows in moves {
-            let record = rows.record(inner, &task.tag).map_err(failed)?;
-            if record.is_some_and(|record| record.digest == *digest && record.moved_ms.is_some()) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+        Ok(target.ask(|target| target.past(&route.to, tag)).await?.earlier.contains(plan.digest())
+            && !source.ask(|source| source.past(&route.from, tag)).await?.earlier.contains(current))
     }
 
     /// Deletes a tag at the target if the rule says so, and if it still has the image that was copied.
     async fn pass_on_deletion(&self, task: &Task, record: Option<Record>) -> Result<Done, SourceError> {
         let (Task { route, tag, .. }, target) = (task, &self.copier.target);
         let record = match record {
-            Some(record) if self.runner.rule.deletes => record,
+            Some(record) if self.runner.rule.deletes && !record.is_echo => record,
             // A move must still know which tags it has set.
             record => {
                 let kept = record.filter(|_| self.is_move());
                 return Ok(Done::without_copy(Outcome::Absent, kept));
             }
         };
-        let outcome = match self.copier.target_tag(route, tag).await? {
-            Some(current) if current == record.digest => {
-                target.ask(|target| target.delete_tag(&route.to, tag, &current)).await?;
+        let image = &record.digest;
+        let outcome = match target.find_tag((&route.to, tag), true, true).await? {
+            Some(current) if current == *image && self.may_have_expired_by_guess(task, &record)? => {
+                return Ok(Done::without_copy(Outcome::Kept, Some(record)));
+            }
+            Some(current) if current == *image || current == deletion_placeholder(tag, image).digest => {
+                target.ask(|target| target.delete_tag(&route.to, tag, image)).await?;
                 Outcome::Deleted
             }
             Some(_) => Outcome::Kept,

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `rule-NAME/status` | the latest [`RuleStatus`] |
 //! | `rule-NAME/request` | the number of the latest request for a comparison |
+//! | `rule-NAME/upload-KEY` | an unfinished upload, for the [`UploadJournal`] |
 //! | `tags-SCOPE/REPOSITORY:TAG` | a [`Record`] |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,13 +14,17 @@ use dockless_meta::{ACCOUNT_CHANGES_MAX, AccountChange, Command, Ledger, Rejecti
 use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_registry::Error;
 use dockless_rest::replication::RuleStatus;
+use dockless_runtime::async_trait;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::Rule;
+use crate::copy::UploadJournal;
 
 const PREFIX: &str = dockless_meta::RowKind::Replication.prefix();
+
+const UPLOAD: &str = "upload-";
 
 /// How often a change is tried while others change the same rows.
 const ATTEMPTS_MAX: usize = 5;
@@ -33,6 +38,18 @@ pub(super) struct Record {
     /// When a move set the tag here, in milliseconds since 1970. Only such a tag may be moved again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) moved_ms: Option<u64>,
+    /// For a rule with platforms, a hash of these and of the source's index, from which `digest` follows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) selection: Option<String>,
+    /// When the target deleted the copied tag, if it stays deleted there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) deleted_ms: Option<u64>,
+    /// Whether the push time of the tag in this registry is a guess.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_guessed: bool,
+    /// Whether the tag is a copy by this rule that has come back under a longer name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_echo: bool,
 }
 
 /// New values of rows by their keys; `None` deletes one.
@@ -110,9 +127,28 @@ impl Rows {
         self.store(&Changes::from([(self.rule_key("request"), Some(request.to_string()))])).await
     }
 
+    /// Deletes the entries of uploads, once no tag needs any.
+    pub(super) async fn forget_uploads(&self) -> Result<(), Error> {
+        delete_below(&*self.ledger, &self.rule_key(UPLOAD)).await
+    }
+
     /// Stores the rows that differ, in one command.
     pub(super) async fn store(&self, changes: &Changes) -> Result<(), Error> {
         store(&*self.ledger, changes).await
+    }
+}
+
+#[async_trait]
+impl UploadJournal for Rows {
+    async fn read(&self, key: &str) -> Option<String> {
+        self.ledger.view().ok()?.row(&self.rule_key(&format!("{UPLOAD}{key}"))).ok()?
+    }
+
+    async fn write(&self, key: &str, entry: Option<String>) {
+        let changes = Changes::from([(self.rule_key(&format!("{UPLOAD}{key}")), entry)]);
+        if let Err(error) = self.store(&changes).await {
+            tracing::debug!(%error, "cannot store the state of an upload; it begins again after a failure");
+        }
     }
 }
 
@@ -149,8 +185,12 @@ pub(super) fn owners(view: &View) -> Result<BTreeSet<String>, Error> {
 
 /// Deletes the rows of a rule that no longer exists.
 pub(super) async fn delete(ledger: &dyn Ledger, owner: &str) -> Result<(), Error> {
+    delete_below(ledger, &format!("{PREFIX}{owner}/")).await
+}
+
+async fn delete_below(ledger: &dyn Ledger, prefix: &str) -> Result<(), Error> {
     loop {
-        let page = ledger.view()?.accounts(&format!("{PREFIX}{owner}/"), None, ACCOUNT_CHANGES_MAX)?;
+        let page = ledger.view()?.accounts(prefix, None, ACCOUNT_CHANGES_MAX)?;
         if page.is_empty() {
             return Ok(());
         }

@@ -1,30 +1,32 @@
-//! Runs one rule while this member is the chosen one: decides when to look at which tags, and keeps its status.
+//! Runs one rule while this member is the chosen one: runs its passes, and keeps its status.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
+use std::task::Poll;
 use std::time::Duration;
 
 use dockless_oci::{RepositoryName, Tag};
-use dockless_registry::{Error, InternalRegistry};
+use dockless_registry::{Error, InternalRegistry, SourceError};
 use dockless_rest::replication::{Comparison, RuleStatus};
 use dockless_runtime::{Backoff, Runtime, timeout};
 use futures_util::FutureExt as _;
-use futures_util::stream::{self, StreamExt as _};
+use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
 use serde_json::json;
 use tokio::sync::{Notify, watch};
 
+use super::Rule;
 use super::changes::Offer;
-use super::pass::{Outcome, Pass, Task, is_attachment};
+use super::pass::{Done, Outcome, Pass, Task, is_attachment};
 use super::rows::{Changes, Rows};
-use super::{Rule, lock};
-use crate::copy::{Holders, IMAGES_AT_ONCE};
-use crate::{ANNOUNCED_WITHIN, CHECK_EVERY, is_chosen};
+use super::schedule::{Run, Schedule};
+use crate::copy::{IMAGES_AT_ONCE, Transfers};
+use crate::{ANNOUNCED_WITHIN, CHECK_EVERY, is_chosen, lock};
 
-/// The delays before failed tags are tried again.
-const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
+/// The passes that run at once. Each may wait for a large image.
+const PASSES_MAX: usize = 8;
 
-/// How often a registry that does not answer is asked whether it is back.
-const PROBE_EVERY: Duration = Duration::from_secs(5);
+/// How often a requested comparison looks whether another pass has finished a tag.
+const CLAIM_EVERY: Duration = Duration::from_millis(100);
 
 /// The wait after a push, in which its signatures and further tags arrive. It varies, so that two registries that copy
 /// to each other get out of step.
@@ -53,14 +55,36 @@ struct Changed {
 /// What the chosen member knows about the work that is left.
 #[derive(Default)]
 struct State {
-    /// The tags that the running pass has not finished and those that failed, each with the time since which it is due.
+    /// The tags that the running passes have not finished and those that failed, each with the time since which it is due.
     pending: BTreeMap<Name, u64>,
     failed: BTreeMap<Name, Arc<str>>,
+    /// The tags that a pass is dealing with. No other one does until their records are stored.
+    claimed: BTreeSet<Name>,
     /// The lists that the latest comparison could not read, and since when that has been so.
     unlisted: Vec<String>,
     unlisted_since_ms: Option<u64>,
     bytes: u64,
     comparison: Option<Comparison>,
+    /// Whether the latest comparison has left nothing.
+    is_following: bool,
+}
+
+impl State {
+    /// The task of a tag has transferred so many bytes, or has failed for a reason.
+    fn end(&mut self, name: Name, result: Result<u64, Arc<str>>, due_since_ms: u64) {
+        self.claimed.remove(&name);
+        match result {
+            Ok(bytes) => {
+                self.bytes += bytes;
+                self.pending.remove(&name);
+                self.failed.remove(&name);
+            }
+            Err(reason) => {
+                self.pending.entry(name.clone()).or_insert(due_since_ms);
+                self.failed.insert(name, reason);
+            }
+        }
+    }
 }
 
 pub(super) struct Runner {
@@ -68,9 +92,9 @@ pub(super) struct Runner {
     pub(super) registry: InternalRegistry,
     pub(super) rule: Arc<Rule>,
     pub(super) rows: Rows,
-    /// The rows of the moves from the registry to which this rule pushes.
-    pub(super) moves: Mutex<Vec<Rows>>,
-    pub(super) holders: Holders,
+    /// If this rule pushes, those that copy to this registry.
+    pub(super) inbound: Mutex<Vec<(Arc<Rule>, Rows)>>,
+    pub(super) transfers: Arc<Transfers>,
     changed: Mutex<Changed>,
     wake: Notify,
     /// `None` unless this member runs the rule.
@@ -79,8 +103,9 @@ pub(super) struct Runner {
 
 impl Runner {
     pub(super) fn new(runtime: Runtime, registry: InternalRegistry, rule: Arc<Rule>, rows: Rows) -> Self {
-        let (moves, holders, changed, wake, state) = Default::default();
-        Self { runtime, registry, rule, rows, moves, holders, changed, wake, state }
+        let (inbound, changed, wake, state) = Default::default();
+        let transfers = Arc::new(Transfers::new(&runtime, rule.bandwidth, Arc::new(rows.clone())));
+        Self { runtime, registry, rule, rows, inbound, transfers, changed, wake, state }
     }
 
     /// Whether this member runs the rule now.
@@ -177,59 +202,80 @@ impl Runner {
     }
 
     async fn work(&self) {
-        let (clock, entropy) = (&*self.runtime.clock, &*self.runtime.entropy);
+        let clock = &*self.runtime.clock;
         let Ok(stored) = self.rows.status() else { return };
-        let mut answered = stored.comparison.as_ref().map_or(0, |comparison| comparison.request);
+        let schedule = Mutex::new(Schedule::new(stored.comparison.as_ref().map_or(0, |last| last.request)));
         *lock(&self.state) =
             Some(State { bytes: stored.bytes, comparison: stored.comparison, ..State::default() });
         // What was left before a restart has been due since then.
-        let mut due_since_ms = stored.behind_since_ms;
-        let (mut compare_at, mut retry_at, mut backoff) = (Duration::ZERO, None::<Duration>, RETRY);
+        let (mut due_since_ms, mut passes) = (stored.behind_since_ms, FuturesUnordered::new());
         loop {
-            let (now, request) = (clock.monotonic(), self.rows.request().unwrap_or(answered));
-            let mut is_retry = retry_at.is_some_and(|at| at <= now);
-            if is_retry && self.rule.remote.check().await.is_err() {
-                (is_retry, retry_at) = (false, Some(clock.monotonic() + PROBE_EVERY));
-            }
-            let is_requested = request > answered;
-            let is_whole = is_requested
-                || compare_at <= now
-                || lock(&self.changed).are_unknown
-                || (is_retry && self.with_state(|state| !state.unlisted.is_empty()));
-            if is_whole {
-                self.compare(request.max(answered), is_requested, due_since_ms.take()).await;
-                (answered, compare_at) =
-                    (request.max(answered), clock.monotonic().saturating_add(self.rule.every));
-            } else if is_retry || !lock(&self.changed).tags.is_empty() {
-                clock.sleep({ GATHER }.next_delay(entropy)).await;
-                self.catch_up(is_retry).await;
-            } else {
-                let _elapsed = timeout(clock, CHECK_EVERY, self.wake.notified()).await;
+            if passes.len() < PASSES_MAX
+                && let Some(run) = self.next_run(&schedule)
+            {
+                passes.push(self.run_pass(run, &schedule, due_since_ms.take()).boxed());
                 continue;
             }
-            self.store(Changes::new()).await;
-            if self.with_state(|state| state.failed.is_empty() && state.unlisted.is_empty()) {
-                (retry_at, backoff) = (None, RETRY);
-            } else if is_retry || retry_at.is_none() {
-                retry_at = Some(clock.monotonic() + backoff.next_delay(entropy));
+            tokio::select! {
+                biased;
+                Some(()) = passes.next() => {}
+                _ = timeout(clock, CHECK_EVERY, self.wake.notified()) => {}
             }
         }
     }
 
-    /// Moves the changed tags to the pending ones, and returns them.
+    fn next_run(&self, schedule: &Mutex<Schedule>) -> Option<Run> {
+        let (are_unknown, has_changes) = self.with_state(|state| {
+            let changed = lock(&self.changed);
+            (changed.are_unknown, changed.tags.keys().any(|name| !state.claimed.contains(name)))
+        });
+        let request = self.rows.request().unwrap_or(0);
+        lock(schedule).next(self.runtime.clock.monotonic(), request, are_unknown, has_changes)
+    }
+
+    async fn run_pass(&self, run: Run, schedule: &Mutex<Schedule>, due_since_ms: Option<u64>) {
+        let (clock, entropy) = (&*self.runtime.clock, &*self.runtime.entropy);
+        match run {
+            Run::Comparison(request) => self.compare(request, due_since_ms, schedule).await,
+            Run::Changes => {
+                clock.sleep({ GATHER }.next_delay(entropy)).await;
+                lock(schedule).is_gathering = false;
+                self.catch_up(self.take_changed()).await;
+            }
+            Run::Retry => {
+                if self.rule.remote.check().await.is_err() {
+                    return lock(schedule).on_outage(clock.monotonic());
+                }
+                if self.with_state(|state| !state.unlisted.is_empty()) && lock(schedule).compare_now() {
+                    return;
+                }
+                self.catch_up(self.with_state(|state| state.failed.keys().cloned().collect())).await;
+            }
+        }
+        self.store(Changes::new()).await;
+        let has_failures = self.with_state(|state| {
+            !state.unlisted.is_empty() || state.failed.keys().any(|name| !state.claimed.contains(name))
+        });
+        lock(schedule).on_end(clock.monotonic(), has_failures, entropy);
+    }
+
+    /// Moves the changed tags to the pending ones, and returns them. Claimed ones wait for the end of their task.
     fn take_changed(&self) -> Vec<Name> {
         self.with_state(|state| {
-            let changed = std::mem::take(&mut lock(&self.changed).tags);
-            for (name, since_ms) in &changed {
+            let mut changed = lock(&self.changed);
+            let all = std::mem::take(&mut changed.tags).into_iter();
+            let taken: BTreeMap<Name, u64>;
+            (changed.tags, taken) = all.partition(|(name, _)| state.claimed.contains(name));
+            for (name, since_ms) in &taken {
                 state.pending.entry(name.clone()).or_insert(*since_ms);
             }
-            changed.into_keys().collect()
+            taken.into_keys().collect()
         })
     }
 
     fn tasks(&self, names: Vec<Name>) -> Vec<Task> {
         let task = |(from, tag): Name| match self.rule.images.route(&from) {
-            Ok(route) => Some(Task { route: Arc::new(route), tag, is_due: true }),
+            Ok(route) => Some(Task { route: Arc::new(route), tag, is_due: true, is_unlisted: false }),
             Err(error) => {
                 self.with_state(|state| state.failed.insert((from, tag), error.to_string().into()));
                 None
@@ -238,21 +284,20 @@ impl Runner {
         names.into_iter().filter_map(task).collect()
     }
 
-    /// Looks at the tags that have changed, and with `is_retry` at those that have failed.
-    async fn catch_up(&self, is_retry: bool) {
-        let mut names = self.take_changed();
-        if is_retry {
-            names = self.with_state(|state| state.pending.keys().cloned().collect());
-        }
-        self.finish(&Pass::new(self, false), self.tasks(names), None).await;
+    /// Looks at some tags.
+    async fn catch_up(&self, names: Vec<Name>) {
+        let pass = Pass::new(self, false, self.with_state(|state| state.is_following));
+        self.finish(&pass, self.tasks(names), None, || ()).await;
     }
 
     /// Looks at all tags.
-    async fn compare(&self, request: u64, is_thorough: bool, due_since_ms: Option<u64>) {
+    async fn compare(&self, request: Option<u64>, due_since_ms: Option<u64>, schedule: &Mutex<Schedule>) {
+        let answered = |state: &mut State| state.comparison.as_ref().map_or(0, |last| last.request);
+        let answered_before = self.with_state(answered);
         let since_ms = due_since_ms.unwrap_or_else(|| self.runtime.clock.unix_ms());
         lock(&self.changed).are_unknown = false;
         self.take_changed();
-        let pass = Pass::new(self, is_thorough);
+        let pass = Pass::new(self, request.is_some(), self.with_state(|state| state.is_following));
         let (mut tasks, unlisted) = Box::pin(pass.all_tasks()).await;
         for why in &unlisted {
             tracing::warn!(
@@ -277,57 +322,85 @@ impl Runner {
         });
         tasks.extend(self.tasks(others.into_keys().collect()));
         self.store(Changes::new()).await;
-        let comparison = self.finish(&pass, tasks, Some(since_ms)).await;
+        let on_all_begun = || {
+            lock(schedule).on_all_begun(self.runtime.clock.monotonic().saturating_add(self.rule.every));
+        };
+        let comparison = self.finish(&pass, tasks, Some(since_ms), on_all_begun).await;
         let finished_ms = self.runtime.clock.unix_ms();
-        self.with_state(|state| state.comparison = Some(Comparison { finished_ms, request, ..comparison }));
+        let is_idle = self.with_state(|state| {
+            // The result that a user has asked for stays.
+            if request.is_some() || answered(state) == answered_before {
+                let request = answered(state).max(request.unwrap_or(0));
+                state.comparison = Some(Comparison { finished_ms, request, ..comparison });
+            }
+            state.is_following = state.pending.is_empty() && state.unlisted.is_empty();
+            state.is_following && state.claimed.is_empty()
+        });
+        if is_idle && let Err(error) = self.rows.forget_uploads().await {
+            tracing::debug!(%error, "cannot delete the state of former uploads; trying again later");
+        }
+    }
+
+    /// Deals with a tag; `None` if another pass does. A requested comparison waits for that one.
+    async fn settle(&self, pass: &Pass<'_>, task: &Task) -> Option<Result<Done, SourceError>> {
+        while !self.with_state(|state| state.claimed.insert((task.route.from.clone(), task.tag.clone()))) {
+            if !pass.is_thorough {
+                return None;
+            }
+            self.runtime.clock.sleep(CLAIM_EVERY).await;
+        }
+        Some(pass.settle(task).await)
     }
 
     /// Runs tasks, and stores their records as they end. A tag that fails has been due since `since_ms`, or now.
-    async fn finish(&self, pass: &Pass<'_>, tasks: Vec<Task>, since_ms: Option<u64>) -> Comparison {
-        let run = |task: Task| async move { (pass.settle(&task).await, task) }.boxed();
-        let mut ended =
-            stream::iter(tasks).map(run).buffer_unordered(IMAGES_AT_ONCE).ready_chunks(STORED_AT_ONCE);
+    async fn finish(
+        &self,
+        pass: &Pass<'_>,
+        tasks: Vec<Task>,
+        since_ms: Option<u64>,
+        on_all_begun: impl Fn() + Send,
+    ) -> Comparison {
+        let run = |task: Task| async move { Some((self.settle(pass, &task).await?, task)) }.boxed();
+        let end = stream::poll_fn(move |_| {
+            on_all_begun();
+            Poll::Ready(None)
+        });
+        let running = stream::iter(tasks).chain(end).map(run).buffer_unordered(IMAGES_AT_ONCE);
+        let mut ended = running.ready_chunks(STORED_AT_ONCE).boxed();
         let (mut counts, mut reason) = (Comparison::default(), Arc::<str>::from(""));
         while let Some(chunk) = ended.next().await {
-            let (mut changes, mut is_news) = (Changes::new(), false);
-            for (result, Task { route, tag, .. }) in chunk {
-                let name = (route.from.clone(), tag.clone());
-                let done = match result {
-                    Ok(done) => done,
+            let (mut changes, mut results) = (Changes::new(), Vec::new());
+            for (result, Task { route, tag, .. }) in chunk.into_iter().flatten() {
+                let result = match result {
+                    Ok(done) => {
+                        let inner = self.rule.images.inner(&route.from).unwrap_or_default();
+                        if self.rows.record(inner, &tag).as_ref() != Ok(&done.record) {
+                            self.rows.set_record(&mut changes, inner, &tag, done.record.as_ref());
+                        }
+                        if matches!(done.outcome, Outcome::Copied | Outcome::Deleted) {
+                            tracing::info!(rule = self.rule.name, repository = %route.to, %tag, outcome = ?done.outcome, bytes = done.bytes, "replicated a tag");
+                        }
+                        count(&mut counts, done.outcome, &route.to, &tag);
+                        Ok(done.bytes)
+                    }
                     Err(error) => {
                         // In an outage, all tags fail for one reason.
                         if *reason != error.to_string() {
                             reason = error.to_string().into();
                             tracing::warn!(rule = self.rule.name, repository = %route.from, %tag, %error, "replicating a tag failed; trying again later");
                         }
-                        self.with_state(|state| {
-                            state
-                                .pending
-                                .entry(name.clone())
-                                .or_insert(since_ms.unwrap_or_else(|| self.runtime.clock.unix_ms()));
-                            state.failed.insert(name, reason.clone());
-                        });
-                        continue;
+                        Err(reason.clone())
                     }
                 };
-                let inner = self.rule.images.inner(&route.from).unwrap_or_default();
-                if self.rows.record(inner, &tag).as_ref() != Ok(&done.record) {
-                    self.rows.set_record(&mut changes, inner, &tag, done.record.as_ref());
-                    is_news = true;
-                }
-                if matches!(done.outcome, Outcome::Copied | Outcome::Deleted) {
-                    tracing::info!(rule = self.rule.name, repository = %route.to, %tag, outcome = ?done.outcome, bytes = done.bytes, "replicated a tag");
-                }
-                count(&mut counts, done.outcome, &route.to, &tag);
-                self.with_state(|state| {
-                    state.bytes += done.bytes;
-                    state.pending.remove(&name);
-                    state.failed.remove(&name);
-                });
+                results.push(((route.from.clone(), tag), result));
             }
-            if is_news {
+            if !changes.is_empty() {
                 self.store(changes).await;
             }
+            let since_ms = since_ms.unwrap_or_else(|| self.runtime.clock.unix_ms());
+            self.with_state(|state| {
+                results.into_iter().for_each(|(name, result)| state.end(name, result, since_ms))
+            });
         }
         counts
     }

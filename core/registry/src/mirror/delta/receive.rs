@@ -10,13 +10,16 @@ use dockless_oci::digest::Hasher;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::timeout;
 use dockless_store::{Blob, READ_BYTES_MAX};
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc;
 
 use crate::deltas::cache::{DeltaWriter, Stage};
-use crate::deltas::{DELTA_BYTES_MAX, DeltaAnswer, DeltaEvent, DeltaRequest, Pair};
+use crate::deltas::{
+    DELTA_BYTES_MAX, DeltaAnswer, DeltaEvent, DeltaRequest, LinkMemory, Pair, whole_windows,
+};
 use crate::error::Error;
 use crate::local::LocalStorage;
+use crate::mirror::failover::{RETRIED_WITHIN, RETRY_AFTER};
 use crate::mirror::lock;
 use crate::source::{BlobStream, Source, SourceError};
 
@@ -84,6 +87,9 @@ pub(in crate::mirror) struct DeltaDownload {
     pub(super) began: (Duration, u64),
     /// The bytes per second at which the layer itself arrived.
     pub(super) plain_rate: u64,
+    pub(super) memory: Arc<LinkMemory>,
+    /// For how long the link has been down since the first request.
+    pub(super) outage: Arc<Mutex<Duration>>,
     /// See [`Deltas::expect`](crate::deltas::Deltas::expect).
     pub(super) expected: Option<Arc<(RepositoryName, Digest)>>,
     /// The windows of a response that has begun.
@@ -111,14 +117,23 @@ impl DeltaDownload {
     }
 
     async fn read(&mut self, mut body: BlobStream) -> Result<Batch, DeltaFailure> {
-        let mut bytes = Vec::new();
-        while let Some(part) = body.try_next().await? {
+        let (mut bytes, clock) = (Vec::new(), self.local.runtime.clock.clone());
+        let began = clock.monotonic();
+        while let Some(part) = body.next().await {
+            let part = match part {
+                Ok(part) => part,
+                Err(error) => {
+                    let whole = whole_windows(&bytes, self.size);
+                    return if whole > 0 { self.parse(&bytes[..whole]) } else { Err(error.into()) };
+                }
+            };
             if bytes.len() + part.len() > DELTA_BYTES_MAX {
                 return Err(DeltaFailure::Unrequested);
             }
             self.arrived.fetch_add(part.len() as u64, Ordering::Relaxed);
             bytes.extend_from_slice(&part);
         }
+        self.memory.note_burst(bytes.len() as u64, clock.monotonic().saturating_sub(began));
         self.parse(&bytes)
     }
 
@@ -138,13 +153,33 @@ impl DeltaDownload {
         Ok(batch)
     }
 
-    /// Asks until there are windows.
+    /// Asks until there are windows. An upstream that cannot be reached is waited for, as it would be for the layer.
     pub(super) async fn next_batch(&mut self) -> Result<Batch, DeltaFailure> {
+        let (clock, mut until) = (self.local.runtime.clock.clone(), None);
+        loop {
+            let began = clock.monotonic();
+            match self.await_batch().await {
+                Err(DeltaFailure::Source(SourceError::Unavailable(_)))
+                    if self.source.upstream().is_some()
+                        && began < *until.get_or_insert(clock.monotonic() + RETRIED_WITHIN) =>
+                {
+                    clock.sleep(RETRY_AFTER).await;
+                    *lock(&self.outage) += clock.monotonic().saturating_sub(began);
+                }
+                batch => return batch,
+            }
+        }
+    }
+
+    async fn await_batch(&mut self) -> Result<Batch, DeltaFailure> {
         let (mut pause, until) = (Duration::ZERO, self.local.runtime.clock.monotonic() + PATIENCE_MAX);
         loop {
             let unread = lock(&self.unread).take();
             if let Some(body) = unread {
                 return self.read(body).await;
+            }
+            if self.request.offset == self.began.1 {
+                self.memory.note_wait(self.local.runtime.clock.monotonic(), self.elapsed(), self.size);
             }
             self.check_pace(self.request.offset)?;
             if self.local.runtime.clock.monotonic() > until {
@@ -155,12 +190,17 @@ impl DeltaDownload {
         }
     }
 
+    /// The time since the first request, without outages.
+    fn elapsed(&self) -> Duration {
+        self.local.runtime.clock.monotonic().saturating_sub(self.began.0 + *lock(&self.outage))
+    }
+
     /// Fails if the layer itself would be well beyond `offset` by now, as with a busy sender or a slow processor.
     fn check_pace(&self, offset: u64) -> Result<(), DeltaFailure> {
-        let (began, first) = self.began;
+        let (_, first) = self.began;
         let plain_time = |end: u64| Duration::from_secs(end.saturating_sub(first) / self.plain_rate);
         let allowed = (plain_time(self.size) / 2).clamp(PATIENCE_MIN, PATIENCE_MAX) + plain_time(offset);
-        if self.local.runtime.clock.monotonic() > began + allowed { Err(DeltaFailure::Slow) } else { Ok(()) }
+        if self.elapsed() > allowed { Err(DeltaFailure::Slow) } else { Ok(()) }
     }
 
     /// The bytes of the layer from `offset` on. After an error, the caller must get the rest in another way.

@@ -1,0 +1,108 @@
+//! Where a tag has come from, and how well its time is known. That lets rules which feed each other come to rest, and
+//! keeps a replica from deleting at the origin.
+
+use dockless_oci::{Digest, Reference};
+use dockless_registry::SourceError;
+
+use super::pass::{Pass, Task};
+use super::rows::Record;
+use super::{Direction, Rule};
+use crate::local::failed;
+use crate::lock;
+
+impl Pass<'_> {
+    /// Whether a tag with the image `digest` is a copy that this rule has made, and that another one has brought back
+    /// under a longer name. Copying it would make ever longer ones.
+    pub(super) async fn is_echo(
+        &self,
+        Task { route, tag, .. }: &Task,
+        digest: &Digest,
+        record: Option<&Record>,
+    ) -> Result<bool, SourceError> {
+        if self.is_move() || record.is_some_and(|record| !record.is_echo) {
+            return Ok(false);
+        }
+        let (source, name) = (&self.copier.source, Reference::Tag(tag.clone()));
+        let originals = self.runner.rule.images.originals_of(&route.from);
+        for original in &originals {
+            let is_same = match source.ask(|source| source.resolve(original, &name, false)).await {
+                Err(SourceError::Denied(_)) => continue,
+                current => current?.as_ref() == Some(digest),
+            };
+            let is_echo = if record.is_some() {
+                is_same || source.ask(|source| source.past(original, tag)).await?.earlier.contains(digest)
+            } else if is_same && originals.len() == 1 {
+                // A user may have pushed one image under both names, but not at one time. Without times, it takes a
+                // second round to tell.
+                let pushed = source.ask(|source| source.pushed(original, tag)).await?;
+                pushed.is_some() && pushed == source.ask(|source| source.pushed(&route.from, tag)).await?
+            } else {
+                is_same
+            };
+            if is_echo {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// When the target has deleted a copied tag, if it stays deleted there: the deletion may be on its way to the source,
+    /// or retention would repeat it. A later push to the source, or `dockless replicate`, brings the tag back.
+    pub(super) async fn lasting_deletion(
+        &self,
+        Task { route, tag, .. }: &Task,
+        record: &Record,
+    ) -> Result<Option<u64>, SourceError> {
+        if self.is_thorough || self.is_move() {
+            return Ok(None);
+        }
+        let mut deleted_ms = record.deleted_ms;
+        if deleted_ms.is_none() {
+            let deletion = self.copier.target.ask(|target| target.past(&route.to, tag)).await?.deletion;
+            deleted_ms = deletion
+                .filter(|one| one.digest == record.digest && (self.runner.rule.deletes || one.has_retention))
+                .map(|one| one.at_ms);
+        }
+        let Some(deleted_ms) = deleted_ms else { return Ok(None) };
+        let pushed = self.copier.source.ask(|source| source.pushed(&route.from, tag)).await?;
+        Ok(pushed.is_none_or(|(_, pushed_ms)| pushed_ms <= deleted_ms).then_some(deleted_ms))
+    }
+
+    /// Whether retention may have deleted a tag of this registry by a time that was only guessed.
+    pub(super) fn may_have_expired_by_guess(
+        &self,
+        task: &Task,
+        record: &Record,
+    ) -> Result<bool, SourceError> {
+        Ok(self.runner.rule.direction == Direction::Push
+            && self.runner.registry.retention().rule_of(&task.route.from).is_some()
+            && (record.is_guessed || self.was_brought_with_guess(task, &record.digest)?))
+    }
+
+    /// Whether a rule has brought this image of a tag here without knowing its push time.
+    pub(super) fn was_brought_with_guess(&self, task: &Task, digest: &Digest) -> Result<bool, SourceError> {
+        self.any_inbound(task, |_, record| record.digest == *digest && record.is_guessed)
+    }
+
+    /// Whether a move has brought this image of a tag from the target.
+    pub(super) fn was_moved_in(&self, task: &Task, digest: &Digest) -> Result<bool, SourceError> {
+        let ends = self.runner.rule.ends();
+        self.any_inbound(task, |rule, record| {
+            rule.ends() == ends && record.digest == *digest && record.moved_ms.is_some()
+        })
+    }
+
+    /// Whether a rule that copies to this registry has such a record of a tag that this rule pushes.
+    fn any_inbound(&self, task: &Task, is: impl Fn(&Rule, &Record) -> bool) -> Result<bool, SourceError> {
+        let inbound = lock(&self.runner.inbound).clone();
+        for (rule, rows) in inbound {
+            let Some(there) = rule.images.source_of(&task.route.from) else { continue };
+            let record =
+                rows.record(rule.images.inner(&there).unwrap_or_default(), &task.tag).map_err(failed)?;
+            if record.is_some_and(|record| is(&rule, &record)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
