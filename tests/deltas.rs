@@ -2,6 +2,7 @@
 
 mod air_gap;
 mod outages;
+mod pushes;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -10,8 +10,8 @@ use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::reply;
-use dockless_registry::Error;
 use dockless_registry::access::TokenKey;
+use dockless_registry::{Error, PUSHED_HEADER};
 use futures_util::future::Either;
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderName, HeaderValue, Method, Request, Response, Uri, header};
@@ -28,7 +28,7 @@ const REPEATABLE_BYTES_MAX: usize = 1 << 20;
 const UNSIZED_BYTES_MAX: usize = 16 << 20;
 
 /// The headers of a client that the cluster gets. Cookies, and what proxies and browsers say, stay here.
-const SENT: [HeaderName; 12] = [
+const SENT: [HeaderName; 13] = [
     header::ACCEPT,
     header::AUTHORIZATION,
     header::CONTENT_LENGTH,
@@ -41,6 +41,7 @@ const SENT: [HeaderName; 12] = [
     header::USER_AGENT,
     reply::REQUEST_ID,
     HeaderName::from_static("dockless-unverified"),
+    HeaderName::from_static(PUSHED_HEADER),
 ];
 
 /// The headers of the cluster that the client does not get.
@@ -134,7 +135,7 @@ pub(crate) fn request<B>(call: &Call<'_>, uri: &Uri, body: B) -> Request<B> {
     request
 }
 
-async fn read_body(body: &mut RequestBody) -> Result<Either<Bytes, Chunks>, ApiError> {
+pub(crate) async fn read_body(body: &mut RequestBody) -> Result<Either<Bytes, Chunks>, ApiError> {
     let mut begun = BytesMut::new();
     while begun.len() <= REPEATABLE_BYTES_MAX {
         let Some(bytes) = body.next().await.transpose()? else { return Ok(Either::Left(begun.freeze())) };

@@ -1,7 +1,8 @@
 //! The registry API of an agent: a cache in front of a cluster and other registries.
 //!
 //! An agent has no users. The registry that an image comes from decides who may read it: `cluster.rs` and `upstream.rs`
-//! ask it, and `copies.rs` then serves the agent's copy. `forward.rs` passes all other requests on to the cluster.
+//! ask it, and `copies.rs` then serves the agent's copy. `forward.rs` passes all other requests on to the cluster,
+//! and `push.rs` turns pushed layers into deltas.
 //! A guest is an agent whose cluster is the members of its registry; `offline.rs` has its rules for outages.
 
 mod cluster;
@@ -9,6 +10,7 @@ mod copies;
 mod forward;
 mod memory;
 mod offline;
+mod push;
 mod upstream;
 
 use std::path::PathBuf;
@@ -25,7 +27,7 @@ use dockless_common::error::ApiError;
 use dockless_common::reply;
 use dockless_oci::endpoint::Endpoint;
 use dockless_oci::{Digest, ErrorCode, RepositoryName};
-use dockless_registry::{Error, RequestContext, SourceError};
+use dockless_registry::{Error, LinkMemory, RequestContext, SourceError};
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::{BoxFuture, Lru, Runtime, async_trait};
 use futures_util::future::Either;
@@ -146,6 +148,8 @@ pub struct Agent {
     salt: String,
     /// When the cluster last did not answer, in milliseconds of the monotonic clock; 0 for never.
     cluster_failed_ms: AtomicU64,
+    /// What pushes have shown about the link to the cluster.
+    uplink: LinkMemory,
 }
 
 impl Agent {
@@ -162,6 +166,7 @@ impl Agent {
                 consents: Lru::new(CONSENTS_MAX),
                 salt: hex_id(&*runtime.entropy, 16),
                 cluster_failed_ms: AtomicU64::new(0),
+                uplink: LinkMemory::default(),
                 runtime,
                 registries,
             })
@@ -241,6 +246,11 @@ impl Agent {
                 // A push skips a blob after a HEAD, so only the cluster may answer that.
                 (Some(Location::Cluster { copy: Some(copy) }), Endpoint::Blob { .. }) if is_get => {
                     self.read_cluster(call, uri, &endpoint, &copy).await
+                }
+                (Some(Location::Cluster { copy: Some(copy) }), Endpoint::Upload { .. })
+                    if push::is_layer(call) =>
+                {
+                    Box::pin(self.push_layer(call, uri, repository, &copy)).await
                 }
                 (Some(Location::Cluster { .. }), _) => self.forward(call, uri).await,
                 (Some(Location::Upstream { copy, is_open: true }), _) if is_read => {
