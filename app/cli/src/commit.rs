@@ -115,7 +115,7 @@ pub(super) async fn commit(node: &NodeArgs, directory: &Path, image: &Target) ->
     client.put_small_blob(repository, config).await?;
     let manifest = json!({ "schemaVersion": 2, "mediaType": manifest_type, "config": descriptor, "layers": manifest["layers"] });
     let manifest = Bytes::from(manifest.to_string());
-    client.put_manifest(repository, &tag, manifest_type, manifest.clone(), None).await?;
+    client.put_manifest(repository, &tag, manifest_type, manifest.clone()).await?;
     Ok(Digest::sha256(&manifest))
 }
 

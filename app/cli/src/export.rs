@@ -1,6 +1,7 @@
 //! `dockless export`: images as files, to be carried where no network is.
 
 mod since;
+mod target;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
@@ -11,23 +12,26 @@ use clap::Args;
 use dockless_backup::images::{Bundle, NamedImage, Output, Saved};
 use dockless_config::failure::{Exit, Failure};
 use dockless_oci::descriptor::Descriptor;
-use dockless_oci::digest::Hasher;
 use dockless_oci::layout::blob_path;
-use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
-use dockless_oci::{Digest, ImageManifest, ImageWalk, Reference, RepositoryName, Tag};
-use dockless_registry::{Manifest, signature_subject};
+use dockless_oci::manifest::ReferenceKind;
+use dockless_oci::{Digest, ImageManifest, Reference, RepositoryName, Tag};
+use dockless_registry::{Manifest, SourceError, signature_subject};
 use dockless_rest::repositories::RepositoryRow;
-use dockless_runtime::Disk;
 use dockless_runtime::disk::RealDisk;
-use http_body_util::BodyExt as _;
+use dockless_runtime::{Disk, Runtime};
+use dockless_sync::{Copier, Options, Plan, Route};
 use serde_json::json;
 
 use self::since::{Blob, Earlier};
+use self::target::{LayoutFiles, Written};
 use super::admin_client::AdminClient;
 use super::progress::Progress;
 use super::target::Target;
-use super::{NodeArgs, missing};
+use super::{NodeArgs, logins};
 use crate::output;
+
+/// The header with which a user who may push reads what the trust policy refuses.
+const UNVERIFIED: &[(&str, &str)] = &[("dockless-unverified", "true")];
 
 /// `dockless export [IMAGE]... --to PATH`.
 #[derive(Args)]
@@ -69,13 +73,15 @@ pub(crate) struct Export {
 
 /// The content to write.
 #[derive(Default)]
-struct Plan {
+struct Content {
+    /// Each image with its attachments, and the repository that has them.
+    plans: Vec<(Route, Plan)>,
     images: Vec<NamedImage>,
     manifests: BTreeMap<Digest, Manifest>,
     /// The size of each blob, and a repository that contains it.
     blobs: BTreeMap<Digest, (u64, RepositoryName)>,
     /// Manifests in an index that the node does not have.
-    missing: Vec<Digest>,
+    missing: Vec<String>,
     /// The names in `images`.
     named: HashSet<String>,
     tags: HashMap<RepositoryName, Arc<Tags>>,
@@ -99,23 +105,48 @@ impl Export {
         if self.unverified {
             client.skip_trust_policy();
         }
-        let mut plan = Plan::default();
-        for target in self.targets(&mut client).await? {
-            plan.add(&mut client, target).await?;
+        let targets = self.targets(&mut client).await?;
+        let node =
+            Arc::new(logins::open_node(&self.node, None, if self.unverified { UNVERIFIED } else { &[] })?);
+        let copier_to = |target| {
+            Copier::new(
+                Runtime::real(),
+                node.clone(),
+                target,
+                Options { takes_scans: true, ..Options::default() },
+            )
+        };
+        // Nothing is written before all images are found, and planning reads only the source.
+        let (mut content, planner) = (Content::default(), copier_to(node.clone()));
+        for target in targets {
+            Box::pin(content.add(&mut client, &planner, target)).await?;
         }
-        plan.earlier = Earlier::read(&mut client, &self.since).await?;
-        let mut output = Output::open(Arc::new(RealDisk), &self.to)?;
+        content.earlier = Earlier::read(&mut client, &self.since).await?;
+        let output = Output::open(Arc::new(RealDisk), &self.to)?;
         if !output.is_archive() && (!self.since.is_empty() || output.has_differences()) {
-            plan.earlier.exported = Bundle::open(&(Arc::new(RealDisk) as Arc<dyn Disk>), &self.to, None).ok();
+            content.earlier.exported =
+                Bundle::open(&(Arc::new(RealDisk) as Arc<dyn Disk>), &self.to, None).ok();
         }
-        let (copied, saved) = plan.write(&mut client, &mut output, &self.to).await?;
-        output.finish().map_err(failed(&self.to))?;
-        for digest in &plan.missing {
+        let files = Arc::new(LayoutFiles::new(format!("`{}`", self.to.display()), output));
+        let progress = Progress::of(content.blobs.values().map(|(size, _)| size).sum());
+        let (mut copied, saved) = content
+            .write_differences(&mut client, &mut *files.state.lock().await, &self.to, &progress)
+            .await?;
+        let copier = copier_to(files.clone());
+        for (route, image) in &content.plans {
+            progress.begin(route.from.to_string());
+            let name = Reference::Digest(image.digest().clone());
+            let copying = Box::pin(copier.copy_plan(route, image, &name, None));
+            copied += progress.follow(copier.progress(), copying).await.map_err(unreadable)?.bytes;
+        }
+        drop(progress);
+        content.finish(&mut files.state.lock().await.output, saved == 0).map_err(failed(&self.to))?;
+        for digest in &content.missing {
             output::note(&format!(
                 "the platform {digest} was omitted, because the registry does not have it"
             ));
         }
-        let images = plan.images.iter().filter(|image| is_asked_for(&image.target));
+        let images = content.images.iter().filter(|image| is_asked_for(&image.target));
         if self.node.json {
             let row = |image: &NamedImage| json!({ "image": image.target.to_string(), "digest": image.manifest.digest });
             return output::json(
@@ -179,53 +210,66 @@ fn failed(path: &Path) -> impl Fn(io::Error) -> Failure {
     move |error| Failure::failed(format!("cannot write `{path}`: {error}"))
 }
 
-impl Plan {
+fn unreadable(error: SourceError) -> Failure {
+    let message = error.to_string();
+    Failure {
+        exit: if message.contains("lacks the blob") { Exit::NotFound } else { Exit::Failed },
+        message,
+        hint: None,
+    }
+}
+
+impl Content {
     /// Adds an image with everything that it refers to, and its signatures.
-    async fn add(&mut self, client: &mut AdminClient, target: Target) -> Result<(), Failure> {
-        let repository = target.repository.clone();
-        let reference = target.reference.as_ref().map(Reference::as_str).unwrap_or_default().to_owned();
-        let Some(top) = self.manifest(client, &repository, &reference).await? else {
-            let message = format!("there is no image `{target}`");
-            return Err(Failure {
-                exit: Exit::NotFound,
-                message,
-                hint: Some("`dockless ls` and `dockless tags` list them".to_owned()),
-            });
-        };
-        let tags = self.tags(client, &repository).await;
-        self.name(target, top.clone(), &tags);
-        let mut walk = ImageWalk::new(top.digest);
-        while let Some(digest) = walk.next() {
-            let Some(found) = self.manifests.get(&digest) else { continue };
-            let parsed = ParsedManifest::parse(&found.bytes, Some(&found.media_type))
-                .map_err(|error| Failure::failed(format!("the manifest {digest} cannot be read: {error}")))?;
-            for part in parsed.facts.references {
-                if part.kind == ReferenceKind::Manifest {
-                    match self.manifest(client, &repository, part.digest.as_str()).await? {
-                        Some(_) => drop(walk.add(&part.digest)),
-                        None => self.missing.push(part.digest),
-                    }
-                } else if !part.foreign {
-                    self.parents.insert(part.digest.clone(), digest.clone());
-                    self.blobs.insert(part.digest, (part.size, repository.clone()));
-                }
+    async fn add(
+        &mut self,
+        client: &mut AdminClient,
+        copier: &Copier,
+        target: Target,
+    ) -> Result<(), Failure> {
+        let (repository, mut wanted) = (target.repository.clone(), Vec::from_iter(target.reference.clone()));
+        let (tags, mut is_asked_for) = (self.tags(client, &repository).await, true);
+        // Signature tags are exported as they are, like images.
+        let route =
+            Route { from: repository.clone(), to: repository.clone(), signature_tags: Some(Arc::default()) };
+        let named = |reference| Target { repository: repository.clone(), reference: Some(reference) };
+        while let Some(reference) = wanted.pop() {
+            if self.named.contains(&named(reference.clone()).to_string()) {
+                continue;
             }
-            let referrers = client.referrers(&repository, &digest).await?;
-            let referrers = referrers.into_iter().map(|referrer| Reference::Digest(referrer.digest));
-            let tagged = tags.signatures.get(&digest).into_iter().flatten().cloned().map(Reference::Tag);
-            for reference in referrers.chain(tagged) {
-                if let Some(manifest) = self.manifest(client, &repository, reference.as_str()).await? {
-                    walk.add(&manifest.digest);
+            let plan = copier.plan(&route, &reference).await;
+            let plan = plan.map_err(|error| Failure::failed(format!("cannot export `{target}`: {error}")))?;
+            let Some(plan) = plan else {
+                if !is_asked_for {
+                    continue;
+                }
+                let (message, hint) =
+                    (format!("there is no image `{target}`"), "`dockless ls` and `dockless tags` list them");
+                return Err(Failure { exit: Exit::NotFound, message, hint: Some(hint.to_owned()) });
+            };
+            is_asked_for = false;
+            let mut reference = Some(reference);
+            for (manifest, facts) in plan.manifests() {
+                let Manifest { digest, media_type, bytes } = manifest;
+                let as_referrer = || facts.subject.as_ref().map(|_| Reference::Digest(digest.clone()));
+                if let Some(name) = reference.take().or_else(as_referrer) {
                     self.name(
-                        Target { repository: repository.clone(), reference: Some(reference) },
-                        manifest,
+                        named(name),
+                        Descriptor::new(media_type, digest.clone(), bytes.len() as u64),
                         &tags,
                     );
                 }
+                for blob in
+                    facts.references.iter().filter(|one| one.kind == ReferenceKind::Blob && !one.foreign)
+                {
+                    self.parents.insert(blob.digest.clone(), digest.clone());
+                    self.blobs.insert(blob.digest.clone(), (blob.size, repository.clone()));
+                }
+                wanted.extend(tags.signatures.get(digest).into_iter().flatten().cloned().map(Reference::Tag));
+                self.manifests.insert(digest.clone(), manifest.clone());
             }
-            walk.check().map_err(|error| {
-                Failure::failed(format!("cannot export `{repository}:{reference}`: {error}"))
-            })?;
+            self.missing.extend_from_slice(&plan.missing);
+            self.plans.push((route.clone(), plan));
         }
         Ok(())
     }
@@ -259,27 +303,15 @@ impl Plan {
         self.tags.entry(repository.clone()).or_insert(Arc::new(tags)).clone()
     }
 
-    async fn manifest(
-        &mut self,
-        client: &mut AdminClient,
-        repository: &RepositoryName,
-        reference: &str,
-    ) -> Result<Option<Descriptor>, Failure> {
-        let Some(found) = client.manifest(repository, reference).await? else { return Ok(None) };
-        let descriptor = Descriptor::new(&found.media_type, found.digest.clone(), found.bytes.len() as u64);
-        self.manifests.insert(found.digest.clone(), found);
-        Ok(Some(descriptor))
-    }
-
-    /// Writes all content. Returns the number of bytes that did not exist yet, and of those that differences have saved.
-    async fn write(
+    /// Writes the blobs that are differences, and notes them and those of earlier exports as done. Returns the number of
+    /// bytes that were written, and of those that this has saved.
+    async fn write_differences(
         &self,
         client: &mut AdminClient,
-        output: &mut Output,
+        Written { output, digests }: &mut Written,
         path: &Path,
+        progress: &Progress,
     ) -> Result<(u64, u64), Failure> {
-        let progress = Progress::of(self.blobs.values().map(|(size, _)| size).sum());
-        let failed = failed(path);
         let (mut copied, mut saved) = (0, 0);
         for (digest, (size, repository)) in &self.blobs {
             progress.begin(repository.to_string());
@@ -287,59 +319,33 @@ impl Plan {
             let image: Option<ImageManifest> =
                 parent.and_then(|parent| serde_json::from_slice(&parent.bytes).ok());
             let blob = Blob { repository, digest, size: *size, image: image.as_ref() };
-            if let Some(written) = self.earlier.write(client, output, &blob, &failed).await? {
-                (copied, saved) = (copied + written, saved + size - written);
-                progress.add(*size);
-                continue;
+            match self.earlier.write(client, output, &blob, &failed(path)).await? {
+                Some(written) => (copied, saved) = (copied + written, saved + size - written),
+                None if output.has_whole(&blob_path(digest), *size) => {}
+                None => continue,
             }
-            let Some(mut file) = output.begin(&blob_path(digest), *size).map_err(&failed)? else {
-                progress.add(*size);
-                continue;
-            };
-            let mut body = client
-                .blob(repository, digest)
-                .await
-                .map_err(missing::about(format!("{repository}@{digest}")))?;
-            let (mut hasher, mut read) = (Hasher::new(digest.algorithm()), 0);
-            while let Some(frame) = body.frame().await {
-                let frame = frame.map_err(|error| {
-                    Failure::failed(format!("the transfer of the blob {digest} was interrupted: {error}"))
-                })?;
-                let Ok(bytes) = frame.into_data() else { continue };
-                read += bytes.len() as u64;
-                if read > *size {
-                    break;
-                }
-                hasher.update(&bytes);
-                file.write(&bytes).map_err(&failed)?;
-                progress.add(bytes.len() as u64);
-            }
-            if read != *size || hasher.finish() != *digest {
-                return Err(Failure::failed(format!("the blob {digest} does not match its digest")));
-            }
-            output.end(&file).map_err(&failed)?;
-            copied += size;
+            digests.insert(digest.clone());
+            progress.add(*size);
         }
-        for (digest, manifest) in &self.manifests {
-            output.put(&blob_path(digest), &manifest.bytes).map_err(&failed)?;
-        }
+        Ok((copied, saved))
+    }
+
+    /// Names the images. Engines can load an archive only if it `has_all_layers`.
+    fn finish(&self, output: &mut Output, has_all_layers: bool) -> io::Result<()> {
         // A difference may need the image that a tag has had before.
         let replaced =
             if output.has_differences() { self.earlier.replaced_by(&self.images) } else { Vec::new() };
         for image in replaced.iter().chain(&self.images) {
             output.add(image);
         }
-        // Engines could not load an image that lacks layers.
-        if output.is_archive() && saved == 0 {
+        if output.is_archive() && has_all_layers {
             let bytes = |digest: &Digest| self.manifests.get(digest).map(|manifest| &*manifest.bytes);
             let tagged = self.images.iter().filter(|image| image.is_for_engines());
             let saved = tagged.filter_map(|image| {
                 Saved::of(&image.target.to_string(), bytes(&image.manifest.digest)?, bytes)
             });
-            let list =
-                serde_json::to_vec(&saved.collect::<Vec<_>>()).map_err(|error| failed(error.into()))?;
-            output.put("manifest.json", &list).map_err(&failed)?;
+            output.put("manifest.json", &serde_json::to_vec(&saved.collect::<Vec<_>>())?)?;
         }
-        Ok((copied, saved))
+        output.finish()
     }
 }

@@ -1,10 +1,12 @@
 //! `dockless import`: imports images from files and from the storage of another registry.
 
 mod rebuild;
+mod source;
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use clap::Args;
@@ -12,15 +14,17 @@ use dockless_backup::images::{Base, Bundle, Image};
 use dockless_config::failure::{Exit, Failure};
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_registry::signature_subject;
-use dockless_runtime::Disk;
+use dockless_registry::{CopyEndpoint, Manifest, signature_subject};
 use dockless_runtime::disk::RealDisk;
+use dockless_runtime::{Disk, Runtime};
+use dockless_sync::{Copier, Options, Route};
 use serde_json::json;
 
-use super::NodeArgs;
+use self::source::ImageFiles;
 use super::admin_client::AdminClient;
 use super::progress::Progress;
 use super::target::Target;
+use super::{NodeArgs, logins};
 use crate::output;
 
 /// `dockless import PATH`.
@@ -120,7 +124,7 @@ impl Import {
     /// Copies the images to the node.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        let bundle = Bundle::open(&disk, &self.path, self.names.as_deref())?;
+        let bundle = Arc::new(Bundle::open(&disk, &self.path, self.names.as_deref())?);
         let mut done = Done { left_out: bundle.unreadable.clone(), ..Done::default() };
         let images = self.plan(&bundle, &mut done)?;
         if images.is_empty() && done.left_out.is_empty() {
@@ -133,16 +137,18 @@ impl Import {
         // Files can only be shared with a node on this machine.
         let data = self.node.remote.is_none().then(|| self.node.data()).transpose()?;
         let mut client = self.node.connect().await?;
-        let from = Origin { bundle: &bundle, node: &self.node, data: data.as_deref().filter(|_| !self.copy) };
+        let registry: Arc<dyn CopyEndpoint> = Arc::new(logins::open_node(&self.node, None, &[])?);
+        let data = data.as_deref().filter(|_| !self.copy);
+        let from = Origin { bundle: &bundle, node: &self.node, registry: &registry, data };
         let mut imported = Vec::new();
-        let progress =
-            Arc::new(Progress::of(images.iter().map(|planned| size(&bundle, planned.image)).sum()));
+        let progress = Progress::of(images.iter().map(|planned| size(&bundle, planned.image)).sum());
         let mut waiting: Vec<_> = images.iter().collect();
         while !waiting.is_empty() {
             let (before, mut later) = (imported.len(), Vec::new());
             for planned in std::mem::take(&mut waiting) {
                 progress.begin(planned.name());
-                let Err(failure) = done.add_image(&mut client, from, planned, &progress).await else {
+                let Err(failure) = Box::pin(done.add_image(&mut client, from, planned, &progress)).await
+                else {
                     imported.push((planned.name(), planned.image.manifest.clone()));
                     continue;
                 };
@@ -322,8 +328,10 @@ impl Parts {
 /// Where the blobs of an import come from.
 #[derive(Clone, Copy)]
 struct Origin<'a> {
-    bundle: &'a Bundle,
+    bundle: &'a Arc<Bundle>,
     node: &'a NodeArgs,
+    /// The node as the target of copies.
+    registry: &'a Arc<dyn CopyEndpoint>,
     /// The data directory of the node, if files may be hard-linked into it instead of copied.
     data: Option<&'a Path>,
 }
@@ -335,9 +343,9 @@ impl Done {
         client: &mut AdminClient,
         from: Origin<'_>,
         planned: &Planned<'_>,
-        progress: &Arc<Progress>,
+        progress: &Progress,
     ) -> Result<(), Failure> {
-        let (Planned { repository, reference, image }, mut parts) = (planned, Parts::default());
+        let (Planned { repository, image, .. }, mut parts) = (planned, Parts::default());
         if let Err(Defect::Absent(why) | Defect::Damaged(why)) = parts.add(from.bundle, &image.manifest) {
             return Err(Failure::failed(why));
         }
@@ -346,28 +354,42 @@ impl Done {
             return Err(Failure::failed(why));
         }
         for step in &parts.steps {
-            self.add_blobs(client, from, repository, step, progress).await?;
-            let (media_type, bytes) = (&step.parsed.media_type, step.bytes.clone());
-            if step.digest == image.manifest {
-                client.put_manifest(repository, reference, media_type, bytes, image.pushed_ms).await?;
-            } else {
-                client
-                    .put_manifest(
-                        repository,
-                        &Reference::Digest(step.digest.clone()),
-                        media_type,
-                        bytes,
-                        None,
-                    )
-                    .await?;
-            }
+            self.add_without_copy(client, from, repository, step, progress).await?;
         }
+        self.copy(from, planned, parts.steps, progress).await?;
         for defect in parts.omitted {
             match defect {
                 Defect::Absent(why) => output::note(&format!("{} lacks a platform: {why}", planned.name())),
                 Defect::Damaged(why) => self.left_out.push((planned.name(), format!("one platform: {why}"))),
             }
         }
+        Ok(())
+    }
+
+    /// Copies what the node still lacks of an image, and names it.
+    async fn copy(
+        &mut self,
+        from: Origin<'_>,
+        Planned { repository, reference, image }: &Planned<'_>,
+        steps: Vec<Step>,
+        progress: &Progress,
+    ) -> Result<(), Failure> {
+        let manifest = |step: Step| Manifest {
+            digest: step.digest,
+            media_type: step.parsed.media_type,
+            bytes: step.bytes,
+        };
+        let manifests = steps.into_iter().map(manifest).collect();
+        let files = ImageFiles { bundle: from.bundle.clone(), manifests, pushed_ms: image.pushed_ms };
+        let copier = Copier::new(Runtime::real(), Arc::new(files), from.registry.clone(), Options::default());
+        let route =
+            Route { from: repository.clone(), to: repository.clone(), signature_tags: Some(Arc::default()) };
+        let tag = if let Reference::Tag(tag) = reference { Some(tag) } else { None };
+        let copied = progress.follow(copier.progress(), Box::pin(copier.copy(&route, reference, tag))).await;
+        let copied = copied.map_err(|error| Failure::failed(error.to_string()))?;
+        let copied = copied.ok_or_else(|| Failure::failed(format!("its digest is {}", image.manifest)))?;
+        self.copied.blobs += copier.progress().blobs.load(Ordering::Relaxed);
+        self.copied.bytes += copied.bytes;
         Ok(())
     }
 
@@ -392,44 +414,42 @@ impl Done {
         Ok(None)
     }
 
-    /// Adds the blobs of a manifest to a repository.
-    async fn add_blobs(
+    /// Adds those blobs of a manifest to a repository that are hard-linked, or rebuilt from their difference.
+    async fn add_without_copy(
         &mut self,
         client: &mut AdminClient,
-        Origin { bundle, node, data }: Origin<'_>,
+        Origin { bundle, node, data, .. }: Origin<'_>,
         repository: &RepositoryName,
         step: &Step,
-        progress: &Arc<Progress>,
+        progress: &Progress,
     ) -> Result<(), Failure> {
         for part in &step.parsed.facts.references {
             if part.kind == ReferenceKind::Manifest || part.foreign {
                 continue;
             }
-            let lost = || Failure::failed(format!("the file of {} is missing", part.digest));
+            let shareable = data.zip(bundle.shareable(&part.digest));
+            let is_whole = matches!(bundle.blob(&part.digest), Ok(Some(_)));
+            if is_whole && shareable.is_none() {
+                continue;
+            }
             let Some(upload) = client.mount(repository, &part.digest).await? else {
                 progress.add(part.size);
                 continue;
             };
-            let Some(content) = bundle.blob(&part.digest).ok().flatten() else {
-                let difference = bundle.difference(&part.digest).ok().flatten().ok_or_else(lost)?;
-                let mut reader = node.connect().await?;
-                // The earlier image is only read to be patched, and the digest of the result is checked.
-                reader.skip_trust_policy();
-                rebuild::upload((client, &mut reader), repository, upload, part, difference, progress)
-                    .await?;
-                self.copied.add(part.size);
-                continue;
-            };
-            if let Some((data, file)) = data.zip(bundle.shareable(&part.digest))
-                && client.share(data, repository, &part.digest, &file).await
-            {
+            if let Some((data, file)) = shareable.filter(|_| is_whole) {
                 client.cancel(upload).await?;
-                progress.add(part.size);
-                self.shared.add(part.size);
+                if client.share(data, repository, &part.digest, &file).await {
+                    progress.add(part.size);
+                    self.shared.add(part.size);
+                }
                 continue;
             }
-            let count = progress.clone();
-            client.upload(upload, &part.digest, &content, move |bytes| count.add(bytes)).await?;
+            let lost = || Failure::failed(format!("the file of {} is missing", part.digest));
+            let difference = bundle.difference(&part.digest).ok().flatten().ok_or_else(lost)?;
+            let mut reader = node.connect().await?;
+            // The earlier image is only read to be patched, and the digest of the result is checked.
+            reader.skip_trust_policy();
+            rebuild::upload((client, &mut reader), repository, upload, part, difference, progress).await?;
             self.copied.add(part.size);
         }
         Ok(())

@@ -1,7 +1,9 @@
 //! A progress bar. Not shown if standard error is not a terminal.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use dockless_runtime::{Runtime, timeout};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 /// How often the bar is updated during a copy.
@@ -45,6 +47,23 @@ impl Progress {
     pub(crate) fn set(&self, done: u64, total: u64) {
         self.0.set_length(total);
         self.0.set_position(done);
+    }
+
+    /// Adds the bytes that a copier sends while it does some work.
+    pub(crate) async fn follow<T>(
+        &self,
+        copied: &dockless_sync::Progress,
+        mut work: impl Future<Output = T> + Unpin,
+    ) -> T {
+        let (clock, mut shown) = (Runtime::real().clock, copied.sent.load(Ordering::Relaxed));
+        loop {
+            let (result, sent) =
+                (timeout(&*clock, DRAW_EVERY, &mut work).await, copied.sent.load(Ordering::Relaxed));
+            self.add(sent - std::mem::replace(&mut shown, sent));
+            if let Ok(result) = result {
+                return result;
+            }
+        }
     }
 
     /// Lets `print` write lines above the bar.

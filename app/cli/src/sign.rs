@@ -184,5 +184,5 @@ async fn store(
     for blob in &artifact.blobs {
         client.put_small_blob(repository, blob.clone()).await?;
     }
-    client.put_manifest(repository, &reference, media_type::OCI_MANIFEST, manifest, None).await
+    client.put_manifest(repository, &reference, media_type::OCI_MANIFEST, manifest).await
 }

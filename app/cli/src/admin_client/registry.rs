@@ -1,11 +1,9 @@
 //! Uses the registry API of a node through its admin socket, which permits everything.
 
-use std::io;
 use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
-use dockless_backup::images::FileSlice;
 use dockless_config::failure::{Exit, Failure};
 use dockless_oci::descriptor::Descriptor;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
@@ -211,28 +209,6 @@ impl AdminClient {
         Ok(Upload(location))
     }
 
-    /// Sends the content of an upload and finishes it.
-    pub(crate) async fn upload(
-        &mut self,
-        upload: Upload,
-        digest: &Digest,
-        content: &FileSlice,
-        copied: impl Fn(u64) + Send + 'static,
-    ) -> Result<(), Failure> {
-        let pieces = content.pieces().map(move |piece: io::Result<Bytes>| {
-            piece.map(|piece| {
-                copied(piece.len() as u64);
-                Frame::data(piece)
-            })
-        });
-        let put = request(Method::PUT, &upload.with_digest(digest))
-            .header(header::CONTENT_LENGTH, content.size)
-            .header(header::CONTENT_TYPE, "application/octet-stream")
-            .body(StreamBody::new(futures_util::stream::iter(pieces)).boxed_unsync());
-        let answer = self.exchange(put).await?;
-        self.whole(answer.into_body(), 0).await.map(drop)
-    }
-
     /// Stores a blob in one request.
     pub(crate) async fn put_small_blob(
         &mut self,
@@ -276,17 +252,15 @@ impl AdminClient {
         taken
     }
 
-    /// Stores a manifest under a tag or its digest. A new tag gets the time `pushed_ms`.
+    /// Stores a manifest under a tag or its digest.
     pub(crate) async fn put_manifest(
         &mut self,
         repository: &RepositoryName,
         reference: &Reference,
         media_type: &str,
         bytes: Bytes,
-        pushed_ms: Option<u64>,
     ) -> Result<(), Failure> {
-        let query = pushed_ms.map(|pushed_ms| format!("?pushed_ms={pushed_ms}")).unwrap_or_default();
-        let put = request(Method::PUT, &format!("/v2/{repository}/manifests/{reference}{query}"))
+        let put = request(Method::PUT, &format!("/v2/{repository}/manifests/{reference}"))
             .header(header::CONTENT_TYPE, media_type)
             .header(header::CONTENT_LENGTH, bytes.len())
             .body(full(bytes));

@@ -141,11 +141,11 @@ impl<'a> Writer<'a> {
             if matches!(client.manifest(self.target, digest.as_str()).await, Ok(None)) {
                 self.added.push(format!("manifests/{digest}"));
             }
-            client.put_manifest(self.target, &Reference::Digest(digest), &media_type, bytes, None).await?;
+            client.put_manifest(self.target, &Reference::Digest(digest), &media_type, bytes).await?;
         }
         // If the response is lost, the tag may be set, and what it needs must stay.
         let added = std::mem::take(&mut self.added);
-        let put = client.put_manifest(self.target, tag, &root.media_type, bytes, None).await;
+        let put = client.put_manifest(self.target, tag, &root.media_type, bytes).await;
         if put.as_ref().is_err_and(|failure| failure.exit != Exit::Unreachable) {
             self.added = added;
         }

@@ -155,10 +155,9 @@ impl FileSlice {
         self.read(0, self.size)
     }
 
-    /// The content in pieces.
-    pub fn pieces(&self) -> impl Iterator<Item = io::Result<Bytes>> + Send + use<> {
+    /// The content from `at` on, in pieces.
+    pub fn pieces(&self, mut at: u64) -> impl Iterator<Item = io::Result<Bytes>> + Send + use<> {
         let slice = self.clone();
-        let mut at = 0;
         std::iter::from_fn(move || {
             (at < slice.size).then(|| {
                 let piece = slice.read(at, PIECE_BYTES)?;

@@ -90,13 +90,13 @@ impl Output {
     }
 
     /// Starts a file; `None` if it already exists.
-    pub fn begin(&mut self, name: &str, size: u64) -> io::Result<Option<NewFile>> {
+    fn begin(&mut self, name: &str, size: u64) -> io::Result<Option<NewFile>> {
         if let Some((file, length)) = &mut self.archive {
             let at = *length + BLOCK_BYTES;
             add_header(&**file, length, name, size)?;
             return Ok(Some(NewFile { file: file.clone(), at, names: None }));
         }
-        if self.disk.stat(&self.path.join(name)).is_ok_and(|stat| stat.size == size) {
+        if self.has_whole(name, size) {
             return Ok(None);
         }
         self.begin_unsized(name).map(Some)
@@ -105,6 +105,11 @@ impl Output {
     /// Whether a directory has a file from an earlier export.
     pub fn has(&self, name: &str) -> bool {
         self.archive.is_none() && self.disk.stat(&self.path.join(name)).is_ok()
+    }
+
+    /// Whether a directory has a complete file of this size from an earlier export.
+    pub fn has_whole(&self, name: &str, size: u64) -> bool {
+        self.archive.is_none() && self.disk.stat(&self.path.join(name)).is_ok_and(|stat| stat.size == size)
     }
 
     /// Whether a directory has blobs as their difference from other images.
@@ -143,7 +148,7 @@ impl Output {
     }
 
     /// Finishes a file.
-    pub fn end(&self, file: &NewFile) -> io::Result<()> {
+    fn end(&self, file: &NewFile) -> io::Result<()> {
         if let Some((unfinished, path)) = &file.names {
             file.file.sync_data()?;
             self.disk.rename(unfinished, path)?;
@@ -161,7 +166,7 @@ impl Output {
     }
 
     /// Writes the index and makes everything durable.
-    pub fn finish(mut self) -> io::Result<()> {
+    pub fn finish(&mut self) -> io::Result<()> {
         let [(marker_name, marker), (index_name, index)] = self.layout.files();
         self.put(marker_name, marker.as_bytes())?;
         match &self.archive {
