@@ -182,6 +182,15 @@ impl Output {
     }
 }
 
+impl Drop for Output {
+    fn drop(&mut self) {
+        if self.archive.is_some() {
+            // An archive that was finished has its own name. If an unfinished one stays, the next export removes it.
+            let _ = remove(&*self.disk, &with_suffix(&self.path));
+        }
+    }
+}
+
 impl NewFile {
     /// Writes the next bytes.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
