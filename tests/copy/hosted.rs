@@ -101,6 +101,11 @@ impl Hosted {
         state.tags.insert(name, manifest.digest.to_string());
     }
 
+    /// Loses all manifests, and keeps their tags.
+    pub(super) fn lose_manifests(&self) {
+        self.state().manifests.clear();
+    }
+
     pub(super) fn tag(&self, name: &str) -> Option<String> {
         self.state().tags.get(&split(name)).cloned()
     }

@@ -191,6 +191,19 @@ async fn a_move_that_is_not_whole_ends_only_if_asked_to() {
     }
 }
 
+#[tokio::test]
+async fn a_tag_whose_manifest_is_lost_is_neither_deleted_nor_moved() {
+    let (node, hosted) = (start(), Hosted::start(Profile::GitHub));
+    hosted.add("app:1", &image(1));
+    apply(&node, &rule("from", &hosted, "prefix = 'copy'\ndelete = true")).expect(0);
+    on(&node.data(), &["replicate", "r"]).expect(0);
+    hosted.lose_manifests();
+    for words in [["replicate", "r"], ["move-in", &hosted.url()]] {
+        on(&node.data(), &words).expect(1).assert_stderr("app:1: the source lists the tag");
+    }
+    assert!(has(&node.client(), "copy/app:1", &image(1)).await);
+}
+
 #[test]
 fn a_registry_without_tls_gets_a_hint() {
     let (node, listener) = (start(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());

@@ -183,6 +183,24 @@ async fn a_deletion_at_the_target_lasts_until_the_next_push() {
 }
 
 #[tokio::test]
+async fn a_deletion_spares_a_tag_that_was_set_again_at_the_target() {
+    let (node, other) = (start(), start());
+    for tag in ["again", "once"] {
+        push(&node, &format!("app:{tag}"), &image(1)).await;
+    }
+    apply(&node, &rule("to", &other, "delete = true")).expect(0);
+    on(&node.data(), &["replicate", "r"]).expect(0);
+    on(&other.data(), &["rm", "app:again"]).expect(0);
+    on(&other.data(), &["tag", "app:once", "again"]).expect(0);
+    for name in ["app:again", "app:once"] {
+        on(&node.data(), &["rm", name]).expect(0);
+    }
+    on(&node.data(), &["replicate", "r"]).expect(0);
+    assert!(has(&other.client(), "app:again", &image(1)).await);
+    assert_eq!(digest(&other.client(), "app:once").await, None);
+}
+
+#[tokio::test]
 async fn backups_of_each_other_under_a_path_come_to_rest() {
     let nodes = [start(), start()];
     for (node, other, path) in [(&nodes[0], &nodes[1], "a"), (&nodes[1], &nodes[0], "b")] {

@@ -28,7 +28,7 @@ pub(crate) struct Side {
     pub(crate) endpoint: Arc<dyn CopyEndpoint>,
     /// The latest outage, and until when it holds.
     outage: Mutex<Option<(SourceError, Duration)>>,
-    /// The tag lists that were read after a refusal; `None` if they were refused too.
+    /// The tag lists that were read after a tag could not be; `None` if they were denied.
     lists: Lru<RepositoryName, Option<Arc<HashSet<Tag>>>>,
 }
 
@@ -88,6 +88,15 @@ impl Side {
             Err(denial @ SourceError::Denied(_)) => denial,
             found => return found,
         };
+        if self.is_listed(repository, tag).await?.unwrap_or(needs_proof) { Err(denial) } else { Ok(None) }
+    }
+
+    /// Whether the tag list has a tag that could not be read; `None` if the list is denied.
+    pub(crate) async fn is_listed(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+    ) -> Result<Option<bool>, SourceError> {
         let listed = match self.lists.get(repository) {
             Some(listed) => listed,
             None => match self.ask(|side| side.tags(repository)).await {
@@ -96,6 +105,6 @@ impl Side {
             },
         };
         self.lists.insert(repository.clone(), listed.clone());
-        if listed.map_or(needs_proof, |listed| listed.contains(tag)) { Err(denial) } else { Ok(None) }
+        Ok(listed.map(|listed| listed.contains(tag)))
     }
 }

@@ -68,6 +68,36 @@ impl Pass<'_> {
         Ok(pushed.is_none_or(|(_, pushed_ms)| pushed_ms <= deleted_ms).then_some(deleted_ms))
     }
 
+    /// Notes the push times of a tag that both registries now have.
+    pub(super) async fn note_push_times(
+        &self,
+        Task { route, tag, .. }: &Task,
+        record: &mut Record,
+    ) -> Result<(), SourceError> {
+        let time = |pushed: Option<(Digest, u64)>| pushed.map(|(_, pushed_ms)| pushed_ms);
+        let source_ms = time(self.copier.source.ask(|source| source.pushed(&route.from, tag)).await?);
+        let target_ms = time(self.copier.target.ask(|target| target.pushed(&route.to, tag)).await?);
+        let is_push = self.runner.rule.direction == Direction::Push;
+        (record.here_ms, record.there_ms) =
+            if is_push { (source_ms, target_ms) } else { (target_ms, source_ms) };
+        Ok(())
+    }
+
+    /// Whether the copied image was pushed to its tag at the target again. The deletion at the source is then none of that
+    /// push, and may be the echo of one at the target.
+    pub(super) async fn was_pushed_again(
+        &self,
+        Task { route, tag, .. }: &Task,
+        record: &Record,
+    ) -> Result<bool, SourceError> {
+        let is_push = self.runner.rule.direction == Direction::Push;
+        let Some(known_ms) = (if is_push { record.there_ms } else { record.here_ms }) else {
+            return Ok(false);
+        };
+        let pushed = self.copier.target.ask(|target| target.pushed(&route.to, tag)).await?;
+        Ok(pushed.is_some_and(|(_, pushed_ms)| pushed_ms > known_ms))
+    }
+
     /// Whether retention may have deleted a tag of this registry by a time that was only guessed.
     pub(super) fn may_have_expired_by_guess(
         &self,

@@ -165,6 +165,14 @@ impl<'a> Pass<'a> {
         let inner = rule.images.inner(&route.from).unwrap_or_default();
         let record = self.runner.rows.record(inner, tag).map_err(failed)?;
         let Some(digest) = self.at_source(task).await? else {
+            // A registry that has lost a manifest answers 404 too.
+            if rule.direction != Direction::Push
+                && self.copier.source.is_listed(&route.from, tag).await? != Some(false)
+            {
+                return Err(SourceError::Damaged(
+                    "the source lists the tag, but lacks its manifest".to_owned(),
+                ));
+            }
             return self.pass_on_deletion(task, record).await.map(Some);
         };
         let subject = if self.is_move() { self.copier.subject_of(route, tag).await? } else { None };
@@ -185,6 +193,8 @@ impl<'a> Pass<'a> {
             fingerprint: plan.fingerprint(),
             moved_ms: None,
             selection: selection.clone(),
+            here_ms: same_image.and_then(|record| record.here_ms),
+            there_ms: same_image.and_then(|record| record.there_ms),
             deleted_ms: None,
             is_guessed: same_image.is_some_and(|record| record.is_guessed),
             is_echo: false,
@@ -228,12 +238,6 @@ impl<'a> Pass<'a> {
             return Err(SourceError::Damaged(why));
         }
         let copied = self.copier.copy_content(route, &plan, subject.is_none()).await?;
-        if rule.direction == Direction::Push && rule.deletes && same_image.is_none() {
-            // A tag that both have without this rule has come from there, or was pushed twice.
-            new.is_guessed = self.was_brought_with_guess(task, plan.digest())?
-                || (is_tagged
-                    && self.copier.target.ask(|target| target.pushed(&route.to, tag)).await?.is_none());
-        }
         if is_tagged {
             new.moved_ms = same_image.and_then(|record| record.moved_ms);
         } else {
@@ -250,6 +254,14 @@ impl<'a> Pass<'a> {
                 return Ok(None);
             }
             new.moved_ms = self.is_move().then(|| self.runner.runtime.clock.unix_ms());
+        }
+        if !self.is_move() && (!is_tagged || same_image.is_none()) {
+            self.note_push_times(task, &mut new).await?;
+        }
+        if rule.direction == Direction::Push && same_image.is_none() {
+            // A tag that both have without this rule has come from there, or was pushed twice.
+            new.is_guessed =
+                (is_tagged && new.there_ms.is_none()) || self.was_brought_with_guess(task, plan.digest())?;
         }
         let outcome = if copied.is_changed || !is_tagged { Outcome::Copied } else { Outcome::Equal };
         Ok(Some(Done { outcome, record: Some(new), bytes: copied.bytes }))
@@ -353,6 +365,9 @@ impl<'a> Pass<'a> {
         let outcome = match target.find_tag((&route.to, tag), true, true).await? {
             Some(current) if current == *image && self.may_have_expired_by_guess(task, &record)? => {
                 return Ok(Done::without_copy(Outcome::Kept, Some(record)));
+            }
+            Some(current) if current == *image && self.was_pushed_again(task, &record).await? => {
+                Outcome::Kept
             }
             Some(current) if current == *image || current == deletion_placeholder(tag, image).digest => {
                 target.ask(|target| target.delete_tag(&route.to, tag, image)).await?;

@@ -41,6 +41,11 @@ pub(super) struct Record {
     /// For a rule with platforms, a hash of these and of the source's index, from which `digest` follows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) selection: Option<String>,
+    /// The push times of the tag in this registry and in the other one, as far as they tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) here_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) there_ms: Option<u64>,
     /// When the target deleted the copied tag, if it stays deleted there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) deleted_ms: Option<u64>,
