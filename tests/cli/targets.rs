@@ -373,12 +373,22 @@ async fn a_node_that_fails_half_way_fails_the_command() {
     std::fs::create_dir(&front).unwrap();
     cutter.listen(&front.join("admin.sock"), &site.node.data().join("admin.sock"));
     for row in rows(&["works", "refuses"]) {
+        // The copier repeats a request, so these may still succeed, with their whole result.
+        let may_recover = ["export ", "import "].iter().any(|command| row.line().starts_with(command));
+        let mut recovered = BTreeSet::new();
         // A repetition finds its name taken, so `nth` is different in each.
         for passing in 0..RESPONSES_MAX {
             cutter.passing.store(passing, Ordering::SeqCst);
             let line = row.line().replace("-nth", &format!("-{passing}"));
             let result = site.run_at(&front, &line);
+            let output =
+                result.stdout.replace(&format!("-{passing}."), "").replace(&format!("-{passing}:"), "");
             if cutter.passing.load(Ordering::SeqCst) >= 0 {
+                faults.expect(
+                    recovered.iter().all(|one| *one == output),
+                    &format!("{line}, unlike {recovered:?},"),
+                    &result,
+                );
                 faults.expect(
                     passing > 0 && (result.code == Some(0)) == (row.kind == "works"),
                     &line,
@@ -387,7 +397,13 @@ async fn a_node_that_fails_half_way_fails_the_command() {
                 break;
             }
             let line = format!("{line}, with response {passing} cut,");
-            faults.expect(matches!(result.code, Some(1..=4)) && passing + 1 < RESPONSES_MAX, &line, &result);
+            let has_recovered = may_recover && result.code == Some(0);
+            recovered.extend(has_recovered.then_some(output));
+            faults.expect(
+                (has_recovered || matches!(result.code, Some(1..=4))) && passing + 1 < RESPONSES_MAX,
+                &line,
+                &result,
+            );
         }
     }
     faults.assert_none();

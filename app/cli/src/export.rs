@@ -228,7 +228,7 @@ impl Content {
         target: Target,
     ) -> Result<(), Failure> {
         let (repository, mut wanted) = (target.repository.clone(), Vec::from_iter(target.reference.clone()));
-        let (tags, mut is_asked_for) = (self.tags(client, &repository).await, true);
+        let (tags, mut is_asked_for) = (self.tags(client, &repository).await?, true);
         // Signature tags are exported as they are, like images.
         let route =
             Route { from: repository.clone(), to: repository.clone(), signature_tags: Some(Arc::default()) };
@@ -285,14 +285,23 @@ impl Content {
     }
 
     /// Lists the tags of a repository once. A mirror without its upstream registry may have images but no list.
-    async fn tags(&mut self, client: &mut AdminClient, repository: &RepositoryName) -> Arc<Tags> {
+    async fn tags(
+        &mut self,
+        client: &mut AdminClient,
+        repository: &RepositoryName,
+    ) -> Result<Arc<Tags>, Failure> {
         if let Some(known) = self.tags.get(repository) {
-            return known.clone();
+            return Ok(known.clone());
         }
-        let rows = client.tags(repository).await.unwrap_or_else(|failure| {
-            output::note(&format!("signature tags of `{repository}` are omitted: {}", failure.message));
-            Vec::new()
-        });
+        let rows = match client.tags(repository).await {
+            Ok(rows) => rows,
+            Err(failure) if failure.exit == Exit::Unreachable => return Err(failure),
+            Err(failure) if failure.exit == Exit::NotFound => Vec::new(),
+            Err(failure) => {
+                output::note(&format!("signature tags of `{repository}` are omitted: {}", failure.message));
+                Vec::new()
+            }
+        };
         let mut tags = Tags::default();
         for row in rows {
             if let Some(subject) = signature_subject(&row.tag) {
@@ -300,7 +309,7 @@ impl Content {
             }
             tags.pushed_ms.extend(row.pushed_ms.map(|pushed_ms| (row.tag, pushed_ms)));
         }
-        self.tags.entry(repository.clone()).or_insert(Arc::new(tags)).clone()
+        Ok(self.tags.entry(repository.clone()).or_insert(Arc::new(tags)).clone())
     }
 
     /// Writes the blobs that are differences, and notes them and those of earlier exports as done. Returns the number of
