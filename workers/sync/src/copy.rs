@@ -185,7 +185,7 @@ impl Copier {
         }
     }
 
-    /// The result of a probe of the target that only saves work. If it fails, the answer to the push tells.
+    /// Treats a failed probe of the target as "absent", unless the target is down. The push then reports any real error.
     fn or_absent<T>(&self, probe: Result<Option<T>, SourceError>) -> Result<Option<T>, SourceError> {
         match probe {
             Err(outage @ SourceError::Unavailable(_)) if self.target.is_down() => Err(outage),

@@ -22,7 +22,7 @@ struct Config {
 }
 
 impl Copier {
-    /// When a tag was pushed to the source, if that tells.
+    /// The push time of a tag, if the source reports it.
     pub(crate) async fn pushed_ms(
         &self,
         route: &Route,

@@ -1,5 +1,5 @@
-//! Where a tag has come from, and how well its time is known. That lets rules which feed each other come to rest, and
-//! keeps a replica from deleting at the origin.
+//! Finds the origin of a tag, and whether its push time is exact. Two-way rules need both to come to rest, and to keep a
+//! replica from deleting tags at their origin.
 
 use dockless_oci::{Digest, Reference};
 use dockless_registry::SourceError;
@@ -46,8 +46,8 @@ impl Pass<'_> {
         Ok(false)
     }
 
-    /// When the target has deleted a copied tag, if it stays deleted there: the deletion may be on its way to the source,
-    /// or retention would repeat it. A later push to the source, or `dockless replicate`, brings the tag back.
+    /// The time at which the target deleted a copied tag, if the tag must not be copied again. Another rule may be about to
+    /// pass that deletion on, or retention would repeat it. A later push or `dockless replicate` restores the tag.
     pub(super) async fn lasting_deletion(
         &self,
         Task { route, tag, .. }: &Task,
@@ -83,8 +83,7 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Whether the copied image was pushed to its tag at the target again. The deletion at the source is then none of that
-    /// push, and may be the echo of one at the target.
+    /// Whether the tag was pushed again at the target since it was copied. A deletion at the source must spare that push.
     pub(super) async fn was_pushed_again(
         &self,
         Task { route, tag, .. }: &Task,
