@@ -127,6 +127,57 @@ fn what_came_from_an_excluded_machine_is_taken_back_also_at_second_hand() {
 }
 
 #[test]
+fn backdated_pushes_and_those_under_a_new_key_are_taken_back() {
+    play(swarm(5, 5), "", async |scene| {
+        // The others forget it, so it returns as a stranger.
+        scene.admin(4, "POST", "swarm/leave", json!({ "force": true })).await;
+        scene.push(3, APP, "earlier", IMAGE).await;
+        scene.wait(600).await;
+        let excluded = scene.id(3).await;
+        scene.group.partition(&[&[0], &[1, 2, 3]]);
+        scene.exclude(0, excluded).await;
+        scene.group.host(3).set_clock_ahead(-120_000);
+        scene.push(3, APP, "backdated", PLATFORM).await;
+        scene.push(1, APP, "honest", IMAGE).await;
+        scene.wait(5).await;
+        scene.group.partition(&[&[0], &[1, 2, 3, 4]]);
+        scene.admin(4, "POST", "swarm/join", scene.admin(3, "GET", "swarm/token", Value::Null).await).await;
+        scene.wait(30).await;
+        scene.push(4, APP, "new-key", PLATFORM).await;
+        scene.wait(60).await;
+        let tags = async |at| scene.get(at, &format!("/v2/{APP}/tags/list")).await.json()["tags"].take();
+        assert_eq!(tags(2).await, json!(["backdated", "earlier", "honest", "new-key"]));
+
+        scene.group.partition(&[&[0, 1, 2, 3, 4]]);
+        scene.wait(300).await;
+        for member in 0..3 {
+            assert_eq!(tags(member).await, json!(["earlier", "honest"]), "{member}");
+        }
+    });
+}
+
+#[test]
+fn deletions_under_the_accounts_of_an_excluded_machine_are_taken_back() {
+    play(swarm(3, 3), "", async |scene| {
+        scene.turn_accounts_on().await;
+        scene.push(0, APP, "v1", IMAGE).await;
+        scene.group.settle().await.unwrap();
+        let excluded = scene.id(2).await;
+        scene.group.partition(&[&[0], &[1, 2]]);
+        scene.exclude(0, excluded).await;
+        scene.add_user(2, "finder").await;
+        assert_eq!(scene.user_names(&[1, 2]).await, ["finder"]);
+        scene.admin(1, "DELETE", &format!("repositories/{APP}/tags/v1"), Value::Null).await;
+        scene.group.partition(&[&[0, 1, 2]]);
+        scene.are_one_swarm(&[0, 1]).await;
+        scene.wait(120).await;
+        for member in 0..2 {
+            scene.pull(member, "v1", IMAGE).await;
+        }
+    });
+}
+
+#[test]
 fn members_that_never_reached_the_excluded_machine_keep_their_changes() {
     play(swarm(4, 2), "", async |scene| {
         scene.turn_accounts_on().await;

@@ -326,7 +326,7 @@ fn write_lines<W: Write>(
     }
     write_table(lines, view, Table::Changes, &|_, row| {
         let (repository, name) = key::split_repository(&row.key)?;
-        let ChangeRow { target, stamp, accounts, signature } = ChangeRow::decode(&row.value)?;
+        let ChangeRow { target, stamp, accounts, signature, arrived_ms } = ChangeRow::decode(&row.value)?;
         Ok(Line::Change(line::Change {
             repository,
             name: key::name(name)?.to_string(),
@@ -335,6 +335,7 @@ fn write_lines<W: Write>(
             node: stamp.node.to_string(),
             accounts,
             signature: signature.map(|signature| hex::encode(&signature)),
+            arrived_ms,
         }))
     })?;
     write_table(lines, view, Table::Unused, &|_, row| {
@@ -468,13 +469,17 @@ fn load_lines<R: BufRead>(
 }
 
 fn change_of(line: line::Change) -> Option<(RepositoryName, Reference, ChangeRow)> {
-    let line::Change { repository, name, target, time_ms, node, accounts, signature } = line;
+    let line::Change { repository, name, target, time_ms, node, accounts, signature, arrived_ms } = line;
     let signature = match signature {
         Some(digits) => Some(hex::decode(&digits)?.try_into().ok()?),
         None => None,
     };
     let stamp = Stamp { time_ms, node: node.parse().ok()? };
-    Some((repository, Reference::parse(&name).ok()?, ChangeRow { target, stamp, accounts, signature }))
+    Some((
+        repository,
+        Reference::parse(&name).ok()?,
+        ChangeRow { target, stamp, accounts, signature, arrived_ms },
+    ))
 }
 
 /// The file of a snapshot.

@@ -677,19 +677,21 @@ impl View {
         Ok((changes, end.map(|end| key::name(&end[prefix.len()..])).transpose()?))
     }
 
-    /// The changes of all repositories that are wanted. Reads all changes.
+    /// The changes of all repositories that are wanted. Reads all changes. `is_wanted` also gets the time at which each
+    /// came from another member, by this node's clock, if that is known.
     ///
     /// # Errors
     /// See [`View`].
     pub fn find_changes(
         &self,
-        is_wanted: impl Fn(&NameChange) -> bool,
+        is_wanted: impl Fn(&NameChange, Option<u64>) -> bool,
     ) -> Result<Vec<NameChange>, LedgerError> {
         let mut found = Vec::new();
         rows::each(&*self.tables, Table::Changes, &[], None, &mut |row| {
             let (repository, name) = key::split_repository(&row.key)?;
-            let change = named(&repository, key::name(name)?, ChangeRow::decode(&row.value)?);
-            found.extend(is_wanted(&change).then_some(change));
+            let row = ChangeRow::decode(&row.value)?;
+            let (arrived_ms, change) = (row.arrived_ms, named(&repository, key::name(name)?, row));
+            found.extend(is_wanted(&change, arrived_ms).then_some(change));
             Ok(ControlFlow::Continue(()))
         })?;
         Ok(found)
@@ -733,6 +735,6 @@ impl View {
 }
 
 fn named(repository: &RepositoryName, name: Reference, row: ChangeRow) -> NameChange {
-    let ChangeRow { target, stamp, accounts, signature } = row;
+    let ChangeRow { target, stamp, accounts, signature, .. } = row;
     NameChange { repository: repository.clone(), name, target, stamp, accounts, signature }
 }

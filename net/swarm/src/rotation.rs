@@ -4,6 +4,7 @@
 
 mod expiring;
 mod generation;
+mod late;
 mod watch;
 
 use std::collections::BTreeSet;
@@ -15,6 +16,7 @@ use futures_util::future::join_all;
 
 pub(crate) use self::expiring::ExpiringStream;
 pub(crate) use self::generation::{Generation, Step};
+pub(crate) use self::late::LateExclusion;
 pub(crate) use self::watch::{News, Note, SecretWatch, note};
 use crate::client::post;
 use crate::peers::{Peers, label};

@@ -67,7 +67,12 @@ pub(super) fn stamp(
     for (name, target) in names {
         let before = find(tables, repository, &name)?.map_or(0, |before| before.stamp.time_ms);
         let stamp = Stamp { time_ms: time_ms.max(before + 1), node };
-        put(tables, repository, &name, &ChangeRow { target, stamp, accounts, signature: None })?;
+        put(
+            tables,
+            repository,
+            &name,
+            &ChangeRow { target, stamp, accounts, signature: None, arrived_ms: None },
+        )?;
     }
     Ok(())
 }
@@ -105,8 +110,13 @@ pub(super) fn merge(
             (Reference::Digest(_), Some(_)) => {}
         }
         counts.settle(tables, Some(repository))?;
-        let row =
-            ChangeRow { target: target.clone(), stamp: *stamp, accounts: *accounts, signature: *signature };
+        let row = ChangeRow {
+            target: target.clone(),
+            stamp: *stamp,
+            accounts: *accounts,
+            signature: *signature,
+            arrived_ms: Some(time_ms),
+        };
         put(tables, repository, name, &row)?;
     }
     Ok(Ok(events))
@@ -236,5 +246,6 @@ pub(crate) fn of_tag(
         stamp,
         accounts: member.accounts,
         signature: None,
+        arrived_ms: None,
     }))
 }

@@ -80,7 +80,13 @@ fn write_change(writer: &mut FieldWriter, change: &NameChange) {
             writer.digest(digest);
         }
     }
-    let row = ChangeRow { target: target.clone(), stamp: *stamp, accounts: *accounts, signature: *signature };
+    let row = ChangeRow {
+        target: target.clone(),
+        stamp: *stamp,
+        accounts: *accounts,
+        signature: *signature,
+        arrived_ms: None,
+    };
     row.write(writer);
 }
 
@@ -91,6 +97,6 @@ fn read_change(reader: &mut FieldReader<'_>) -> Result<NameChange, RecordError> 
         DIGEST => Reference::Digest(reader.digest()?),
         _ => return Err(RecordError::Invalid("name")),
     };
-    let ChangeRow { target, stamp, accounts, signature } = ChangeRow::read(reader)?;
+    let ChangeRow { target, stamp, accounts, signature, .. } = ChangeRow::read(reader)?;
     Ok(NameChange { repository, name, target, stamp, accounts, signature })
 }

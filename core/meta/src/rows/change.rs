@@ -12,18 +12,27 @@ pub(crate) struct ChangeRow {
     pub(crate) stamp: Stamp,
     pub(crate) accounts: bool,
     pub(crate) signature: Option<[u8; SIGNATURE_BYTES]>,
+    /// When it was merged, by this node's clock. `None` for changes of clients here, and in rows of earlier releases.
+    /// The journal does not have it.
+    pub(crate) arrived_ms: Option<u64>,
 }
 
 impl ChangeRow {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut writer = FieldWriter::with_capacity(160);
         self.write(&mut writer);
+        if let Some(arrived_ms) = self.arrived_ms {
+            writer.integer(arrived_ms);
+        }
         writer.finish()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         let mut reader = FieldReader::new(bytes);
-        let row = Self::read(&mut reader)?;
+        let mut row = Self::read(&mut reader)?;
+        if !reader.is_empty() {
+            row.arrived_ms = Some(reader.integer()?);
+        }
         reader.end()?;
         Ok(row)
     }
@@ -42,6 +51,7 @@ impl ChangeRow {
             stamp: Stamp { time_ms: reader.integer()?, node: node(reader)? },
             accounts: reader.flag()?,
             signature: reader.optional(array)?,
+            arrived_ms: None,
         })
     }
 }

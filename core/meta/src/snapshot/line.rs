@@ -204,6 +204,9 @@ pub struct Change {
     /// That node's signature, in hexadecimal; missing for changes of this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signature: Option<String>,
+    /// When it came from another member, by this node's clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arrived_ms: Option<u64>,
 }
 
 /// A manifest or blob that may be unused.

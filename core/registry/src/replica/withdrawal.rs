@@ -1,6 +1,8 @@
 //! Takes back pushes and deletions that a member accepted before it knew better: those without a login in a swarm that
 //! needs one, and those of a machine that was excluded.
 
+use std::collections::HashSet;
+
 use dockless_meta::{CHANGES_MAX, Command, NameChange, PutManifest, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName};
@@ -13,12 +15,18 @@ use crate::page::scan;
 /// Begins the names under which such images are kept. No user can have this name, and no member gets them.
 pub const WITHDRAWN_PREFIX: &str = "withdrawn.local/";
 
+type Names = HashSet<(RepositoryName, Reference)>;
+
+fn has(names: &Names, change: &NameChange) -> bool {
+    names.contains(&(change.repository.clone(), change.name.clone()))
+}
+
 /// Withdraws pushes. The node must not be connected to its swarm meanwhile.
 pub struct Withdrawal<'a> {
     /// The registry of the node.
     pub registry: &'a InternalRegistry,
-    /// Whether a push or deletion is taken back.
-    pub applies_to: &'a (dyn Fn(&NameChange) -> bool + Sync),
+    /// Whether a push or deletion is taken back. It gets the same as the filter of [`View::find_changes`].
+    pub applies_to: &'a (dyn Fn(&NameChange, Option<u64>) -> bool + Sync),
 }
 
 impl Withdrawal<'_> {
@@ -27,18 +35,20 @@ impl Withdrawal<'_> {
     pub fn run(&self) -> BoxFuture<'_, Result<u64, Error>> {
         Box::pin(async move {
             let (view, mut count) = (self.registry.local.view()?, 0);
-            if view.find_changes(self.applies_to)?.is_empty() {
+            let withdrawn = view.find_changes(self.applies_to)?.into_iter();
+            let withdrawn: Names = withdrawn.map(|change| (change.repository, change.name)).collect();
+            if withdrawn.is_empty() {
                 return Ok(0);
             }
             let deletions =
-                view.find_changes(|change| change.target.is_none() && !(self.applies_to)(change))?;
+                view.find_changes(|change, _| change.target.is_none() && !has(&withdrawn, change))?;
             let names = |after: Option<&RepositoryName>, limit| {
                 view.repositories(after.map(|name| name.as_str()), limit)
             };
             let repositories: Vec<_> = scan(names).collect::<Result<_, _>>()?;
             for repository in repositories.iter().filter(|name| !name.as_str().starts_with(WITHDRAWN_PREFIX))
             {
-                count += self.withdraw_from(&view, repository).await?;
+                count += self.withdraw_from(&view, repository, &withdrawn).await?;
             }
             // The ledger forgets deletions only by their age, so those that hold are recorded again.
             self.registry.forget_deletions(u64::MAX).await?;
@@ -49,11 +59,17 @@ impl Withdrawal<'_> {
         })
     }
 
-    async fn withdraw_from(&self, view: &View, repository: &RepositoryName) -> Result<u64, Error> {
+    async fn withdraw_from(
+        &self,
+        view: &View,
+        repository: &RepositoryName,
+        withdrawn: &Names,
+    ) -> Result<u64, Error> {
+        let applies_to = |change: &NameChange| has(withdrawn, change);
         let (mut tags, mut after) = (Vec::new(), None);
         loop {
             let (changes, next) = view.changes(repository, after.as_ref(), usize::MAX)?;
-            for change in changes.into_iter().filter(self.applies_to) {
+            for change in changes.into_iter().filter(applies_to) {
                 if let (Reference::Tag(tag), Some(digest)) = (change.name, change.target) {
                     tags.push((tag, digest));
                 }
@@ -70,7 +86,7 @@ impl Withdrawal<'_> {
             let change = view.change(repository, &Reference::Digest(digest.clone()))?;
             // A manifest without a change is a copy from another member.
             let is_tagged = tags.iter().any(|(_, target)| *target == digest);
-            if change.as_ref().map_or(is_tagged, self.applies_to) {
+            if change.as_ref().map_or(is_tagged, applies_to) {
                 manifests.push(digest);
             }
         }

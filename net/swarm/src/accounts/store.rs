@@ -136,15 +136,17 @@ impl Store {
         Ok(Provenance::read(&self.ledger()?.view()?)?.sources)
     }
 
-    /// Distrusts the records if changes have come from one of these members since the time of its exclusion.
-    pub(crate) async fn distrust(&self, excluded: Vec<(NodeId, u64)>) -> Result<(), LedgerError> {
+    /// Distrusts the records if changes have come from one of these members since the time of its exclusion. Returns
+    /// since when they are distrusted.
+    pub(crate) async fn distrust(&self, excluded: Vec<(NodeId, u64)>) -> Result<Option<u64>, LedgerError> {
         let _alone = self.state.write().await;
         let changes = Provenance::change(&self.ledger()?.view()?, |own| {
             let since = excluded.iter().filter(|(node, at_ms)| own.sources.include(node, *at_ms));
             own.distrusted_ms = since.map(|(_, at_ms)| *at_ms).chain(own.distrusted_ms).min();
         })?;
         self.is_distrusted.fetch_or(!changes.is_empty(), SeqCst);
-        self.submit(vec![changes]).await.map(drop)
+        self.submit(vec![changes]).await?;
+        Ok(Provenance::read(&self.ledger()?.view()?)?.distrusted_ms)
     }
 
     /// Ends the distrust: begins again with the `trusted` records, or keeps all without any. Returns the keys of the

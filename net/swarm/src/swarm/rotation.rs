@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::accounts::fingerprint;
 use super::{Entry, Running, Swarm, SwarmError, is_named};
-use crate::rotation::{Generation, News, Step, spread_rotation, trusted_members};
+use crate::rotation::{Generation, LateExclusion, News, Step, spread_rotation, trusted_members};
 use crate::wire::{Gossip, Rotation};
 use crate::{Token, lock};
 
@@ -33,14 +33,6 @@ struct StoredGeneration {
     /// A fingerprint. With another secret, the node may be in another swarm.
     secret: String,
     generation: Generation,
-}
-
-/// When a member was excluded, in milliseconds since 1970.
-#[derive(Serialize, Deserialize)]
-struct LateExclusion {
-    at_ms: u64,
-    /// The same by this node's clock.
-    here_ms: u64,
 }
 
 impl Swarm {
@@ -199,21 +191,26 @@ impl Swarm {
         // A new member has never met those that were excluded before.
         let has_met = |id: &str| id.parse().is_ok_and(|node| peers.discovery.member(&node).is_some());
         let mut late: BTreeMap<String, LateExclusion> = self.state.load(LATE_FILE).await;
-        for (id, at_ms) in generation.beyond(&own) {
-            if !matches!(news.step, Step::Learn(_)) || has_met(id) {
-                late.insert(
-                    id.clone(),
-                    LateExclusion { at_ms: *at_ms, here_ms: at_ms.saturating_add_signed(news.ahead_ms) },
-                );
-            }
+        let is_known_secret = matches!(news.step, Step::Learn(_));
+        let missed = generation.beyond(&own).filter(|(id, _)| !is_known_secret || has_met(id));
+        let missed: Vec<_> =
+            missed.map(|(id, at_ms)| (id, *at_ms, at_ms.saturating_add_signed(news.ahead_ms))).collect();
+        let times = late.values().map(|one| one.here_ms).chain(missed.iter().map(|(_, _, here_ms)| *here_ms));
+        let until_ms = times.chain(news.replaced_ms).fold(now_ms, u64::min);
+        let members = trusted_members(peers, generation, until_ms, &[news.from.to_string()]);
+        let members = members.iter().map(|member| member.node).chain([peers.discovery.id(), news.from]);
+        let members: Vec<_> = members.map(|node| node.to_string()).collect();
+        let connected_for = peers.joined_at.map(|at| self.runtime.clock.monotonic().saturating_sub(at));
+        let safe_since_ms = connected_for
+            .filter(|_| is_known_secret)
+            .map(|time| now_ms.saturating_sub(time.as_millis() as u64));
+        for (id, at_ms, here_ms) in missed {
+            let trusted = members.iter().cloned().collect();
+            late.insert(id.clone(), LateExclusion { at_ms, here_ms, safe_since_ms, trusted });
         }
         if !late.is_empty() {
             self.state.save(LATE_FILE, &late).await?;
         }
-        let until_ms = late.values().map(|one| one.here_ms).chain(news.replaced_ms).fold(now_ms, u64::min);
-        let members = trusted_members(peers, generation, until_ms, &[news.from.to_string()]);
-        let members = members.iter().map(|member| member.node).chain([peers.discovery.id(), news.from]);
-        let members = members.map(|node| node.to_string()).collect();
         match news.step {
             Step::Learn(generation) => {
                 self.take_back_from_excluded(&peers.registry).await?;
@@ -248,17 +245,20 @@ impl Swarm {
         if late.is_empty() {
             return Ok(());
         }
-        let late: BTreeMap<NodeId, _> =
-            late.into_iter().filter_map(|(id, one)| Some((id.parse().ok()?, one))).collect();
-        self.accounts.store.distrust(late.iter().map(|(node, one)| (*node, one.here_ms)).collect()).await?;
-        let applies_to = |change: &NameChange| {
-            late.get(&change.stamp.node).is_some_and(|one| change.stamp.time_ms >= one.at_ms)
+        let excluded = late.iter().filter_map(|(id, one)| Some((id.parse().ok()?, one.here_ms)));
+        let distrusted_ms = self.accounts.store.distrust(excluded.collect()).await?;
+        let applies_to = |change: &NameChange, arrived_ms: Option<u64>| {
+            // The excluded machine may have added the retention rule or the user that has made it.
+            let is_doubtful_deletion = change.target.is_none()
+                && distrusted_ms
+                    .is_some_and(|since_ms| arrived_ms.unwrap_or(change.stamp.time_ms) >= since_ms);
+            is_doubtful_deletion || late.iter().any(|(id, one)| one.covers(id, change, arrived_ms))
         };
         let count = Withdrawal { registry, applies_to: &applies_to }.run().await?;
         if count > 0 {
             tracing::warn!(
                 count,
-                "the manifests that were pushed to an excluded machine since its exclusion are now below {WITHDRAWN_PREFIX}"
+                "the manifests that may have come from an excluded machine since its exclusion are now below {WITHDRAWN_PREFIX}"
             );
         }
         Ok(self.state.save(LATE_FILE, &BTreeMap::<String, LateExclusion>::new()).await?)

@@ -34,7 +34,7 @@ impl Swarm {
         let met_ms = members.iter().map(|member| member.met_ms).min();
         let Some(logins_ms) = logins_ms.filter(|logins_ms| met_ms > Some(*logins_ms)) else { return Ok(()) };
         let since_ms = logins_ms.max(self.state.load(JOINED_FILE).await);
-        let applies_to = |change: &NameChange| {
+        let applies_to = |change: &NameChange, _| {
             !change.accounts
                 && change.stamp.time_ms >= since_ms
                 && !self.settings.is_writer(&change.stamp.node)
