@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_meta::NodeId;
-use dockless_oci::{Digest, RepositoryName};
+use dockless_meta::{NodeId, is_object_tag};
+use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_overlay::spread::Parts;
 use dockless_registry::{Error, Manifest, RequestContext};
 use dockless_runtime::{BoxFuture, timeout};
@@ -145,6 +145,12 @@ impl Replication {
                 return Err(ReplicationError::Mirrored);
             }
         }
+        // A bucket cannot be listed while it has a name without its manifest, and the sender may be lost at any time.
+        let offered: BTreeSet<_> = manifests.iter().map(|manifest| manifest.digest.clone()).collect();
+        let (objects, changes): (Vec<_>, Vec<_>) = changes.into_iter().partition(|change| {
+            matches!(&change.name, Reference::Tag(tag) if is_object_tag(tag))
+                && change.target.as_ref().is_some_and(|digest| offered.contains(digest))
+        });
         if !self.peers.merge(repository, changes).await? {
             return Err(ReplicationError::FutureChange);
         }
@@ -159,8 +165,12 @@ impl Replication {
         while let Some(stored) = storing.next().await {
             match stored {
                 Ok(needed) => blobs.extend(needed.into_iter().filter(|blob| seen.insert(blob.clone()))),
+                Err(error @ ReplicationError::Peer(_)) if !objects.is_empty() => return Err(error),
                 Err(error) => receipt.problem = Some(error.to_string()),
             }
+        }
+        if !objects.is_empty() && !self.peers.merge(repository, objects).await? {
+            return Err(ReplicationError::FutureChange);
         }
         let context = &RequestContext::by_owner(repository);
         let storing = blobs.into_iter().map(|blob| async move {
