@@ -125,6 +125,23 @@ fn all_tags_share_one_login_and_one_run_of_the_helper() {
     assert_eq!(source.count("GET", "/token"), 2, "one to check the login, and one for the repository");
 }
 
+#[tokio::test]
+async fn rules_for_one_registry_share_a_login() {
+    let (node, hosted) = (start(), Hosted::start(Profile::GitHub));
+    hosted.add("app:1", &image(1));
+    let rule = |name| {
+        rule("from", &hosted, &format!("repositories = ['app']\nprefix = '{name}'"))
+            .replace("'r'", &format!("'{name}'"))
+    };
+    apply(&node, &rule("one")).expect(0);
+    on(&node.data(), &["replicate", "one"]).expect(0);
+    let logins = hosted.count("GET", "/token");
+    apply(&node, &(rule("one") + &rule("two"))).expect(0);
+    on(&node.data(), &["replicate", "two"]).expect(0);
+    assert!(has(&node.client(), "two/app:1", &image(1)).await);
+    assert!(logins > 0 && hosted.count("GET", "/token") == logins);
+}
+
 fn built(seed: u64, created: &str) -> Image {
     let config =
         json!({ "os": "linux", "architecture": "amd64", "created": created, "author": seed.to_string() });
@@ -143,7 +160,16 @@ async fn retention_sorts_by_the_build_time_and_passes_on_no_guess() {
     let retention = "[[gc.retention]]\nrepositories = '**'\nkeep_newest = 1\n";
     apply(&node, &(rule("from", &hosted, "") + &back + retention)).expect(0);
     on(&node.data(), &["replicate", "r"]).expect(0);
+    let follower = start();
+    apply(
+        &follower,
+        &format!("[[replication]]\nname = 'r'\nfrom = 'http://{}'\ndelete = true", node.address()),
+    )
+    .expect(0);
+    on(&follower.data(), &["replicate", "r"]).expect(0);
     on(&node.data(), &["gc"]).expect(0);
+    on(&follower.data(), &["replicate", "r"]).expect(0);
+    assert!(has(&follower.client(), "app:b", &old).await);
     assert!(has(&node.client(), "app:a", &new).await);
     assert_eq!(digest(&node.client(), "app:b").await, None);
     assert!(on(&node.data(), &["replicate", "back"]).expect(0).stdout.contains("app:b differs"));

@@ -88,3 +88,56 @@ async fn the_delta_of_a_mirror_outlasts_an_outage() {
     let (percent, ()) = tokio::join!(link.share_of_pull(&client, "hub/app", "2", &new), outage);
     assert!(percent < 50, "{percent} %\n{}", node.stderr());
 }
+
+/// Pulls the last of `images` through a mirror whose link fails after 3 MB. The pull fails or the mirror is killed
+/// before the link returns. Returns the bytes that have crossed the link.
+async fn bytes_of_two_pulls(images: &[&Image], is_killed: bool) -> usize {
+    let (registry, link) = (registry_with(images).await, Arc::new(Link::default()));
+    let arguments =
+        vec!["--upstream".to_owned(), format!("hub=http://{}", link.to(registry.address()).await)];
+    let options = Options { arguments, ..Options::default() };
+    let mut node = Process::start(&options);
+    if let [old, _] = images {
+        pull(&node.client(), "hub/app", "1", old).await;
+    }
+    let (client, tag, image) = (node.client(), images.len().to_string(), images[images.len() - 1]);
+    link.sent.store(0, Ordering::Relaxed);
+    link.is_slow.store(true, Ordering::Relaxed);
+    let _ = client.get(&format!("/v2/hub/app/manifests/{tag}")).send().await.expect(200);
+    let layer = client.get(&format!("/v2/hub/app/blobs/{}", image.layers[1].digest)).try_send();
+    let outage = async {
+        link.has_carried(3_000_000).await;
+        link.is_cut.store(true, Ordering::Relaxed);
+        if is_killed {
+            let_pass(Duration::from_secs(1)).await;
+            node = Process::start_in(node.kill(), &options);
+        }
+        node
+    };
+    let (failed, node) = tokio::join!(layer, outage);
+    assert!(failed.is_err());
+    link.is_cut.store(false, Ordering::Relaxed);
+    let client = node.client();
+    let path = format!("/v2/hub/app/blobs/{}", image.layers[1].digest);
+    until("the layer arrives", async || {
+        client.get(&path).try_send().await.is_ok_and(|got| got.status == 200)
+    })
+    .await;
+    pull(&client, "hub/app", &tag, image).await;
+    link.sent.load(Ordering::Relaxed)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_mirror_goes_on_after_a_failed_pull_and_after_a_kill() {
+    let (old, new) = (release(1), release(2));
+    let files =
+        Vec::from_iter((0..30).map(|number| file(&format!("{number}"), random_bytes(number, 200_000))));
+    let small = image_of(&[(Packing::Tar, &[file("system", "same")]), (Packing::Tar, &files)]);
+    let (layer, delta) = ([&small], [&old, &new]);
+    let bytes = tokio::join!(
+        Box::pin(bytes_of_two_pulls(&layer, false)),
+        Box::pin(bytes_of_two_pulls(&layer, true)),
+        Box::pin(bytes_of_two_pulls(&delta, true))
+    );
+    assert!(bytes.0 < 6_500_000 && bytes.1 < 7_500_000 && bytes.2 < 8_000_000, "{bytes:?}");
+}

@@ -188,8 +188,14 @@ impl Replication {
         Ok(ImageSet::new(repositories.map_err(invalid)?, tags.map_err(invalid)?, from, to))
     }
 
-    /// Reads its files, and returns the settings of the client. `via` is sent in the header of that name.
-    pub fn client(&self, disk: &dyn Disk, via: &str) -> Result<dockless_upstream::Settings, ConfigError> {
+    /// Whether both rules reach the same registry in the same way, so that one client can serve them.
+    #[must_use]
+    pub fn has_same_client(&self, other: &Self) -> bool {
+        self.move_in == other.move_in
+            && matches!((self.upstream(), other.upstream()), (Ok(own), Ok(other)) if own == other)
+    }
+
+    fn upstream(&self) -> Result<Upstream, ConfigError> {
         let Self {
             username,
             password,
@@ -202,7 +208,7 @@ impl Replication {
             proxy,
             ..
         } = self.clone();
-        let upstream = Upstream {
+        Ok(Upstream {
             address: Address(self.remote()?.0),
             fresh_for: Period(FRESH_FOR),
             share_private: false,
@@ -215,11 +221,19 @@ impl Replication {
             certificate,
             key,
             proxy,
-        };
+        })
+    }
+
+    /// Reads its files, and returns the settings of the client. `via` is sent in the header of that name.
+    pub fn client(&self, disk: &dyn Disk, via: &str) -> Result<dockless_upstream::Settings, ConfigError> {
         let via = if self.move_in { MOVE_IN_VIA } else { via };
         // During a move, the old registry serves real pulls and must keep its images.
         let headers: &[_] = if self.move_in { &[] } else { &[("user-agent", REPLICATION_AGENT)] };
-        Ok(dockless_upstream::Settings { via: Some(via.to_owned()), headers, ..upstream.settings(disk)? })
+        Ok(dockless_upstream::Settings {
+            via: Some(via.to_owned()),
+            headers,
+            ..self.upstream()?.settings(disk)?
+        })
     }
 
     /// The rule, with the client for the other registry.

@@ -9,8 +9,8 @@ use dockless_runtime::async_trait;
 use serde_json::json;
 
 use crate::content::Manifest;
-use crate::contents::history::TaggedImage;
 use crate::deltas::{DeltaAnswer, DeltaRequest};
+use crate::error::Error;
 use crate::source::{BlobStream, SourceError};
 
 /// The header of a `HEAD` for a manifest with which a copier asks for what the registry stores itself. With the value
@@ -65,20 +65,27 @@ pub struct Deletion {
     pub at_ms: u64,
     /// Whether a retention rule applies to its repository, and so may delete it again.
     pub has_retention: bool,
+    /// Whether that rule has known only a guess of its push time.
+    pub is_guessed: bool,
+}
+
+/// Knows which tags were copied here without their push time.
+pub trait GuessedTimes: Send + Sync {
+    /// Whether this image of a tag has, or had, a guessed time.
+    ///
+    /// # Errors
+    /// The ledger cannot be read.
+    fn is_guessed(&self, repository: &RepositoryName, tag: &Tag, digest: &Digest) -> Result<bool, Error>;
 }
 
 impl Deletion {
-    /// The deletion that a tag's history ends with, if the tag does not exist now.
-    #[must_use]
-    pub fn of(history: &[TaggedImage], has_retention: bool) -> Option<Self> {
-        let latest = history.first()?;
-        Some(Self { digest: latest.digest.clone(), at_ms: latest.until_ms?, has_retention })
-    }
-
-    /// The value of [`DELETED_HEADER`]: `DIGEST TIME [retention]`.
+    /// The value of [`DELETED_HEADER`]: `DIGEST TIME [retention] [guessed]`.
     #[must_use]
     pub fn to_header(&self) -> String {
-        format!("{} {}{}", self.digest, self.at_ms, if self.has_retention { " retention" } else { "" })
+        let word = |is_set, word| if is_set { word } else { "" };
+        let (retention, guessed) =
+            (word(self.has_retention, " retention"), word(self.is_guessed, " guessed"));
+        format!("{} {}{retention}{guessed}", self.digest, self.at_ms)
     }
 
     /// Parses the value of [`DELETED_HEADER`].
@@ -86,7 +93,8 @@ impl Deletion {
     pub fn from_header(text: &str) -> Option<Self> {
         let mut words = text.split(' ');
         let (digest, at_ms) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
-        Some(Self { digest, at_ms, has_retention: words.any(|word| word == "retention") })
+        let has = |wanted| words.clone().any(|word| word == wanted);
+        Some(Self { digest, at_ms, has_retention: has("retention"), is_guessed: has("guessed") })
     }
 }
 

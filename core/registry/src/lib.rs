@@ -77,8 +77,8 @@ pub use deltas::{
     similar_layers, whole_windows,
 };
 pub use endpoint::{
-    BlobUpload, CopyEndpoint, DELETED_HEADER, Deletion, MOVE_IN_VIA, PUSHED_HEADER, REPLICATION_AGENT,
-    STORED_HEADER, TagPast, WITH_EARLIER, deletion_placeholder,
+    BlobUpload, CopyEndpoint, DELETED_HEADER, Deletion, GuessedTimes, MOVE_IN_VIA, PUSHED_HEADER,
+    REPLICATION_AGENT, STORED_HEADER, TagPast, WITH_EARLIER, deletion_placeholder,
 };
 pub use error::Error;
 pub use gate::{Gate, MemberRegistry, ReadBack};

@@ -1,6 +1,7 @@
 //! What this node stores: the ledger and the blobs, with their locks and their cache. It never asks a source.
 
 mod expiry;
+pub(crate) mod interrupted;
 mod pushed;
 mod read;
 mod write;
@@ -20,9 +21,11 @@ use dockless_runtime::{BoxFuture, Runtime, Shutdown, ShutdownTrigger, shutdown};
 use dockless_store::{BlobStore, Sharing};
 use tokio::sync::{MutexGuard, RwLock, oneshot};
 
+use self::interrupted::InterruptedDownloads;
 use self::pushed::PushedFiles;
 use crate::cache::Cache;
 use crate::deltas::Deltas;
+use crate::endpoint::GuessedTimes;
 use crate::error::Error;
 use crate::layers::IndexDuties;
 use crate::settings::Settings;
@@ -82,6 +85,8 @@ pub(crate) struct LocalStorage {
     pub(crate) deltas: Deltas,
     pub(crate) index_duties: IndexDuties,
     pub(crate) pushed: Arc<PushedFiles>,
+    pub(crate) interrupted: Arc<InterruptedDownloads>,
+    pub(crate) guessed_times: OnceLock<Weak<dyn GuessedTimes>>,
     pub(crate) statistics: Statistics,
     repository_locks: Vec<tokio::sync::Mutex<()>>,
     file_locks: Vec<RwLock<()>>,
@@ -113,6 +118,8 @@ impl LocalStorage {
             deltas: Deltas::new(&runtime, &settings),
             index_duties: IndexDuties::default(),
             pushed: PushedFiles::new(&runtime),
+            interrupted: InterruptedDownloads::new(&runtime, blobs.clone()),
+            guessed_times: OnceLock::new(),
             current_settings: ArcSwap::from_pointee(settings.clone()),
             ledger,
             blobs,

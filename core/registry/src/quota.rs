@@ -17,7 +17,7 @@ use dockless_runtime::metric::{Family, Gauge};
 use dockless_store::{StoreError, UploadId, UploadStatus, UploadWriter};
 
 use crate::error::Error;
-use crate::local::LocalStorage;
+use crate::local::{LocalStorage, interrupted};
 use crate::settings::Quota;
 use crate::statistics::gauge;
 use crate::volumes::{VolumeSize, VolumeStorage};
@@ -229,7 +229,7 @@ impl Quotas {
         if !std::mem::replace(&mut state.loaded, true) {
             for upload in uploads {
                 // A running upload has reserved its bytes since the quotas were replaced.
-                if state.uploads.contains_key(&upload.id) {
+                if state.uploads.contains_key(&upload.id) || interrupted::digest_of(&upload).is_some() {
                     continue;
                 }
                 for pool in self.pools(&upload.repository) {

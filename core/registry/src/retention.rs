@@ -1,7 +1,7 @@
 //! Retention rules and `prune`.
 
 use std::collections::HashSet;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dockless_oci::{Digest, RepositoryName, Tag};
@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::contents::Contents;
+use crate::contents::history::TaggedImage;
 use crate::contents::holders::Holders;
+use crate::endpoint::{Deletion, GuessedTimes};
 use crate::error::Error;
 use crate::gc::retention::{Keep, Pruned, Retention};
 use crate::gc::uses::{UsePeers, Uses};
@@ -129,6 +131,30 @@ impl RetentionRules {
     #[must_use]
     pub fn rule_of(&self, repository: &RepositoryName) -> Option<Retention> {
         self.local.settings().retention_of(repository, self.mirror.is_mirrored(repository))
+    }
+
+    /// Connects the replication rules, which may guess the times that retention sorts by.
+    pub fn set_guessed_times(&self, times: Weak<dyn GuessedTimes>) {
+        let _ = self.local.guessed_times.set(times);
+    }
+
+    /// The deletion that the `history` of a tag ends with, if the tag does not exist now.
+    ///
+    /// # Errors
+    /// The ledger cannot be read.
+    pub fn deletion(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        history: &[TaggedImage],
+    ) -> Result<Option<Deletion>, Error> {
+        let Some(TaggedImage { digest, until_ms: Some(at_ms), .. }) = history.first() else {
+            return Ok(None);
+        };
+        let has_retention = self.rule_of(repository).is_some();
+        let times = self.local.guessed_times.get().and_then(Weak::upgrade).filter(|_| has_retention);
+        let is_guessed = times.map_or(Ok(false), |times| times.is_guessed(repository, tag, digest))?;
+        Ok(Some(Deletion { digest: digest.clone(), at_ms: *at_ms, has_retention, is_guessed }))
     }
 
     /// How long a repository keeps a manifest without a tag; `None` means for ever.

@@ -7,7 +7,7 @@ use dockless_runtime::{ProblemKind, Runtime, Shutdown};
 use dockless_store::StoreError;
 
 use crate::error::Error;
-use crate::local::LocalStorage;
+use crate::local::{LocalStorage, interrupted};
 use crate::quota::Quotas;
 use crate::statistics::UploadStep;
 
@@ -58,7 +58,14 @@ pub(crate) async fn sweep_uploads(local: &LocalStorage, quotas: &Quotas) -> Resu
         quotas.release(id, false);
     }
     for upload in uploads {
-        if now.saturating_sub(upload.touched_ms) < expires_after {
+        let kept_ms = match interrupted::digest_of(&upload) {
+            // Unless another source has sent the blob since.
+            Some(digest) if !local.has_file(&digest).await.unwrap_or(false) => {
+                interrupted::KEPT_FOR.as_millis() as u64
+            }
+            _ => expires_after,
+        };
+        if now.saturating_sub(upload.touched_ms) < kept_ms {
             continue;
         }
         match local.blobs.cancel(&upload.id).await {

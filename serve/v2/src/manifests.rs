@@ -10,8 +10,8 @@ use dockless_oci::reference::ReferenceError;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName, Tag};
 use dockless_registry::access::Action;
 use dockless_registry::{
-    DELETED_HEADER, Deletion, Error, Freshness, PUSHED_HEADER, PutDone, PutRequest, RequestContext,
-    STORED_HEADER, TAGS_PER_PUT_MAX, WITH_EARLIER,
+    DELETED_HEADER, Error, Freshness, PUSHED_HEADER, PutDone, PutRequest, RequestContext, STORED_HEADER,
+    TAGS_PER_PUT_MAX, WITH_EARLIER,
 };
 use dockless_runtime::BoxFuture;
 use http::{HeaderValue, Method, Response, StatusCode, header};
@@ -107,7 +107,11 @@ async fn stored(
     };
     let Some((digest, pushed_ms)) = found else {
         let unknown = ApiError::from(Error::ManifestUnknown);
-        return Err(match Deletion::of(&history, registry.retention().rule_of(repository).is_some()) {
+        let deletion = match reference {
+            Reference::Tag(tag) => registry.retention().deletion(repository, tag, &history)?,
+            Reference::Digest(_) => None,
+        };
+        return Err(match deletion {
             Some(deletion) => {
                 unknown.with(header::HeaderName::from_static(DELETED_HEADER), deletion.to_header())
             }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
-    BlobStream, BlobUpload, Caller, CopyEndpoint, Deletion, DeltaAnswer, DeltaRequest, Error, Freshness,
+    BlobStream, BlobUpload, Caller, CopyEndpoint, DeltaAnswer, DeltaRequest, Error, Freshness,
     InternalRegistry, Manifest, PutRequest, RequestContext, SourceError, TagCondition, TagPast, UploadId,
     UploadWriter, signature_subject,
 };
@@ -180,7 +180,7 @@ impl CopyEndpoint for LocalRegistry {
 
     async fn past(&self, repository: &RepositoryName, tag: &Tag) -> Result<TagPast, SourceError> {
         let history = self.registry.contents().tag_history(repository, tag).await.map_err(failed)?;
-        let deletion = Deletion::of(&history, self.registry.retention().rule_of(repository).is_some());
+        let deletion = self.registry.retention().deletion(repository, tag, &history).map_err(failed)?;
         let earlier = history.into_iter().filter(|image| image.until_ms.is_some()).map(|image| image.digest);
         Ok(TagPast { earlier: earlier.collect(), deletion })
     }

@@ -16,9 +16,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dockless_meta::Ledger;
-use dockless_oci::Digest;
+use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_registry::jobs::JobHandler;
-use dockless_registry::{CopyEndpoint, Error, InternalRegistry, Source};
+use dockless_registry::{CopyEndpoint, Error, GuessedTimes, InternalRegistry, Source};
 use dockless_rest::replication::RuleStatus;
 use dockless_runtime::{MetricRegistry, Runtime, ShutdownTrigger, shutdown};
 use tokio::sync::watch;
@@ -114,6 +114,18 @@ pub struct Replication {
     started: Mutex<Vec<Started>>,
 }
 
+impl GuessedTimes for Replication {
+    fn is_guessed(&self, repository: &RepositoryName, tag: &Tag, digest: &Digest) -> Result<bool, Error> {
+        for runner in self.runners().iter().filter(|runner| runner.rule.direction != Direction::Push) {
+            let record = runner.rows.record_of_target(&runner.rule, repository, tag)?;
+            if record.is_some_and(|record| record.digest == *digest && record.is_guessed) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
 impl Replication {
     /// Starts to follow the ledger, until that ends. Rules wait until the node `is_serving`.
     pub fn start(
@@ -126,6 +138,7 @@ impl Replication {
         let this = Arc::new(Self { runtime, registry, ledger, is_serving, started: Mutex::default() });
         let handler: Arc<dyn JobHandler> = this.clone();
         this.registry.jobs().handle(changes::KIND, Arc::downgrade(&handler));
+        this.registry.retention().set_guessed_times(Arc::<Self>::downgrade(&this));
         metrics.register_collector(Box::new(metrics::RuleCollector(Arc::downgrade(&this))));
         this.runtime.spawn("follow changes for replication", changes::follow(this.clone()));
         this

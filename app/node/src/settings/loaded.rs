@@ -48,7 +48,7 @@ pub(super) struct Loaded {
     pub(super) policy: Vec<Arc<PolicyRule>>,
     pub(super) upstreams: Vec<Part<Upstream, Arc<dyn Source>>>,
     pub(super) webhooks: Vec<Part<Webhook, Arc<dockless_webhooks::Settings>>>,
-    pub(super) rules: Vec<Part<Replication, Arc<Rule>>>,
+    pub(super) rules: Vec<RulePart>,
     /// Its `ca` and secret. The provider is made of the combined settings.
     pub(super) openid: Option<dockless_registry::access::openid::Settings>,
     pub(super) ldap: Option<Part<Ldap, Arc<ldap::Ldap>>>,
@@ -57,6 +57,8 @@ pub(super) struct Loaded {
     /// Why entries were left out.
     pub(super) problems: Vec<String>,
 }
+
+type RulePart = Part<Replication, Arc<Rule>>;
 
 /// The identity provider, with the settings from which it was made.
 pub(super) type Provider = Part<OpenId, Arc<dyn IdentityProvider>>;
@@ -124,7 +126,13 @@ impl Loader {
         let upstreams = valid(upstreams.map(|upstream| self.upstream(upstream, previous)), &mut failures);
         let webhooks =
             valid(settings.webhook.iter().map(|webhook| self.webhook(webhook, previous)), &mut failures);
-        let rules = valid(settings.replication.iter().map(|rule| self.rule(rule, previous)), &mut failures);
+        let mut rules = Vec::new();
+        for rule in &settings.replication {
+            match self.rule(rule, previous, &rules) {
+                Ok(rule) => rules.push(rule),
+                Err(failure) => failures.push(failure),
+            }
+        }
         let openid = settings.identity_provider(&*self.runtime.disk).map_err(Failure::from).transpose();
         let openid = valid(openid.into_iter(), &mut failures).pop();
         let ldap = settings.ldap.is_on().then(|| self.ldap(&settings.ldap, previous));
@@ -193,15 +201,21 @@ impl Loader {
         })
     }
 
-    fn rule(&self, rule: &Replication, previous: &Loaded) -> Result<Part<Replication, Arc<Rule>>, Failure> {
+    /// Rules for one registry share their client, and so their login and pace. `others` are those before this one.
+    fn rule(&self, rule: &Replication, previous: &Loaded, others: &[RulePart]) -> Result<RulePart, Failure> {
         let settings = rule.client(&*self.runtime.disk, &self.via)?;
         let (certificate, key) =
             settings.identity.clone().map(|identity| (identity.certificate, identity.key)).unzip();
-        Part::reuse_or(&previous.rules, rule, vec![settings.ca.clone(), certificate, key], || {
-            let remote = RemoteRegistry::new(self.runtime.clone(), settings).map_err(|error| {
-                Failure::usage(format!("the rule `{}` of `replication`: {error}", rule.name))
-            })?;
-            Ok(Arc::new(rule.rule(Arc::new(remote))?))
+        let files = vec![settings.ca.clone(), certificate, key];
+        Part::reuse_or(&previous.rules, rule, files.clone(), || {
+            let mut known = others.iter().chain(&previous.rules);
+            let remote = match known.find(|other| other.files == files && other.entry.has_same_client(rule)) {
+                Some(other) => other.made.remote.clone(),
+                None => Arc::new(RemoteRegistry::new(self.runtime.clone(), settings).map_err(|error| {
+                    Failure::usage(format!("the rule `{}` of `replication`: {error}", rule.name))
+                })?),
+            };
+            Ok(Arc::new(rule.rule(remote)?))
         })
     }
 

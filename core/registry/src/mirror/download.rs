@@ -233,11 +233,13 @@ impl Download {
         self.state().joined.take().unwrap_or_default()
     }
 
-    /// Records the upload that the bytes are written to, from the first one.
-    pub(super) fn began(&self, upload: &UploadId) {
+    /// Records the upload that the bytes are written to. It has those before `offset`.
+    pub(super) fn began(&self, upload: &UploadId, offset: u64) {
         let mut state = self.state();
         state.upload = Some(upload.clone());
-        state.recent_from = 0;
+        state.recent_from = offset;
+        drop(state);
+        self.changed.send_replace(());
     }
 
     /// The first `held` bytes are in a file that `ahead` reads.
@@ -462,7 +464,7 @@ mod tests {
             };
             let upload = blobs.begin(new).await.unwrap();
             let download = Download::new(size, 0, "peer".into(), None, None, blobs.clone(), clock);
-            download.began(&upload);
+            download.began(&upload, 0);
             let mut writer = blobs.append(&upload, Some(0)).await.unwrap();
             writer.write(bytes.clone()).await.unwrap();
             writer.close().await.unwrap();
@@ -493,7 +495,7 @@ mod tests {
             let upload = blobs.begin(new).await.unwrap();
             let download = Download::new(2 * HELD_BACK_BYTES, 0, "peer".into(), None, None, blobs, clock);
             download.grew(2_000);
-            download.began(&upload);
+            download.began(&upload, 0);
             for expected in [None, Some(2_000)] {
                 download.received(part.clone(), 0);
                 download.hash_served(Algorithm::Sha256).await;

@@ -103,13 +103,13 @@ struct Challenger {
 }
 
 impl Race {
-    /// All bytes of the blob, and the file in which they arrive as long as `sender` of the source at this position
-    /// sends them.
+    /// The bytes of the blob from `offset` on, and the file in which they arrive as long as `sender` of the source at
+    /// this position sends them.
     pub(super) fn begin(
         failover: Failover,
         downloads: Arc<Downloads>,
         source: usize,
-        sender: BlobSender,
+        (sender, offset): (BlobSender, u64),
         arrived: Option<Arc<AtomicU64>>,
         file: Option<Arc<dyn ArrivingFile>>,
         delta: Option<DeltaSwitch>,
@@ -129,15 +129,9 @@ impl Race {
             round: None,
             delta,
         };
-        let current = Feed { source, sender, offset: 0, is_delta: false };
-        let race = Arc::new(Mutex::new(Self {
-            current,
-            winner: None,
-            offset: 0,
-            held: 0,
-            received_at: now,
-            trials,
-        }));
+        let current = Feed { source, sender, offset, is_delta: false };
+        let race =
+            Arc::new(Mutex::new(Self { current, winner: None, offset, held: 0, received_at: now, trials }));
         let file = file.map(|file| Arc::new(RacedFile { file, race: race.clone() }) as Arc<dyn ArrivingFile>);
         let bytes = stream::try_unfold(race, |race| async move {
             let next = race.lock().await.next().await?;

@@ -17,7 +17,8 @@ use super::pass_through::SourceStream;
 use super::race::Race;
 use super::tracked_source::TrackedSource;
 use super::transfer::{
-    IN_PLACE_WITHIN, MEMBERS_WITHIN, PROGRESS_WITHIN, Transfer, UPSTREAM_WITHIN, bytes_of, is_disk_full,
+    IN_PLACE_WITHIN, MEMBERS_WITHIN, PROGRESS_WITHIN, Transfer, UPSTREAM_WITHIN, Upload, bytes_of,
+    is_disk_full,
 };
 use super::verify;
 use crate::cache::ITEM_BYTES_MAX;
@@ -45,6 +46,8 @@ pub(super) enum Found {
     /// It is being received from another node, and all of them can follow.
     Arriving(Arc<Download>),
 }
+
+type BlobAnswer = Result<Option<SourceBlob>, SourceError>;
 
 /// A request to one source.
 pub(super) struct SourceRequest {
@@ -87,7 +90,8 @@ impl SourceRequest {
             Some(Reused::Arriving(download)) => return Response::Good(Found::Arriving(download)),
             None => {}
         }
-        match self.tracked.source.blob(&self.context, &digest).await {
+        let (answer, resumed) = self.request_blob(&digest).await;
+        match answer {
             Ok(None) => Response::No,
             Err(error) => Response::Failed(error),
             Ok(Some(SourceBlob::InPlace(blob))) => self.in_place(blob, digest).await,
@@ -95,19 +99,54 @@ impl SourceRequest {
                 let link = !self.tracked.source.is_private();
                 promise_content(self.transfer(digest.clone(), link, size, bytes).run().boxed(), digest)
             }
-            Ok(Some(SourceBlob::Streamed(blob))) => self.streamed(blob, digest).await,
+            Ok(Some(SourceBlob::Streamed(blob))) => self.streamed(blob, digest, resumed).await,
         }
     }
 
+    /// Requests a blob that will be stored. If a download of it from an upstream registry was interrupted, the bytes
+    /// begin after those of the returned upload.
+    fn request_blob<'a>(&'a self, digest: &'a Digest) -> BoxFuture<'a, (BlobAnswer, Option<Upload>)> {
+        Box::pin(async move {
+            let (source, repository) = (&self.tracked.source, &self.context.repository);
+            if source.upstream().is_some() {
+                // Without the size from a manifest, the upload is deleted.
+                let stated = self.local.stated_size(repository, digest).ok().flatten();
+                if let Some(upload) =
+                    Upload::resume(&self.local, repository, digest, stated.unwrap_or(0)).await
+                    && let Some(size) = stated
+                {
+                    match source.other_sender(&self.context, digest, upload.offset..size, &[]).await {
+                        Ok(Some(BlobSender { name: from, bytes })) => {
+                            let verdict = Box::new(|_| {});
+                            let blob = StreamedBlob {
+                                size,
+                                from,
+                                bytes,
+                                arrived: None,
+                                ahead: None,
+                                file: None,
+                                verdict,
+                            };
+                            return (Ok(Some(SourceBlob::Streamed(blob))), Some(upload));
+                        }
+                        Ok(None) => {}
+                        Err(error) => return (Err(error), None),
+                    }
+                }
+            }
+            (source.blob(&self.context, digest).await, None)
+        })
+    }
+
     /// Receives a blob from another node. Clients can read it meanwhile, or after it was verified.
-    async fn streamed(self, blob: StreamedBlob, digest: Digest) -> Response<Found> {
+    async fn streamed(self, blob: StreamedBlob, digest: Digest, resumed: Option<Upload>) -> Response<Found> {
         if self.tracked.traits.kind == SourceKind::Member
             && matches!(self.local.stated_size(&self.context.repository, &digest), Ok(None))
             && !fits_unconfirmed(&self.local.runtime, blob.size).await
         {
             return Response::Broken(Error::DiskFull);
         }
-        match self.arrive(blob, digest.clone()) {
+        match self.arrive(blob, digest.clone(), resumed) {
             Ok(Arriving::Readable(download)) => Response::Good(Found::Arriving(download)),
             Ok(Arriving::Unread(stored)) => promise_content(stored, digest),
             Err(error) => error.into(),
@@ -116,7 +155,12 @@ impl SourceRequest {
 
     /// Begins to receive a blob from another node. It can be read meanwhile if it is not small, and no wrong bytes were
     /// received for its digest recently.
-    fn arrive(self, blob: StreamedBlob, digest: Digest) -> Result<Arriving, TransferError> {
+    fn arrive(
+        self,
+        blob: StreamedBlob,
+        digest: Digest,
+        resumed: Option<Upload>,
+    ) -> Result<Arriving, TransferError> {
         let StreamedBlob { size, from, bytes, arrived, ahead, file, verdict } = blob;
         let (local, repository, source) = (self.local.clone(), self.context.repository.clone(), self.source);
         let stated = local.stated_size(&repository, &digest)?;
@@ -143,11 +187,14 @@ impl SourceRequest {
         // The size in the manifest limits what a delta may give. The wrong bytes of a suspect may have come from one.
         let delta =
             (stated.is_some() && !is_suspect).then(|| DeltaSwitch::new(local.clone(), counter.clone()));
-        let (bytes, file) = Race::begin(failover, downloads.clone(), source, sender, arrived, file, delta);
+        let offset = resumed.as_ref().map_or(0, |upload| upload.offset);
+        let (bytes, file) =
+            Race::begin(failover, downloads.clone(), source, (sender, offset), arrived, file, delta);
         let is_small = size <= (ITEM_BYTES_MAX as u64).max(HELD_BACK_BYTES);
         let mut transfer = Transfer {
             arrived: Some(counter),
             file,
+            resumed,
             ..self.transfer(digest.clone(), true, Some(size), bytes)
         };
         if is_small || is_suspect {
@@ -228,7 +275,8 @@ impl SourceRequest {
             Some(Reused::Arriving(download)) => return Response::Promise(size_once_whole(download)),
             None => {}
         }
-        let transfer = match self.tracked.source.blob(&self.context, &digest).await {
+        let (answer, resumed) = self.request_blob(&digest).await;
+        let transfer = match answer {
             Ok(None) => return Response::No,
             Err(error) => return Response::Failed(error),
             Ok(Some(SourceBlob::InPlace(blob))) => {
@@ -237,7 +285,7 @@ impl SourceRequest {
             }
             Ok(Some(SourceBlob::Foreign { size, bytes })) => self.transfer(digest, true, size, bytes),
             Ok(Some(SourceBlob::Streamed(blob))) => {
-                return match self.arrive(blob, digest) {
+                return match self.arrive(blob, digest, resumed) {
                     Ok(Arriving::Readable(download)) => Response::Promise(size_once_whole(download)),
                     Ok(Arriving::Unread(stored)) => promise_size(stored),
                     Err(error) => error.into(),
@@ -278,7 +326,7 @@ impl SourceRequest {
         let clock = self.local.runtime.clock.clone();
         let failover = Failover { clock, sources: self.sources, context: self.context, digest, size };
         let sender = BlobSender { name, bytes };
-        let (bytes, _) = Race::begin(failover, self.downloads, self.source, sender, None, None, None);
+        let (bytes, _) = Race::begin(failover, self.downloads, self.source, (sender, 0), None, None, None);
         Response::Good(SourceStream { size, offset: 0, bytes, verdict })
     }
 
@@ -321,6 +369,7 @@ impl SourceRequest {
             file: None,
             progress_within,
             download: None,
+            resumed: None,
         }
     }
 

@@ -16,7 +16,7 @@ use super::lookup::TransferError;
 use super::tracked_source::TrackedSource;
 use super::{health, verify};
 use crate::error::Error;
-use crate::local::LocalStorage;
+use crate::local::{LocalStorage, interrupted};
 use crate::source::{ArrivingFile, BlobStream, SourceError, SourceKind};
 
 /// A transfer fails if it receives less than [`PROGRESS_BYTES`] within this time.
@@ -60,23 +60,41 @@ pub(super) struct Transfer {
     pub(super) progress_within: Duration,
     /// Readers that follow the transfer.
     pub(super) download: Option<Arc<Download>>,
+    /// The upload of an earlier transfer, after which `bytes` begin.
+    pub(super) resumed: Option<Upload>,
 }
 
-/// An upload that is deleted when it is dropped unfinished.
-struct Upload {
+/// The upload of a transfer. If it is dropped unfinished, it is kept for the next transfer or deleted.
+pub(super) struct Upload {
     local: Arc<LocalStorage>,
     id: Option<UploadId>,
+    /// The bytes that it had before this transfer.
+    pub(super) offset: u64,
+    is_kept: bool,
+}
+
+impl Upload {
+    /// What an interrupted download has left of a blob with this size.
+    pub(super) async fn resume(
+        local: &Arc<LocalStorage>,
+        repository: &RepositoryName,
+        digest: &Digest,
+        size: u64,
+    ) -> Option<Self> {
+        let id = local.interrupted.take(repository, digest).await?;
+        let mut upload = Self { local: local.clone(), id: Some(id.clone()), offset: 0, is_kept: true };
+        upload.offset = local.interrupted.settle(&id).await.map_or(size, |status| status.offset);
+        upload.is_kept = upload.offset < size;
+        upload.is_kept.then_some(upload)
+    }
 }
 
 impl Drop for Upload {
     fn drop(&mut self) {
         let Some(id) = self.id.take() else { return };
-        let blobs = self.local.blobs.clone();
-        self.local.runtime.spawn("source upload cancel", async move {
-            match blobs.cancel(&id).await {
-                Ok(()) | Err(StoreError::UploadUnknown) => {}
-                Err(error) => tracing::debug!(%id, %error, "cancelling the upload of a failed download failed; it will expire"),
-            }
+        let (interrupted, is_kept) = (self.local.interrupted.clone(), self.is_kept);
+        self.local.runtime.spawn("end an unfinished download", async move {
+            if is_kept { interrupted.keep(&id).await } else { interrupted.delete(&id).await }
         });
     }
 }
@@ -112,9 +130,17 @@ impl Transfer {
             drop(allocation);
             allocation = self.allocate().await?;
         }
-        let mut upload = self.begin().await?;
+        let mut upload = match self.resumed.take() {
+            Some(upload) => upload,
+            None => self.begin().await?,
+        };
         let Some(id) = upload.id.clone() else { return Err(StoreError::UploadUnknown.into()) };
-        self.receive(&id, allocation).await?;
+        let received = self.receive(&id, upload.offset, allocation).await;
+        upload.is_kept &= matches!(
+            received,
+            Err(TransferError::Source(SourceError::Unavailable(_) | SourceError::Refused(_)))
+        );
+        received?;
         if let Some(download) = &self.download
             && self.local.blobs.has_digest(&id, &self.digest).await?
         {
@@ -200,27 +226,42 @@ impl Transfer {
     /// Begins an upload. If the caller is gone meanwhile, the new upload is dropped.
     fn begin(&self) -> BoxFuture<'static, Result<Upload, Error>> {
         let algorithm = self.digest.algorithm();
+        // Only these are continued: see `SourceRequest::request_blob`.
+        let is_kept = self.download.is_some() && self.tracked.source.upstream().is_some();
         let new = NewUpload {
             repository: self.repository.clone(),
-            subject: health::shortened(&self.tracked.traits.label),
+            subject: if is_kept {
+                interrupted::subject(&self.digest)
+            } else {
+                health::shortened(&self.tracked.traits.label)
+            },
             hint: Some(algorithm).filter(|algorithm| *algorithm != Algorithm::Sha256),
             resumable: false,
         };
         let local = self.local.clone();
         let begin = async move {
             let id = local.blobs.begin(new).await?;
-            Ok(Upload { local, id: Some(id) })
+            Ok(Upload { local, id: Some(id), offset: 0, is_kept })
         };
         let local = self.local.clone();
         async move { local.detached("source upload", begin).await }.boxed()
     }
 
-    async fn receive(&mut self, id: &UploadId, mut allocation: Allocation) -> Result<(), TransferError> {
-        let mut writer = self.local.blobs.append(id, Some(0)).await?;
+    async fn receive(
+        &mut self,
+        id: &UploadId,
+        offset: u64,
+        mut allocation: Allocation,
+    ) -> Result<(), TransferError> {
+        let mut writer = self.local.blobs.append(id, Some(offset)).await?;
         if let Some(download) = &self.download {
-            download.began(id);
+            if offset > 0 {
+                let file = self.local.blobs.open_upload(id).await?;
+                download.upload_file.get_or_init(|| file);
+            }
+            download.began(id, offset);
         }
-        let (mut received, mut stall) = (0, StallTimer::new(self));
+        let (mut received, mut stall) = (offset, StallTimer::new(self));
         while let Some(part) = stall.wait(received, self.bytes.next()).await? {
             let part = part.map_err(TransferError::Source)?;
             received += part.len() as u64;

@@ -97,14 +97,18 @@ impl Pass<'_> {
         Ok(pushed.is_some_and(|(_, pushed_ms)| pushed_ms > known_ms))
     }
 
-    /// Whether retention may have deleted a tag of this registry by a time that was only guessed.
-    pub(super) fn may_have_expired_by_guess(
+    /// Whether retention may have deleted a tag at the source by a time that was only guessed.
+    pub(super) async fn may_have_expired_by_guess(
         &self,
         task: &Task,
         record: &Record,
     ) -> Result<bool, SourceError> {
-        Ok(self.runner.rule.direction == Direction::Push
-            && self.runner.registry.retention().rule_of(&task.route.from).is_some()
+        let Task { route, tag, .. } = task;
+        if self.runner.rule.direction != Direction::Push {
+            let deletion = self.copier.source.ask(|source| source.past(&route.from, tag)).await?.deletion;
+            return Ok(deletion.is_some_and(|one| one.digest == record.digest && one.is_guessed));
+        }
+        Ok(self.runner.registry.retention().rule_of(&route.from).is_some()
             && (record.is_guessed || self.was_brought_with_guess(task, &record.digest)?))
     }
 
@@ -125,9 +129,7 @@ impl Pass<'_> {
     fn any_inbound(&self, task: &Task, is: impl Fn(&Rule, &Record) -> bool) -> Result<bool, SourceError> {
         let inbound = lock(&self.runner.inbound).clone();
         for (rule, rows) in inbound {
-            let Some(there) = rule.images.source_of(&task.route.from) else { continue };
-            let record =
-                rows.record(rule.images.inner(&there).unwrap_or_default(), &task.tag).map_err(failed)?;
+            let record = rows.record_of_target(&rule, &task.route.from, &task.tag).map_err(failed)?;
             if record.is_some_and(|record| is(&rule, &record)) {
                 return Ok(true);
             }

@@ -363,7 +363,7 @@ impl<'a> Pass<'a> {
         };
         let image = &record.digest;
         let outcome = match target.find_tag((&route.to, tag), true, true).await? {
-            Some(current) if current == *image && self.may_have_expired_by_guess(task, &record)? => {
+            Some(current) if current == *image && self.may_have_expired_by_guess(task, &record).await? => {
                 return Ok(Done::without_copy(Outcome::Kept, Some(record)));
             }
             Some(current) if current == *image && self.was_pushed_again(task, &record).await? => {

@@ -98,6 +98,17 @@ impl Rows {
         self.get(&format!("{}{inner}:{tag}", self.tags_prefix()))
     }
 
+    /// The record of a tag by the repository into which `rule`, which has these rows, copies it.
+    pub(super) fn record_of_target(
+        &self,
+        rule: &Rule,
+        target: &RepositoryName,
+        tag: &Tag,
+    ) -> Result<Option<Record>, Error> {
+        let Some(source) = rule.images.source_of(target) else { return Ok(None) };
+        self.record(rule.images.inner(&source).unwrap_or_default(), tag)
+    }
+
     /// Whether a tag of this registry has been moved or deleted, as far as this node knows.
     pub(super) fn has_existed(&self, repository: &RepositoryName, tag: &Tag) -> Result<bool, Error> {
         Ok(!self.ledger.view()?.earlier_targets(repository, tag, 1)?.is_empty())
