@@ -127,7 +127,7 @@ fn all_tags_share_one_login_and_one_run_of_the_helper() {
 
 #[tokio::test]
 async fn rules_for_one_registry_share_a_login() {
-    let (node, hosted) = (start(), Hosted::start(Profile::GitHub));
+    let (node, hosted) = (start(), Hosted::start(Profile::DockerHub));
     hosted.add("app:1", &image(1));
     let rule = |name| {
         rule("from", &hosted, &format!("repositories = ['app']\nprefix = '{name}'"))

@@ -32,6 +32,10 @@ pub(super) const UPSTREAM_WITHIN: Duration = Duration::from_secs(11 * 60);
 /// first byte of it; this is enough for a file of 180 GB at 100 MB/s.
 pub(super) const IN_PLACE_WITHIN: Duration = Duration::from_secs(30 * 60);
 
+/// How often the store records the length of an upload that outlasts the process. By itself it goes by bytes, which
+/// takes long on a slow link.
+const RECORD_EVERY: Duration = Duration::from_secs(2);
+
 /// See [`PROGRESS_WITHIN`]: the minimum is about 3 KiB per second.
 const PROGRESS_BYTES: u64 = 64 << 10;
 
@@ -135,7 +139,7 @@ impl Transfer {
             None => self.begin().await?,
         };
         let Some(id) = upload.id.clone() else { return Err(StoreError::UploadUnknown.into()) };
-        let received = self.receive(&id, upload.offset, allocation).await;
+        let received = self.receive(&id, &upload, allocation).await;
         upload.is_kept &= matches!(
             received,
             Err(TransferError::Source(SourceError::Unavailable(_) | SourceError::Refused(_)))
@@ -250,9 +254,11 @@ impl Transfer {
     async fn receive(
         &mut self,
         id: &UploadId,
-        offset: u64,
+        upload: &Upload,
         mut allocation: Allocation,
     ) -> Result<(), TransferError> {
+        let (offset, clock) = (upload.offset, self.local.runtime.clock.clone());
+        let mut recorded_at = clock.monotonic();
         let mut writer = self.local.blobs.append(id, Some(offset)).await?;
         if let Some(download) = &self.download {
             if offset > 0 {
@@ -288,6 +294,11 @@ impl Transfer {
                 }
                 error => error.into(),
             })?;
+            if upload.is_kept && clock.monotonic() > recorded_at + RECORD_EVERY {
+                writer.close().await?;
+                (writer, recorded_at) =
+                    (self.local.blobs.append(id, Some(received)).await?, clock.monotonic());
+            }
         }
         writer.close().await?;
         match self.size {
