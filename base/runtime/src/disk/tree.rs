@@ -13,17 +13,21 @@ const DEPTH_MAX: usize = 32;
 /// # Errors
 /// Any error of the disk. A part may have been removed.
 pub fn remove_tree(disk: &dyn Disk, path: &Path) -> io::Result<()> {
-    remove_at_depth(disk, path, 0)
+    match disk.stat(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        stat => remove_at_depth(disk, path, stat?.is_dir, 0),
+    }
 }
 
-fn remove_at_depth(disk: &dyn Disk, path: &Path, depth: usize) -> io::Result<()> {
+fn remove_at_depth(disk: &dyn Disk, path: &Path, is_dir: bool, depth: usize) -> io::Result<()> {
     if depth > DEPTH_MAX {
         return Err(io::Error::new(ErrorKind::InvalidInput, "directories nested too deep"));
     }
     let removed = (|| {
-        if disk.stat(path)?.is_dir {
+        if is_dir {
+            // An entry that is a symbolic link is no directory, so it is removed and not followed.
             for entry in disk.list(path)? {
-                remove_at_depth(disk, &path.join(entry.name), depth + 1)?;
+                remove_at_depth(disk, &path.join(entry.name), entry.is_dir, depth + 1)?;
             }
         }
         disk.remove(path)
