@@ -14,10 +14,11 @@ use dockless_testkit::layer::{Entry, File, Kind, Packing, file, image_of, specia
 use dockless_testkit::process::{Options, binary};
 use dockless_testkit::wait::blocking::{let_pass, until};
 use dockless_testkit::{Image, Process};
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::inside::tool::{Tool, contains_all};
-use crate::inside::{Node, Sandbox};
+use crate::inside::{Daemon, Node, Sandbox};
 
 const GREETING: &str = "hello from a lazy image\n";
 const LARGE_BYTES: usize = 12 << 20;
@@ -266,6 +267,42 @@ fn a_reader_survives_kills_of_the_node_and_the_deletion_of_its_image() {
         node.command("gc --now").ok();
         fs::read_dir(node.data().join("spans")).unwrap().count() == 0
     });
+}
+
+#[test]
+fn a_node_and_its_permanent_holder_stop_one_after_the_other() {
+    let (node, sandbox) = (Node::start(), Sandbox::new());
+    let data = node.data();
+    let start_holder = || {
+        let mut command = std::process::Command::new(binary());
+        command.args(["hold-mounts", "--stay"]).arg(&data);
+        Daemon::start(command, sandbox.path("holder.log"), || true)
+    };
+    // In a container, it would end with the node.
+    let has_substitute =
+        || sandbox.tool("pgrep").arg("-f").arg(format!("hold-mounts {}$", data.display())).run().succeeded();
+    let runs = |node: &Node| node.command("healthcheck").run().succeeded();
+    push(&node, "app", &runnable());
+    let root = mount(&node, &sandbox, "app:1");
+    let holder = start_holder();
+    until("the permanent holder takes over", || !has_substitute());
+
+    drop(holder);
+    node.signal(Signal::TERM);
+    let_pass(Duration::from_secs(2));
+    assert!(runs(&node) && has_substitute());
+    let holder = start_holder();
+    until("the node stops", || !runs(&node) && !has_substitute());
+    let directory = node.kill();
+
+    holder.signal(Signal::TERM);
+    let_pass(Duration::from_secs(1));
+    let node = Node::within(directory, &Options::default());
+    until("the holder stops", has_substitute);
+    assert!(fs::read(root.join("b")).unwrap() == random_bytes(2, LARGE_BYTES));
+    node.command("unmount").arg(&root).ok();
+    until("the last holder ends", || !has_substitute());
+    node.kill();
 }
 
 #[test]

@@ -10,7 +10,7 @@ use dockless_fuse::{Filesystem, Options, Unavailable};
 use dockless_node::mounts::holder_socket;
 use dockless_node::signals::Signals;
 use dockless_runtime::disk::create_dir_durable;
-use dockless_runtime::{BoxFuture, Runtime};
+use dockless_runtime::{BoxFuture, Runtime, shutdown};
 
 /// How long the requests of a mount wait for the node, if the holder cannot answer them.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -51,9 +51,15 @@ impl HoldMounts {
             })?;
             // The first process of a container ignores signals that it does not catch.
             let mut signals = Signals::catch()?;
+            let (stop, stopping) = shutdown();
+            let second_signal = async {
+                signals.stop().await;
+                stop.trigger();
+                signals.stop().await;
+            };
             tokio::select! {
-                held = dockless_fuse::hold_permanently(&socket, stand_in) => held,
-                () = signals.stop() => Ok(()),
+                held = dockless_fuse::hold_permanently(&runtime, &socket, stand_in, stopping) => held,
+                () = second_signal => Ok(()),
             }
         } else {
             dockless_fuse::hold(&runtime, &socket, stand_in).await

@@ -128,7 +128,7 @@ pub(super) struct Server {
     admin_path: PathBuf,
     volumes: volume_service::Running,
     audit: Option<AuditLog>,
-    _daemon: Arc<Daemon>,
+    daemon: Arc<Daemon>,
 }
 
 impl Server {
@@ -150,11 +150,12 @@ impl Server {
         let admin_path = sockets.admin_path.clone();
         let (stop, served) = serve(runtime, &handler, sockets.into_listeners(members, &objects, settings));
         let handler = Arc::downgrade(&handler);
-        Ok((Self { listening, handler, stop, admin_path, volumes, audit, _daemon: daemon }, served))
+        Ok((Self { listening, handler, stop, admin_path, volumes, audit, daemon }, served))
     }
 
-    /// Fails `/readyz` for `http.stop_delay`, then closes the sockets and drains the connections.
+    /// Waits for the holder of its mounts, fails `/readyz` for `http.stop_delay`, then closes the sockets and drains the connections.
     pub(super) async fn drain(&self, context: &Context<'_>) {
+        self.daemon.prepare_to_stop().await;
         let delay = context.settings.http.stop_delay.0;
         if !delay.is_zero() {
             if let Some(handler) = self.handler.upgrade() {

@@ -16,6 +16,7 @@ use crate::Channel;
 use crate::connection::Connection;
 use crate::filesystem::Filesystem;
 use crate::holder::{DONE, HOLD, RELEASE, REPLY_TIMEOUT, message, permanent_socket};
+use crate::turn::{self, TURN_POLL, TURN_WITHIN};
 
 /// Polling interval while a new holder starts.
 const START_POLL: Duration = Duration::from_millis(2);
@@ -33,7 +34,7 @@ const NO_PERMANENT_HOLDER: ProblemKind = ProblemKind::warning(
     "holder",
     "the permanent holder has lost the mounts",
     "they end if the container of the node is replaced",
-    "keep `dockless hold-mounts --stay` running, and restart the users of the mounts before the node",
+    "start `dockless hold-mounts --stay` again before you restart the node",
 );
 
 /// The connections of a node. The holder runs only while there are some.
@@ -52,6 +53,20 @@ struct State {
     children: Vec<Child>,
     /// Whether a permanent holder has ever answered.
     had_permanent: bool,
+    /// Whether `holder` is one.
+    is_permanent: bool,
+}
+
+impl State {
+    fn is_holder_gone(&self) -> bool {
+        match &self.holder {
+            // The holder sends nothing on its own, so only the end of the channel can be read.
+            Some(holder) => {
+                futures_util::FutureExt::now_or_never(holder.receive()).is_some_and(|read| read.is_err())
+            }
+            None => !self.connections.is_empty(),
+        }
+    }
 }
 
 /// A connection that the holder has a copy of. Dropping this keeps it open for the next server.
@@ -107,7 +122,7 @@ impl Daemon {
             return Err(io::Error::new(ErrorKind::AlreadyExists, format!("{name} is mounted already")));
         }
         state.connections.insert(name.to_owned(), connection.clone());
-        if self.send(&mut state, &message(HOLD, name), Some(&connection)).await.is_err()
+        if self.send(state.holder.as_ref(), &message(HOLD, name), Some(&connection)).await.is_err()
             && let Err(error) = self.replace_holder(&mut state).await
         {
             state.connections.remove(name);
@@ -119,14 +134,39 @@ impl Daemon {
         Ok(Held { daemon: self.clone(), name: name.to_owned(), connection })
     }
 
+    /// Waits until the mounts survive the end of this node's container: a permanent holder has them, and will stay.
+    pub async fn prepare_to_stop(&self) {
+        let clock = &self.runtime.clock;
+        let until = clock.monotonic() + TURN_WITHIN;
+        while clock.monotonic() < until {
+            let state = self.state.lock().await;
+            let is_held = state.is_permanent && !state.is_holder_gone();
+            if state.connections.is_empty() || !state.had_permanent || (is_held && turn::take(&self.socket)) {
+                return;
+            }
+            drop(state);
+            clock.sleep(TURN_POLL).await;
+        }
+        tracing::warn!("the permanent holder has not returned, so the mounts may end with this node");
+    }
+
     async fn connect(&self, state: &mut State) -> io::Result<()> {
-        let permanent = Channel::connect(&permanent_socket(&self.socket));
-        state.had_permanent |= permanent.is_ok();
-        let holder = permanent.or_else(|_| Channel::connect(&self.socket))?;
+        match Channel::connect(&permanent_socket(&self.socket)) {
+            Ok(holder) => self.greet(state, holder, true).await,
+            Err(_) => self.greet(state, Channel::connect(&self.socket)?, false).await,
+        }
+    }
+
+    /// Takes the connections of a holder, which becomes that of this node.
+    async fn greet(&self, state: &mut State, holder: Channel, is_permanent: bool) -> io::Result<()> {
         while let (message, Some(descriptor)) = self.receive(&holder).await? {
             let name = String::from_utf8_lossy(&message[1..]).into_owned();
             state.connections.entry(name).or_insert_with(|| descriptor.into());
         }
+        if is_permanent {
+            turn::free(&self.socket);
+        }
+        (state.is_permanent, state.had_permanent) = (is_permanent, state.had_permanent || is_permanent);
         // A holder without connections ends when the channel closes.
         state.holder = (!state.connections.is_empty()).then_some(holder);
         Ok(())
@@ -153,19 +193,37 @@ impl Daemon {
                 }
             }
         }
-        for (name, connection) in state.connections.clone() {
-            self.send(state, &message(HOLD, &name), Some(&connection)).await?;
+        self.send_all(state).await
+    }
+
+    async fn send_all(&self, state: &State) -> io::Result<()> {
+        for (name, connection) in &state.connections {
+            self.send(state.holder.as_ref(), &message(HOLD, name), Some(connection)).await?;
         }
         Ok(())
     }
 
+    /// Moves the connections from a holder that this node has started to a permanent one, if that runs.
+    async fn move_to_permanent(&self, state: &mut State) {
+        let Ok(permanent) = Channel::connect(&permanent_socket(&self.socket)) else { return };
+        let substitute = state.holder.take();
+        if self.greet(state, permanent, true).await.is_err() || self.send_all(state).await.is_err() {
+            (state.holder, state.is_permanent) = (substitute, false);
+            return;
+        }
+        // Otherwise it would answer their requests once its channel is closed.
+        for name in state.connections.keys() {
+            let _: io::Result<()> = self.send(substitute.as_ref(), &message(RELEASE, name), None).await;
+        }
+    }
+
     async fn send(
         &self,
-        state: &mut State,
+        holder: Option<&Channel>,
         message: &[u8],
         connection: Option<&Connection>,
     ) -> io::Result<()> {
-        let holder = state.holder.as_ref().ok_or(ErrorKind::NotConnected)?;
+        let holder = holder.ok_or(ErrorKind::NotConnected)?;
         holder.send(message, connection.map(Connection::as_fd)).await?;
         if self.receive(holder).await?.0 == [DONE] { Ok(()) } else { Err(ErrorKind::InvalidData.into()) }
     }
@@ -204,14 +262,15 @@ impl Held {
         let mut state = self.daemon.state.lock().await;
         state.connections.remove(&self.name);
         // A holder that is gone holds nothing, and is replaced by the next check.
-        let _: io::Result<()> = self.daemon.send(&mut state, &message(RELEASE, &self.name), None).await;
+        let _: io::Result<()> =
+            self.daemon.send(state.holder.as_ref(), &message(RELEASE, &self.name), None).await;
         if state.connections.is_empty() {
             state.holder = None;
         }
     }
 }
 
-/// Replaces a holder that was killed.
+/// Replaces a holder that has ended, and prefers a permanent one.
 async fn check(daemon: Weak<Daemon>, runtime: Runtime) {
     let reporter = runtime.reporter();
     loop {
@@ -219,15 +278,11 @@ async fn check(daemon: Weak<Daemon>, runtime: Runtime) {
         let Some(daemon) = daemon.upgrade() else { return };
         let mut state = daemon.state.lock().await;
         state.children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
-        let is_gone = match &state.holder {
-            // The holder sends nothing on its own, so only the end of the channel can be read.
-            Some(holder) => {
-                futures_util::FutureExt::now_or_never(holder.receive()).is_some_and(|read| read.is_err())
-            }
-            None => !state.connections.is_empty(),
-        };
-        let replaced = if is_gone { daemon.replace_holder(&mut state).await } else { Ok(()) };
-        let is_substitute = state.had_permanent && state.holder.is_some() && !state.children.is_empty();
+        let replaced = if state.is_holder_gone() { daemon.replace_holder(&mut state).await } else { Ok(()) };
+        if state.holder.is_some() && !state.is_permanent {
+            daemon.move_to_permanent(&mut state).await;
+        }
+        let is_substitute = state.had_permanent && state.holder.is_some() && !state.is_permanent;
         let lost =
             is_substitute.then(|| NO_PERMANENT_HOLDER.with("a process of the node holds them instead"));
         reporter.set(replaced.err().map(|error| NO_HOLDER.with(error)).or(lost));

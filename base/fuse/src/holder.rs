@@ -9,14 +9,16 @@ use std::io;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use dockless_runtime::{BoxFuture, Runtime, timeout};
+use dockless_runtime::{BoxFuture, Runtime, Shutdown, timeout};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
 use crate::connection::Connection;
 use crate::filesystem::Filesystem;
+use crate::turn::{self, TURN_POLL, TURN_WITHIN};
 use crate::{Channel, Listener};
 
 /// The first byte of a message with the name and the descriptor of a connection.
@@ -28,6 +30,17 @@ pub(crate) const DONE: u8 = b'.';
 
 /// How long holder and node wait for each other. Both answer at once unless the machine is overloaded.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How often a permanent holder looks whether its predecessor has ended.
+const PREDECESSOR_POLL: Duration = Duration::from_secs(1);
+
+/// What decides whether a holder may stop.
+#[derive(Default)]
+struct Duty {
+    has_connections: AtomicBool,
+    /// Whether a node has them too.
+    has_node: AtomicBool,
+}
 
 /// Runs the holder at `socket`, until it has neither a node nor a connection. While no node is connected, the file
 /// system from `stand_in` answers the requests of the connection with that name.
@@ -42,22 +55,48 @@ pub async fn hold(
     let listener = Listener::bind(socket)?;
     let node =
         timeout(&*runtime.clock, REPLY_TIMEOUT, listener.accept()).await.map_err(io::Error::other)??;
-    hold_for(&listener, node, &stand_in).await;
+    hold_for(&listener, node, &stand_in, &Duty::default()).await;
     Ok(())
 }
 
-/// As [`hold`], but it never ends, and nodes use it instead of starting a holder. For a node in a container, whose
-/// processes all end with it.
+/// As [`hold`], but nodes use it instead of starting a holder. For a node in a container, whose processes all end with
+/// it. After `stopping`, it ends as soon as the mounts survive that.
 ///
 /// # Errors
 /// If it cannot listen.
 pub async fn hold_permanently(
+    runtime: &Runtime,
     socket: &Path,
     stand_in: impl Fn(&str) -> BoxFuture<'static, Arc<dyn Filesystem>>,
+    stopping: Shutdown,
 ) -> io::Result<()> {
-    let listener = Listener::bind(&permanent_socket(socket))?;
-    loop {
-        hold_for(&listener, listener.accept().await?, &stand_in).await;
+    let (duty, clock, own) = (Duty::default(), &runtime.clock, permanent_socket(socket));
+    let holding = async {
+        // The next node must find the one that has the connections.
+        while Channel::connect(&own).map_or_else(|error| error.kind() == io::ErrorKind::WouldBlock, |_| true)
+        {
+            clock.sleep(PREDECESSOR_POLL).await;
+        }
+        let listener = Listener::bind(&own)?;
+        loop {
+            hold_for(&listener, listener.accept().await?, &stand_in, &duty).await;
+        }
+    };
+    let may_stop = || {
+        !duty.has_connections.load(Ordering::Relaxed)
+            || (duty.has_node.load(Ordering::Relaxed) && turn::take(socket))
+    };
+    let leaving = async {
+        stopping.requested().await;
+        let until = clock.monotonic() + TURN_WITHIN;
+        while !may_stop() && clock.monotonic() < until {
+            clock.sleep(TURN_POLL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        failed = holding => failed,
+        () = leaving => Ok(()),
     }
 }
 
@@ -71,11 +110,13 @@ async fn hold_for(
     listener: &Listener,
     mut node: Channel,
     stand_in: &impl Fn(&str) -> BoxFuture<'static, Arc<dyn Filesystem>>,
+    duty: &Duty,
 ) {
     let mut held = BTreeMap::new();
     loop {
         // However the channel ends, the node no longer serves.
-        let _: io::Result<()> = attend(&node, &mut held).await;
+        let _: io::Result<()> = attend(&node, &mut held, duty).await;
+        duty.has_node.store(false, Ordering::Relaxed);
         let mut serving: FuturesUnordered<_> = held
             .clone()
             .into_iter()
@@ -93,7 +134,7 @@ async fn hold_for(
                 Ok(next) = listener.accept() => break next,
                 unmounted = serving.next() => match unmounted {
                     Some(name) => drop(held.remove(&name)),
-                    None => return,
+                    None => return duty.has_connections.store(false, Ordering::Relaxed),
                 },
             }
         };
@@ -101,12 +142,14 @@ async fn hold_for(
 }
 
 /// Gives the connections to a node, and follows its changes until the channel ends.
-async fn attend(node: &Channel, held: &mut BTreeMap<String, Connection>) -> io::Result<()> {
+async fn attend(node: &Channel, held: &mut BTreeMap<String, Connection>, duty: &Duty) -> io::Result<()> {
     for (name, connection) in held.iter() {
         node.send(&message(HOLD, name), Some(connection.as_fd())).await?;
     }
     loop {
+        duty.has_connections.store(!held.is_empty(), Ordering::Relaxed);
         node.send(&[DONE], None).await?;
+        duty.has_node.store(true, Ordering::Relaxed);
         let (message, descriptor) = node.receive().await?;
         let name = String::from_utf8_lossy(&message[1..]).into_owned();
         match (message[0], descriptor) {

@@ -18,6 +18,7 @@ pub mod operation;
 #[cfg(not(target_os = "linux"))]
 mod other_systems;
 mod protocol;
+mod turn;
 
 pub use connection::Connection;
 pub use daemon::{Daemon, Held};
