@@ -1,6 +1,7 @@
 //! helm, cosign, notation and distribution 3.
 
 mod kubernetes;
+mod releases;
 
 use std::fs;
 

@@ -2,6 +2,7 @@
 
 mod lab;
 mod lazy;
+mod second_day;
 
 use std::fs;
 
@@ -112,7 +113,13 @@ fn no_request_fails_during_accounts_upgrade_and_scaling() {
     let before = lab.run(0, &tags);
     lab.documented(GUIDE, "Uninstall", 1);
     for machine in 1..=3 {
-        assert_eq!(lab.run(machine, "find /etc/containerd/certs.d /var/lib/dockless-agent -mindepth 1"), "");
+        assert_eq!(
+            lab.run(
+                machine,
+                "find /etc/containerd/certs.d /var/lib/ -mindepth 1 -maxdepth 1 -path '*dockless*'"
+            ),
+            ""
+        );
     }
     lab.until(0, "test -z \"$(kubectl -n registry get pods,daemonsets,jobs,roles -o name)\"");
     lab.enter("helm install registry deploy/helm/dockless -n registry --set replicas=5,accounts.enabled=true --wait");
@@ -182,7 +189,7 @@ fn agents_serve_restricted_servers_and_keep_upstream_images_private() {
     for machine in 1..=3 {
         let files = lab.run(
             machine,
-            "find /etc/containerd/certs.d /var/lib/dockless-agent -type f -print -exec cat {} ';'",
+            "test ! -e /var/lib/dockless-agent; find /etc/containerd/certs.d -type f -print -exec cat {} ';'",
         );
         assert_eq!(files, format!("{hosts}\n{known}"));
     }

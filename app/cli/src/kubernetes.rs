@@ -1,26 +1,25 @@
 //! `dockless kubernetes`: what the Helm chart runs in its pods, whose image has no other program.
 
+mod agent;
+mod clean;
+mod hosts;
 mod probe;
+mod release;
+mod services;
 mod switch;
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use dockless_config::failure::Failure;
-use dockless_node::agent;
 use dockless_node::kubernetes::{self, Api};
 use dockless_node::signals::Signals;
 use dockless_runtime::Runtime;
-use dockless_runtime::disk::remove_tree;
-use dockless_store::{DataDirectory, DataDirectoryError};
 use http::{StatusCode, Uri};
 use serde_json::Value;
 
-use super::client_files::Machine;
-use super::client_files::record::Record;
-use crate::output;
+use crate::{block_on, output};
 
 /// How long a command waits. Helm waits five minutes for a hook.
 const WAIT_MAX: Duration = Duration::from_secs(120);
@@ -39,17 +38,14 @@ pub(crate) struct Kubernetes {
 enum Action {
     /// Wait until all pods of some workloads are ready
     Wait(Wait),
+    /// Run the agent of a release, and keep containerd configured for it
+    Agent(agent::Agent),
     /// Restore containerd's configuration, and delete the cache of an agent once it has stopped
-    Clean {
-        /// The directory that `dockless mirror setup --root` got
-        #[arg(long, value_name = "DIR")]
-        root: PathBuf,
-        /// The data directory of the agent
-        #[arg(long, value_name = "DIR")]
-        data: PathBuf,
-    },
+    Clean(clean::Clean),
     /// Install the snapshotter on the machine for all its pods, and restart containerd
     Switch(switch::Switch),
+    /// Remove the services of `switch` once no container needs them
+    RemoveServices,
     /// Do nothing until told to stop
     Pause,
 }
@@ -71,16 +67,17 @@ struct Wait {
 
 impl Kubernetes {
     /// Runs the action.
-    pub(crate) async fn run(&self) -> Result<(), Failure> {
-        let runtime = Runtime::real();
+    pub(crate) fn run(&self) -> Result<(), Failure> {
         match &self.action {
-            Action::Wait(wait) => wait.run(&runtime).await,
-            Action::Clean { root, data } => clean(&runtime, root, data).await,
-            Action::Switch(switch) => switch.run(),
-            Action::Pause => {
+            Action::Wait(wait) => block_on(async { wait.run(&Runtime::real()).await }),
+            Action::Agent(agent) => agent.run(),
+            Action::Clean(clean) => block_on(async { clean.run(&Runtime::real()).await }),
+            Action::Switch(switch) => block_on(async { switch.run(&Runtime::real()).await }),
+            Action::RemoveServices => block_on(async { switch::remove_services(&Runtime::real()).await }),
+            Action::Pause => block_on(async {
                 Signals::catch()?.stop().await;
                 Ok(())
-            }
+            }),
         }
     }
 }
@@ -129,31 +126,4 @@ fn is_ready(workload: &Value) -> bool {
         _ => (&status["readyReplicas"], &workload["spec"]["replicas"]),
     };
     status["observedGeneration"] == workload["metadata"]["generation"] && count(ready) >= count(wanted)
-}
-
-async fn clean(runtime: &Runtime, root: &Path, data: &Path) -> Result<(), Failure> {
-    let machine = Machine { disk: &*runtime.disk, root, shared: true, user: None };
-    let place = machine.record("mirror", "containerd");
-    if let Some(record) = Record::read(&machine, &place)? {
-        for (path, removal) in record.removals(&machine)? {
-            output::text(&removal.line(&path))?;
-        }
-        record.undo(&machine, &place)?;
-    }
-    // Any other directory may have the only copy of an image.
-    if !machine.exists(&data.join(agent::FILE)) {
-        return output::line(&format!("{} is not the data directory of an agent", data.display()));
-    }
-    let until = runtime.clock.monotonic() + WAIT_MAX;
-    let _locked = loop {
-        match DataDirectory::open(machine.disk, data) {
-            Err(DataDirectoryError::Locked { .. }) if runtime.clock.monotonic() < until => {
-                runtime.clock.sleep(CHECK_EVERY).await;
-            }
-            opened => break opened.map_err(|error| Failure::failed(error.to_string()))?,
-        }
-    };
-    let removed = remove_tree(machine.disk, data);
-    removed.map_err(|error| Failure::failed(format!("cannot remove `{}`: {error}", data.display())))?;
-    output::line(&format!("- {}", data.display()))
 }

@@ -393,7 +393,7 @@ fn run() -> u8 {
 
 fn dispatch(command: Commands) -> Result<(), Failure> {
     match command {
-        Commands::Serve(serve) => serve.run(),
+        Commands::Serve(serve) => serve.run(None),
         Commands::Stop(stop) => block_on(stop.run()),
         Commands::CheckConfig(check) => block_on(check.run()),
         Commands::Ls(ls) => block_on(ls.run()),
@@ -448,7 +448,7 @@ fn dispatch(command: Commands) -> Result<(), Failure> {
         Commands::Client(client) => block_on(client.run()),
         Commands::Ndn(ndn) => ndn.run(),
         Commands::Healthcheck(healthcheck) => block_on(healthcheck.run()),
-        Commands::Kubernetes(kubernetes) => block_on(kubernetes.run()),
+        Commands::Kubernetes(kubernetes) => kubernetes.run(),
         Commands::HoldMounts(hold) => block_on(hold.run()),
         Commands::Completion(completion) => completion.run(),
         Commands::Reference(reference) => reference.run(),

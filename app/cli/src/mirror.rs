@@ -1,8 +1,8 @@
 //! `dockless mirror setup`: lets docker, podman, containerd and BuildKit on this machine pull through a node.
 
 mod buildkit;
-mod clients;
-mod containerd;
+pub(super) mod clients;
+pub(super) mod containerd;
 mod docker;
 mod podman;
 pub(super) mod trusted;
@@ -107,7 +107,8 @@ impl Setup {
                     edits.set(&path, text.map_err(|why| edit::unsupported(&path, &why))?);
                 }
                 Client::Containerd => {
-                    containerd::add(&mut edits, &self.node, fallback.as_ref(), registry, record)?
+                    let all = machine.configuration(containerd::CERTIFICATES);
+                    containerd::add(&mut edits, &all, (&self.node, fallback.as_ref()), registry, record)?
                 }
                 Client::Podman => podman::add(&mut edits, &self.node, registry, record)?,
                 Client::Buildkit => buildkit::add(&mut edits, &self.node, registry)?,

@@ -8,7 +8,7 @@ use dockless_config::failure::Failure;
 use dockless_config::settings::{LogFormat, LogLevel, Settings};
 use dockless_engines::EngineAddress;
 use dockless_node::notify::Notifier;
-use dockless_node::{self as node, Start, activation, logging};
+use dockless_node::{self as node, BeforeServing, Start, activation, logging};
 use dockless_runtime::disk::is_pipe;
 use dockless_telemetry::Tracer;
 use dockless_upstream::UpstreamAddress;
@@ -17,7 +17,7 @@ use toml::{Table, Value};
 use super::path_value;
 
 /// `dockless serve`.
-#[derive(Args)]
+#[derive(Args, Default)]
 #[command(after_help = "\
 The first line of output has the addresses and the data directory; logs go to
 standard error. After SIGTERM or SIGINT the node finishes running requests and
@@ -125,7 +125,7 @@ pub(crate) struct Serve {
 
 impl Serve {
     /// Runs the node.
-    pub(crate) fn run(self) -> Result<(), Failure> {
+    pub(crate) fn run(self, before_serving: Option<BeforeServing<'_>>) -> Result<(), Failure> {
         let (settings, environment) = super::load(self.config.clone(), self.flags()?)?;
         let data = super::data_directory(&settings, &environment)?;
         let sockets = activation::take()?;
@@ -159,6 +159,7 @@ impl Serve {
             load_settings: &again,
             json: self.json,
             print_line: &crate::output::line,
+            before_serving,
         };
         crate::allocator::keep_returning_memory(&dockless_runtime::Runtime::on(runtime.handle().clone()));
         let ended = runtime.block_on(node::run(start));

@@ -1,7 +1,7 @@
 //! Opens the sockets that a node listens on, with errors that name the cause.
 
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use dockless_config::failure::Failure;
@@ -50,8 +50,8 @@ impl Bound {
 /// which include port 443 if the node `is_public`.
 ///
 /// # Errors
-/// The error of the first socket that cannot be opened. If IPv6 was not configured explicitly, a machine without it is
-/// not an error.
+/// The error of the first socket that cannot be opened. A machine without IPv6 is no error for a default address, or for
+/// `[::]` beside `0.0.0.0`.
 pub(super) async fn bind(
     runtime: &Runtime,
     named: &[String],
@@ -70,12 +70,16 @@ pub(super) async fn bind(
         addresses.extend(Address::public().into_iter().filter(|_| is_public));
         addresses.extend(Address::defaults());
     }
+    let is_optional = |address: &SocketAddr| {
+        address.is_ipv6()
+            && (by_default || (address.ip().is_unspecified() && has_ipv4_beside(*address, &addresses)))
+    };
     for address in &addresses {
         match address {
             Address::Unix(path) => bound.push(unix(runtime, path).await?),
             Address::Tcp(address) => match tcp(*address, &addresses) {
                 Ok(listener) => bound.push(listener),
-                Err(error) if by_default && address.is_ipv6() && has_no_such_address(&error) => {
+                Err(error) if is_optional(address) && has_no_such_address(&error) => {
                     tracing::info!(%address, "this machine has no such IPv6 address; listening on IPv4 alone");
                 }
                 Err(error) => return Err(refused(runtime, *address, &error)),
@@ -109,16 +113,17 @@ fn adopt(socket: PassedSocket) -> io::Result<Bound> {
     }
 }
 
+/// Whether `0.0.0.0` with the same port is among `all`.
+fn has_ipv4_beside(address: SocketAddr, all: &[Address]) -> bool {
+    all.contains(&Address::Tcp(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), address.port())))
+}
+
 /// Opens a TCP socket.
 fn tcp(address: SocketAddr, all: &[Address]) -> io::Result<Bound> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     // Allows to restart a node without waiting until connections of the previous process time out.
     socket.set_reuseaddr(true)?;
-    let v4_beside = |other: &Address| {
-        let Address::Tcp(other) = other else { return false };
-        other.port() == address.port() && matches!(other.ip(), IpAddr::V4(ip) if ip.is_unspecified())
-    };
-    if address.is_ipv6() && all.iter().any(v4_beside) {
+    if address.is_ipv6() && has_ipv4_beside(address, all) {
         // `[::]` accepts IPv4 too, unless another configured address does.
         rustix::net::sockopt::set_ipv6_v6only(&socket, true)?;
     }

@@ -39,6 +39,18 @@ pub struct ReadError {
     source: Error,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("the API answers {0}")]
+struct Refusal(StatusCode);
+
+impl ReadError {
+    /// Whether Kubernetes says that the object does not exist.
+    #[must_use]
+    pub fn is_absent(&self) -> bool {
+        matches!(self.source.downcast_ref(), Some(Refusal(StatusCode::NOT_FOUND)))
+    }
+}
+
 /// The API of Kubernetes.
 pub struct Api {
     runtime: Runtime,
@@ -105,7 +117,7 @@ impl Api {
             let tls = dockless_http::trusting(ca?.as_bytes())?;
             match get(&self.runtime, &url.parse()?, tls, Some(token?.trim())).await? {
                 (StatusCode::OK, body) => Ok::<Value, Error>(serde_json::from_slice(&body)?),
-                (status, _) => Err(format!("the API answers {status}").into()),
+                (status, _) => Err(Refusal(status).into()),
             }
         };
         read.await.map_err(|source| ReadError { path: path.to_owned(), source })

@@ -88,6 +88,9 @@ pub type LoadSettings<'a> = &'a dyn Fn() -> Result<Settings, Failure>;
 /// Writes a line for the user or the program that started the node.
 pub type PrintLine<'a> = &'a dyn Fn(&str) -> Result<(), Failure>;
 
+/// Work of the program that runs the node. The node has its ports and its data directory, and serves when it returns.
+pub type BeforeServing<'a> = &'a dyn Fn(&Runtime, &Settings, &Path) -> LocalBoxFuture<'static, ()>;
+
 /// The arguments of [`run`].
 pub struct Start<'a> {
     /// The configuration.
@@ -106,6 +109,8 @@ pub struct Start<'a> {
     pub json: bool,
     /// Writes a line to standard output.
     pub print_line: PrintLine<'a>,
+    /// Called once.
+    pub before_serving: Option<BeforeServing<'a>>,
 }
 
 /// Runs a node until a signal stops it.
@@ -133,6 +138,9 @@ async fn run_until_stopped(mut start: Start<'_>) -> Result<(), Failure> {
     let catch_up = ndn::CatchUp::new(services.swarm.clone(), live.clone());
     let _serving_ndn =
         ndn::serve(runtime, settings, registry, services.engines.clone(), access, catch_up.clone()).await?;
+    if let Some(work) = start.before_serving {
+        work(runtime, settings, data).await;
+    }
     let (server, served) = Server::start(&context, &services, sockets, members).await?;
     catch_up.on_swarm_started();
     server.listening.announce(data, start.json, start.print_line);

@@ -14,7 +14,8 @@ use dockless_config::failure::Failure;
 use dockless_rest::nodes::ClusterMember;
 use dockless_runtime::disk::{remove_durable, remove_tree, write_file_durable};
 use dockless_runtime::{Disk, ProblemKind, Runtime};
-use rustix::process::{Signal, getpid, kill_process};
+use rustix::fs::Mode;
+use rustix::process::{Signal, geteuid, getpid, kill_process};
 
 use super::failed;
 use crate::kubernetes::{Api, ReadError};
@@ -73,8 +74,12 @@ impl StatefulSet {
         let api = Api::of_pod(runtime.clone())
             .map_err(|failure| failure.hint("leave out `cluster.stateful_set`"))?;
         let (disk, path) = (runtime.disk.clone(), data.to_owned());
-        let emptied =
-            runtime.blocking("empty the data directory", move || empty_if_removed(&*disk, &path)).await;
+        let emptied = runtime
+            .blocking("empty the data directory", move || {
+                request_change_of_group(&path);
+                empty_if_removed(&*disk, &path)
+            })
+            .await;
         emptied.map_err(io::Error::other).flatten().map_err(failed("cannot empty the data directory"))?;
         Ok(Some(Arc::new(Self { runtime: runtime.clone(), api, name, data: data.to_owned() })))
     }
@@ -171,6 +176,19 @@ impl StatefulSet {
 fn is_surplus(set: &str, pod: &str, replicas: u64) -> bool {
     let ordinal = pod.strip_prefix(set).and_then(|rest| rest.strip_prefix('-')?.parse::<u64>().ok());
     replicas > 0 && ordinal.is_some_and(|ordinal| ordinal >= replicas)
+}
+
+/// Only root can read the files that root writes. kubelet gives them to the `fsGroup` of a later pod only if the directory
+/// lacks the setgid bit, which it has set for an earlier one.
+fn request_change_of_group(data: &Path) {
+    let mode = rustix::fs::stat(data).map(|stat| Mode::from_raw_mode(stat.st_mode));
+    if let Ok(mode) = mode
+        && mode.contains(Mode::SGID)
+        && geteuid().is_root()
+        && let Err(error) = rustix::fs::chmod(data, mode - Mode::SGID)
+    {
+        tracing::warn!(%error, "cannot change the mode of the data directory; a pod without root may not read its files");
+    }
 }
 
 /// Deletes the directories with the images of a removed node. Files, such as an audit log, stay.

@@ -50,6 +50,8 @@ pub struct DiskBudget {
     deciding: Mutex<()>,
     /// The latest measurement for a cache or a push.
     last_free: AtomicU64,
+    /// What caches leave free for other programs, if that is more than twice the reserve.
+    cache_floor: AtomicU64,
     caches: Mutex<Vec<Weak<dyn Evictable>>>,
     queue: tokio::sync::Mutex<EvictionQueue>,
 }
@@ -117,11 +119,16 @@ impl DiskBudget {
         self.disk.as_ref().map_or(0, |disk| disk.reserve)
     }
 
+    /// Makes caches leave at least so many bytes free.
+    pub fn raise_cache_floor(&self, bytes: u64) {
+        self.cache_floor.fetch_max(bytes, Ordering::Relaxed);
+    }
+
     /// The bytes that a priority leaves free.
     pub fn floor(&self, priority: Priority) -> u64 {
         let reserve = self.reserve();
         match priority {
-            Priority::Cache => reserve.saturating_mul(2),
+            Priority::Cache => reserve.saturating_mul(2).max(self.cache_floor.load(Ordering::Relaxed)),
             Priority::Push => reserve,
             Priority::Volume => reserve / 2,
             Priority::Overwrite => reserve / 4,

@@ -82,7 +82,7 @@ affinity: {}
 priorityClassName: ""
 podAnnotations: {}
 podLabels: {}
-# Laid over the defaults: no capabilities, no privilege escalation, a read-only root and the runtime's seccomp profile.
+# Laid over the defaults: no capabilities but root's on files, no privilege escalation, a read-only root and the runtime's seccomp profile.
 podSecurityContext: {}
 securityContext: {}
 
@@ -101,14 +101,14 @@ agents:
   port: 5000              # on each machine; others get only health and metrics there
   peerPort: 5001          # on each machine, for the other agents
   dataDir: /var/lib/dockless-agent
-  cacheSize: 20GiB
+  cacheSize: 20GiB        # the cache also leaves 16 % of its disk free, so that kubelet evicts no pods
   containerd:
     configure: true       # write hosts.toml for each name and upstream
     configPath: /etc/containerd/certs.d   # containerd's `config_path`
     share: false          # also serve the images of upstreams that containerd has already
     socket: /run/containerd/containerd.sock
     root: /var/lib/containerd
-  cleanUp: true           # at uninstall, put back containerd's files and delete the caches
+  cleanUp: true           # once the agents are gone, undo what this release has changed on the machines
   config: ""
   env: []
   volumes: []

@@ -52,6 +52,12 @@ fn the_chart_is_valid_and_its_pods_form_a_cluster() {
     let switched = template(&sandbox, &["snapshotter.enabled=true,snapshotter.setup=apply"]).ok();
     let switched = sandbox.write("switched.yaml", &switched);
     python("kubernetes-validate").words("--strict").arg(&default).arg(full).arg(switched).ok();
+    let without_cluster = [
+        "token.existingSecret=a,agents.token.existingSecret=b,csi.token.existingSecret=c,agents.enabled=true,podSecurity=privileged",
+        more[2],
+    ];
+    let [one, other] = [(); 2].map(|()| template(&sandbox, &without_cluster).arg("--no-hooks").ok());
+    assert!(one == other && !one.contains("clean-up") && !one.contains("OnDelete"));
     for (wrong, cause) in [
         ("token.value=short", "64 hexadecimal digits"),
         ("agents.enable=true", "enable"),
@@ -88,7 +94,7 @@ fn the_chart_is_valid_and_its_pods_form_a_cluster() {
                 ("DOCKLESS_CLUSTER_STATEFUL_SET", _) => continue,
                 ("DOCKLESS_DATA", _) => data.display().to_string(),
                 // Each pod has all addresses for itself; here they share one machine.
-                ("DOCKLESS_LISTEN", Some(all)) => all.replace("0.0.0.0", &format!("127.0.1.{}", pod + 1)),
+                ("DOCKLESS_LISTEN", _) => format!("127.0.1.{}:5000", pod + 1),
                 (_, Some(value)) => value.replace("$(POD_NAME)", &pod_name),
                 (_, None) => referred(&resources, &variable["valueFrom"]),
             };

@@ -66,7 +66,7 @@ END
 
 # Starts host $1 in new cgroups below those of the caller. They are all that the host sees, so kubelet touches no others.
 start() {
-  mkdir -p "$D/$1"/{etc,work,lib,log}
+  mkdir -p "$D/$1"/{etc,work,log}
   (
     while IFS=: read -r _ kind path; do
       [ -n "$kind" ] || continue
@@ -87,7 +87,9 @@ boot() {
   H=$1 I=${1##*/}; cd "$D"
   mount -n -t tmpfs tmpfs /run
   mount -t overlay overlay -o "lowerdir=/etc,upperdir=$H/etc,workdir=$H/work" /etc
-  mount --bind "$H/lib" /var/lib; mount --bind "$H/log" /var/log
+  # A disk of its own, because agents leave a part of it free.
+  truncate -s 20G "$H/disk"; mkfs.ext4 -q -O ^has_journal -E lazy_itable_init=1 "$H/disk"
+  mount -n -o loop,noinit_itable,discard "$H/disk" /var/lib; mount --bind "$H/log" /var/log
   umount -l /sys; mount -t sysfs -o ro sysfs /sys; mount -t tmpfs tmpfs /sys/fs/cgroup
   for kind in $(cut -d: -f2 /proc/self/cgroup); do mount --mkdir -t cgroup -o "$kind" cgroup "/sys/fs/cgroup/${kind#name=}"; done
   mount --make-rshared /
@@ -168,9 +170,10 @@ END
   done &
 }
 
-# service is-active|enable|start|restart UNIT
+# service is-active|enable|disable|daemon-reload|start|restart|stop UNIT
 service() {
   local command ready=(true) old
+  [[ $1 != enable && $1 != disable && $1 != daemon-reload ]] || return 0
   case $2 in
     containerd) command=(containerd) ready=(ctr version) ;;
     kubelet) command=(kubelet --config /etc/kubelet.yaml --kubeconfig kubeconfig --node-ip "10.88.0.1$I") ;;
@@ -179,10 +182,11 @@ service() {
   [ "$2" != dockless-snapshotter.service ] || ready=(grep -q /run/dockless-snapshotter/snapshotter.sock /proc/net/unix)
   old=$(cat "$H/$2.pid" 2>/dev/null) || true
   case $1 in
-    enable) return 0 ;;
     is-active) test -e "/proc/${old:-none}"; return ;;
     start) [ ! -e "/proc/${old:-none}" ] || return 0 ;;
-    restart) if kill "$old" 2>/dev/null; then tail --pid "$old" -s 0.1 -f /dev/null; fi ;;
+    restart | stop)
+      if kill "$old" 2>/dev/null; then timeout 10 tail --pid "$old" -s 0.1 -f /dev/null || kill -KILL "$old"; fi
+      [ "$1" = restart ] || return 0 ;;
     *) return 1 ;;
   esac
   ("${command[@]}" >>"$H/$2.log" 2>&1 & echo $! >"$H/$2.pid"); (await "${ready[@]}")

@@ -24,7 +24,7 @@ fn start(lab: &Lab, pod: &str, name: &str) {
 }
 
 /// Whether the root of a pod has lazy layers.
-fn is_lazy(lab: &Lab, pod: &str) -> bool {
+pub(super) fn is_lazy(lab: &Lab, pod: &str) -> bool {
     lab.run(0, &format!("kubectl exec {pod} -- head -1 /proc/mounts")).contains("/layer/0")
 }
 
@@ -100,7 +100,6 @@ fn a_used_machine_starts_pods_lazily_and_can_be_switched_back() {
 
     // The last step waits until no container uses the snapshotter.
     lab.enter("kubectl delete pods --all --grace-period=1; helm uninstall registry -n registry --wait");
-    lab.until(1, "test -z \"$(ctr -n k8s.io snapshots --snapshotter dockless ls | grep Active)\"");
-    lab.run(1, "/opt/dockless/bin/dockless snapshotter setup --undo --yes");
+    lab.until(1, "test ! -e /opt/dockless");
     assert_eq!(lab.run(1, "cat /etc/containerd/config.toml"), original);
 }

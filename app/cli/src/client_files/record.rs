@@ -144,24 +144,65 @@ impl Record {
 
     /// Undoes the changes of unchanged files, then removes empty directories, and finally the record.
     pub(crate) fn undo(&self, machine: &Machine<'_>, own: &Path) -> Result<(), Failure> {
-        let remove = |path: &Path| machine.disk.remove(path).map_err(|error| refused("remove", path, &error));
+        self.restore_files(machine)?;
+        machine.disk.remove(own).map_err(|error| refused("remove", own, &error))?;
+        self.remove_empty_directories(machine);
+        Ok(())
+    }
+
+    /// Undoes the changes of some files, and takes them out of the record.
+    pub(crate) fn undo_some(
+        &mut self,
+        machine: &Machine<'_>,
+        own: &Path,
+        is_meant: impl Fn(&Path) -> bool,
+    ) -> Result<(), Failure> {
+        let files: Vec<_> = self.files.extract_if(.., |file| is_meant(&file.path)).collect();
+        if files.is_empty() {
+            return Ok(());
+        }
+        let has_only_these = |directory: &mut PathBuf| {
+            let has = |file: &WrittenFile| file.path.starts_with(&*directory);
+            files.iter().any(has) && !self.files.iter().any(has)
+        };
+        let directories = self.directories.extract_if(.., has_only_these).collect();
+        let undone = Self { version: self.version, files, directories };
+        undone.restore_files(machine)?;
+        undone.remove_empty_directories(machine);
+        self.save(machine, own)
+    }
+
+    /// The record of what is below `from`, for a process that sees that directory at `to`.
+    pub(crate) fn moved(self, from: &Path, to: &Path) -> Self {
+        let moved = |path: &Path| Some(to.join(path.strip_prefix(from).ok()?));
+        let files =
+            self.files.into_iter().filter_map(|file| Some(WrittenFile { path: moved(&file.path)?, ..file }));
+        let directories = self.directories.iter().filter_map(|path| moved(path));
+        Self { version: self.version, files: files.collect(), directories: directories.collect() }
+    }
+
+    fn restore_files(&self, machine: &Machine<'_>) -> Result<(), Failure> {
         for ((path, removal), file) in self.removals(machine)?.iter().zip(&self.files) {
             match (removal, &file.before) {
-                (Removal::Removed, _) => remove(path)?,
+                (Removal::Removed, _) => {
+                    machine.disk.remove(path).map_err(|error| refused("remove", path, &error))?
+                }
                 (Removal::Restored, Some(before)) => write_file(machine, path, before, false)?,
                 _ => {}
             }
         }
-        remove(own)?;
+        Ok(())
+    }
+
+    fn remove_empty_directories(&self, machine: &Machine<'_>) {
         for directory in self.directories.iter().rev() {
             // A directory that is not empty, or is missing, is ignored.
             let _ = machine.disk.remove(directory);
         }
-        Ok(())
     }
 
     /// Saves the record.
-    fn save(&self, machine: &Machine<'_>, path: &Path) -> Result<(), Failure> {
+    pub(crate) fn save(&self, machine: &Machine<'_>, path: &Path) -> Result<(), Failure> {
         let text = serde_json::to_string_pretty(self).map_err(|error| Failure::failed(error.to_string()))?;
         // Earlier contents may include passwords.
         write_file(machine, path, &text, self.files.iter().any(|file| file.before.is_some()))

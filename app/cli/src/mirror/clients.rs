@@ -44,7 +44,7 @@ impl Client {
 
 /// The address of a node, such as `http://127.0.0.1:5000`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Node {
+pub(crate) struct Node {
     pub(super) https: bool,
     pub(super) host: String,
 }
@@ -75,15 +75,15 @@ impl Node {
     }
 
     /// The same with an IP address instead of a name. Blocks.
-    pub(super) fn resolved(&self) -> io::Result<Self> {
-        let address = self.host.to_socket_addrs()?.next().ok_or(io::ErrorKind::NotFound)?;
+    pub(crate) fn resolved(&self) -> io::Result<Self> {
+        let address = self.host.to_socket_addrs()?.min().ok_or(io::ErrorKind::NotFound)?;
         Ok(Self { https: self.https, host: address.to_string() })
     }
 }
 
 /// A registry, as at the beginning of image names.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Registry(pub(super) String);
+pub(crate) struct Registry(pub(super) String);
 
 impl FromStr for Registry {
     type Err = InvalidArgument;

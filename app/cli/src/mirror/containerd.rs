@@ -14,20 +14,21 @@ use crate::client_files::edit::{EditError, Edits, parse, prepend, table};
 use crate::client_files::record::Record;
 
 /// The directory with one directory for each host.
-pub(super) const CERTIFICATES: &str = "containerd/certs.d";
+pub(crate) const CERTIFICATES: &str = "containerd/certs.d";
 
 const FILE: &str = "hosts.toml";
 
 /// Makes the node the first host for a registry, instead of the node of an earlier run. The fallback is the last one.
-pub(super) fn add(
+/// `all` is containerd's `config_path`.
+pub(crate) fn add(
     edits: &mut Edits<'_>,
-    node: &Node,
-    fallback: Option<&Node>,
+    all: &Path,
+    (node, fallback): (&Node, Option<&Node>),
     registry: &Registry,
     record: &Record,
 ) -> Result<(), Failure> {
     let machine = edits.machine;
-    let own = directory(machine, &registry.0);
+    let own = directory(machine, all, &registry.0);
     let path = own.join(FILE);
     let current = machine.text(&path)?.unwrap_or_default();
     let mut text = record.original(&path, &current).unwrap_or(&current).to_owned();
@@ -43,7 +44,7 @@ pub(super) fn add(
             of_registry.extend(Certificates::find(machine, &default)?);
         }
     }
-    let of_node = Certificates::find(machine, &directory(machine, &node.host))?;
+    let of_node = Certificates::find(machine, &directory(machine, all, &node.host))?;
     edits.set(&path, text);
     edits.toml(&path, |root| {
         if root.is_empty() {
@@ -73,9 +74,13 @@ pub(super) fn trust(root: &mut Table, path: &Path, host: &str, authority: &str) 
     mirror.map_or(Ok(()), |mirror| prepend(mirror, "ca", authority))
 }
 
+/// The file that [`add`] edits.
+pub(crate) fn file(machine: &Machine<'_>, all: &Path, registry: &Registry) -> PathBuf {
+    directory(machine, all, &registry.0).join(FILE)
+}
+
 /// The directory of a host. containerd prefers `HOST_PORT_` to `HOST:PORT`.
-fn directory(machine: &Machine<'_>, host: &str) -> PathBuf {
-    let all = machine.configuration(CERTIFICATES);
+fn directory(machine: &Machine<'_>, all: &Path, host: &str) -> PathBuf {
     let preferred = host.rsplit_once(':').map(|(name, port)| all.join(format!("{name}_{port}_")));
     preferred.filter(|directory| machine.exists(directory)).unwrap_or_else(|| all.join(host))
 }

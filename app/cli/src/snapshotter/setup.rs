@@ -132,6 +132,18 @@ impl Setup {
         images.map_or(Ok(()), |images| self.remove_unusable(&images, after.snapshotter()))
     }
 
+    /// Whether pods have another snapshotter, and no container is left that containerd needs this one for.
+    pub(crate) fn is_unused(&self) -> Result<bool, Failure> {
+        let mut is_unused = false;
+        self.files.on_machine(|machine| {
+            let config = Config::current(machine)?;
+            let images = PodImages::of(machine, &config).filter(|_| config.snapshotter() != NAME);
+            is_unused = images.map_or(Ok(true), |images| images.may_have_containers()).map(|may| !may)?;
+            Ok(())
+        })?;
+        Ok(is_unused)
+    }
+
     /// Removes the images from which the configured snapshotter cannot start pods.
     pub(crate) fn remove_unusable_images(&self) -> Result<(), Failure> {
         self.files.on_machine(|machine| {

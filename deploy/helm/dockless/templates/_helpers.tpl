@@ -135,43 +135,69 @@ securityContext: {{- toYaml $context | nindent 2 }}
 securityContext: {{- toYaml $context | nindent 2 }}
 {{- end }}
 
-{{/* The volumes that `mirror setup` writes to, and their mounts. It keeps its record in the agent's directory. */}}
-{{- define "dockless.hostVolumes" -}}
-- { name: data, hostPath: { path: {{ .Values.agents.dataDir | quote }}, type: DirectoryOrCreate } }
-{{- if .Values.agents.containerd.configure }}
-- { name: hosts, hostPath: { path: {{ .Values.agents.containerd.configPath | quote }}, type: DirectoryOrCreate } }
-{{- end }}
-{{- end }}
-
-{{- define "dockless.hostMounts" -}}
-- { name: data, mountPath: /host/etc/dockless }
-{{- if .Values.agents.containerd.configure }}
-- { name: hosts, mountPath: /host/etc/containerd/certs.d }
-{{- end }}
+{{/* The owner of what is written on the machines. */}}
+{{- define "dockless.release" -}}
+{{ .Release.Namespace }}/{{ .Release.Name }}
 {{- end }}
 
 {{- define "dockless.switchesMachines" -}}
 {{ if and .Values.snapshotter.enabled (has .Values.snapshotter.setup (list "apply" "undo")) }}true{{ end }}
 {{- end }}
 
-{{/* The container that switches a machine to the snapshotter, or back. It takes the root context and whether to undo. */}}
+{{/* The container that switches a machine to the snapshotter, or back. Takes the root and further arguments. */}}
 {{- define "dockless.switch" -}}
 {{- $ := first . -}}
 - name: switch
   {{- include "dockless.image" $ | nindent 2 }}
   securityContext: { privileged: true }
-  args:
-    - kubernetes
-    - switch
-    - --root=/host
-    - --data={{ $.Values.agents.dataDir }}/agent
-    {{- if ne $.Values.snapshotter.root "/var/lib/dockless-snapshotter" }}
-    - --snapshots={{ $.Values.snapshotter.root }}
-    {{- end }}
-    {{- if last . }}
-    - --undo
-    {{- end }}
+  args: {{ concat (list "kubernetes" "switch" "--root=/host" (print "--release=" (include "dockless.release" $))) (last .) | toJson }}
   env: [{ name: PATH, value: "/:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin" }]
   resources: {{- toYaml $.Values.snapshotter.resources | nindent 4 }}
   volumeMounts: [{ name: machine, mountPath: /host, mountPropagation: HostToContainer }]
+{{- end }}
+
+{{/*
+The update strategy of a DaemonSet whose mounts have a holder. Takes the root and the suffix of the part. Pods of earlier
+charts contain their holder, so they are replaced only by hand, on a drained machine.
+*/}}
+{{- define "dockless.updateStrategy" -}}
+{{- $ := first . }}
+{{- $type := "RollingUpdate" }}
+{{- $labels := include "dockless.selector" . | fromYaml }}
+{{- range lookup "v1" "Pod" $.Release.Namespace "" | dig "items" list }}
+{{- $isOwn := deepEqual $labels (pick (.metadata.labels | default dict) "app.kubernetes.io/name" "app.kubernetes.io/instance") }}
+{{- range .spec.containers }}{{ if and $isOwn (eq .name "holder") }}{{ $type = "OnDelete" }}{{ end }}{{ end }}
+{{- end -}}
+updateStrategy: { type: {{ $type }} }
+{{- end }}
+
+{{/*
+A DaemonSet that keeps the mounts of a node open while its pod is replaced. Takes the root, the suffix of its name, the
+values that place it, the directory of the machine to mount, and the node's data directory within that.
+*/}}
+{{- define "dockless.holder" -}}
+{{- $ := first . }}
+{{- $suffix := index . 1 -}}
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {{- include "dockless.metadata" (list $ $suffix $suffix nil) | nindent 2 }}
+spec:
+  selector:
+    matchLabels: {{- include "dockless.selector" (list $ $suffix) | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "dockless.selector" (list $ $suffix) | nindent 8 }}
+    spec:
+      automountServiceAccountToken: false
+      # It waits for its node if that restarts at the same time.
+      terminationGracePeriodSeconds: 150
+      {{- include "dockless.placement" (list $ (index . 2)) | nindent 6 }}
+      containers:
+        - name: holder
+          {{- include "dockless.image" $ | nindent 10 }}
+          {{- include "dockless.containerContext" dict | nindent 10 }}
+          args: [hold-mounts, --stay, /var/lib/dockless{{ index . 4 }}]
+          resources: { requests: { cpu: 10m, memory: 16Mi } }
+          volumeMounts: [{ name: data, mountPath: /var/lib/dockless, mountPropagation: HostToContainer }]
+      volumes: [{ name: data, hostPath: { path: {{ index . 3 | quote }}, type: DirectoryOrCreate } }]
 {{- end }}

@@ -8,7 +8,7 @@
 {{- range $key, $value := . }}{{ $pairs = append $pairs (printf "%s = %s" $key (toJson $value)) }}{{ end }}
 {{- $tables = append $tables (printf "{ %s }" (join ", " $pairs)) }}
 {{- end }}
-{{- $setups := dict "cluster" (include "dockless.names" . | splitList "," | compact) "upstreams" (include "dockless.mirrored" . | splitList "," | compact) }}
+{{- $records := printf "/var/lib/dockless-releases/%s_%s" .Release.Namespace .Release.Name }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {{- include "dockless.metadata" (list . "-agent" "-agent" nil) | nindent 2 }}
@@ -35,43 +35,37 @@ spec:
       dnsPolicy: ClusterFirstWithHostNet
       serviceAccountName: {{ include "dockless.serviceAccount" . }}
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 60
+      # It waits for the holder of its mounts if that restarts at the same time.
+      terminationGracePeriodSeconds: 180
       {{- include "dockless.placement" (list . $agents) | nindent 6 }}
       {{- include "dockless.podContext" (list false $agents.podSecurityContext) | nindent 6 }}
-      {{- if $agents.containerd.configure }}
-      initContainers:
-        {{- range $kind, $hosts := $setups }}
-        {{- if $hosts }}
-        - name: setup-{{ $kind }}
-          {{- include "dockless.image" $ | nindent 10 }}
-          {{- include "dockless.containerContext" $agents.securityContext | nindent 10 }}
-          args:
-            - mirror
-            - setup
-            - --for=containerd
-            - --root=/host
-            - --yes
-            - --node=http://127.0.0.1:{{ $agents.port }}
-            {{- range $hosts }}
-            - --registry={{ . }}
-            {{- end }}
-            {{- /* An IP address would not match a certificate. */}}
-            {{- if and (eq $kind "cluster") (hasPrefix "http://" $servers) }}
-            - --fallback={{ splitList "," $servers | first }}
-            {{- end }}
-          resources: {{- toYaml $agents.resources | nindent 12 }}
-          volumeMounts: {{- include "dockless.hostMounts" $ | nindent 12 }}
-        {{- end }}
-        {{- end }}
-      {{- end }}
       containers:
         - name: dockless
           {{- include "dockless.image" . | nindent 10 }}
           {{- include "dockless.containerContext" $agents.securityContext | nindent 10 }}
-          args: [serve]
+          args:
+            - kubernetes
+            - agent
+            - --release={{ include "dockless.release" . }}
+            - --root=/host
+            - --data={{ clean $agents.dataDir }}/agent
+            {{- if $agents.containerd.configure }}
+            - --config-path={{ $agents.containerd.configPath }}
+            - --node=http://127.0.0.1:{{ $agents.port }}
+            {{- range include "dockless.names" . | splitList "," | compact }}
+            - --name={{ . }}
+            {{- end }}
+            {{- range include "dockless.mirrored" . | splitList "," | compact }}
+            - --mirror={{ . }}
+            {{- end }}
+            {{- /* An IP address would not match a certificate. */}}
+            {{- if hasPrefix "http://" $servers }}
+            - --fallback={{ splitList "," $servers | first }}
+            {{- end }}
+            {{- end }}
           env:
             - { name: DOCKLESS_DATA, value: /var/lib/dockless/agent }
-            - { name: DOCKLESS_LISTEN, value: "0.0.0.0:{{ $agents.port }}" }
+            - { name: DOCKLESS_LISTEN, value: "0.0.0.0:{{ $agents.port }},[::]:{{ $agents.port }}" }
             - { name: DOCKLESS_HTTP_PLAIN_HTTP, value: "true" }
             - { name: DOCKLESS_AGENT_LOCAL_ONLY, value: "true" }
             - { name: DOCKLESS_AGENT_SERVERS, value: {{ $servers | quote }} }
@@ -118,6 +112,10 @@ spec:
           resources: {{- toYaml $agents.resources | nindent 12 }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/dockless }
+            - { name: records, mountPath: /host{{ $records }} }
+            {{- if $agents.containerd.configure }}
+            - { name: hosts, mountPath: "/host{{ $agents.containerd.configPath }}" }
+            {{- end }}
             {{- if $agents.caSecretName }}
             - { name: ca, mountPath: /etc/dockless/ca, readOnly: true }
             {{- end }}
@@ -132,7 +130,11 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
       volumes:
-        {{- include "dockless.hostVolumes" . | nindent 8 }}
+        - { name: data, hostPath: { path: {{ $agents.dataDir | quote }}, type: DirectoryOrCreate } }
+        - { name: records, hostPath: { path: {{ $records }}, type: DirectoryOrCreate } }
+        {{- if $agents.containerd.configure }}
+        - { name: hosts, hostPath: { path: {{ $agents.containerd.configPath | quote }}, type: DirectoryOrCreate } }
+        {{- end }}
         {{- with $agents.caSecretName }}
         - { name: ca, secret: { secretName: {{ . }}, items: [{ key: ca.crt, path: ca.crt }] } }
         {{- end }}

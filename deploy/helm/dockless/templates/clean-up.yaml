@@ -1,8 +1,25 @@
-{{- if and (include "dockless.hasAgents" .) .Values.agents.cleanUp }}
+{{- $agents := printf "%s-agent" (include "dockless.name" .) }}
+{{- $events := list }}
+{{- $isPrivileged := eq (include "dockless.podSecurity" .) "privileged" }}
+{{- if include "dockless.hasAgents" . }}
+{{- $events = list "post-delete" }}
+{{- else if lookup "apps/v1" "DaemonSet" .Release.Namespace $agents }}
+{{- $events = list "post-upgrade" "post-rollback" "post-delete" }}
+{{- else if and $isPrivileged (or .Release.IsUpgrade (not (or .Values.token.value .Values.token.existingSecret)) (lookup "v1" "ServiceAccount" .Release.Namespace "default")) }}
+{{- /* A later revision may have agents, and be rolled back to this one. */}}
+{{- $events = list "post-rollback" "post-delete" }}
+{{- end }}
+{{- if and $events .Values.agents.cleanUp }}
 {{- $name := printf "%s-clean-up" (include "dockless.name" .) }}
-{{- $hook := dict "helm.sh/hook" "post-delete" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+{{- $hook := dict "helm.sh/hook" (join "," $events) "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
 {{- $first := include "dockless.metadata" (list . "-clean-up" "-clean-up" $hook) }}
-# After an uninstall, a pod on each machine puts back containerd's files and deletes the cache.
+{{- $guard := ternary (list (print "--after=daemonsets/" $agents)) list .Values.rbac.create }}
+{{- /* The Job must not be put on a machine that is down, as one that tolerates everything may be. */}}
+{{- $tolerations := list (dict "key" "node-role.kubernetes.io/control-plane" "operator" "Exists") }}
+{{- range concat (.Values.agents.tolerations | default list) (.Values.tolerations | default list) }}
+{{- if and .key (not (hasPrefix "node.kubernetes.io/" .key)) }}{{ $tolerations = append $tolerations . }}{{ end }}
+{{- end }}
+# Once the agents are gone, a pod on each machine undoes what the machine has recorded for this release.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {{- $first | nindent 2 }}
@@ -13,33 +30,27 @@ spec:
     metadata:
       labels: {{- include "dockless.selector" (list . "-clean-up") | nindent 8 }}
     spec:
-      automountServiceAccountToken: false
-      {{- include "dockless.placement" (list . .Values.agents) | nindent 6 }}
+      serviceAccountName: {{ $name }}
+      {{- /* On all machines, because earlier values may have selected others. */}}
+      {{- include "dockless.placement" (list . (pick .Values.agents "priorityClassName" | merge (dict "tolerations" (list (dict "operator" "Exists"))))) | nindent 6 }}
+      nodeSelector: { kubernetes.io/os: linux }
       {{- include "dockless.podContext" (list false .Values.agents.podSecurityContext) | nindent 6 }}
-      {{- $isSwitched := include "dockless.switchesMachines" . }}
-      {{- if $isSwitched }}
       hostPID: true
-      {{- end }}
       initContainers:
-        {{- if $isSwitched }}
-        {{- include "dockless.switch" (list . true) | nindent 8 }}
-        {{- end }}
+        {{- include "dockless.switch" (list . (prepend $guard "--undo")) | nindent 8 }}
         - name: clean
           {{- include "dockless.image" . | nindent 10 }}
           {{- include "dockless.containerContext" .Values.agents.securityContext | nindent 10 }}
-          args: [kubernetes, clean, --root=/host, --data=/host/etc/dockless/agent]
+          args: {{ concat (list "kubernetes" "clean" "--root=/host" (print "--release=" (include "dockless.release" .))) $guard | toJson }}
           resources: {{- toYaml .Values.agents.resources | nindent 12 }}
-          volumeMounts: {{- include "dockless.hostMounts" . | nindent 12 }}
+          volumeMounts: [{ name: machine, mountPath: /host, mountPropagation: HostToContainer }]
       containers:
         - name: done
           {{- include "dockless.image" . | nindent 10 }}
           {{- include "dockless.containerContext" dict | nindent 10 }}
           args: [kubernetes, pause]
           resources: {{- toYaml .Values.agents.resources | nindent 12 }}
-      volumes: {{- include "dockless.hostVolumes" . | nindent 8 }}
-        {{- if $isSwitched }}
-        - { name: machine, hostPath: { path: / } }
-        {{- end }}
+      volumes: [{ name: machine, hostPath: { path: / } }]
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -49,7 +60,7 @@ metadata: {{- $first | nindent 2 }}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {{- $first | nindent 2 }}
-rules: [{ apiGroups: [apps], resources: [daemonsets], resourceNames: [{{ $name }}], verbs: [get] }]
+rules: [{ apiGroups: [apps], resources: [daemonsets], resourceNames: [{{ $name }}, {{ $agents }}], verbs: [get] }]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -67,7 +78,7 @@ spec:
     spec:
       restartPolicy: Never
       serviceAccountName: {{ $name }}
-      {{- include "dockless.placement" (list . (pick .Values.agents "nodeSelector" "tolerations")) | nindent 6 }}
+      {{- include "dockless.placement" (list . (dict "nodeSelector" .Values.agents.nodeSelector "tolerations" $tolerations)) | nindent 6 }}
       {{- include "dockless.podContext" (list true dict) | nindent 6 }}
       containers:
         - name: wait

@@ -4,6 +4,13 @@
 {{- $hostDirectories := list "usr" "bin" "sbin" "lib" "lib64" }}
 {{- $founders := list }}
 {{- range $csi.machines }}{{ $founders = append $founders (printf "%s.%s" (include "dockless.hostname" .) $service) }}{{ end }}
+{{- $strategy := include "dockless.updateStrategy" (list . "-volumes") }}
+{{- $terms := list }}
+{{- range $csi.machines }}{{ $terms = append $terms (dict "matchFields" (list (dict "key" "metadata.name" "operator" "In" "values" (list .)))) }}{{ end }}
+{{- $affinity := dict "nodeAffinity" (dict "requiredDuringSchedulingIgnoredDuringExecution" (dict "nodeSelectorTerms" $terms)) }}
+{{- $placement := dict "tolerations" (list (dict "operator" "Exists")) "priorityClassName" $csi.priorityClassName }}
+{{ include "dockless.holder" (list . "-volumes-holder" (merge (dict "affinity" $affinity) $placement) $csi.dataDir "") }}
+---
 # The CSI driver: a node on each of `csi.machines`. They are a cluster of their own, which stores the volumes.
 apiVersion: v1
 kind: Service
@@ -26,8 +33,7 @@ spec:
     matchLabels:
       {{- include "dockless.selector" (list $ "-volumes") | nindent 6 }}
       dockless/machine: {{ $hostname | quote }}
-  # The mounts of a machine end with this pod, so it is replaced only by hand, on a drained machine.
-  updateStrategy: { type: OnDelete }
+  {{- $strategy | nindent 2 }}
   template:
     metadata:
       labels:
@@ -37,8 +43,9 @@ spec:
       hostname: {{ $hostname | quote }}
       subdomain: {{ $service }}
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 60
-      {{- include "dockless.placement" (list $ (dict "tolerations" (list (dict "operator" "Exists")) "priorityClassName" $csi.priorityClassName)) | nindent 6 }}
+      # It waits for the holder of its mounts if that restarts at the same time.
+      terminationGracePeriodSeconds: 180
+      {{- include "dockless.placement" (list $ $placement) | nindent 6 }}
       affinity:
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -78,13 +85,6 @@ spec:
             {{- range $hostDirectories }}
             - { name: {{ . }}, mountPath: /{{ . }}, readOnly: true }
             {{- end }}
-        # Keeps the mounts open while the node restarts.
-        - name: holder
-          {{- include "dockless.image" $ | nindent 10 }}
-          {{- include "dockless.containerContext" dict | nindent 10 }}
-          args: [hold-mounts, --stay, {{ $csi.dataDir | quote }}]
-          resources: { requests: { cpu: 10m, memory: 16Mi } }
-          volumeMounts: [{ name: data, mountPath: {{ $csi.dataDir | quote }}, mountPropagation: HostToContainer }]
       volumes:
         - { name: data, hostPath: { path: {{ $csi.dataDir | quote }}, type: DirectoryOrCreate } }
         - { name: kubelet, hostPath: { path: {{ $csi.kubelet | quote }}, type: Directory } }

@@ -1,6 +1,13 @@
 {{- if .Values.servers.enabled }}
 {{- $name := include "dockless.name" . -}}
 {{- $scheme := ternary "HTTPS" "HTTP" (not (empty .Values.tls.secretName)) }}
+{{- $isRestricted := eq (include "dockless.podSecurity" .) "restricted" }}
+{{- $context := .Values.securityContext | default dict }}
+{{- /* The files on the disk may be those of an earlier revision without root. */}}
+{{- $isRoot := not (or $isRestricted (dig "runAsUser" 0 (merge (dict) $context (.Values.podSecurityContext | default dict)))) }}
+{{- if and $isRoot (not $context.capabilities) }}
+{{- $context = merge (dict "capabilities" (dict "drop" (list "ALL") "add" (list "DAC_OVERRIDE" "FOWNER"))) $context }}
+{{- end }}
 {{- $needsTmp := true }}
 {{- range .Values.volumeMounts }}{{ if eq .mountPath "/tmp" }}{{ $needsTmp = false }}{{ end }}{{ end }}
 {{- $size := .Values.persistence.size }}
@@ -36,7 +43,7 @@ spec:
       terminationGracePeriodSeconds: 180
       serviceAccountName: {{ include "dockless.serviceAccount" . }}
       {{- include "dockless.placement" (list . .Values) | nindent 6 }}
-      {{- include "dockless.podContext" (list (eq (include "dockless.podSecurity" .) "restricted") .Values.podSecurityContext) | nindent 6 }}
+      {{- include "dockless.podContext" (list $isRestricted .Values.podSecurityContext) | nindent 6 }}
       # Two nodes on one machine would fail together.
       topologySpreadConstraints:
         - maxSkew: 1
@@ -47,12 +54,12 @@ spec:
       containers:
         - name: dockless
           {{- include "dockless.image" . | nindent 10 }}
-          {{- include "dockless.containerContext" .Values.securityContext | nindent 10 }}
+          {{- include "dockless.containerContext" $context | nindent 10 }}
           args: [serve]
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: DOCKLESS_DATA, value: /var/lib/dockless }
-            - { name: DOCKLESS_LISTEN, value: "0.0.0.0:5000" }
+            - { name: DOCKLESS_LISTEN, value: "0.0.0.0:5000,[::]:5000" }
             {{- if .Values.tls.secretName }}
             - { name: DOCKLESS_TLS_CERTIFICATE, value: /etc/dockless/tls/tls.crt }
             - { name: DOCKLESS_TLS_KEY, value: /etc/dockless/tls/tls.key }

@@ -5,6 +5,10 @@ kind: Service
 metadata: {{- include "dockless.metadata" (list . "" "" .Values.service.annotations) | nindent 2 }}
 spec:
   type: {{ .Values.service.type }}
+  {{- /* Some load balancers refuse a Service with both families. */}}
+  {{- if ne .Values.service.type "LoadBalancer" }}
+  ipFamilyPolicy: PreferDualStack
+  {{- end }}
   selector: {{- include "dockless.selector" (list . "") | nindent 4 }}
   ports:
     - { name: registry, port: {{ .Values.service.port }}, targetPort: registry }

@@ -1,6 +1,9 @@
 {{- if and (include "dockless.hasAgents" .) .Values.snapshotter.enabled }}
 {{- $snapshotter := .Values.snapshotter }}
 {{- if include "dockless.switchesMachines" . }}
+{{- $arguments := list (print "--data=" (clean .Values.agents.dataDir) "/agent") }}
+{{- if ne $snapshotter.root "/var/lib/dockless-snapshotter" }}{{ $arguments = append $arguments (print "--snapshots=" $snapshotter.root) }}{{ end }}
+{{- if eq $snapshotter.setup "undo" }}{{ $arguments = list "--undo" }}{{ end }}
 # Installs the snapshotter and the holder as services of each machine.
 apiVersion: apps/v1
 kind: DaemonSet
@@ -15,7 +18,7 @@ spec:
       automountServiceAccountToken: false
       hostPID: true
       {{- include "dockless.placement" (list . .Values.agents) | nindent 6 }}
-      initContainers: {{- include "dockless.switch" (list . (eq $snapshotter.setup "undo")) | nindent 8 }}
+      initContainers: {{- include "dockless.switch" (list . $arguments) | nindent 8 }}
       containers:
         - name: done
           {{- include "dockless.image" . | nindent 10 }}
@@ -30,8 +33,7 @@ metadata: {{- include "dockless.metadata" (list . "-snapshotter" "-snapshotter" 
 spec:
   selector:
     matchLabels: {{- include "dockless.selector" (list . "-snapshotter") | nindent 6 }}
-  # Containers may depend on this pod, so it is replaced only by hand, on a drained machine.
-  updateStrategy: { type: OnDelete }
+  {{- include "dockless.updateStrategy" (list . "-snapshotter") | nindent 2 }}
   template:
     metadata:
       labels: {{- include "dockless.selector" (list . "-snapshotter") | nindent 8 }}
@@ -49,17 +51,12 @@ spec:
             - { name: socket, mountPath: /run/dockless-snapshotter }
             # containerd uses these paths and mounts.
             - { name: snapshots, mountPath: {{ $snapshotter.root | quote }}, mountPropagation: Bidirectional }
-        # Keeps the mounts open while the agent restarts.
-        - name: holder
-          {{- include "dockless.image" . | nindent 10 }}
-          {{- include "dockless.containerContext" dict | nindent 10 }}
-          args: [hold-mounts, --stay, /var/lib/dockless/agent]
-          resources: {{- toYaml $snapshotter.resources | nindent 12 }}
-          volumeMounts: [{ name: data, mountPath: /var/lib/dockless }]
       volumes:
         - { name: data, hostPath: { path: {{ .Values.agents.dataDir | quote }}, type: DirectoryOrCreate } }
         - { name: socket, hostPath: { path: /run/dockless-snapshotter, type: DirectoryOrCreate } }
         - { name: snapshots, hostPath: { path: {{ $snapshotter.root | quote }}, type: DirectoryOrCreate } }
+---
+{{ include "dockless.holder" (list . "-holder" .Values.agents .Values.agents.dataDir "/agent") }}
 {{- with $snapshotter.runtimeHandler }}
 ---
 apiVersion: node.k8s.io/v1
