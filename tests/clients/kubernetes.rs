@@ -166,7 +166,7 @@ fn agents_serve_restricted_servers_and_keep_upstream_images_private() {
     assert_eq!(pod(&lab, ("second", 2), private, Some("other")), "Running");
     assert_eq!(pod(&lab, ("later", 2), private, None), "ErrImagePull");
     assert_eq!(
-        lab.run(0, "grep -c 'GET.*/blobs/.*status=200' $WORK/other.log"),
+        lab.run(0, "grep -c 'GET.*/blobs/sha256:[0-9a-f]* status=200' $WORK/other.log"),
         "2\n",
         "the configuration and one layer"
     );

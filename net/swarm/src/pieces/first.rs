@@ -2,6 +2,7 @@
 //! pieces meanwhile.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -162,10 +163,17 @@ impl Pieces {
         // The manifest has the size of the blob, without which nobody could read it meanwhile.
         let reference = Reference::Digest(manifest.clone());
         self.peers.registry.manifest(&RequestContext::by_owner(repository), &reference).await?;
+        let has_ended = AtomicBool::new(false);
         let fetch = async {
-            // A transfer that stands still fails by itself.
-            while !self.peers.registry.prefetcher().fetch_blob(repository, digest, WAITED_MAX).await?.done {}
-            Ok(())
+            let fetched = loop {
+                // A transfer that stands still fails by itself.
+                match self.peers.registry.prefetcher().fetch_blob(repository, digest, WAITED_MAX).await {
+                    Ok(progress) if !progress.done => {}
+                    result => break result.map(drop),
+                }
+            };
+            has_ended.store(true, Ordering::Relaxed);
+            fetched
         };
         let share = async {
             let clock = &self.peers.runtime.clock;
@@ -176,6 +184,10 @@ impl Pieces {
                     let arriving = blob.clone();
                     let shared = SharedBlob::arriving(self.seed(), digest.clone(), repository.clone(), blob);
                     self.follow(&self.insert(shared), &arriving).await;
+                    return;
+                }
+                // The member that asked waits for this end. If the registry refused this node, it asks with its own login.
+                if has_ended.load(Ordering::Relaxed) {
                     return;
                 }
                 clock.sleep(CHECK_EVERY).await;
