@@ -139,5 +139,6 @@ async fn a_mirror_goes_on_after_a_failed_pull_and_after_a_kill() {
         Box::pin(bytes_of_two_pulls(&layer, true)),
         Box::pin(bytes_of_two_pulls(&delta, true))
     );
-    assert!(bytes.0 < 6_500_000 && bytes.1 < 7_500_000 && bytes.2 < 8_000_000, "{bytes:?}");
+    // What is under way at the cut is sent again. Beginning anew would take 9 MB.
+    assert!(bytes.0.max(bytes.1) < 7_500_000 && bytes.2 < 8_000_000, "{bytes:?}");
 }
