@@ -21,6 +21,7 @@ pub(crate) const IMAGES: usize = 6;
 const PASSWORD: &str = "correct horse";
 
 const QUOTAS: &str = "settings/rules/storage.quotas";
+const OWN_RULES: &str = "organisations/acme/rules/immutable";
 
 /// No image is signed with it.
 const PUBLIC_KEY: &str = "-----BEGIN PUBLIC KEY-----
@@ -125,6 +126,10 @@ pub(crate) enum Change {
     EditQuota(&'static str),
     RemoveQuota,
     UndoSettings,
+    /// A rule of an owner. It concerns no repository of a plan either.
+    AddOwnRule,
+    EditOwnRule,
+    RemoveOwnRule,
     Right {
         right: Right,
         is_given: bool,
@@ -227,6 +232,8 @@ impl Users {
         };
         let post = async |path: &str, body: Value| host.admin("POST", path, body).await;
         let quota = |repository| json!({ "value": { "name": "full", "repositories": format!("{repository}/spare"), "bytes": "1B" } });
+        let own_rule =
+            |tags| json!({ "value": { "name": "kept", "repositories": "acme/spare", "tags": tags } });
         let remove = async |path: &str| host.admin("DELETE", path, Value::Null).await;
         match change {
             Change::Push { repository, tag, image, upload } => {
@@ -274,6 +281,9 @@ impl Users {
             Change::EditQuota(repository) => post(&format!("{QUOTAS}/full"), quota(repository)).await,
             Change::RemoveQuota => remove(&format!("{QUOTAS}/full")).await,
             Change::UndoSettings => post("settings/undo", json!({})).await,
+            Change::AddOwnRule => post(OWN_RULES, own_rule("v*")).await,
+            Change::EditOwnRule => post(&format!("{OWN_RULES}/kept"), own_rule("*")).await,
+            Change::RemoveOwnRule => remove(&format!("{OWN_RULES}/kept")).await,
             Change::Right { right, is_given } => self.set_right(host, right, is_given).await,
             Change::RemoveRule => post("settings", self.settings(true, &BTreeSet::new())).await,
             Change::RemoveTeam => remove("organisations/acme/teams/web").await,

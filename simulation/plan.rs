@@ -238,6 +238,9 @@ const WITHOUT_FAULTS: &[Generator] = &[
             Change::EditQuota(repository),
             Change::RemoveQuota,
             Change::UndoSettings,
+            Change::AddOwnRule,
+            Change::EditOwnRule,
+            Change::RemoveOwnRule,
         ]))
     },
 ];

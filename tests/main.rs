@@ -7,6 +7,8 @@ mod agents;
 #[cfg(test)]
 mod arm64;
 #[cfg(test)]
+mod audit;
+#[cfg(test)]
 mod bad_input;
 #[cfg(test)]
 mod bucket;

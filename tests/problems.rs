@@ -150,3 +150,26 @@ async fn a_member_of_a_swarm_that_is_away() {
     second.start();
     first.process().problems().clear("members").await;
 }
+
+#[tokio::test]
+async fn each_member_shows_the_problems_of_all() {
+    for kind in [Kind::Cluster, Kind::Swarm] {
+        let upstream = format!("[[upstream]]\naddress = 'hub.example=http://{}'", free_address());
+        let mut machines = group_of(kind, ["", "", &upstream]).await;
+        machines[2].client().get("/v2/hub.example/base/manifests/1").send().await;
+        let client = machines[0].client();
+        let has = async |path: &str, part: &str| {
+            String::from_utf8_lossy(&client.get(path).send().await.expect(200).body).contains(part)
+        };
+        for (path, part) in [
+            ("/api/v1/problems", "hub.example"),
+            ("/problems", "hub.example"),
+            ("/problems", "Remedy: "),
+            ("/activity", "The registry has"),
+        ] {
+            until(&format!("{path} has {part}"), async || has(path, part).await).await;
+        }
+        machines[2].kill();
+        until("a member is unknown", async || has("/problems", "Its problems are unknown").await).await;
+    }
+}

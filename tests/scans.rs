@@ -125,3 +125,16 @@ async fn the_leader_of_a_cluster_scans_for_all() {
     let after = scan(nodes[1], "team/good:1 --again --json").expect(0).json()["scans"][0].take();
     assert!(after["result"]["at_ms"].as_u64() > before["result"]["at_ms"].as_u64(), "a follower's request");
 }
+
+#[tokio::test]
+async fn a_result_is_no_push_for_the_activity_or_a_webhook() {
+    let receiver = crate::webhooks::Receiver::start().await;
+    let hook = format!("[[webhook]]\nurl = '{}'\nauthorization = 'Bearer secret'", receiver.url);
+    let machine = Machine::new(Kind::Cluster).configured(&format!("{CONFIG}{hook}")).started();
+    machine.client().push_image("team/good", Some("1"), &image(1)).await;
+    results(machine.process(), "team/good:1").await;
+    machine.ok("scan team/good:1 --wait");
+    machine.client().push_image("other", Some("2"), &image(2)).await;
+    assert_eq!(receiver.changes(2).await, ["push team/good:1", "push other:2"]);
+    assert_eq!(machine.ok("changes")["changes"].as_array().unwrap().len(), 2);
+}

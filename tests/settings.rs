@@ -1,8 +1,10 @@
 //! The settings of the registry in the ledger, with the real binary.
 #![expect(clippy::disallowed_methods, reason = "files and pipes of real processes")]
 
+mod connections;
 mod history;
 mod members;
+mod owners;
 mod refusals;
 mod sections;
 

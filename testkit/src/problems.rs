@@ -36,9 +36,9 @@ impl ProblemViews {
         self.agree_on(code, true).await;
         let printed = on(&self.data, &["status"]).stdout;
         assert!(printed.contains(&problem.effect) && printed.contains(&problem.remedy), "{printed}");
-        let (list, home) = (self.page("/nodes").await, self.page("/").await);
+        let (list, home) = (self.page("/problems").await, self.page("/").await);
         let is_open = self.client.get("/v2/").send().await.status == 200;
-        let shown = [list.contains(&problem.effect), list.contains(part), home.contains("This node has ")];
+        let shown = [list.contains(&problem.effect), list.contains(part), home.contains("The registry has ")];
         assert_eq!(shown, [is_open; 3], "with logins, only administrators see problems: {list}");
 
         let (takes_changes, serves_pulls) = (impact == "warning", impact != "pulls");
@@ -52,8 +52,9 @@ impl ProblemViews {
     pub async fn clear(&self, code: &str) {
         self.agree_on(code, false).await;
         eventually(async || {
-            let (page, ready) = (self.page("/nodes").await, self.client.get("/readyz").send().await);
-            let is_clear = ready.status == 200 && !page.contains("Problems of this node");
+            let (page, ready) = (self.page("/problems").await, self.client.get("/readyz").send().await);
+            let has_own = ["This node</h2>", "(this node)</h2>"].iter().any(|title| page.contains(title));
+            let is_clear = ready.status == 200 && !has_own;
             if is_clear { Ok(()) } else { Err(format!("{ready:?}")) }
         })
         .await;

@@ -92,7 +92,8 @@ async fn ask(site: &Site, route: &Route, credential: &Credential, serial: u32) -
         route.template.replace("{repository}", "{owner}/app").replace("{organisation}/", "{owner}/");
     for (placeholders, value) in [
         ("{owner}", origin.owner()),
-        ("{tag} {user} {team} {token} {organisation} {volume}", "none"),
+        ("{tag} {user} {team} {token} {organisation} {volume} {rule}", "none"),
+        ("{kind}", "retention"),
         ("{reference}", "1"),
         ("{digest}", missing.as_str()),
         ("{layer}", site.image.layers[0].digest.hex()),

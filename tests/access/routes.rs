@@ -93,11 +93,10 @@ pub(super) fn all() -> Vec<Route> {
 
 /// Where the code lists routes: the protocol (any if empty), the file, the start and end of the list, and what precedes
 /// each name.
-const LISTS: [(&str, &str, &str, &str, &str); 11] = [
+const LISTS: [(&str, &str, &str, &str, &str); 10] = [
     ("", "serve/api/src/handler/route.rs", "async fn answer(", "\n    }", "self.answer_"),
     ("", "serve/api/src/handler/route.rs", "async fn answer(", "\n    }", "\"/"),
     ("registry", "base/oci/src/endpoint.rs", "enum Endpoint {", "\n}", "\n    "),
-    ("rest", "serve/admin/src/lib.rs", "enum Place {", "\n}", "\n    "),
     ("console", "serve/console/src/lib.rs", "enum Page {", "\n}", "\n    "),
     ("v1", "serve/legacy/src/v1.rs", "enum Resource", "\n}", "\n    "),
     ("appc", "serve/legacy/src/appc.rs", "enum Resource", "\n}", "\n    "),

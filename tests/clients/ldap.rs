@@ -1,5 +1,6 @@
 //! Logins at Debian's slapd: the walk-through of `docs/guides/ldap.md`, odd names, outages, and removals seen by all members.
 
+mod administration;
 mod slapd;
 
 use std::net::TcpListener;

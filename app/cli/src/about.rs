@@ -5,6 +5,7 @@ use dockless_config::failure::Failure;
 use dockless_registry::PullCount;
 use dockless_registry::access::{Audience, Visibility};
 use dockless_rest::images::Details;
+use dockless_rest::operations as op;
 use dockless_rest::repositories::Overview;
 
 use super::admin_client::Received;
@@ -29,11 +30,11 @@ impl About {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let repository = self.repository.whole()?;
         let mut client = self.node.connect().await?;
-        let answer: Received<Overview> = match client.get(&format!("overview?repository={repository}")).await
-        {
-            Ok(answer) => answer,
-            Err(failure) => return Err(missing::explain(&mut client, &self.repository, failure).await),
-        };
+        let answer: Received<Overview> =
+            match client.ask(op::ShowOverview::at().with("repository", repository)).await {
+                Ok(answer) => answer,
+                Err(failure) => return Err(missing::explain(&mut client, &self.repository, failure).await),
+            };
         if self.node.json {
             return output::json(&answer);
         }

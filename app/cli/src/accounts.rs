@@ -2,26 +2,31 @@
 
 use dockless_config::failure::Failure;
 use dockless_rest::accounts::{Changed, RemovedAccount};
-use serde::Serialize;
+use dockless_rest::declaration::{NoBody, Typed};
+use dockless_rest::route::Request;
 
 use super::NodeArgs;
 use crate::output;
 
 /// Sends a change of accounts, and prints the line `done` or the response.
-pub(super) async fn change(
+pub(super) async fn change<O: Typed<Answer = Changed>>(
     node: &NodeArgs,
-    path: &str,
-    body: &impl Serialize,
+    request: Request<O>,
+    body: &O::Body,
     done: &str,
 ) -> Result<(), Failure> {
-    let answer: Changed = node.connect().await?.post(path, body).await?;
+    let answer: Changed = node.connect().await?.tell(request, body).await?;
     answer.notes.iter().for_each(|note| output::note(note));
     if node.json { output::json(&answer) } else { output::line(done) }
 }
 
 /// Removes an item of accounts, and prints the line `done` or the response.
-pub(super) async fn remove(node: &NodeArgs, path: &str, done: &str) -> Result<(), Failure> {
-    let answer: RemovedAccount = node.connect().await?.delete(path).await?;
+pub(super) async fn remove<O: Typed<Body = NoBody, Answer = RemovedAccount>>(
+    node: &NodeArgs,
+    request: Request<O>,
+    done: &str,
+) -> Result<(), Failure> {
+    let answer: RemovedAccount = node.connect().await?.ask(request).await?;
     answer.notes.iter().for_each(|note| output::note(note));
     if node.json { output::json(&answer) } else { output::line(done) }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::{Arg, ArgMatches, Command, FromArgMatches as _};
 use dockless_config::failure::{Exit, Failure};
 use dockless_oci::target::without_host;
-use dockless_rest::node::Status;
+use dockless_rest::operations as op;
 use dockless_runtime::disk::RealDisk;
 use dockless_runtime::{Disk as _, Runtime, timeout};
 
@@ -97,7 +97,7 @@ async fn is_address_of(node: &NodeArgs, address: &str) -> Result<bool, Failure> 
     if node.remote.as_ref().is_some_and(|remote| remote.address().eq_ignore_ascii_case(address)) {
         return Ok(true);
     }
-    let status = node.connect().await?.get_optional::<Status>("status").await?;
+    let status = node.connect().await?.ask_optional(op::ShowStatus::at()).await?;
     // On another machine only administrators get the status; the others have the address in `--host`.
     let (names, listeners) = status.map(|status| (status.names, status.listeners)).unwrap_or_default();
     if names.iter().any(|name| name.eq_ignore_ascii_case(address)) {

@@ -13,6 +13,8 @@ use bytes::Bytes;
 use dockless_config::failure::{Exit, Failure};
 use dockless_node::processes::{ForeignNode, PROC};
 use dockless_oci::error_code::ErrorBody;
+use dockless_rest::declaration::{NoBody, Typed};
+use dockless_rest::route::Request as Operation;
 use dockless_runtime::{Disk, Runtime};
 use dockless_store::DataDirectory;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
@@ -25,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 
-pub(crate) use answer::Received;
+pub(crate) use answer::{Decoded, Received};
 
 /// The maximum size of a response. Pages of lists stay below 1 MiB; a manifest can have 4 MiB, and twice that in JSON.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
@@ -86,76 +88,76 @@ impl AdminClient {
         self.has_time_limit = false;
     }
 
-    /// `GET`s `path` of the API.
-    pub(crate) async fn get<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, Failure> {
-        self.ask(Method::GET, &format!("{}/{path}", self.api), Bytes::new()).await
+    /// Sends a request that has no body.
+    pub(crate) async fn ask<O: Typed<Body = NoBody>, T: Decoded<O::Answer>>(
+        &mut self,
+        request: Operation<O>,
+    ) -> Result<T, Failure> {
+        self.tell(request, &NoBody {}).await
     }
 
-    /// Like [`AdminClient::get`], for a part of the output that is left out if the node has none, or if this user may
-    /// not see it. Every other failure is an error.
-    pub(crate) async fn get_optional<T: DeserializeOwned>(
+    /// Sends a request with a body.
+    pub(crate) async fn tell<O: Typed, T: Decoded<O::Answer>>(
         &mut self,
-        path: &str,
-    ) -> Result<Option<T>, Failure> {
-        match self.send(Method::GET, &format!("{}/{path}", self.api), Bytes::new()).await? {
-            (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND, _) => Ok(None),
-            (status, answer) if status.is_success() => decode(path, &answer).map(Some),
+        request: Operation<O>,
+        body: &O::Body,
+    ) -> Result<T, Failure> {
+        let (method, path) = self.target(&request);
+        let body = if method == Method::POST { encode(body)? } else { Bytes::new() };
+        match self.send(method, &path, body).await? {
+            (status, answer) if status.is_success() => decode(&path, &answer),
             (status, answer) => Err(refusal(status, &answer)),
         }
     }
 
-    /// `GET`s `path` of the API without a time limit.
-    pub(crate) async fn download(&mut self, path: &str) -> Result<Incoming, Failure> {
-        let empty = Full::new(Bytes::new()).map_err(|never| match never {}).boxed_unsync();
-        Ok(self.exchange(Request::get(format!("{}/{path}", self.api)).body(empty)).await?.into_body())
-    }
-
-    /// `POST`s `body` to `path` of the API.
-    pub(crate) async fn post<T: DeserializeOwned>(
+    /// Like [`AdminClient::ask`], for a part of the output that is left out if the node has none, or if this user may
+    /// not see it. Every other failure is an error.
+    pub(crate) async fn ask_optional<O: Typed<Body = NoBody>>(
         &mut self,
-        path: &str,
-        body: &impl Serialize,
-    ) -> Result<T, Failure> {
-        self.ask(Method::POST, &format!("{}/{path}", self.api), encode(body)?).await
+        request: Operation<O>,
+    ) -> Result<Option<O::Answer>, Failure> {
+        let (method, path) = self.target(&request);
+        match self.send(method, &path, Bytes::new()).await? {
+            (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND, _) => Ok(None),
+            (status, answer) if status.is_success() => decode(&path, &answer).map(Some),
+            (status, answer) => Err(refusal(status, &answer)),
+        }
     }
 
-    /// `DELETE`s `path` of the API.
-    pub(crate) async fn delete<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, Failure> {
-        self.ask(Method::DELETE, &format!("{}/{path}", self.api), Bytes::new()).await
-    }
-
-    /// Sends `body` to `path` of the API, for work that may take any time.
-    pub(crate) async fn without_limit<T: DeserializeOwned>(
+    /// Sends a request without a time limit, and returns the body of its response.
+    pub(crate) async fn download<O: Typed>(
         &mut self,
-        method: Method,
-        path: &str,
-        body: &impl Serialize,
-    ) -> Result<T, Failure> {
-        let body = Full::new(encode(body)?).map_err(|never| match never {}).boxed_unsync();
-        let request = Request::builder().method(method).uri(format!("{}/{path}", self.api));
-        let response =
-            self.exchange(request.header(header::CONTENT_TYPE, "application/json").body(body)).await?;
-        decode(path, &self.whole(response.into_body(), ANSWER_BYTES_MAX).await?)
+        request: Operation<O>,
+        body: &O::Body,
+    ) -> Result<Incoming, Failure> {
+        let (method, path) = self.target(&request);
+        let body = if method == Method::POST { encode(body)? } else { Bytes::new() };
+        let body = Full::new(body).map_err(|never| match never {}).boxed_unsync();
+        let request = Request::builder().method(method).uri(path);
+        let request = request.header(header::CONTENT_TYPE, "application/json").body(body);
+        Ok(self.exchange(request).await?.into_body())
+    }
+
+    /// Sends a request for work that may take any time.
+    pub(crate) async fn without_limit<O: Typed>(
+        &mut self,
+        request: Operation<O>,
+        body: &O::Body,
+    ) -> Result<O::Answer, Failure> {
+        let path = request.to_string();
+        let response = self.download(request, body).await?;
+        decode(&path, &self.whole(response, ANSWER_BYTES_MAX).await?)
+    }
+
+    fn target<O: Typed>(&self, request: &Operation<O>) -> (Method, String) {
+        let method = Method::from_bytes(O::OPERATION.declaration().method.as_str().as_bytes());
+        (method.unwrap_or_default(), format!("{}{request}", self.api))
     }
 
     /// The status and body of `GET path`, even if it is an error.
     pub(crate) async fn probe(&mut self, path: &str) -> Result<(StatusCode, String), Failure> {
         let (status, body) = self.send(Method::GET, path, Bytes::new()).await?;
         Ok((status, String::from_utf8_lossy(&body).into_owned()))
-    }
-
-    /// Sends a request whose response is JSON.
-    async fn ask<T: DeserializeOwned>(
-        &mut self,
-        method: Method,
-        path: &str,
-        body: Bytes,
-    ) -> Result<T, Failure> {
-        let (status, answer) = self.send(method, path, body).await?;
-        if !status.is_success() {
-            return Err(refusal(status, &answer));
-        }
-        decode(path, &answer)
     }
 
     /// Sends a request without a time limit, for content of any size. The response must be read to its end.
@@ -219,10 +221,6 @@ impl AdminClient {
     }
 }
 
-/// The body of a request without arguments.
-#[derive(Serialize)]
-pub(crate) struct NoArguments {}
-
 fn encode(request: &impl Serialize) -> Result<Bytes, Failure> {
     let bytes = serde_json::to_vec(request);
     bytes.map(Bytes::from).map_err(|error| Failure::failed(format!("cannot encode the request: {error}")))
@@ -233,14 +231,6 @@ fn decode<T: DeserializeOwned>(path: &str, response: &[u8]) -> Result<T, Failure
         Failure::failed(format!("the node sent an invalid response for {path}: {error}"))
             .hint("the node and this command may have different versions; compare `dockless status` and `dockless version`")
     })
-}
-
-/// Text as the value of a query parameter.
-pub(crate) fn escaped(text: &str) -> String {
-    let byte = |byte: u8| {
-        if byte.is_ascii_alphanumeric() { char::from(byte).to_string() } else { format!("%{byte:02X}") }
-    };
-    text.bytes().map(byte).collect()
 }
 
 /// The error for a failed connection, with a hint.

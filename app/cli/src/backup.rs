@@ -11,13 +11,14 @@ use dockless_config::units::Period;
 use dockless_node::restore;
 use dockless_registry::BACKUP_JOB;
 use dockless_registry::gc::uses::mark_uses_unknown;
+use dockless_rest::operations as op;
 use dockless_rest::storage::{BackupSnapshot, BackupVolumes, MissingBlobs};
 use dockless_runtime::disk::{RealDisk, remove_tree, rename_durable};
 use dockless_runtime::{Disk, Runtime};
 use dockless_store::{DataDirectory, StoreError};
 
 use super::NodeArgs;
-use super::admin_client::{AdminClient, NoArguments};
+use super::admin_client::AdminClient;
 use super::progress::Progress;
 use crate::output;
 
@@ -134,7 +135,7 @@ impl Backup {
         let mut client = AdminClient::connect(&data).await?;
         client.wait_for_jobs();
         let BackupSnapshot { directory, snapshot, has_bucket, missing, volumes } =
-            super::jobs::follow(&self.node, BACKUP_JOB, client.post("backup", &NoArguments {})).await?;
+            super::jobs::follow(&self.node, BACKUP_JOB, client.ask(op::BeginBackup::at())).await?;
         let mut _held = None;
         if let Some(volumes) = &volumes {
             let held = dockless_volume::backup::hold_frozen(&Runtime::real(), &volumes.directory).await;

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use dockless_rest::activity::{self, Change, ChangeAction};
+use dockless_rest::operations as op;
 use dockless_runtime::Runtime;
 
 use super::output::{self, Table};
@@ -10,8 +11,7 @@ use super::{Failure, NodeArgs};
 /// `dockless changes [-n N]`.
 #[derive(Args)]
 #[command(after_help = "\
-The node keeps changes for some hours; in a swarm, those that have reached it.
-The audit log records who made them.")]
+The node keeps changes for some hours; in a swarm, those that have reached it.")]
 pub(crate) struct Changes {
     /// The number of changes to show, newest first
     #[arg(short, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
@@ -27,7 +27,8 @@ impl Changes {
         let (mut changes, mut after) = (Vec::new(), String::new());
         // A page can be short when the caller may not see many repositories.
         while changes.len() < usize::from(self.n) {
-            let page: activity::Changes = client.get(&format!("changes?n={}&after={after}", self.n)).await?;
+            let page: activity::Changes =
+                client.ask(op::ListChanges::at().with("n", self.n).with("after", &after)).await?;
             changes.extend(page.changes);
             let Some(next) = page.next else { break };
             after = next;
@@ -46,8 +47,9 @@ impl Changes {
 
 /// The text output at the time `now_ms`.
 fn shown(changes: &[Change], now_ms: u64) -> String {
-    let mut table = Table::new(&[">AGO", "CHANGE", "IMAGE"]);
-    for Change { at_ms, action, repository, tag, digest } in changes {
+    let has_users = changes.iter().any(|change| change.user.is_some());
+    let mut table = Table::new(&[">AGO", "CHANGE", "IMAGE", "BY"][..3 + usize::from(has_users)]);
+    for Change { at_ms, action, repository, tag, digest, user } in changes {
         let ago = at_ms.map(|at| output::elapsed(now_ms.saturating_sub(at) / 1000));
         let image = match (tag, digest) {
             (Some(tag), _) => format!("{repository}:{tag}"),
@@ -55,7 +57,9 @@ fn shown(changes: &[Change], now_ms: u64) -> String {
             (None, None) => repository.to_string(),
         };
         let action = if *action == ChangeAction::Delete { "deleted" } else { "pushed" };
-        table.row(vec![ago.unwrap_or_else(|| "-".to_owned()), action.to_owned(), image]);
+        let mut row = vec![ago.unwrap_or_else(|| "-".to_owned()), action.to_owned(), image];
+        row.extend(has_users.then(|| user.clone().unwrap_or_else(|| "-".to_owned())));
+        table.row(row);
     }
     table.render()
 }

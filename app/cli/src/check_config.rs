@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use dockless_config::failure::Failure;
 use dockless_config::{self as config, Settings};
+use dockless_rest::operations as op;
 use dockless_rest::settings::StoredSettings;
 use toml::{Table, Value};
 use toml_edit::{DocumentMut, Item};
@@ -90,7 +91,7 @@ fn name_origins(table: &mut toml_edit::Table, given: Option<&Table>, variables: 
 /// Prints the settings in the ledger of a running node as comments, so that the output stays a configuration file.
 async fn show_ledger(data: &Path) -> Result<(), Failure> {
     let stored: Result<Option<StoredSettings>, Failure> =
-        async { AdminClient::connect(data).await?.get_optional("settings").await }.await;
+        async { AdminClient::connect(data).await?.ask_optional(op::ShowSettings::at()).await }.await;
     match stored {
         Ok(Some(stored)) if stored.text.lines().count() > 1 => {
             output::line("\n# From the ledger (`dockless settings`); these apply too:")?;

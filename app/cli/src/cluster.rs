@@ -4,8 +4,9 @@ use clap::{Args, Subcommand};
 use dockless_cluster::REMOVAL_JOB;
 use dockless_meta::Replica;
 use dockless_rest::nodes::{ClusterStatus, JoinToken, RemoveNode};
+use dockless_rest::operations as op;
 
-use super::admin_client::{NoArguments, Received};
+use super::admin_client::Received;
 use super::output::{self, Table};
 use super::{Failure, NodeArgs};
 
@@ -109,27 +110,28 @@ impl Cluster {
         let join_command = |answer| print_token(answer, "dockless cluster join ");
         let answer: Received<ClusterStatus> = match &self.command {
             Commands::Create(_) => {
-                return join_command(client.post("cluster/create", &NoArguments {}).await?);
+                return join_command(client.ask(op::CreateCluster::at()).await?);
             }
             Commands::Rotate(_) => {
-                return join_command(client.post("cluster/rotate", &NoArguments {}).await?);
+                return join_command(client.ask(op::RotateCluster::at()).await?);
             }
             Commands::Token(Token { agent: true, .. }) => {
-                return print_token(client.get("cluster/agent-token").await?, "");
+                return print_token(client.ask(op::ShowAgentToken::at()).await?, "");
             }
-            Commands::Token(_) => return join_command(client.get("cluster/token").await?),
+            Commands::Token(_) => return join_command(client.ask(op::ShowClusterToken::at()).await?),
             Commands::Join(join) => {
                 let body = JoinToken { token: join.token.clone() };
                 client.wait_for_jobs();
-                super::jobs::follow(node, Replica::INSTALL_JOB, client.post("cluster/join", &body)).await?
+                super::jobs::follow(node, Replica::INSTALL_JOB, client.tell(op::JoinCluster::at(), &body))
+                    .await?
             }
             Commands::Remove(remove) => {
                 let body = RemoveNode { node: remove.name.clone(), force: remove.force };
                 client.wait_for_jobs();
-                super::jobs::follow(node, REMOVAL_JOB, client.post("cluster/remove", &body)).await?
+                super::jobs::follow(node, REMOVAL_JOB, client.tell(op::RemoveNode::at(), &body)).await?
             }
-            Commands::Recover(_) => client.post("cluster/recover", &NoArguments {}).await?,
-            Commands::Status(_) => client.get("cluster").await?,
+            Commands::Recover(_) => client.ask(op::RecoverCluster::at()).await?,
+            Commands::Status(_) => client.ask(op::ShowCluster::at()).await?,
         };
         if node.json { output::json(&answer) } else { output::text(&status(&answer)) }
     }

@@ -3,6 +3,7 @@
 use clap::Args;
 use dockless_config::failure::Failure;
 use dockless_registry::gc::USAGE_JOB;
+use dockless_rest::operations as op;
 use dockless_rest::repositories::{RepositoryRow, Totals};
 use dockless_rest::storage::{DataUsage, Unused};
 use serde::Serialize;
@@ -52,10 +53,10 @@ impl Du {
         client.wait_for_jobs();
         let unused: Unused = match totals {
             None => Unused::default(),
-            Some(_) => jobs::follow(&self.node, USAGE_JOB, client.get("gc")).await?,
+            Some(_) => jobs::follow(&self.node, USAGE_JOB, client.ask(op::ShowUnused::at())).await?,
         };
         let disk: Option<DataUsage> =
-            jobs::follow(&self.node, USAGE_JOB, client.get_optional("disk")).await?;
+            jobs::follow(&self.node, USAGE_JOB, client.ask_optional(op::ShowDisk::at())).await?;
         repositories.retain(|repository| repository.held);
         repositories.sort_by(|a, b| b.bytes.cmp(&a.bytes).then_with(|| a.name.cmp(&b.name)));
         if self.node.json {

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use dockless_rest::node::{self, Engine};
+use dockless_rest::operations as op;
 
 use super::admin_client::Received;
 use super::output::{self, Table};
@@ -20,7 +21,7 @@ impl Engines {
     /// Prints the list.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let mut client = self.node.connect().await?;
-        let answer: Received<node::Engines> = client.get("engines").await?;
+        let answer: Received<node::Engines> = client.ask(op::ListEngines::at()).await?;
         if self.node.json {
             return output::json(&answer);
         }

@@ -4,7 +4,11 @@ use std::io::Write as _;
 
 use clap::Args;
 use dockless_config::failure::Failure;
+use dockless_oci::RepositoryName;
+use dockless_rest::declaration::{NoBody, Typed};
 use dockless_rest::images::{FileList, FileRow};
+use dockless_rest::operations as op;
+use dockless_rest::route::Request;
 use http_body_util::BodyExt as _;
 
 use super::NodeArgs;
@@ -55,8 +59,9 @@ impl Files {
         let (mut client, mut image, mut files, mut after) =
             (self.node.connect().await?, self.image.clone(), Vec::new(), String::new());
         let digest = loop {
-            let place = place("files", &image, &self.path, self.architecture.as_deref());
-            let body = client.download(&format!("{place}&recursive={}&after={after}", !self.shallow)).await;
+            let request = place(op::ListFiles::at, &image, &self.path, self.architecture.as_deref());
+            let request = request.with("recursive", !self.shallow).with("after", &after);
+            let body = client.download(request, &NoBody {}).await;
             let body = body.map_err(|failure| about(&self.image, failure))?;
             let page: FileList = serde_json::from_slice(&client.whole(body, 64 << 20).await?)
                 .map_err(|error| Failure::failed(format!("the node sent an invalid list: {error}")))?;
@@ -92,9 +97,10 @@ impl Cat {
         if self.node.json {
             return Err(Failure::usage("`cat` prints the file as it is").hint("leave out `--json`"));
         }
-        let place = place("content", &self.image, &self.path, self.architecture.as_deref());
+        let place = place(op::DownloadFile::at, &self.image, &self.path, self.architecture.as_deref());
         let (mut client, mut out) = (self.node.connect().await?, std::io::stdout().lock());
-        let mut body = client.download(&place).await.map_err(|failure| about(&self.image, failure))?;
+        let mut body =
+            client.download(place, &NoBody {}).await.map_err(|failure| about(&self.image, failure))?;
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|_| {
                 Failure::failed("the node could not read the rest of the file; its log says why")
@@ -114,14 +120,14 @@ fn about(image: &Target, failure: Failure) -> Failure {
     Failure { message: format!("cannot read {image}: {}", failure.message), ..failure }
 }
 
-/// The path of the API for a file.
-fn place(operation: &str, image: &Target, path: &str, architecture: Option<&str>) -> String {
+/// The request for a path in an image.
+fn place<'a, O: Typed>(
+    at: fn(&'a RepositoryName, &'a str) -> Request<O>,
+    image: &'a Target,
+    path: &str,
+    architecture: Option<&str>,
+) -> Request<O> {
     let reference = image.reference.as_ref().map_or("latest", dockless_oci::Reference::as_str);
-    let mut place = format!("repositories/{}/{operation}/{reference}?path=", image.repository);
-    dockless_api::encode_into(&mut place, path);
-    if let Some(architecture) = architecture {
-        place.push_str("&architecture=");
-        dockless_api::encode_into(&mut place, architecture);
-    }
-    place
+    let request = at(&image.repository, reference).with("path", path);
+    architecture.into_iter().fold(request, |request, one| request.with("architecture", one))
 }

@@ -3,6 +3,7 @@
 use clap::Args;
 use dockless_config::failure::Failure;
 use dockless_registry::gc::{COLLECTION_JOB, USAGE_JOB};
+use dockless_rest::operations as op;
 use dockless_rest::storage::{Collect, Collected, Deleted, Freed, Plan, PlannedManifest, Unused};
 use serde::Serialize;
 
@@ -59,7 +60,7 @@ impl Gc {
         if let Some(warning) = &warning {
             output::note(warning);
         }
-        let unused: Unused = jobs::follow(&self.node, USAGE_JOB, client.get("gc")).await?;
+        let unused: Unused = jobs::follow(&self.node, USAGE_JOB, client.ask(op::ShowUnused::at())).await?;
         if self.node.json {
             return output::json(&Output { deleted: all, warning, unused });
         }
@@ -73,7 +74,8 @@ impl Gc {
     async fn collect(&self, client: &mut AdminClient) -> Result<(Deleted, Option<String>), Failure> {
         let (mut all, mut request) = (Deleted::default(), Collect { now: self.now, after: None });
         loop {
-            let Collected { deleted, complete, after, warning } = client.post("gc", &request).await?;
+            let Collected { deleted, complete, after, warning } =
+                client.tell(op::Collect::at(), &request).await?;
             all.tags += deleted.tags;
             all.manifests += deleted.manifests;
             all.blobs += deleted.blobs;
@@ -108,8 +110,9 @@ impl Gc {
         for repository in repositories {
             let mut after = String::new();
             loop {
-                let path = format!("gc/plan?repository={repository}&n={PAGE_ITEMS}&after={after}");
-                let page = jobs::follow(&self.node, USAGE_JOB, client.get(&path)).await;
+                let request = op::PlanCollection::at().with("repository", &repository).with("n", PAGE_ITEMS);
+                let page =
+                    jobs::follow(&self.node, USAGE_JOB, client.ask(request.with("after", &after))).await;
                 let page: Plan = page.map_err(missing::about(&repository))?;
                 let whole = page.manifests.len() < PAGE_ITEMS;
                 plan.manifests.extend(page.manifests);

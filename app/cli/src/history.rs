@@ -4,6 +4,7 @@ use clap::Args;
 use dockless_config::failure::Failure;
 use dockless_oci::Reference;
 use dockless_rest::activity;
+use dockless_rest::operations as op;
 use dockless_runtime::Runtime;
 
 use super::admin_client::Received;
@@ -34,7 +35,7 @@ impl History {
         };
         let mut client = self.node.connect().await?;
         let history: Received<activity::History> =
-            match client.get(&format!("repositories/{repository}/history/{tag}")).await {
+            match client.ask(op::ShowHistory::at(repository, tag)).await {
                 Ok(history) => history,
                 Err(failure) => return Err(missing::explain(&mut client, &self.image, failure).await),
             };
@@ -46,6 +47,9 @@ impl History {
         for image in &history.images {
             let (since, until) =
                 (image.since_ms.map_or("-".to_owned(), ago), image.until_ms.map_or("now".to_owned(), ago));
+            let by =
+                |user: &Option<String>| user.as_ref().map(|user| format!(" by {user}")).unwrap_or_default();
+            let (since, until) = (since + &by(&image.pushed_by), until + &by(&image.deleted_by));
             table.row(vec![format!("{repository}@{}", image.digest), since, until]);
         }
         output::text(&table.render())?;

@@ -8,6 +8,7 @@ use dockless_oci::{Digest, Reference};
 use dockless_registry::Verdict;
 use dockless_rest::images::{Details, DigestDetails, ReferenceRow};
 use dockless_rest::nodes::Provider;
+use dockless_rest::operations as op;
 
 use super::admin_client::Received;
 use super::target::Target;
@@ -51,13 +52,13 @@ impl Inspect {
         let target = match &self.target {
             Subject::Manifest(target) => target,
             Subject::Digest(digest) => {
-                let answer: Received<DigestDetails> = client.get(&format!("digests/{digest}")).await?;
+                let answer: Received<DigestDetails> = client.ask(op::ShowDigest::at(digest)).await?;
                 return if self.node.json { output::json(&answer) } else { output::text(&places(&answer)) };
             }
         };
         let reference = target.reference.as_ref().map_or("latest", Reference::as_str);
-        let path = format!("repositories/{}/inspect/{reference}", target.repository);
-        let answer: Received<Details> = match client.get(&path).await {
+        let answer: Received<Details> = match client.ask(op::Inspect::at(&target.repository, reference)).await
+        {
             Ok(answer) => answer,
             Err(failure) => return Err(missing::explain(&mut client, target, failure).await),
         };

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use dockless_config::failure::{Exit, Failure};
 use dockless_rest::node::{Jobs, RunningJob};
+use dockless_rest::operations as op;
 use dockless_runtime::Runtime;
 
 use super::NodeArgs;
@@ -36,11 +37,11 @@ async fn watch(node: &NodeArgs, name: &str) -> Result<(), Failure> {
     clock.sleep(LOOK_EVERY).await;
     let (mut client, progress) = (node.connect().await?, Progress::of_text());
     loop {
-        let mut answer = client.get_optional("jobs").await;
+        let mut answer = client.ask_optional(op::ListJobs::at()).await;
         if answer.is_err() {
             // A proxy may have closed the connection.
             client = node.connect().await?;
-            answer = client.get_optional("jobs").await;
+            answer = client.ask_optional(op::ListJobs::at()).await;
         }
         let jobs = match answer {
             Ok(Some(Jobs { jobs })) => jobs,

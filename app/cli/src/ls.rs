@@ -6,6 +6,7 @@ use clap::Args;
 use dockless_config::failure::Failure;
 use dockless_rest::node::Engines;
 use dockless_rest::nodes::{SwarmMembers, SwarmRepositories};
+use dockless_rest::operations as op;
 use dockless_rest::repositories::{Repositories, RepositoryRow};
 
 use super::admin_client::AdminClient;
@@ -39,7 +40,7 @@ impl Ls {
         let others = repositories.len() as u64;
         repositories.retain(|repository| repository.name.as_str().starts_with(prefix));
         // For a node on another machine, only administrators can list its engines.
-        let engines = client.get_optional("engines").await?.unwrap_or_default();
+        let engines = client.ask_optional(op::ListEngines::at()).await?.unwrap_or_default();
         for engine in left_out(&engines) {
             output::note(&format!("without the images of {engine}"));
         }
@@ -65,7 +66,7 @@ impl Ls {
 
 impl Ls {
     async fn of_swarm(&self, client: &mut AdminClient, prefix: &str) -> Result<(), Failure> {
-        let mut answer: SwarmRepositories = client.get("swarm/repositories").await?;
+        let mut answer: SwarmRepositories = client.ask(op::ListSwarmRepositories::at()).await?;
         answer.repositories.retain(|name| name.as_str().starts_with(prefix));
         if self.node.json {
             return output::json(&answer);
@@ -81,8 +82,10 @@ impl Ls {
 
 /// A note if other members of a swarm have, or may have, repositories that are not among those `here`.
 async fn more_in_swarm(client: &mut AdminClient, here: &[RepositoryRow], prefix: &str) -> Option<String> {
-    let is_in_swarm =
-        client.get::<SwarmMembers>("swarm/members").await.is_ok_and(|swarm| swarm.members.is_some());
+    let is_in_swarm = client
+        .ask::<_, SwarmMembers>(op::ListSwarmMembers::at())
+        .await
+        .is_ok_and(|swarm| swarm.members.is_some());
     if !is_in_swarm {
         return None;
     }

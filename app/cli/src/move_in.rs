@@ -8,7 +8,7 @@ use dockless_config::failure::{Exit, Failure};
 use dockless_config::shared::TEXT_BYTES_MAX;
 use dockless_registry::access::decode_text;
 use dockless_rest::node::Status;
-use dockless_rest::nodes::{ClusterStatus, SwarmStatus};
+use dockless_rest::operations as op;
 use dockless_rest::replication::RuleStatus;
 use dockless_rest::settings::{AppliedSettings, NewSettings, StoredSettings};
 use dockless_runtime::disk::{RealDisk, read_file_or_pipe};
@@ -113,7 +113,10 @@ impl MoveIn {
             ));
         }
         let rule = self.rule(&name, address, path, before.clone()).await?;
-        if before.is_none() && rule.contains_key("username") && !client.get::<Status>("status").await?.login {
+        if before.is_none()
+            && rule.contains_key("username")
+            && !client.ask::<_, Status>(op::ShowStatus::at()).await?.login
+        {
             output::note(
                 "warning: this node needs no login, so everybody who reaches it can pull the moved images",
             );
@@ -311,10 +314,9 @@ impl MoveIn {
 
 /// The addresses of the node and of each other member of its cluster or swarm.
 async fn member_addresses(client: &mut AdminClient) -> Result<Vec<Vec<String>>, Failure> {
-    let cluster = client.get_optional::<ClusterStatus>("cluster").await?.unwrap_or_default();
+    let cluster = client.ask_optional(op::ShowCluster::at()).await?.unwrap_or_default();
     let mut all: Vec<_> = cluster.members.into_iter().map(|member| member.addresses).collect();
-    if let Some(swarm) = client.get_optional::<SwarmStatus>("swarm").await?.and_then(|swarm| swarm.membership)
-    {
+    if let Some(swarm) = client.ask_optional(op::ShowSwarm::at()).await?.and_then(|swarm| swarm.membership) {
         all.push(swarm.addresses);
         all.extend(swarm.members.into_iter().map(|member| member.addresses));
     }
@@ -330,7 +332,7 @@ fn spans_machines(members: &[Vec<String>]) -> bool {
 
 /// The settings of the registry without their rules, these rules, and the version.
 async fn read(client: &mut AdminClient) -> Result<(Table, Vec<Value>, String), Failure> {
-    let stored: StoredSettings = client.get("settings").await?;
+    let stored: StoredSettings = client.ask(op::ShowSettings::at()).await?;
     let unreadable = |error: toml::de::Error| Failure::failed(format!("cannot read the settings: {error}"));
     let mut settings: Table = stored.text.parse().map_err(unreadable)?;
     let rules = settings.remove(KEY).and_then(|rules| rules.as_array().cloned());
@@ -354,9 +356,14 @@ async fn set_rule(client: &mut AdminClient, name: &str, rule: Option<Table>) -> 
     rules.retain(|rule| name_of(rule) != name);
     rules.splice(at..at, rule.map(Value::Table));
     settings.insert(KEY.to_owned(), rules.into());
-    let new =
-        NewSettings { text: settings.to_string(), version: Some(version), dry_run: false, partial: false };
-    client.post::<AppliedSettings>("settings", &new).await.map(drop)
+    let new = NewSettings {
+        text: settings.to_string(),
+        version: Some(version),
+        dry_run: false,
+        partial: false,
+        test: false,
+    };
+    client.tell::<_, AppliedSettings>(op::ApplySettings::at(), &new).await.map(drop)
 }
 
 #[cfg(test)]

@@ -1,9 +1,12 @@
 //! `dockless org`: organisations with their members and teams.
 
+mod rule;
+
 use clap::{Args, Subcommand};
 use dockless_config::failure::Failure;
 use dockless_registry::access::Role;
 use dockless_rest::accounts::{NewMember, NewOrganisation, NewTeam, OrganisationRow, Organisations};
+use dockless_rest::operations as op;
 
 use super::admin_client::Received;
 use super::token::GrantArg;
@@ -37,6 +40,8 @@ enum Action {
     Member(Member),
     /// Add, replace or remove a team
     Team(Team),
+    /// List, set or remove the rules for retention, immutable tags and signatures
+    Rule(rule::Rule),
 }
 
 #[derive(Args)]
@@ -111,36 +116,53 @@ impl Org {
     /// Sends the request and prints the result.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         match &self.action {
+            Action::Rule(rule) => Box::pin(rule.run()).await,
             Action::Ls(Plain { node }) => {
-                let answer: Received<Organisations> = node.connect().await?.get("organisations").await?;
+                let answer: Received<Organisations> =
+                    node.connect().await?.ask(op::ListOrganisations::at()).await?;
                 if node.json { output::json(&answer) } else { output::text(&table(&answer).render()) }
             }
             Action::Add(Add { name, owner, node }) => {
                 let body = NewOrganisation { name: name.clone(), owner: owner.clone() };
-                accounts::change(node, "organisations", &body, &format!("added {name}")).await
+                accounts::change(node, op::AddOrganisation::at(), &body, &format!("added {name}")).await
             }
             Action::Rm(Named { name, node }) => {
-                accounts::remove(node, &format!("organisations/{name}"), &format!("removed {name}")).await
+                accounts::remove(node, op::RemoveOrganisation::at(name), &format!("removed {name}")).await
             }
             Action::Member(Member { organisation, user, owner, rm, node }) => {
-                let path = format!("organisations/{organisation}/members/{user}");
                 if *rm {
-                    return accounts::remove(node, &path, &format!("removed {user}")).await;
+                    return accounts::remove(
+                        node,
+                        op::RemoveMember::at(organisation, user),
+                        &format!("removed {user}"),
+                    )
+                    .await;
                 }
                 let (role, word) = if *owner { (Role::Owner, "owner") } else { (Role::Member, "member") };
-                accounts::change(node, &path, &NewMember { role }, &format!("{user} is {word}")).await
+                accounts::change(
+                    node,
+                    op::SetMember::at(organisation, user),
+                    &NewMember { role },
+                    &format!("{user} is {word}"),
+                )
+                .await
             }
             Action::Team(Team { organisation, team, member, group, grant, rm, node }) => {
-                let path = format!("organisations/{organisation}/teams/{team}");
                 if *rm {
-                    return accounts::remove(node, &path, &format!("removed {team}")).await;
+                    return accounts::remove(
+                        node,
+                        op::RemoveTeam::at(organisation, team),
+                        &format!("removed {team}"),
+                    )
+                    .await;
                 }
                 let body = NewTeam {
                     members: member.iter().cloned().collect(),
                     groups: group.iter().cloned().collect(),
                     grants: grant.iter().map(GrantArg::grant).collect(),
                 };
-                accounts::change(node, &path, &body, &format!("set {team}")).await
+                accounts::change(node, op::SetTeam::at(organisation, team), &body, &format!("set {team}"))
+                    .await
             }
         }
     }

@@ -6,11 +6,11 @@ use std::path::Path;
 use clap::Args;
 use dockless_config::failure::{Exit, Failure};
 use dockless_oci::{Digest, Platform, RepositoryName};
+use dockless_rest::operations as op;
 use dockless_rest::prefetch::{
     Blob, BlobProgress, FetchBlob, FindImages, Image, ImageBlobs, Images, PlanImage,
 };
 use futures_util::stream::{self, StreamExt as _};
-use http::Method;
 use serde::Serialize;
 use serde_json::json;
 
@@ -104,7 +104,7 @@ impl Prefetch {
             platforms: self.platforms(),
             referrers: self.referrers,
         };
-        let plan: ImageBlobs = client.without_limit(Method::POST, "prefetch/plan", &body).await?;
+        let plan: ImageBlobs = client.without_limit(op::PlanImage::at(), &body).await?;
         let missing: Vec<&Blob> = plan.blobs.iter().filter(|blob| !blob.here).collect();
         let size = missing.iter().map(|blob| blob.size).sum::<u64>();
         let name = format!("{repository}:{tag}");
@@ -142,11 +142,7 @@ impl Prefetch {
 /// The images of a pattern. It is an error if there is none.
 async fn matching(client: &mut AdminClient, pattern: &str) -> Result<Images, Failure> {
     let found: Images = client
-        .without_limit(
-            Method::POST,
-            "prefetch/images",
-            &FindImages { pattern: without_host(pattern).to_owned() },
-        )
+        .without_limit(op::FindImages::at(), &FindImages { pattern: without_host(pattern).to_owned() })
         .await?;
     if found.images.is_empty() && found.unlisted.is_empty() {
         return Err(Failure { exit: Exit::NotFound, ..Failure::failed("no image matches") });
@@ -180,7 +176,7 @@ impl<'a> Bar<'a> {
         let body = FetchBlob { repository: repository.clone(), digest: blob.digest.clone() };
         let mut before = 0;
         loop {
-            let progress = client.post("prefetch/blob", &body).await;
+            let progress = client.tell(op::FetchBlob::at(), &body).await;
             let BlobProgress { received, done } = progress.map_err(|failure| Failure {
                 message: format!("{}: {}", blob.digest, failure.message),
                 ..failure

@@ -4,6 +4,7 @@ use clap::Args;
 use dockless_config::failure::Failure;
 use dockless_config::units::Period;
 use dockless_registry::gc::COLLECTION_JOB;
+use dockless_rest::operations as op;
 use dockless_rest::storage::{self, Pruned};
 
 use super::target::Target;
@@ -61,7 +62,8 @@ impl Prune {
         if prunes_tags && !self.dry_run {
             reach::announce(&mut client, repository, reach::Deletion::Pruned(&body), self.yes).await?;
         }
-        let answer = super::jobs::follow(&self.node, COLLECTION_JOB, client.post("prune", &body)).await;
+        let answer =
+            super::jobs::follow(&self.node, COLLECTION_JOB, client.tell(op::Prune::at(), &body)).await;
         let answer: Pruned = answer.map_err(missing::about(repository))?;
         if self.node.json {
             return output::json(&answer);

@@ -4,6 +4,7 @@ use clap::{Args, Subcommand};
 use dockless_config::failure::Failure;
 use dockless_registry::access::Pattern;
 use dockless_rest::accounts::{NewVisibility, PublicRepositories};
+use dockless_rest::operations as op;
 
 use super::{NodeArgs, accounts};
 use crate::output;
@@ -50,7 +51,7 @@ impl Public {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let (Named { repositories, node }, public) = match &self.action {
             Action::Ls(Plain { node }) => {
-                let answer: PublicRepositories = node.connect().await?.get("public").await?;
+                let answer: PublicRepositories = node.connect().await?.ask(op::ListPublic::at()).await?;
                 let text: String = answer.repositories.iter().map(|name| format!("{name}\n")).collect();
                 return if node.json { output::json(&answer) } else { output::text(&text) };
             }
@@ -58,7 +59,12 @@ impl Public {
             Action::Rm(named) => (named, false),
         };
         let done = format!("{repositories} is {}", if public { "public" } else { "private" });
-        accounts::change(node, "public", &NewVisibility { repositories: repositories.clone(), public }, &done)
-            .await
+        accounts::change(
+            node,
+            op::SetPublic::at(),
+            &NewVisibility { repositories: repositories.clone(), public },
+            &done,
+        )
+        .await
     }
 }

@@ -3,6 +3,7 @@
 use clap::Args;
 use dockless_oci::manifest::ReferenceKind;
 use dockless_rest::activity::{self, ImagePull, PullClient};
+use dockless_rest::operations as op;
 use dockless_runtime::Runtime;
 
 use super::admin_client::Received;
@@ -29,7 +30,7 @@ impl Pulls {
     /// Prints the list.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let mut client = self.node.connect().await?;
-        let answer: Received<activity::Pulls> = client.get(&format!("pulls?n={}", self.n)).await?;
+        let answer: Received<activity::Pulls> = client.ask(op::ListPulls::at().with("n", self.n)).await?;
         if self.node.json {
             return output::json(&answer);
         }

@@ -4,7 +4,7 @@ use std::io::IsTerminal as _;
 
 use dockless_config::failure::{Exit, Failure};
 use dockless_oci::{Digest, RepositoryName};
-use dockless_rest::nodes::SwarmStatus;
+use dockless_rest::operations as op;
 use dockless_rest::storage::{Prune, Pruned};
 
 use super::admin_client::AdminClient;
@@ -34,7 +34,7 @@ pub(super) async fn announce(
     is_confirmed: bool,
 ) -> Result<(), Failure> {
     // Only administrators get the status.
-    if client.get_optional::<SwarmStatus>("swarm").await?.is_none_or(|swarm| !swarm.joined) {
+    if client.ask_optional(op::ShowSwarm::at()).await?.is_none_or(|swarm| !swarm.joined) {
         return Ok(());
     }
     // In this order, because listing the tags copies their names to the node.
@@ -53,8 +53,9 @@ pub(super) async fn announce(
         Deletion::Everything => {}
         Deletion::Manifest(digest) => tags.retain(|row| row.digest.as_ref() == Some(digest)),
         Deletion::Pruned(prune) => {
-            let plan: Pruned =
-                client.post("prune", &Prune { dry_run: true, untagged_ms: None, ..prune.clone() }).await?;
+            let plan: Pruned = client
+                .tell(op::Prune::at(), &Prune { dry_run: true, untagged_ms: None, ..prune.clone() })
+                .await?;
             let removed = std::collections::BTreeSet::from_iter(plan.removed);
             tags.retain(|row| removed.contains(&row.tag));
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use dockless_config::failure::Failure;
 use dockless_rest::node::Status;
+use dockless_rest::operations as op;
 use dockless_rest::replication::{Comparison, RequestedRun, RuleStatus, RunRule};
 use dockless_runtime::Runtime;
 
@@ -39,10 +40,11 @@ impl Replicate {
 
 /// Has all tags of a rule compared and copied, and returns its status after that.
 pub(super) async fn compare(client: &mut AdminClient, name: &str) -> Result<RuleStatus, Failure> {
-    let RequestedRun { request } = client.post("replication", &RunRule { name: name.to_owned() }).await?;
+    let RequestedRun { request } =
+        client.tell(op::RunReplication::at(), &RunRule { name: name.to_owned() }).await?;
     let (clock, progress, mut most) = (Runtime::real().clock, Progress::of_items("tags"), 0);
     loop {
-        let status: Status = client.get("status").await?;
+        let status: Status = client.ask(op::ShowStatus::at()).await?;
         let rule = status.replication.into_iter().find(|rule| rule.name == name);
         let rule =
             rule.ok_or_else(|| Failure::failed(format!("the rule `{name}` was removed while it ran")))?;

@@ -3,6 +3,7 @@
 use clap::Args;
 use dockless_config::failure::{Exit, Failure};
 use dockless_oci::Reference;
+use dockless_rest::operations as op;
 use dockless_rest::repositories::{Removed, RemovedRepository};
 use serde_json::json;
 
@@ -45,11 +46,11 @@ pub(crate) struct Rm {
 impl Rm {
     /// Removes the targets one after another. An error does not prevent the other removals.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
-        let paths = self.targets.iter().map(|target| self.path(target)).collect::<Result<Vec<_>, _>>()?;
+        self.targets.iter().try_for_each(|target| self.check(target))?;
         let mut client = self.node.connect().await?;
         let (mut removed, mut failures) = (Vec::new(), Vec::new());
-        for (target, path) in self.targets.iter().zip(paths) {
-            match self.remove(&mut client, target, &path).await {
+        for target in &self.targets {
+            match self.remove(&mut client, target).await {
                 Ok(()) => {
                     removed.push(target.to_string());
                     if !self.node.json {
@@ -80,19 +81,25 @@ impl Rm {
         self.outcome(failures)
     }
 
-    async fn remove(&self, client: &mut AdminClient, target: &Target, path: &str) -> Result<(), Failure> {
-        match &target.reference {
+    async fn remove(&self, client: &mut AdminClient, target: &Target) -> Result<(), Failure> {
+        let repository = &target.repository;
+        let _: Removed = match &target.reference {
             None => {
-                reach::announce(client, &target.repository, reach::Deletion::Everything, self.yes).await?;
-                return remove_all(client, path).await;
+                reach::announce(client, repository, reach::Deletion::Everything, self.yes).await?;
+                let request = || op::DeleteRepository::at().with("name", repository);
+                while !client.ask::<_, RemovedRepository>(request()).await?.complete {}
+                return Ok(());
             }
-            Some(Reference::Digest(digest)) if !self.blob => {
-                reach::announce(client, &target.repository, reach::Deletion::Manifest(digest), self.yes)
-                    .await?;
+            Some(Reference::Digest(digest)) if self.blob => {
+                client.ask(op::DeleteBlob::at(repository, digest)).await?
             }
-            Some(_) => {}
-        }
-        client.delete::<Removed>(path).await.map(drop)
+            Some(Reference::Digest(digest)) => {
+                reach::announce(client, repository, reach::Deletion::Manifest(digest), self.yes).await?;
+                client.ask(op::DeleteManifest::at(repository, digest)).await?
+            }
+            Some(Reference::Tag(tag)) => client.ask(op::DeleteTag::at(repository, tag)).await?,
+        };
+        Ok(())
     }
 
     /// The result of the command: the error of a single target, or the number of errors if there are several targets.
@@ -116,27 +123,15 @@ impl Rm {
         }
     }
 
-    /// The path of a target in the admin API.
-    fn path(&self, target: &Target) -> Result<String, Failure> {
-        let repository = &target.repository;
-        match &target.reference {
-            Some(Reference::Digest(digest)) if self.blob => {
-                Ok(format!("repositories/{repository}/blobs/{digest}"))
-            }
-            Some(Reference::Digest(digest)) => Ok(format!("repositories/{repository}/manifests/{digest}")),
-            Some(Reference::Tag(tag)) if !self.blob => Ok(format!("repositories/{repository}/tags/{tag}")),
-            Some(Reference::Tag(_)) => {
+    /// Refuses a target that cannot be a blob.
+    fn check(&self, Target { repository, reference }: &Target) -> Result<(), Failure> {
+        match reference {
+            Some(Reference::Tag(_)) if self.blob => {
                 Err(Failure::usage("a blob has no tag").hint("name it as REPOSITORY@DIGEST"))
             }
             None if self.blob => Err(Failure::usage(format!("`{repository}` is a whole repository"))
                 .hint(format!("name the blob as `{repository}@DIGEST`"))),
-            None => Ok(format!("repositories?name={repository}")),
+            _ => Ok(()),
         }
     }
-}
-
-/// Removes a complete repository, without a time limit.
-async fn remove_all(client: &mut AdminClient, path: &str) -> Result<(), Failure> {
-    while !client.delete::<RemovedRepository>(path).await?.complete {}
-    Ok(())
 }

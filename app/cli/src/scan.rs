@@ -7,10 +7,11 @@ use dockless_config::failure::Failure;
 use dockless_config::units::Period;
 use dockless_oci::Reference;
 use dockless_registry::scans::{Counts, ScanState, Severity};
+use dockless_rest::operations as op;
 use dockless_rest::scans::{Report, RequestedScans, Scans, VulnerabilityRow};
 use dockless_runtime::Runtime;
 
-use super::admin_client::{AdminClient, NoArguments, escaped};
+use super::admin_client::AdminClient;
 use super::target::Target;
 use super::{NodeArgs, missing};
 use crate::output::{self, Table};
@@ -85,36 +86,32 @@ impl Scan {
 
     /// The scans with all pages of the report.
     async fn fetch(&self, client: &mut AdminClient) -> Result<Scans, Failure> {
-        let path = |reference: &str| format!("repositories/{}/scans/{reference}", self.image.repository);
-        let named = path(self.image.reference.as_ref().map_or("latest", Reference::as_str));
+        let (repository, reference) = (&self.image.repository, self.image.reference.as_ref());
+        let named = reference.map_or("latest", Reference::as_str);
         let digest = if self.again {
-            client.post::<RequestedScans>(&named, &NoArguments {}).await?.digest
+            client.ask::<_, RequestedScans>(op::RequestScans::at(repository, named)).await?.digest
         } else {
-            client.get::<Scans>(&format!("{named}?n=1")).await?.digest
+            client.ask::<_, Scans>(op::ShowScans::at(repository, named).with("n", 1)).await?.digest
         };
         // The tag may move meanwhile.
-        let path = path(digest.as_str());
+        let request = op::ShowScans::at(repository, digest);
         let clock = Runtime::real().clock;
         let until = clock.monotonic().saturating_add(self.timeout.0);
-        while (self.again || self.wait) && is_pending(&client.get(&format!("{path}?n=1")).await?) {
+        while (self.again || self.wait) && is_pending(&client.ask(request.with("n", 1)).await?) {
             if clock.monotonic() >= until {
                 return Err(Failure::failed(format!("the scans have not ended within {}", self.timeout))
                     .hint("the log of the node tells what its scanner does; `--timeout` waits longer"));
             }
             clock.sleep(POLL_EVERY).await;
         }
-        let given = |value: &Option<String>| escaped(value.as_deref().unwrap_or_default());
-        let path = format!(
-            "{path}?scan={}&image={}&severity={}",
-            given(&self.name),
-            given(&self.platform),
-            given(&self.severity)
-        );
-        let mut answer: Scans = client.get(&path).await?;
+        let given = |value: &Option<String>| value.clone().unwrap_or_default();
+        let request = request.with("scan", given(&self.name)).with("image", given(&self.platform));
+        let mut answer: Scans = client.ask(request.with("severity", given(&self.severity))).await?;
         while let Some(report) = &mut answer.report
             && let Some(after) = report.next.take()
         {
-            if let Some(page) = client.get::<Scans>(&format!("{path}&after={after}")).await?.report {
+            let next = request.with("severity", given(&self.severity)).with("after", after);
+            if let Some(page) = client.ask::<_, Scans>(next).await?.report {
                 report.vulnerabilities.extend(page.vulnerabilities);
                 report.next = page.next;
             }

@@ -7,6 +7,9 @@ use clap::{Args, Subcommand};
 use dockless_config::failure::Failure;
 use dockless_config::shared::{Document, TEXT_BYTES_MAX};
 use dockless_registry::access::decode_text;
+use dockless_rest::declaration::Typed;
+use dockless_rest::operations as op;
+use dockless_rest::route::Request;
 use dockless_rest::settings::{AppliedSettings, EffectKind, NewSettings, SettingsHistory, StoredSettings};
 use dockless_runtime::disk::{RealDisk, read_file_or_pipe};
 
@@ -63,6 +66,9 @@ struct Change {
     /// Keep what the file does not mention. Its rules are added, or replace those of the same name
     #[arg(long)]
     partial: bool,
+    /// First connect to its upstreams, replication targets, webhooks and login provider; change nothing if one fails
+    #[arg(long)]
+    test: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -96,7 +102,7 @@ struct Undo {
 
 /// Whether a change is made.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Mode {
+pub(super) enum Mode {
     DryRun,
     /// A dangerous one only after a question.
     Asking,
@@ -104,7 +110,7 @@ enum Mode {
 }
 
 impl Mode {
-    fn of(yes: bool) -> Self {
+    pub(super) fn of(yes: bool) -> Self {
         if yes || !std::io::stdin().is_terminal() { Self::Unasked } else { Self::Asking }
     }
 }
@@ -114,7 +120,8 @@ impl Command {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         match &self.action {
             Action::Show(Show { node }) => {
-                let stored: Received<StoredSettings> = node.connect().await?.get("settings").await?;
+                let stored: Received<StoredSettings> =
+                    node.connect().await?.ask(op::ShowSettings::at()).await?;
                 if node.json {
                     return output::json(&stored);
                 }
@@ -122,6 +129,12 @@ impl Command {
                 if !stored.file.is_empty() {
                     output::note(
                         "note: the node's configuration has further rules; `dockless config` shows all",
+                    );
+                }
+                if stored.rules.iter().any(|rule| rule.key.starts_with(dockless_config::organisation::PREFIX))
+                {
+                    output::note(
+                        "note: owners have set further rules, which `apply` keeps; `dockless org rule` shows them",
                     );
                 }
                 output::text(&stored.text)
@@ -136,14 +149,14 @@ impl Command {
                     dry_run,
                 };
                 let mode = if *dry_run { Mode::DryRun } else { Mode::of(*yes) };
-                send(node, "settings/undo", mode, None, body).await
+                send(node, op::UndoSettings::at, mode, None, body).await
             }
         }
     }
 }
 
 async fn history(node: &NodeArgs) -> Result<(), Failure> {
-    let answer: Received<SettingsHistory> = node.connect().await?.get("settings/history").await?;
+    let answer: Received<SettingsHistory> = node.connect().await?.ask(op::ListSettingsChanges::at()).await?;
     if node.json {
         return output::json(&answer);
     }
@@ -167,38 +180,63 @@ async fn history(node: &NodeArgs) -> Result<(), Failure> {
 fn described(applied: &AppliedSettings) -> Vec<String> {
     let changes = applied.changes.iter().map(ToString::to_string);
     let texts = changes.chain(applied.effects.iter().map(|effect| format!("effect: {}", effect.description)));
+    let texts = texts.chain(applied.connections.iter().map(ToString::to_string));
     texts.flat_map(|text| Vec::from_iter(text.lines().map(output::visible))).collect()
 }
 
 /// Sends a change, whose `body` takes the version and whether it is a dry run, and prints the result.
-async fn send<T: serde::Serialize + Sync>(
+pub(super) async fn send<O: Typed<Answer = AppliedSettings>>(
     node: &NodeArgs,
-    path: &str,
+    request: impl Fn() -> Request<O>,
     mode: Mode,
     mut version: Option<String>,
-    body: impl Fn(Option<String>, bool) -> T,
+    body: impl Fn(Option<String>, bool) -> O::Body,
 ) -> Result<(), Failure> {
     let mut is_shown = false;
     if mode == Mode::Asking {
-        let plan: AppliedSettings = node.connect().await?.post(path, &body(version.clone(), true)).await?;
+        let plan: AppliedSettings =
+            node.connect().await?.tell(request(), &body(version.clone(), true)).await?;
         is_shown = plan.effects.iter().any(|effect| effect.kind <= EffectKind::Unprotected);
         if is_shown {
             described(&plan).iter().for_each(|line| output::note(line));
             let hint = "`--partial` keeps what the file does not mention";
-            let may_be_partial =
-                path == "settings" && plan.effects.iter().any(|one| one.kind == EffectKind::Unprotected);
+            let may_be_partial = O::OPERATION == op::Operation::ApplySettings
+                && plan.effects.iter().any(|one| one.kind == EffectKind::Unprotected);
             consent("Apply this?", false, "--yes")
                 .map_err(|no| if may_be_partial { no.hint(hint) } else { no })?;
             version = Some(plan.version);
         }
     }
     let applied: Received<AppliedSettings> =
-        node.connect().await?.post(path, &body(version, mode == Mode::DryRun)).await?;
+        node.connect().await?.tell(request(), &body(version, mode == Mode::DryRun)).await?;
+    report(node, &applied, mode, is_shown)
+}
+
+/// Prints the result of a change. `is_shown`: whether the user has seen its plan.
+pub(super) fn report(
+    node: &NodeArgs,
+    applied: &Received<AppliedSettings>,
+    mode: Mode,
+    is_shown: bool,
+) -> Result<(), Failure> {
+    let failures = applied.connections.iter().filter(|test| test.problem.is_some()).count();
     if node.json {
-        return output::json(&applied);
+        output::json(applied)?;
+    } else {
+        print(applied, mode, is_shown)?;
     }
+    if failures > 0 {
+        return Err(Failure::failed(format!(
+            "{failures} of {} connections failed",
+            applied.connections.len()
+        )));
+    }
+    Ok(())
+}
+
+fn print(applied: &AppliedSettings, mode: Mode, is_shown: bool) -> Result<(), Failure> {
     if !is_shown {
-        described(&applied).iter().try_for_each(|line| output::line(line))?;
+        described(applied).iter().try_for_each(|line| output::line(line))?;
     }
     match (applied.changes.is_empty(), mode) {
         (true, _) => output::line("no changes"),
@@ -212,9 +250,14 @@ impl Change {
         let mut document = self.read()?;
         document.read_files(&RealDisk)?;
         let text = document.text("# settings")?;
-        let body =
-            |version, dry_run| NewSettings { text: text.clone(), version, dry_run, partial: self.partial };
-        send(&self.node, "settings", mode, self.if_version.clone(), body).await
+        let body = |version, dry_run| NewSettings {
+            text: text.clone(),
+            version,
+            dry_run,
+            partial: self.partial,
+            test: self.test,
+        };
+        send(&self.node, op::ApplySettings::at, mode, self.if_version.clone(), body).await
     }
 
     fn read(&self) -> Result<Document, Failure> {

@@ -4,13 +4,14 @@ use clap::Args;
 use dockless_config::failure::Failure;
 use dockless_rest::guests::{GuestStatus, MemberOfGuest};
 use dockless_rest::node;
+use dockless_rest::operations as op;
 use dockless_runtime::Clock as _;
 use dockless_runtime::clock::real::RealClock;
 use dockless_tls::Trust;
 use serde::Serialize;
 
 use super::NodeArgs;
-use super::admin_client::{NoArguments, Received};
+use super::admin_client::Received;
 use crate::output;
 
 /// `dockless status`.
@@ -33,14 +34,14 @@ impl Status {
     /// Prints the version, addresses, readiness, and the fingerprint that `dockless trust` shows on other machines.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let mut client = self.node.connect().await?;
-        let mut status: Received<node::Status> = client.get("status").await?;
+        let mut status: Received<node::Status> = client.ask(op::ShowStatus::at()).await?;
         if status.guest.is_some() {
             // The last greeting may be a minute old.
-            client.post::<GuestStatus>("swarm/guest", &NoArguments {}).await?;
-            status = client.get("status").await?;
+            client.ask::<_, GuestStatus>(op::RefreshGuest::at()).await?;
+            status = client.ask(op::ShowStatus::at()).await?;
         }
         // A node without TLS has no certificate authority.
-        let trust = client.get_optional("trust").await?;
+        let trust = client.ask_optional(op::ShowTrust::at()).await?;
         if self.node.json {
             return output::json(&Output { status, trust });
         }

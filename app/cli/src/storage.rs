@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use dockless_config::failure::Failure;
 use dockless_registry::MOVE_JOB;
+use dockless_rest::operations as op;
 use dockless_rest::storage::{self, Moved, MovedBlobs};
 
 use super::NodeArgs;
@@ -39,7 +40,7 @@ impl Storage {
         client.wait_for_jobs();
         loop {
             let Moved { moved, after, complete } =
-                super::jobs::follow(node, MOVE_JOB, client.post("storage/move", &request)).await?;
+                super::jobs::follow(node, MOVE_JOB, client.tell(op::MoveBlobs::at(), &request)).await?;
             all.blobs += moved.blobs;
             all.bytes += moved.bytes;
             all.damaged += moved.damaged;

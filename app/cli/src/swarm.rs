@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use dockless_rest::nodes::{self, Forgotten, JoinToken, Left, Provider, Providers, SwarmMember, SwarmStatus};
+use dockless_rest::operations as op;
 use dockless_runtime::Runtime;
 use serde::Serialize;
 
-use super::admin_client::{AdminClient, NoArguments, Received};
+use super::admin_client::{AdminClient, Received};
 use super::output::{self, Table};
 use super::{Failure, NodeArgs};
 
@@ -132,29 +133,29 @@ impl Swarm {
             Action::Join(join) => join.run().await,
             Action::Lookup(lookup) => lookup.run().await,
             Action::Create(Plain { node }) => {
-                print_token(node, &node.connect().await?.post("swarm/create", &NoArguments {}).await?)
+                print_token(node, &node.connect().await?.ask(op::CreateSwarm::at()).await?)
             }
             Action::Token(Token { guest: true, node }) => print_guest_token(node).await,
             Action::Token(Token { node, .. }) => {
-                print_token(node, &node.connect().await?.get("swarm/token").await?)
+                print_token(node, &node.connect().await?.ask(op::ShowSwarmToken::at()).await?)
             }
             Action::Rotate(Rotate { without, node }) => {
                 let body = nodes::Rotate { without: without.clone() };
-                print_token(node, &node.connect().await?.post("swarm/rotate", &body).await?)
+                print_token(node, &node.connect().await?.tell(op::RotateSwarm::at(), &body).await?)
             }
             Action::Status(Plain { node }) => {
-                let answer: Received<SwarmStatus> = node.connect().await?.get("swarm").await?;
+                let answer: Received<SwarmStatus> = node.connect().await?.ask(op::ShowSwarm::at()).await?;
                 print(node, &answer, &status(&answer))
             }
             Action::Leave(Leave { force, node }) => {
                 let body = nodes::Leave { force: *force };
-                let answer: Received<Left> = node.connect().await?.post("swarm/leave", &body).await?;
+                let answer: Received<Left> = node.connect().await?.tell(op::LeaveSwarm::at(), &body).await?;
                 let warning = unshared(answer.unshared);
                 print(node, &answer, &format!("left the swarm; the images of this node stay here\n{warning}"))
             }
             Action::Forget(Forget { member, node }) => {
                 let body = nodes::Forget { member: member.clone() };
-                let answer: Forgotten = node.connect().await?.post("swarm/forget", &body).await?;
+                let answer: Forgotten = node.connect().await?.tell(op::ForgetMember::at(), &body).await?;
                 print(node, &answer, &format!("forgot {member}\n"))
             }
         }
@@ -171,15 +172,17 @@ fn print_token(node: &NodeArgs, answer: &JoinToken) -> Result<(), Failure> {
 
 /// Prints the command with which a guest of the node's swarm or cluster starts.
 pub(super) async fn print_guest_token(node: &NodeArgs) -> Result<(), Failure> {
-    let answer: JoinToken = node.connect().await?.get("swarm/guest-token").await?;
+    let answer: JoinToken = node.connect().await?.ask(op::ShowGuestToken::at()).await?;
     print(node, &answer, &format!("dockless serve --swarm-token {}\n", answer.token))
 }
 
 impl Lookup {
     async fn run(&self) -> Result<(), Failure> {
-        let kind = if self.what.contains(':') { "providers" } else { "repositories" };
-        let answer: Received<Providers> =
-            self.node.connect().await?.get(&format!("swarm/{kind}/{}", self.what)).await?;
+        let mut client = self.node.connect().await?;
+        let answer: Received<Providers> = match self.what.contains(':') {
+            true => client.ask(op::LocateInSwarm::at(&self.what)).await?,
+            false => client.ask(op::LocateRepository::at(&self.what)).await?,
+        };
         if answer.providers.is_empty() && !self.node.json {
             output::note(&format!("no member that answers has {}", self.what));
             return Ok(());
@@ -192,14 +195,16 @@ impl Join {
     /// Joins, and waits for a member. Without one the node leaves again, so that a corrected token can be given.
     async fn run(&self) -> Result<(), Failure> {
         let mut client = self.node.connect().await?;
-        let was_joined = client.get::<SwarmStatus>("swarm").await?.joined;
+        let was_joined = client.ask::<_, SwarmStatus>(op::ShowSwarm::at()).await?.joined;
         let mut answer: Received<SwarmStatus> =
-            client.post("swarm/join", &JoinToken { token: self.token.clone() }).await?;
+            client.tell(op::JoinSwarm::at(), &JoinToken { token: self.token.clone() }).await?;
         // The token of this node names no other member.
-        if !was_joined || client.get::<JoinToken>("swarm/token").await?.token != self.token.trim() {
+        if !was_joined
+            || client.ask::<_, JoinToken>(op::ShowSwarmToken::at()).await?.token != self.token.trim()
+        {
             let Some(reached) = wait_for_member(&mut client).await? else {
                 if !was_joined {
-                    client.post::<Left>("swarm/leave", &nodes::Leave { force: true }).await?;
+                    client.tell::<_, Left>(op::LeaveSwarm::at(), &nodes::Leave { force: true }).await?;
                 }
                 let place = self
                     .token
@@ -226,7 +231,7 @@ async fn wait_for_member(client: &mut AdminClient) -> Result<Option<Received<Swa
     let until = clock.monotonic() + JOIN_MAX;
     let mut reached = None;
     while clock.monotonic() < until {
-        let answer: Received<SwarmStatus> = client.get("swarm").await?;
+        let answer: Received<SwarmStatus> = client.ask(op::ShowSwarm::at()).await?;
         let is_reached = |member: &SwarmMember| member.connected || member.idle;
         if let Some(swarm) = answer.membership.as_ref().filter(|swarm| swarm.members.iter().any(is_reached)) {
             if !swarm.catching_up {

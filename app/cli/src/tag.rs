@@ -6,8 +6,8 @@ use clap::Args;
 use dockless_config::failure::Failure;
 use dockless_oci::name::TagError;
 use dockless_oci::{Reference, RepositoryName, Tag as TagName};
+use dockless_rest::operations as op;
 use dockless_rest::repositories::{NewTag, SetTag};
-use http::Method;
 use serde_json::json;
 
 use super::target::Target;
@@ -94,8 +94,7 @@ impl Tag {
             if repository == source {
                 tags.push(tag);
             }
-            let path = format!("repositories/{repository}/tags");
-            let answer: SetTag = match client.without_limit(Method::POST, &path, &body).await {
+            let answer: SetTag = match client.without_limit(op::SetTag::at(repository), &body).await {
                 Ok(answer) => answer,
                 Err(failure) => {
                     let failure = missing::explain(&mut client, &self.source, failure).await;

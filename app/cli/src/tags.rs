@@ -2,9 +2,9 @@
 
 use clap::Args;
 use dockless_config::failure::Failure;
+use dockless_rest::operations as op;
 use dockless_rest::repositories::{self, TagRow};
 
-use super::admin_client::escaped;
 use super::target::Target;
 use super::{NodeArgs, missing, scan};
 use crate::output::{self, Table};
@@ -17,7 +17,7 @@ image; for an index, the total of all its platforms.")]
 pub(crate) struct Tags {
     /// The repository
     repository: Target,
-    /// List the newest first, with their pulls from this node and their scans
+    /// List the newest first, with their pulls from this node, their scans and who pushed them
     #[arg(long)]
     newest: bool,
     /// List only tags that contain this text, in the format of `--newest`
@@ -33,9 +33,9 @@ impl Tags {
         let repository = self.repository.whole()?;
         let mut client = self.node.connect().await?;
         let is_by_time = self.newest || self.filter.is_some();
-        let filter = escaped(self.filter.as_deref().unwrap_or_default());
-        let query = if is_by_time { format!("sort=pushed&q={filter}") } else { "sort=name".to_owned() };
-        let tags = match client.tags_by(repository, &query).await {
+        let (request, filter) = (op::ListTags::at(repository), self.filter.as_deref().unwrap_or_default());
+        let request = if is_by_time { request.with("sort", "pushed").with("q", filter) } else { request };
+        let tags = match client.tags_by(request).await {
             Ok(tags) => tags,
             Err(failure) => return Err(missing::explain(&mut client, &self.repository, failure).await),
         };
@@ -64,8 +64,9 @@ impl Tags {
 }
 
 fn with_use(tags: &[TagRow]) -> Table {
-    let mut table =
-        Table::new(&["TAG", "PUSHED", ">SIZE", ">PULLS", "LAST PULL", "SCANS", "VULNERABILITIES"]);
+    let columns = ["TAG", "PUSHED", ">SIZE", ">PULLS", "LAST PULL", "SCANS", "VULNERABILITIES", "BY"];
+    let count = columns.len() - usize::from(tags.iter().all(|row| row.pushed_by.is_none()));
+    let mut table = Table::new(&columns[..count]);
     for row in tags {
         let cells = [
             Some(row.tag.to_string()),
@@ -75,8 +76,9 @@ fn with_use(tags: &[TagRow]) -> Table {
             row.pulls.and_then(|pulls| pulls.last_ms).map(output::date),
             row.scan.map(|state| state.as_str().to_owned()),
             row.vulnerabilities.as_ref().map(scan::counts),
+            row.pushed_by.clone(),
         ];
-        table.row(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())).into());
+        table.row(cells.into_iter().take(count).map(|cell| cell.unwrap_or_else(|| "-".to_owned())).collect());
     }
     table
 }

@@ -8,6 +8,7 @@ use dockless_config::failure::Failure;
 use dockless_config::units::Period;
 use dockless_registry::access::{Grant, PatternError, Permission, PublicKey, Workload};
 use dockless_rest::accounts::{Issuer, Issuers, MadeToken, NewToken, TokenRow, Tokens};
+use dockless_rest::operations as op;
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::read_file;
 
@@ -136,11 +137,11 @@ impl Token {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         match &self.action {
             Action::Ls(Plain { node }) => {
-                let answer: Received<Tokens> = node.connect().await?.get("tokens").await?;
+                let answer: Received<Tokens> = node.connect().await?.ask(op::ListTokens::at()).await?;
                 if node.json { output::json(&answer) } else { output::text(&table(&answer).render()) }
             }
             Action::Issuers(Plain { node }) => {
-                let answer: Received<Issuers> = node.connect().await?.get("issuers").await?;
+                let answer: Received<Issuers> = node.connect().await?.ask(op::ListIssuers::at()).await?;
                 let mut table = Table::new(&["ISSUER", "URL", "AUDIENCE"]);
                 for Issuer { name, url, audience } in answer.issuers.iter().cloned() {
                     table.row(vec![name, url, audience]);
@@ -149,7 +150,7 @@ impl Token {
             }
             Action::Add(add) => add.run().await,
             Action::Rm(Named { id, node }) => {
-                accounts::remove(node, &format!("tokens/{id}"), &format!("removed {id}")).await
+                accounts::remove(node, op::RemoveToken::at(id), &format!("removed {id}")).await
             }
         }
     }
@@ -172,7 +173,7 @@ impl Add {
             workload: workload.transpose().map_err(|error| Failure::usage(error.to_string()))?,
             key: self.key.as_deref().map(read_key).transpose()?,
         };
-        let answer: Received<MadeToken> = self.node.connect().await?.post("tokens", &body).await?;
+        let answer: Received<MadeToken> = self.node.connect().await?.tell(op::AddToken::at(), &body).await?;
         if self.node.json {
             return output::json(&answer);
         }

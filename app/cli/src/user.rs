@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use dockless_config::failure::Failure;
 use dockless_registry::access::decode_text;
 use dockless_rest::accounts::{Changed, ChangedUser, NewIdentity, NewUser, Users};
+use dockless_rest::operations as op;
 use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
 use serde_json::json;
@@ -173,12 +174,12 @@ impl User {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         match &self.action {
             Action::Ls(Plain { node }) => {
-                let answer: Received<Users> = node.connect().await?.get("users").await?;
+                let answer: Received<Users> = node.connect().await?.ask(op::ListUsers::at()).await?;
                 if node.json { output::json(&answer) } else { output::text(&table(&answer).render()) }
             }
             Action::Add(Add { name, administrator, openid: true, node, .. }) => {
                 let body = NewUser { name: name.clone(), password: None, administrator: *administrator };
-                accounts::change(node, "users", &body, &format!("added {name}")).await
+                accounts::change(node, op::AddUser::at(), &body, &format!("added {name}")).await
             }
             Action::Add(Add { name, administrator, password_stdin, node, .. }) => {
                 let password = password(*password_stdin)?;
@@ -187,14 +188,14 @@ impl User {
                     password: Some(password.text.clone()),
                     administrator: *administrator,
                 };
-                let added: Changed = node.connect().await?.post("users", &body).await?;
+                let added: Changed = node.connect().await?.tell(op::AddUser::at(), &body).await?;
                 added.notes.iter().for_each(|note| output::note(note));
                 tell(node, name, &password, &format!("added {name}"))
             }
             Action::Password(Password { name, password_stdin, node }) => {
                 let password = password(*password_stdin)?;
                 let body = ChangedUser { password: Some(password.text.clone()), ..ChangedUser::default() };
-                node.connect().await?.post::<Changed>(&format!("users/{name}"), &body).await?;
+                node.connect().await?.tell::<_, Changed>(op::ChangeUser::at(name), &body).await?;
                 tell(node, name, &password, &format!("{name} has the new password"))
             }
             Action::Set(Set { name, administrator, disabled, node }) => {
@@ -203,18 +204,17 @@ impl User {
                         .hint("give `--administrator` or `--disabled`, with `true` or `false`"));
                 }
                 let body = ChangedUser { password: None, administrator: *administrator, disabled: *disabled };
-                accounts::change(node, &format!("users/{name}"), &body, &format!("changed {name}")).await
+                accounts::change(node, op::ChangeUser::at(name), &body, &format!("changed {name}")).await
             }
             Action::Link(Link { name, subject, node }) => {
                 let body = NewIdentity { subject: subject.clone() };
-                accounts::change(node, &format!("users/{name}/identity"), &body, &format!("linked {name}"))
-                    .await
+                accounts::change(node, op::LinkUser::at(name), &body, &format!("linked {name}")).await
             }
             Action::Unlink(Named { name, node }) => {
-                accounts::remove(node, &format!("users/{name}/identity"), &format!("unlinked {name}")).await
+                accounts::remove(node, op::UnlinkUser::at(name), &format!("unlinked {name}")).await
             }
             Action::Rm(Named { name, node }) => {
-                accounts::remove(node, &format!("users/{name}"), &format!("removed {name}")).await
+                accounts::remove(node, op::RemoveUser::at(name), &format!("removed {name}")).await
             }
         }
     }

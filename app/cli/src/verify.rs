@@ -9,6 +9,7 @@ use dockless_oci::target::Target;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::{SignatureReport, TrustReport};
 use dockless_rest::images::Details;
+use dockless_rest::operations as op;
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::RealDisk;
 use dockless_trust::signatures::{self, Checked, Format, SIGNATURE_BYTES_MAX, SIGNATURES_MAX, Trust};
@@ -161,9 +162,8 @@ impl Verify {
 
     async fn ask_policy(&self, client: &mut AdminClient) -> Result<Outcome, Failure> {
         let (repository, reference) = (&self.image.repository, self.image.reference.as_ref());
-        let path =
-            format!("repositories/{repository}/inspect/{}", reference.map_or("latest", Reference::as_str));
-        let Details { digest, references, trust, .. } = match client.get(&path).await {
+        let request = op::Inspect::at(repository, reference.map_or("latest", Reference::as_str));
+        let Details { digest, references, trust, .. } = match client.ask(request).await {
             Ok(details) => details,
             Err(failure) => return Err(missing::explain(client, &self.image, failure).await),
         };

@@ -6,19 +6,18 @@ use clap::{Args, Subcommand};
 use dockless_config::failure::Failure;
 use dockless_oci::Tag;
 use dockless_oci::target::Target;
+use dockless_rest::declaration::{NoBody, Typed};
 use dockless_rest::nodes::SwarmStatus;
+use dockless_rest::operations as op;
+use dockless_rest::route::Request;
 use dockless_rest::volumes::{
-    NewSize, NewSnapshot, NewVolume, RemovedVolume, Restore, SnapshotRow, Snapshots, Status, Unmount, User,
-    VolumeList,
+    NewSize, NewSnapshot, NewVolume, Restore, SnapshotRow, Snapshots, Status, Unmount, User, VolumeList,
 };
 use dockless_volumes::{AccessClass, Scope, VolumeName, parse_size};
-use http::Method;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::NodeArgs;
-use super::admin_client::NoArguments;
 use crate::output::{self, Table};
 
 /// `dockless volume`.
@@ -178,31 +177,30 @@ impl Volume {
             }
             Action::Resize { volume, size, size_flag } => {
                 let size = size.or(*size_flag).expect("clap requires one of them");
-                let answer: Status = volume.post("/resize", &NewSize { size }).await?;
+                let answer: Status =
+                    volume.post(op::ResizeVolume::at(&volume.name), &NewSize { size }).await?;
                 if let Some(problem) = &answer.problem {
                     output::note(problem);
                 }
                 volume.print(&answer, &format!("{} has {}", volume.name, output::size(answer.volume.size)))
             }
             Action::Rm { volume, force } => {
-                let path = format!("volumes/{}?force={force}", volume.name);
-                let answer: RemovedVolume = volume
-                    .node
-                    .connect()
-                    .await?
-                    .without_limit(Method::DELETE, &path, &NoArguments {})
-                    .await?;
+                let answer =
+                    volume.post(op::RemoveVolume::at(&volume.name).with("force", force), &NoBody {}).await?;
                 volume.print(&answer, &format!("removed {}", volume.name))
             }
             Action::Snapshot { volume, tag } => {
-                let answer: SnapshotRow =
-                    volume.post("/snapshots", &NewSnapshot { tag: tag.clone() }).await?;
+                let answer: SnapshotRow = volume
+                    .post(op::TakeSnapshot::at(&volume.name), &NewSnapshot { tag: tag.clone() })
+                    .await?;
                 volume.print(&answer, &answer.name)
             }
             Action::Restore { volume, snapshot } => {
                 let is_tag = !snapshot.contains([':', '@', '/']);
                 let snapshot = if is_tag { format!("{}:{snapshot}", volume.name) } else { snapshot.clone() };
-                let answer: Status = volume.post("/restore", &Restore { snapshot: snapshot.clone() }).await?;
+                let answer: Status = volume
+                    .post(op::RestoreVolume::at(&volume.name), &Restore { snapshot: snapshot.clone() })
+                    .await?;
                 volume.print(&answer, &format!("restored {} from {snapshot}", volume.name))
             }
         }
@@ -214,13 +212,13 @@ impl New {
         let access = if self.access == "shared" { AccessClass::Shared } else { AccessClass::Single };
         let (mut client, body) =
             (self.node.connect().await?, NewVolume { size: self.size, access, ..source });
-        let answer: Status = client.without_limit(Method::POST, &format!("volumes/{name}"), &body).await?;
+        let answer: Status = client.without_limit(op::CreateVolume::at(name), &body).await?;
         if self.node.json {
             return output::json(&answer);
         }
         // The note is left out for a user who may not see the swarm.
         if answer.scope == Scope::Local
-            && client.get::<SwarmStatus>("swarm").await.is_ok_and(|swarm| swarm.joined)
+            && client.ask::<_, SwarmStatus>(op::ShowSwarm::at()).await.is_ok_and(|swarm| swarm.joined)
         {
             output::note(
                 "a swarm cannot grant leases, so only this node mounts the volume; move it with `dockless volume \
@@ -232,12 +230,8 @@ impl New {
 }
 
 impl Named {
-    async fn post<T: DeserializeOwned>(&self, part: &str, body: &impl Serialize) -> Result<T, Failure> {
-        self.node
-            .connect()
-            .await?
-            .without_limit(Method::POST, &format!("volumes/{}{part}", self.name), body)
-            .await
+    async fn post<O: Typed>(&self, request: Request<O>, body: &O::Body) -> Result<O::Answer, Failure> {
+        self.node.connect().await?.without_limit(request, body).await
     }
 
     fn print(&self, answer: &impl Serialize, line: &str) -> Result<(), Failure> {
@@ -247,8 +241,12 @@ impl Named {
     async fn mount(&self, directory: &Path, read_only: bool) -> Result<Status, Failure> {
         self.node.data()?;
         let directory = absolute(directory)?;
-        let answer =
-            self.post("/mount", &User::Directory { directory: directory.clone().into(), read_only }).await?;
+        let answer = self
+            .post(
+                op::MountVolume::at(&self.name),
+                &User::Directory { directory: directory.clone().into(), read_only },
+            )
+            .await?;
         if is_mount_point(&directory) {
             return Ok(answer);
         }
@@ -259,7 +257,7 @@ impl Named {
 
     async fn request_unmount(&self, directory: Option<&Path>, force: bool) -> Result<Status, Failure> {
         let directory = directory.map(absolute).transpose()?.map(PathBuf::from);
-        self.post("/unmount", &Unmount { directory, force }).await
+        self.post(op::UnmountVolume::at(&self.name), &Unmount { directory, force }).await
     }
 
     async fn unmount(&self, directory: Option<&Path>, force: bool) -> Result<(), Failure> {
@@ -289,9 +287,9 @@ impl Named {
     }
 
     async fn inspect(&self) -> Result<(), Failure> {
-        let (mut client, path) = (self.node.connect().await?, format!("volumes/{}", self.name));
-        let status: Status = client.get(&path).await?;
-        let Snapshots { snapshots } = client.get(&format!("{path}/snapshots")).await?;
+        let mut client = self.node.connect().await?;
+        let status: Status = client.ask(op::ShowVolume::at(&self.name)).await?;
+        let Snapshots { snapshots } = client.ask(op::ListSnapshots::at(&self.name)).await?;
         if self.node.json {
             return output::json(&Inspected { status, snapshots });
         }
@@ -329,7 +327,7 @@ struct Inspected {
 async fn list(node: &NodeArgs) -> Result<(), Failure> {
     let (mut client, mut volumes, mut after) = (node.connect().await?, Vec::new(), Some(String::new()));
     while let Some(name) = after {
-        let page: VolumeList = client.get(&format!("volumes?after={name}")).await?;
+        let page: VolumeList = client.ask(op::ListVolumes::at().with("after", name)).await?;
         volumes.extend(page.volumes);
         after = page.next;
     }

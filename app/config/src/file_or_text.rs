@@ -34,7 +34,7 @@ impl FileOrText {
     }
 
     /// The value that stands for this content.
-    pub(super) fn value_of(content: &[u8]) -> String {
+    pub fn value_of(content: &[u8]) -> String {
         match std::str::from_utf8(content) {
             Ok(text) if Self::is_content(text) && !text.starts_with(BINARY) => text.to_owned(),
             _ => format!("{BINARY}{}", STANDARD.encode(content)),

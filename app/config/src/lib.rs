@@ -18,6 +18,7 @@ mod keys;
 pub mod ldap;
 pub mod ndn;
 pub mod openid;
+pub mod organisation;
 mod parts;
 mod patterns;
 pub mod reference;

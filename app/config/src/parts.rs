@@ -47,7 +47,13 @@ impl Settings {
             read_only: self.read_only,
             require_blobs: self.manifests.require_blobs,
             manifest_bytes_max: in_memory(self.manifests.bytes_max),
-            immutable_tags: self.tags.immutable.iter().flat_map(immutable_of).collect(),
+            immutable_tags: self
+                .tags
+                .immutable
+                .iter()
+                .chain(&self.organisation.immutable)
+                .flat_map(immutable_of)
+                .collect(),
             upload_expires_after: self.uploads.expire_after.0,
             gc_grace: self.gc.grace.0,
             gc_untagged_after: self.gc.untagged_after.0,
@@ -58,6 +64,7 @@ impl Settings {
             retention: self.gc.retention.iter().flat_map(retention_of).collect(),
             shared_retention: Vec::new(),
             contested_retention: Vec::new(),
+            owners_retention: self.organisation.retention.iter().flat_map(retention_of).collect(),
             signature_api: self.trust.signature_api,
             policy: Vec::new(),
             scans: self

@@ -114,6 +114,10 @@ pub struct Settings {
     /// Keys for encrypted images, which the node then serves decrypted as `decrypted/REPOSITORY`, for docker. The
     /// first rule that matches a repository applies.
     pub decryption: Vec<Decryption>,
+    /// The rules of owners. No file has them.
+    #[serde(skip_serializing)]
+    #[schemars(skip)]
+    pub organisation: crate::organisation::OrganisationRules,
 }
 
 /// Logs, written to standard error.

@@ -10,6 +10,7 @@ pub mod history;
 mod identity;
 mod keys;
 mod order;
+mod owners;
 pub mod rows;
 #[cfg(test)]
 mod tests;
@@ -19,13 +20,17 @@ use std::path::Path;
 
 use dockless_oci::Digest;
 use dockless_registry::access::Policy;
+use dockless_rest::settings::StoredRule;
 use dockless_runtime::Disk;
 use toml::{Table, Value};
 
 pub use self::edit::Edit;
 use self::keys::{KEYS, SharedKey};
+pub use self::owners::OwnEdit;
 use super::secret::REDACTED;
-use super::{ConfigError, Settings, file, insert, issuer, ldap, openid, replication, sync, upstream};
+use super::{
+    ConfigError, Settings, file, insert, issuer, ldap, openid, organisation, replication, sync, upstream,
+};
 
 /// The maximum size of settings as text, with the keys in them.
 pub const TEXT_BYTES_MAX: usize = file::FILE_BYTES_MAX;
@@ -47,6 +52,12 @@ struct Entry {
 impl Entry {
     fn name(&self) -> Option<&str> {
         self.value.get(NAME)?.as_str()
+    }
+
+    /// As the REST API shows it. The only value of a key has that key as its id.
+    fn stored(&self, key: &str) -> StoredRule {
+        let id = if self.id.is_empty() { key } else { &self.id }.to_owned();
+        StoredRule { key: key.to_owned(), id, value: serde_json::to_value(&self.value).unwrap_or_default() }
     }
 }
 
@@ -269,6 +280,10 @@ fn check_entry(key: &SharedKey, value: &Value) -> Result<(), ConfigError> {
     insert(&mut table, "access.accounts", true.into());
     key.put(&mut table, vec![value.clone()]);
     let settings = typed(table)?;
+    if key.name.starts_with(organisation::PREFIX) {
+        organisation::check(value)?;
+        return settings.of_owners().check_limits();
+    }
     settings.check_limits()?;
     Policy::new(settings.rules()).map_err(|error| invalid(error.to_string()))?;
     upstream::Upstream::check(&settings.upstream)?;

@@ -1,22 +1,30 @@
 //! The audit log.
 
-use dockless_api::{AuditLog, AuditTarget};
+use std::path::Path;
+
+use dockless_api::{AuditLog, AuditTarget, RecentEvents};
 use dockless_config::Settings;
 use dockless_config::failure::Failure;
+use dockless_registry::jobs::Jobs;
 use dockless_runtime::Runtime;
 
-/// Opens the audit log, if there is one.
+/// Opens the audit log, and the recent events in the data directory. An agent has no console that would show these.
 ///
 /// # Errors
 /// The file cannot be written. Then nothing is served, because changes would go unnoticed.
-pub(super) async fn open(runtime: &Runtime, settings: &Settings) -> Result<Option<AuditLog>, Failure> {
-    let Some(target) = settings.audit.target() else { return Ok(None) };
+pub(super) async fn open(
+    runtime: &Runtime,
+    settings: &Settings,
+    data: &Path,
+    jobs: &Jobs,
+) -> Result<AuditLog, Failure> {
+    let target = settings.audit.target();
     let name = match &target {
-        AuditTarget::Output => "standard output".to_owned(),
-        AuditTarget::File(path) => format!("`{}`", path.display()),
+        Some(AuditTarget::File(path)) => format!("`{}`", path.display()),
+        _ => "standard output".to_owned(),
     };
-    let opened = AuditLog::open(runtime, target).await;
-    opened.map(Some).map_err(|error| {
+    let recent = (!settings.agent.is_on()).then(|| RecentEvents::start(runtime, data.join("audit"), jobs));
+    AuditLog::open(runtime, target, recent).await.map_err(|error| {
         Failure::failed(format!("cannot write the audit log to {name}: {error}"))
             .hint("`audit.file` must name a file that this user may write, in a directory that exists")
     })

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_api::{SwarmAnswer, SwarmRequest};
+use dockless_api::SwarmAnswer;
 use dockless_cluster::{Cluster, ClusterError};
 use dockless_config::failure::Failure;
 use dockless_config::{AgentToken, Settings};
@@ -12,9 +12,11 @@ use dockless_oci::{Digest, ErrorCode};
 use dockless_registry::Registry;
 use dockless_registry::access::Access;
 use dockless_rest::nodes::{JoinToken, Providers, RemoveNode};
+use dockless_rest::operations::Operation;
+use dockless_rest::route::Route;
 use dockless_runtime::Runtime;
 use dockless_store::DataDirectory;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use serde::Serialize;
 
 use super::settings::LiveSettings;
@@ -90,9 +92,10 @@ pub(super) async fn finish_uploads(runtime: &Runtime, registry: &Registry, limit
 pub(super) async fn administer(
     cluster: &Arc<Cluster>,
     agents: Option<AgentToken>,
-    request: &SwarmRequest,
+    route: &Route,
+    body: &[u8],
 ) -> SwarmAnswer {
-    match answer(cluster, agents, request).await {
+    match answer(cluster, agents, route, body).await {
         Ok(Some(response)) => response,
         Ok(None) => refusal(StatusCode::NOT_FOUND, "no such endpoint"),
         Err(error) => {
@@ -138,34 +141,33 @@ pub(super) fn json(response: &impl Serialize) -> SwarmAnswer {
 async fn answer(
     cluster: &Arc<Cluster>,
     agents: Option<AgentToken>,
-    request: &SwarmRequest,
+    route: &Route,
+    body: &[u8],
 ) -> Result<Option<SwarmAnswer>, ClusterError> {
-    let reading = request.method == Method::GET || request.method == Method::HEAD;
-    let writing = request.method == Method::POST;
-    Ok(Some(match request.path.as_str() {
-        "" if reading => json(&cluster.status().await),
-        "token" if reading => json(&JoinToken { token: cluster.token()?.to_string() }),
-        "agent-token" if reading => json(&JoinToken { token: agents.ok_or(ClusterError::Alone)?.reveal() }),
-        path if reading && path.starts_with("providers/") => {
-            let Ok(digest) = Digest::parse(&path["providers/".len()..]) else { return Ok(None) };
+    Ok(Some(match route.operation {
+        Operation::ShowCluster => json(&cluster.status().await),
+        Operation::ShowClusterToken => json(&JoinToken { token: cluster.token()?.to_string() }),
+        Operation::ShowAgentToken => json(&JoinToken { token: agents.ok_or(ClusterError::Alone)?.reveal() }),
+        Operation::LocateInCluster => {
+            let Ok(digest) = Digest::parse(route.part("digest")) else { return Ok(None) };
             json(&Providers { providers: cluster.providers(&digest).await? })
         }
-        "create" if writing => json(&JoinToken { token: cluster.create().await?.to_string() }),
-        "join" if writing => {
-            let JoinToken { token } = match serde_json::from_slice(&request.body) {
+        Operation::CreateCluster => json(&JoinToken { token: cluster.create().await?.to_string() }),
+        Operation::JoinCluster => {
+            let JoinToken { token } = match serde_json::from_slice(body) {
                 Ok(body) => body,
                 Err(error) => return Ok(Some(invalid_body(&error))),
             };
             cluster.join_with_state(token.parse()?).await?;
             json(&cluster.status().await)
         }
-        "rotate" if writing => json(&JoinToken { token: cluster.rotate().await?.to_string() }),
-        "recover" if writing => {
+        Operation::RotateCluster => json(&JoinToken { token: cluster.rotate().await?.to_string() }),
+        Operation::RecoverCluster => {
             cluster.recover().await?;
             json(&cluster.status().await)
         }
-        "remove" if writing => {
-            let RemoveNode { node, force } = match serde_json::from_slice(&request.body) {
+        Operation::RemoveNode => {
+            let RemoveNode { node, force } = match serde_json::from_slice(body) {
                 Ok(body) => body,
                 Err(error) => return Ok(Some(invalid_body(&error))),
             };

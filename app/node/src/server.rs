@@ -83,9 +83,16 @@ impl Api {
                 "this node has a public name, and a rule of `access.rules` lets `anonymous` change images"
             );
         }
+        if let Some(accounts) = access.accounts()
+            && accounts.is_unused().await
+        {
+            tracing::info!(
+                "nobody can log in yet: add the first user with `dockless user add NAME --administrator`"
+            );
+        }
         namespaces::warn(access, registry, &*cluster.ledger()).await;
         let objects = objects::open(runtime, settings, registry, access, cluster.clone())?;
-        let audit = audit::open(runtime, settings).await?;
+        let audit = Some(audit::open(runtime, settings, data, registry.jobs()).await?);
         let parts = HandlerParts {
             registry: registry.for_clients(),
             access: access.clone(),

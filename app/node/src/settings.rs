@@ -2,8 +2,11 @@
 
 mod accepted;
 mod change;
+mod connections;
 mod effects;
 mod loaded;
+mod restrictions;
+mod rule_states;
 mod state;
 mod upstreams;
 
@@ -23,7 +26,9 @@ use dockless_ndn::NdnSource;
 use dockless_registry::access::Access;
 use dockless_registry::{InternalRegistry, Source};
 use dockless_rest::replication::RuleStatus;
-use dockless_rest::settings::{AppliedSettings, SettingsHistory, StoredSettings};
+use dockless_rest::settings::{
+    AppliedSettings, OwnRules, RuleState, RuleStates, SettingsHistory, StoredRule, StoredSettings,
+};
 use dockless_runtime::{Runtime, async_trait, timeout};
 use dockless_swarm::Swarm;
 
@@ -362,6 +367,7 @@ impl SettingsApi for LiveSettings {
     async fn show(&self) -> Result<StoredSettings, SettingsRefusal> {
         let (rows, file, problems) = (self.rows()?, self.shown().file, self.problems().await);
         let (version, hidden) = (rows.version(), rows.document().hidden());
+        let (rules, hidden) = (hidden.rules(), hidden.without_owners());
         Ok(StoredSettings {
             text: hidden
                 .text(&format!("# The settings of the registry, version {version}"))
@@ -370,12 +376,30 @@ impl SettingsApi for LiveSettings {
             file: toml::to_string(&file.settings.rules_as_table()).map_err(unavailable)?,
             version,
             problems,
-            rules: hidden.rules(),
+            rules,
         })
     }
 
     async fn apply(self: Arc<Self>, request: SettingsRequest) -> Result<AppliedSettings, SettingsRefusal> {
         Box::pin(change::apply(self, request)).await
+    }
+
+    async fn states(&self) -> Result<RuleStates, SettingsRefusal> {
+        let document = self.rows()?.document();
+        Ok(RuleStates { states: Box::pin(rule_states::of(self, &document, document.rules())).await? })
+    }
+
+    async fn own_rules(&self, organisation: &str) -> Result<OwnRules, SettingsRefusal> {
+        let rows = self.rows()?;
+        let (rules, last_run_ms) =
+            (rows.document().rules_of(organisation), self.registry.retention().last_run_ms());
+        let states = rules.iter().map(|StoredRule { key, id, .. }| RuleState {
+            last_run_ms: last_run_ms.filter(|_| key == "retention"),
+            key: key.clone(),
+            id: id.clone(),
+            ..RuleState::default()
+        });
+        Ok(OwnRules { version: rows.version(), states: states.collect(), rules })
     }
 
     fn past_changes(&self) -> Result<SettingsHistory, SettingsRefusal> {

@@ -12,13 +12,16 @@ use dockless_registry::access::{Access, Pattern};
 use dockless_registry::{
     Manifest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceStatus, SourceTraits,
 };
+use dockless_rest::declaration::{Declaration, Method};
 use dockless_rest::nodes::JoinToken;
+use dockless_rest::operations::Operation;
+use dockless_rest::route::Route;
 use dockless_runtime::{MetricRegistry, Problem, Runtime, async_trait};
 use dockless_store::DataDirectory;
 use dockless_swarm::{Request, Response, Swarm};
 use dockless_transport::GuestStream;
 use dockless_upstream::Beside;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use tokio::sync::mpsc;
 
 use super::guests::Guests;
@@ -130,15 +133,18 @@ struct Api {
 
 impl Api {
     /// Answers the requests about guests, and refuses those that a guest cannot carry out.
-    async fn administer_guests(&self, asked: &SwarmRequest) -> Option<SwarmAnswer> {
-        let is_change = asked.method == Method::POST;
-        Some(match asked.path.as_str() {
-            "guest" => cluster::json(&self.swarm.guest_status(is_change).await?),
-            path if self.is_guest && (is_change || path.ends_with("token")) => cluster::refusal(
+    async fn administer_guests(&self, operation: Operation) -> Option<SwarmAnswer> {
+        let Declaration { method, path, .. } = operation.declaration();
+        let is_change = *method == Method::Post;
+        Some(match operation {
+            Operation::ShowGuest | Operation::RefreshGuest => {
+                cluster::json(&self.swarm.guest_status(is_change).await?)
+            }
+            _ if self.is_guest && (is_change || path.ends_with("token")) => cluster::refusal(
                 StatusCode::CONFLICT,
                 "this node is a guest: run that on a member, or start the node with another `--swarm-token`",
             ),
-            "guest-token" => match self.guests.token() {
+            Operation::ShowGuestToken => match self.guests.token() {
                 Some(token) => cluster::json(&JoinToken { token: token.to_string() }),
                 None => cluster::refusal(
                     StatusCode::CONFLICT,
@@ -208,23 +214,19 @@ impl SwarmApi for Api {
         answer(self.swarm.answer(member, request(asked)).await)
     }
 
-    async fn administer(&self, asked: SwarmRequest) -> SwarmAnswer {
-        if let Some(answer) = self.administer_guests(&asked).await {
+    async fn administer(&self, route: &Route, body: &[u8]) -> SwarmAnswer {
+        let (operation, was_joined) = (route.operation, self.cluster.is_joined());
+        if let Some(answer) = self.administer_guests(operation).await {
             return answer;
         }
-        if self.cluster.is_joined() && ["create", "join"].contains(&asked.path.as_str()) {
+        if was_joined && matches!(operation, Operation::CreateSwarm | Operation::JoinSwarm) {
             return cluster::refusal(StatusCode::CONFLICT, "this node is in a cluster, not in a swarm");
         }
-        answer(self.swarm.administer(request(asked)).await)
-    }
-
-    async fn administer_cluster(&self, asked: SwarmRequest) -> SwarmAnswer {
-        if let Some(answer) = self.administer_guests(&asked).await {
-            return answer;
+        if operation.declaration().path.starts_with("/swarm") {
+            return answer(self.swarm.administer(route, body).await);
         }
-        let was_joined = self.cluster.is_joined();
-        let response = cluster::administer(&self.cluster, self.token_of_agents(), &asked).await;
-        if asked.path == "create" && !was_joined && self.cluster.is_joined() {
+        let response = cluster::administer(&self.cluster, self.token_of_agents(), route, body).await;
+        if operation == Operation::CreateCluster && !was_joined && self.cluster.is_joined() {
             return self.founded(response).await;
         }
         response

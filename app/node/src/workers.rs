@@ -20,7 +20,7 @@ use super::Context;
 pub(super) struct Workers {
     runtime: Runtime,
     registry: InternalRegistry,
-    webhooks: Arc<Webhooks>,
+    pub(super) webhooks: Arc<Webhooks>,
     pub(super) replication: Arc<Replication>,
     /// Whether the node has joined its swarm and serves.
     is_serving: watch::Sender<bool>,

@@ -193,6 +193,11 @@ impl Access {
         self.rules.load().provider.clone().filter(|_| self.accounts().is_some())
     }
 
+    /// Whether users can log in at an LDAP directory.
+    pub fn has_directory(&self) -> bool {
+        self.rules.load().ldap.is_some()
+    }
+
     /// Keeps logouts in `store` from now on, and accounts while the settings allow that.
     pub fn connect(&self, store: Arc<dyn AccountStore>) {
         if let Some(guard) = &self.prepared_guard {

@@ -295,8 +295,10 @@ impl Accounts {
             require_administrator(caller)?;
             self.check_not_in_file(name, "could still log in: disable the user, or remove that line first")
                 .await?;
+            let in_file = self.administrators_in_file().await;
             self.update(|directory| {
                 known_user(directory, name)?;
+                self.keep_an_administrator(directory, caller, &in_file, (name, None))?;
                 let mut rows = vec![(format!("{USER}{name}"), None)];
                 rows.extend(delete_tokens(directory, |token| token.owner == name));
                 for (key, organisation) in &directory.organisations {
@@ -356,7 +358,7 @@ impl Accounts {
             if administrator {
                 require_lasting(caller, name)?;
             }
-            self.change_user(name, |user| user.administrator = administrator).await
+            self.change_user(caller, name, |user| user.administrator = administrator).await
         })
     }
 
@@ -369,7 +371,7 @@ impl Accounts {
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             require_administrator(caller)?;
-            self.change_user(name, |user| user.disabled = disabled).await
+            self.change_user(caller, name, |user| user.disabled = disabled).await
         })
     }
 
@@ -383,10 +385,12 @@ impl Accounts {
         }
     }
 
-    async fn change_user(&self, name: &str, change: impl Fn(&mut User)) -> Result<()> {
+    async fn change_user(&self, caller: &Caller, name: &str, change: impl Fn(&mut User)) -> Result<()> {
+        let in_file = self.administrators_in_file().await;
         self.update(|directory| {
             let mut user = known_user(directory, name)?.clone();
             change(&mut user);
+            self.keep_an_administrator(directory, caller, &in_file, (name, Some(&user)))?;
             Ok((vec![(format!("{USER}{name}"), Some(encode(user)))], ()))
         })
         .await
@@ -403,6 +407,14 @@ impl Accounts {
         };
         let organisations = directory.organisations.iter().filter(|(_, organisation)| seen(organisation));
         Ok(organisations.map(|(name, organisation)| (name.clone(), organisation.clone())).collect())
+    }
+
+    /// The organisations whose owner the caller is.
+    pub async fn owned_organisations(&self, caller: &Caller) -> Result<Vec<String>> {
+        let (directory, user) = (self.try_current().await?, caller.user().filter(|_| !caller.is_limited()));
+        let owned =
+            directory.organisations.keys().filter(|name| user.is_some_and(|user| directory.owns(user, name)));
+        Ok(owned.cloned().collect())
     }
 
     /// Adds an organisation with its first owner.
@@ -703,6 +715,15 @@ impl Accounts {
     /// Whether everybody may pull a repository by an entry that makes it public.
     pub async fn is_public(&self, repository: &RepositoryName) -> bool {
         self.current().await.public.allows(repository.as_str(), crate::policy::Action::Pull)
+    }
+
+    /// The patterns with stars that make a repository public.
+    pub async fn public_patterns(&self, repository: &RepositoryName) -> Vec<String> {
+        let directory = self.current().await;
+        let patterns = directory.public.patterns();
+        let matching =
+            patterns.iter().filter(|one| one.applies_to(repository.as_str(), RuleKind::PublicAccess));
+        matching.map(ToString::to_string).collect()
     }
 
     /// Whether a repository is in the namespace of a user or organisation.

@@ -213,6 +213,17 @@ impl Ldap {
         Err(Refusal::Unavailable(OUTAGE))
     }
 
+    /// Logs in at each server, and searches below `user_base`. Returns their addresses, each with the cause of a failure.
+    pub async fn test(&self) -> Vec<(String, Option<String>)> {
+        let test = |server| async move {
+            let asking = Box::pin(Server::ask(server, self, Query::Name("dockless-connection-test")));
+            let answer =
+                AssertUnwindSafe(asking).catch_unwind().await.unwrap_or(Err(ServerError::Unreadable));
+            (server.url.clone(), answer.err().map(|error| error.to_string()))
+        };
+        futures_util::future::join_all(Vec::from_iter(self.servers.iter().map(test))).await
+    }
+
     /// Repeats the question that failed last in the background, if that is due.
     pub(crate) fn recheck(self: &Arc<Self>) {
         let now = self.runtime.clock.monotonic();

@@ -19,6 +19,7 @@ use crate::command::{Command, Entry, Rejection};
 use crate::event::{Applied, Event};
 use crate::origin;
 use crate::rows::{self, key, meta};
+use crate::scan_marks;
 use crate::tables::{Table, TableError, TableWrite};
 
 /// The events of a command, or why it was refused.
@@ -36,6 +37,7 @@ pub fn apply(
     command: &Command,
 ) -> Result<Result<Vec<Event>, Rejection>, TableError> {
     let earlier_push = origin::earlier_push(tables, command)?;
+    let scans = scan_marks::find(tables, command)?;
     let outcome = match command {
         Command::PutManifest(put) => manifest::put(tables, put, time_ms),
         Command::SetTag { repository, tag, digest, immutable } => {
@@ -75,6 +77,7 @@ pub fn apply(
     if let Ok(events) = &outcome
         && !events.is_empty()
     {
+        scan_marks::store(tables, index, &scans)?;
         let origins = origin::of_events(tables, command, events, earlier_push)?;
         tables.put(
             Table::Events,
@@ -106,6 +109,7 @@ pub(crate) fn apply_batch(
 /// Deletes the events of up to `limit` commands before `first`; returns true if more are left.
 pub(crate) fn trim_events(tables: &mut dyn TableWrite, first: u64, limit: usize) -> Result<bool, TableError> {
     tables.put(Table::Meta, meta::EVENTS_FROM, &rows::encode_integer(first))?;
+    scan_marks::trim(tables, first, limit)?;
     let rows = tables.range(Table::Events, &[], Some(&key::of_index(first)), limit)?;
     for row in &rows {
         tables.delete(Table::Events, &row.key)?;

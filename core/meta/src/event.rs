@@ -4,6 +4,7 @@ use dockless_oci::digest::Digest;
 use dockless_oci::name::{RepositoryName, Tag};
 
 use crate::command::Rejection;
+use crate::origin::CommandChanges;
 
 /// The maximum number of events that one call of [`Ledger::events`](crate::ledger::Ledger::events) returns, to bound
 /// its memory.
@@ -90,22 +91,11 @@ pub struct Applied {
     pub outcome: Result<Vec<Event>, Rejection>,
 }
 
-/// A command that changed something.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PastCommand {
-    /// Its number in the journal.
-    pub index: u64,
-    /// When it was submitted, in milliseconds since 1970; `None` if an older release applied it.
-    pub time_ms: Option<u64>,
-    /// What it changed.
-    pub events: Vec<Event>,
-}
-
 /// A part of the history of a ledger, newest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PastCommands {
     /// The commands.
-    pub commands: Vec<PastCommand>,
+    pub commands: Vec<CommandChanges>,
     /// If older events exist, the `before` of the next part.
     pub before: Option<u64>,
 }
@@ -125,8 +115,7 @@ pub struct ImageChange {
 
 /// The changes of images among the events of one command. A manifest that was pushed with tags is one change for each
 /// tag.
-#[must_use]
-pub fn image_changes(events: Vec<Event>) -> Vec<ImageChange> {
+pub(crate) fn image_changes(events: Vec<Event>) -> Vec<ImageChange> {
     let tagged: Vec<Digest> = events
         .iter()
         .filter_map(|event| match event {

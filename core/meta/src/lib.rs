@@ -22,6 +22,7 @@ mod origin;
 pub mod record;
 mod row_kind;
 mod rows;
+mod scan_marks;
 pub mod settings;
 mod shared_blob;
 pub mod snapshot;
@@ -36,7 +37,7 @@ pub use change::{CHANGES_MAX, Member, NameChange, NodeId, NodeIdError, SIGNATURE
 pub use command::{Command, Entry, PutManifest, Rejection, TagCondition};
 pub use cursor::WebhookCursor;
 pub use error::LedgerError;
-pub use event::{Applied, Event, ImageChange, PastCommand, PastCommands, image_changes};
+pub use event::{Applied, Event, ImageChange, PastCommands};
 pub use follower::{EventFollower, MissedEvents};
 pub use history::EarlierTarget;
 pub use ledger::Ledger;

@@ -28,7 +28,7 @@ pub struct CommandChanges {
     pub index: u64,
     /// When it was submitted, in milliseconds since 1970; `None` if an older release applied it.
     pub time_ms: Option<u64>,
-    /// Without the copies that a member of a swarm stores and drops.
+    /// Without the results of scans, and the copies that a member of a swarm stores and drops.
     pub changes: Vec<(ImageChange, Origin)>,
 }
 

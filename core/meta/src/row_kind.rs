@@ -82,6 +82,8 @@ kinds! {
     WebhookCursor = "webhook/", Ledger;
     /// An [`EarlierTarget`](crate::EarlierTarget) of a tag.
     TagHistory = "history/", Ledger;
+    /// The users who have made a push or deletion, by repository and name.
+    Author = "author/", Ledger;
     /// The key for the seals of scan results, as earlier releases read it.
     ScanKey = "scan/key", Ledger;
     /// The tags of a repository that retention is removing.

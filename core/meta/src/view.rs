@@ -19,7 +19,7 @@ use crate::answer::{Keeper, ManifestHead, ManifestRecord, ObjectEntry, OrphanBlo
 use crate::apply::{change, object, unused};
 use crate::change::{Member, NameChange};
 use crate::error::LedgerError;
-use crate::event::{EVENTS_PAGE_MAX, Event, PastCommand, PastCommands};
+use crate::event::{EVENTS_PAGE_MAX, Event, PastCommands};
 use crate::follower::EventFollower;
 use crate::origin::{self, CommandChanges};
 use crate::record::RecordError;
@@ -555,13 +555,14 @@ impl View {
             return Err(LedgerError::Trimmed { first });
         }
         let (from, limit) = (key::of_index(after.saturating_add(1)), limit.clamp(1, EVENTS_PAGE_MAX));
-        let mut commands = Vec::new();
-        for row in self.tables.range(Table::Events, &from, None, limit)? {
-            let EventsRow { events, time_ms, origins } = rows::event::decode(&row.value)?;
-            let changes = origin::changes(events, origins);
-            commands.push(CommandChanges { index: key::index(&row.key)?, time_ms, changes });
-        }
-        Ok(commands)
+        self.tables.range(Table::Events, &from, None, limit)?.iter().map(|row| self.changes_in(row)).collect()
+    }
+
+    fn changes_in(&self, row: &Row) -> Result<CommandChanges, LedgerError> {
+        let EventsRow { events, time_ms, origins } = rows::event::decode(&row.value)?;
+        let (index, mut changes) = (key::index(&row.key)?, origin::changes(events, origins));
+        crate::scan_marks::leave_out(&*self.tables, index, &mut changes)?;
+        Ok(CommandChanges { index, time_ms, changes })
     }
 
     /// The tags and manifests of a repository that were put, set or removed after command `after`. `None` if that cannot
@@ -607,8 +608,7 @@ impl View {
             let rows =
                 self.tables.range(Table::Events, &key::of_index(from), Some(&key::of_index(until)), limit)?;
             for row in rows.iter().rev() {
-                let EventsRow { events, time_ms, .. } = rows::event::decode(&row.value)?;
-                commands.push(PastCommand { index: key::index(&row.key)?, time_ms, events });
+                commands.push(self.changes_in(row)?);
             }
         }
         Ok(PastCommands { commands, before: Some(from).filter(|from| *from > first) })

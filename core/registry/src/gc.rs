@@ -189,13 +189,26 @@ pub(crate) struct GarbageCollector {
     known_space: Mutex<Option<(Duration, Space)>>,
     /// The error of the latest failed deletion. A complete run clears it.
     pub(crate) deletion_problem: Mutex<Option<String>>,
+    /// When retention last reached the end of the repositories, in milliseconds since 1970.
+    pub(crate) retention_ms: Mutex<Option<u64>>,
 }
 
 impl GarbageCollector {
     pub(crate) fn new(local: Arc<LocalStorage>, layers: Arc<Layers>) -> Self {
         let (uses, wanted) = (Arc::new(UseTracker::new(local.clone())), Wanted::default());
-        let (deleted, running, forecasting, known_space, deletion_problem) = Default::default();
-        Self { local, layers, uses, wanted, deleted, running, forecasting, known_space, deletion_problem }
+        let (deleted, running, forecasting, known_space, deletion_problem, retention_ms) = Default::default();
+        Self {
+            local,
+            layers,
+            uses,
+            wanted,
+            deleted,
+            running,
+            forecasting,
+            known_space,
+            deletion_problem,
+            retention_ms,
+        }
     }
 
     /// Lets a later run remove the signature tags of an image that was deleted, unless it is pushed again.
@@ -318,6 +331,8 @@ impl GarbageCollector {
             && pruner.apply_retention(until, after, &mut inquiry, &mut tags).await?
         {
             *cursor = Cursor::Manifests(None, false);
+            *self.retention_ms.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some(self.local.runtime.clock.unix_ms());
         }
         let _alone = self.running.lock().await;
         let mut run = Run { inquiry, ..Run::new(self, mirror, wait, until, pruner.job.clone()).await? };

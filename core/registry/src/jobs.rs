@@ -3,12 +3,16 @@
 //! Each member chooses by itself, from the members that it reaches. When one is lost, the next takes over; both sides
 //! of a partition may do a job.
 
+mod queries;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::async_trait;
 use serde_json::Value;
+
+pub use self::queries::{Queries, QueryHandler, Unanswered};
 
 /// The jobs that a member can do, by name, each with the details of its entries in the member's settings.
 pub type Offers = BTreeMap<String, Vec<Value>>;
@@ -29,6 +33,8 @@ pub enum Rank {
 pub struct Worker {
     /// Its id in the cluster or swarm.
     pub id: String,
+    /// Its name for people.
+    pub name: String,
     /// Its rank.
     pub rank: Rank,
     /// Whether it can work now.
@@ -160,6 +166,9 @@ pub trait JobPeers: Send + Sync {
     async fn request(&self, _member: &str, _request: JobRequest) -> Result<Value, JobError> {
         Err(JobError::Refused)
     }
+
+    /// Sends a query to a member, which passes it to [`Queries::answer`].
+    async fn query(&self, member: &str, kind: &str, body: Value) -> Result<Value, JobError>;
 }
 
 /// The jobs that this node offers, and its way to the other members.
@@ -167,6 +176,7 @@ pub trait JobPeers: Send + Sync {
 pub struct Jobs {
     offers: Mutex<Arc<Offers>>,
     handlers: Mutex<BTreeMap<&'static str, Weak<dyn JobHandler>>>,
+    query_handlers: queries::Handlers,
     peers: OnceLock<Vec<Weak<dyn JobPeers>>>,
 }
 
@@ -204,6 +214,12 @@ impl Jobs {
         Offer { jobs: self.clone(), job, details }
     }
 
+    /// Questions about no single repository.
+    #[must_use]
+    pub fn queries(&self) -> Queries<'_> {
+        Queries(self)
+    }
+
     /// What this node offers.
     #[must_use]
     pub fn offers(&self) -> Arc<Offers> {
@@ -215,7 +231,8 @@ impl Jobs {
     pub fn workers(&self) -> Workers {
         let mut workers = self.peers().find_map(|peers| peers.workers()).unwrap_or_else(|| {
             let (id, rank) = (String::new(), Rank::Leader);
-            let own = Worker { id, rank, is_reachable: true, shares_state: false, offers: None };
+            let own =
+                Worker { name: id.clone(), id, rank, is_reachable: true, shares_state: false, offers: None };
             Workers { topology: Topology::Alone, own, others: Vec::new(), is_settled: true }
         });
         workers.own.offers = Some(self.offers());
@@ -266,6 +283,7 @@ mod tests {
 
     fn seen_by(own: usize, members: &[(Rank, bool)]) -> Workers {
         let worker = |(id, &(rank, is_reachable)): (usize, &(Rank, bool))| Worker {
+            name: String::new(),
             id: id.to_string(),
             rank,
             is_reachable,

@@ -10,6 +10,7 @@
 //! says what this node has. [`Pusher`], [`Deleter`] and the other parts each do one kind of work.
 
 mod accounts;
+mod authors;
 mod cache;
 mod collector;
 pub mod conformance;
@@ -61,6 +62,7 @@ mod upload;
 mod volumes;
 
 pub use accounts::LedgerAccounts;
+pub use authors::{Actor, Authors};
 pub use collector::Collector;
 pub use content::{BlobBody, BlobContent, Manifest, ManifestHead};
 pub use contents::Contents;

@@ -23,6 +23,7 @@ use tokio::sync::{MutexGuard, RwLock, oneshot};
 
 use self::interrupted::InterruptedDownloads;
 use self::pushed::PushedFiles;
+use crate::authors::{Actor, Unsaved};
 use crate::cache::Cache;
 use crate::deltas::Deltas;
 use crate::endpoint::GuessedTimes;
@@ -88,6 +89,7 @@ pub(crate) struct LocalStorage {
     pub(crate) interrupted: Arc<InterruptedDownloads>,
     pub(crate) guessed_times: OnceLock<Weak<dyn GuessedTimes>>,
     pub(crate) statistics: Statistics,
+    pub(crate) unsaved_authors: Unsaved,
     repository_locks: Vec<tokio::sync::Mutex<()>>,
     file_locks: Vec<RwLock<()>>,
     /// Read while a tag is set to a stored manifest, written while retention removes tags. The ledger cannot tell a
@@ -126,6 +128,7 @@ impl LocalStorage {
             runtime,
             settings,
             statistics,
+            unsaved_authors: Unsaved::default(),
             file_locks: (0..FILE_LOCKS).map(|_| RwLock::default()).collect(),
             repository_locks: (0..REPOSITORY_LOCKS).map(|_| tokio::sync::Mutex::default()).collect(),
             expiry: RwLock::default(),
@@ -157,7 +160,7 @@ impl LocalStorage {
             // The caller may be gone.
             let _ = done.send(work.await);
         };
-        self.runtime.spawn(name, task);
+        self.runtime.spawn(name, Actor::current().run(task));
         result.await.unwrap_or_else(|_| Err(Error::Unavailable("the registry is stopping".to_owned())))
     }
 
@@ -186,7 +189,9 @@ impl LocalStorage {
             }
             command => command,
         };
-        Ok(self.ledger.submit(command).await?.outcome)
+        let applied = self.ledger.submit(command).await?;
+        self.unsaved_authors.note(&applied);
+        Ok(applied.outcome)
     }
 
     /// Locks a repository with immutable tags, so that its tags do not change between a check and a command.

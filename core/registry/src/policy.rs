@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_oci::{Digest, Reference, RepositoryName, media_type};
+use dockless_runtime::BoxFuture;
 use dockless_runtime::Lru;
 use dockless_trust::signatures::{Checked, explain};
 
@@ -177,13 +178,21 @@ pub struct TrustPolicy {
 impl TrustPolicy {
     /// The rules of the trust policy that an image of a repository must meet, the enforced ones first.
     pub fn policy_rules(&self, repository: &RepositoryName) -> Vec<Arc<PolicyRule>> {
-        let settings = self.local.current_settings.load();
-        let lists = settings.policy.chunk_by(|one, next| one.list == next.list);
-        let first =
-            lists.filter_map(|list| list.iter().find(|rule| rule.repositories.matches(repository.as_str())));
-        let mut rules: Vec<_> = first.filter(|rule| rule.mode != PolicyMode::Off).cloned().collect();
-        rules.sort_by_key(|rule| rule.mode != PolicyMode::Enforce);
-        rules
+        self.local.current_settings.load().policy_of(repository)
+    }
+
+    /// Whether an image meets a rule, which need not be in force. Counts no violation.
+    pub fn would_meet<'a>(
+        &'a self,
+        rule: &'a PolicyRule,
+        repository: &'a RepositoryName,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            let context = RequestContext::by_owner(repository);
+            let decision = self.evaluate(rule, &context, digest, Wanted::Image, Reach::Sources).await?;
+            Ok(!matches!(decision.finding, Finding::Violation(_)))
+        })
     }
 
     /// Applies a rule to the manifest `digest`, which a client asked for as `reference`. Returns the warning of a rule

@@ -186,9 +186,15 @@ impl Quotas {
 
     /// The usage of all quotas.
     pub(crate) fn uses(&self) -> Result<Vec<QuotaUse>, Error> {
-        let view = self.local.view()?;
+        self.uses_of(&self.rules.load())
+    }
+
+    /// The usage of quotas, which need not be in force.
+    pub(crate) fn uses_of(&self, quotas: &[Quota]) -> Result<Vec<QuotaUse>, Error> {
+        let (view, rules) = (self.local.view()?, self.rules.load());
         let mut uses = Vec::new();
-        for (number, quota) in self.rules.load().iter().enumerate() {
+        for quota in quotas {
+            let number = rules.iter().position(|rule| rule == quota);
             let volumes = self.volumes_of(quota);
             let volumes: HashMap<_, _> = volumes.iter().map(|volume| (&volume.repository, volume)).collect();
             let in_volumes: u64 = volumes.values().map(|volume| volume.size).sum();
@@ -204,7 +210,7 @@ impl Quotas {
             })?;
             let state = self.state();
             let mut reserved =
-                state.reserved.iter().filter(|((rule, _), _)| *rule == number).map(|(_, bytes)| *bytes);
+                state.reserved.iter().filter(|((rule, _), _)| Some(*rule) == number).map(|(_, bytes)| *bytes);
             let used = match quota.each {
                 true => largest.max(reserved.max().unwrap_or(0)),
                 false if is_all(quota) => {

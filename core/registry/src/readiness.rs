@@ -68,6 +68,11 @@ impl Registry {
         self.quotas.uses()
     }
 
+    /// The same for quotas that need not be in force.
+    pub fn use_of_quotas(&self, quotas: &[crate::Quota]) -> Result<Vec<QuotaUse>, Error> {
+        self.quotas.uses_of(quotas)
+    }
+
     /// Why the registry is not ready; empty if it is. Reads the free space of the disk, so do not call it for every
     /// request. A registry with the setting `read_only` counts as ready.
     pub fn readiness(&self) -> Vec<Problem> {

@@ -1,13 +1,16 @@
 //! The type [`Registry`], which wires the parts of a registry together.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use dockless_access::Namespaces;
 use dockless_meta::Ledger;
 use dockless_oci::{Digest, RepositoryName};
+use dockless_runtime::timeout;
 use dockless_runtime::{BoxFuture, Lru, MetricRegistry, Runtime};
 use dockless_store::BlobStore;
 
+use crate::authors::Authors;
 use crate::collector::Collector;
 use crate::contents::history::TagHistory;
 use crate::contents::holders::Holders;
@@ -55,6 +58,9 @@ const GATHERED_MAX: usize = 10_000;
 
 /// The number of images that are remembered as pulled from a source.
 const PULLED_MAX: usize = 10_000;
+
+/// How long a stop waits for the last authors. A cluster without a majority takes none.
+const AUTHORS_SAVED_WITHIN: Duration = Duration::from_secs(1);
 
 /// The parts of a registry.
 pub struct Parts<'a> {
@@ -121,6 +127,7 @@ struct Shared {
     layers: Arc<Layers>,
     jobs: Arc<Jobs>,
     history: Arc<TagHistory>,
+    authors: Arc<Authors>,
     pull_counts: Arc<PullCounts>,
     name_cache: Arc<NameCache>,
     listing: Listing,
@@ -177,6 +184,11 @@ impl Registry {
         runtime.spawn("save pull counts", pull_counts::run(pull_counts.clone(), runtime.clone(), stopping()));
         let jobs = Arc::<Jobs>::default();
         let shared = Shared {
+            authors: Authors::start(Holders {
+                local: local.clone(),
+                mirror: mirror.clone(),
+                jobs: jobs.clone(),
+            }),
             history: TagHistory::new(local.clone(), sources(), &jobs),
             local,
             gc,
@@ -213,6 +225,7 @@ impl Registry {
             layers,
             jobs,
             history,
+            authors,
             pull_counts,
             name_cache,
             listing,
@@ -231,6 +244,7 @@ impl Registry {
             mirror: mirror.clone(),
             evictor: evictor.clone(),
             scrubber,
+            authors,
             usage,
             name_cache,
         });
@@ -378,6 +392,12 @@ impl Registry {
         &self.stored
     }
 
+    /// Finds who has pushed or deleted.
+    #[must_use]
+    pub fn authors(&self) -> &Authors {
+        &self.shared.authors
+    }
+
     /// Resolves names for pulls.
     #[must_use]
     pub fn reader(&self) -> &Reader {
@@ -492,6 +512,10 @@ impl Registry {
             self.pull_counts.synchronize(&self.local.runtime).await;
             if let Err(error) = self.gc.uses.note_pulls().await {
                 tracing::debug!(%error, "storing the latest pull times at shutdown failed; garbage collection will not see them");
+            }
+            let saving = timeout(&*self.local.runtime.clock, AUTHORS_SAVED_WITHIN, self.authors().save());
+            if !matches!(saving.await, Ok(Ok(()))) {
+                tracing::debug!("storing who made the latest changes failed at shutdown; they show no user");
             }
             Ok(self.local.ledger.stop().await?)
         })

@@ -168,6 +168,11 @@ impl RetentionRules {
         self.gc.uses.share_with(peers);
     }
 
+    /// When this node last applied the rules to all repositories, in milliseconds since 1970.
+    pub fn last_run_ms(&self) -> Option<u64> {
+        *self.gc.retention_ms.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+
     /// Why the latest collection kept content that may have expired.
     pub fn retention_problem(&self) -> Option<String> {
         self.gc.uses.problem()

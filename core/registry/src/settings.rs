@@ -37,6 +37,8 @@ pub struct Settings {
     pub shared_retention: Vec<Retention>,
     /// That list as each of several members has written it at the same time. A tag stays if any of them keeps it.
     pub contested_retention: Vec<Vec<Retention>>,
+    /// The retention rules of owners. All that match apply beside those of administrators, so they only keep more.
+    pub owners_retention: Vec<Retention>,
     /// `trust.policy`: what images must meet to be served; of each list, the first matching rule applies.
     pub policy: Vec<Arc<PolicyRule>>,
     /// `scan`: which scans the images of which repositories get.
@@ -71,6 +73,7 @@ impl Default for Settings {
             retention: Vec::new(),
             shared_retention: Vec::new(),
             contested_retention: Vec::new(),
+            owners_retention: Vec::new(),
             policy: Vec::new(),
             scans: Vec::new(),
             signature_api: false,
@@ -111,7 +114,8 @@ impl Settings {
     }
 
     /// Whether the repository can have immutable tags.
-    pub(crate) fn has_immutable(&self, repository: &RepositoryName) -> bool {
+    #[must_use]
+    pub fn has_immutable(&self, repository: &RepositoryName) -> bool {
         self.immutable_tags.iter().any(|rule| rule.repositories.matches(repository.as_str()))
     }
 
@@ -134,15 +138,39 @@ impl Settings {
         };
         let first = [&self.retention, &self.shared_retention].map(|rules| rules.iter().find(applies));
         let untagged_for = self.gc_untagged_after.unwrap_or(Duration::MAX);
+        let of_owners =
+            Vec::from_iter(self.owners_retention.iter().filter(applies).cloned().map(|mut rule| {
+                // `gc.untagged_after` is a rule of administrators too.
+                rule.keep.untagged_for = rule.keep.untagged_for.map(|time| time.max(untagged_for));
+                rule
+            }));
         // A rule that one side has removed deletes nothing.
-        let contested = self.contested_retention.iter().filter(|_| first[1].is_some());
+        let contested =
+            self.contested_retention.iter().filter(|_| first[1].is_some() || !of_owners.is_empty());
         let contested = contested.map(|rules| rules.iter().find(applies));
-        first.into_iter().chain(contested).flatten().cloned().reduce(|one, other| one.or(other, untagged_for))
+        first
+            .into_iter()
+            .chain(contested)
+            .flatten()
+            .cloned()
+            .chain(of_owners.clone())
+            .reduce(|one, other| one.or(other, untagged_for))
+    }
+
+    /// The rules of the trust policy that an image of a repository must meet, the enforced ones first.
+    #[must_use]
+    pub fn policy_of(&self, repository: &RepositoryName) -> Vec<Arc<PolicyRule>> {
+        let lists = self.policy.chunk_by(|one, next| one.list == next.list);
+        let first =
+            lists.filter_map(|list| list.iter().find(|rule| rule.repositories.matches(repository.as_str())));
+        let mut rules: Vec<_> = first.filter(|rule| rule.mode != PolicyMode::Off).cloned().collect();
+        rules.sort_by_key(|rule| rule.mode != PolicyMode::Enforce);
+        rules
     }
 
     /// All retention rules.
     pub(crate) fn retention_rules(&self) -> impl Iterator<Item = &Retention> {
-        self.retention.iter().chain(&self.shared_retention)
+        self.retention.iter().chain(&self.shared_retention).chain(&self.owners_retention)
     }
 }
 

@@ -29,6 +29,7 @@ pub struct Stored {
     pub(crate) mirror: Arc<Mirror>,
     pub(crate) evictor: Arc<Evictor>,
     pub(crate) scrubber: Arc<Scrubber>,
+    pub(crate) authors: Arc<crate::authors::Authors>,
     pub(crate) usage: Arc<RecentUsage>,
     pub(crate) name_cache: Arc<NameCache>,
 }

@@ -1,4 +1,4 @@
-//! The latest pulls, pushes and deletions.
+//! The latest pulls, pushes, deletions and audit events.
 
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName, Tag};
@@ -28,6 +28,9 @@ pub struct Change {
     pub tag: Option<Tag>,
     /// The manifest.
     pub digest: Option<Digest>,
+    /// The user or robot that made it; null if the registry did, or if that is unknown.
+    #[serde(default)]
+    pub user: Option<String>,
 }
 
 /// The kind of a change.
@@ -127,4 +130,52 @@ pub struct History {
     pub tag: Tag,
     /// The current image, if the tag exists, and then the earlier ones, the latest first.
     pub images: Vec<dockless_registry::TaggedImage>,
+}
+
+/// A page of audit events.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct AuditEvents {
+    /// Newest first.
+    pub events: Vec<AuditEvent>,
+    /// The `after` of the next page; absent on the last one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+    /// The members whose events are missing, each with the reason.
+    pub missing: Vec<String>,
+}
+
+/// A change, a login or a refused attempt, as in the audit log.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct AuditEvent {
+    /// RFC 3339, UTC.
+    pub time: String,
+    /// `done`, `refused` or `interrupted`.
+    pub result: String,
+    /// `login` or `logout`; null for changes.
+    pub event: Option<String>,
+    /// The user or robot; `-` without a login.
+    pub user: String,
+    /// The user of a refused login, as the client sent it.
+    pub claimed: Option<String>,
+    /// The client's address; only for administrators.
+    pub address: Option<String>,
+    /// The method of the request.
+    pub method: String,
+    /// Its path and query, without secrets.
+    pub target: String,
+    /// The repository that it concerns.
+    pub repository: Option<String>,
+    /// The organisation whose members, teams, robots or rules it concerns.
+    pub organisation: Option<String>,
+    /// The manifest or blob that was stored.
+    pub digest: Option<String>,
+    /// Fields of its body, and what it has changed.
+    pub details: serde_json::Map<String, serde_json::Value>,
+    /// The status of the response.
+    pub status: u16,
+    /// As in the header `X-Request-Id`.
+    pub request_id: String,
+    /// The member that answered it; empty for a node that works alone.
+    pub member: String,
 }

@@ -1,17 +1,20 @@
-//! The requests and responses of the REST API, for the server, the commands, the console and the OpenAPI document.
+//! The operations, requests and responses of the REST API, for the server, the commands, the console and the OpenAPI document.
 //!
 //! Commands also talk to nodes of earlier releases. So a field that is added to a response needs a default, and a field
 //! that is added to a request is left out while it is unused. Comments become the descriptions in the OpenAPI document.
 
 pub mod accounts;
 pub mod activity;
+pub mod declaration;
 pub mod guests;
 pub mod images;
 pub mod node;
 pub mod nodes;
+pub mod operations;
 pub mod prefetch;
 pub mod replication;
 pub mod repositories;
+pub mod route;
 pub mod scans;
 pub mod settings;
 pub mod storage;

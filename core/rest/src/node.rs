@@ -216,3 +216,47 @@ pub struct Engine {
     /// The 95th percentile of its latest response times.
     pub answers_within_ms: Option<f64>,
 }
+
+/// What a client needs to trust this node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Trust {
+    /// The certificate to trust, in PEM: the node's own authority, or the last one of a given chain.
+    pub pem: String,
+    /// Its SHA-256 fingerprint: upper-case hex with colons.
+    pub fingerprint: String,
+    /// Whether it is the node's own authority.
+    pub own: bool,
+    /// The names with a certificate by ACME. Clients that use them need no other trust.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub domains: Vec<DomainCertificate>,
+}
+
+/// The certificate of a name in `tls.domains`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DomainCertificate {
+    /// The name.
+    pub name: String,
+    /// When it expires, in milliseconds since 1970; absent until the first one is issued.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_ms: Option<u64>,
+}
+
+/// The problems of all members.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct RegistryProblems {
+    /// This node first.
+    pub members: Vec<MemberProblems>,
+}
+
+/// The problems of one node.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct MemberProblems {
+    /// Its name; empty for a node that works alone.
+    pub name: String,
+    /// Whether it is the node that answers.
+    pub own: bool,
+    /// The most serious first.
+    pub problems: Vec<Problem>,
+    /// Why its problems are unknown.
+    pub unknown: Option<String>,
+}

@@ -115,6 +115,12 @@ pub struct TagRow {
     pub digest: Option<Digest>,
     /// When the tag was last changed, in milliseconds since 1970. Absent if an older release changed it.
     pub pushed_ms: Option<u64>,
+    /// The user or robot that set it, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pushed_by: Option<String>,
+    /// Whether it can be neither moved nor deleted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub immutable: bool,
     /// The size of the image in bytes.
     pub size: Option<u64>,
     /// The pulls of its manifest from this node. Earlier releases do not send them.

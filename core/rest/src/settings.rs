@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Which settings this release understands. Members announce it, and settings are changed only while none has a lower one.
-pub const LEVEL: u8 = 3;
+pub const LEVEL: u8 = 4;
 
 /// The most names in the sentence of an effect.
 const NAMED_MAX: usize = 20;
@@ -22,7 +22,7 @@ pub struct StoredSettings {
     pub file: String,
     /// What the operator should correct.
     pub problems: Vec<String>,
-    /// The entries of all lists, with their ids.
+    /// The entries of all lists and the login providers, with their ids.
     #[serde(default)]
     pub rules: Vec<StoredRule>,
 }
@@ -50,6 +50,9 @@ pub struct NewRule {
     /// Only validate and compare.
     #[serde(default)]
     pub dry_run: bool,
+    /// Connect to the addresses in it first. If one fails, nothing is changed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub test: bool,
 }
 
 /// A request to undo a change of the settings.
@@ -103,6 +106,9 @@ pub struct NewSettings {
     /// Keep what the text does not mention. A rule is added, or replaces the one with its name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub partial: bool,
+    /// Connect to the addresses in it first. If one fails, nothing is changed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub test: bool,
 }
 
 /// What new settings have changed, or would change.
@@ -115,6 +121,66 @@ pub struct AppliedSettings {
     /// What follows from them.
     #[serde(default)]
     pub effects: Vec<Effect>,
+    /// The results of `test`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub connections: Vec<ConnectionTest>,
+}
+
+/// The result of connecting to an address of the settings.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ConnectionTest {
+    /// The key, such as `upstream`.
+    pub key: String,
+    /// The address, without secrets.
+    pub address: String,
+    /// Why it failed; null if it worked.
+    pub problem: Option<String>,
+}
+
+impl std::fmt::Display for ConnectionTest {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { key, address, problem } = self;
+        match problem {
+            None => write!(f, "the connection to {address} (`{key}`) works"),
+            Some(problem) => write!(f, "the connection to {address} (`{key}`) fails: {problem}"),
+        }
+    }
+}
+
+/// The rules that the owners of an organisation have set.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct OwnRules {
+    /// The version of the settings.
+    pub version: String,
+    /// Their `key` is `retention`, `immutable` or `policy`.
+    pub rules: Vec<StoredRule>,
+    /// The state of each.
+    pub states: Vec<RuleState>,
+}
+
+/// How the rules in the ledger are doing.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RuleStates {
+    /// One for each rule.
+    pub states: Vec<RuleState>,
+}
+
+/// How a rule is doing.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct RuleState {
+    /// The list of the rule.
+    pub key: String,
+    /// The id of the rule.
+    pub id: String,
+    /// When retention was applied, a webhook delivered or a replication rule compared, in milliseconds since 1970.
+    pub last_run_ms: Option<u64>,
+    /// The last error, unless it has worked since.
+    pub problem: Option<String>,
+    /// The bytes that count against a quota on this node.
+    pub used_bytes: Option<u64>,
+    /// What else is known, in words.
+    pub note: Option<String>,
 }
 
 /// What a change of settings or accounts means for the repositories that exist, and for their users.
@@ -142,6 +208,10 @@ pub enum EffectKind {
     Gained,
     /// Somebody loses permissions.
     Lost,
+    /// Pushes, pulls or deletions are refused.
+    Restricted,
+    /// The node sends requests to another address.
+    Connected,
     /// There may be further effects.
     #[serde(other)]
     Unknown,

@@ -2,10 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use dockless_registry::jobs::{JobPeers, Rank, Topology, Worker, Workers};
+use dockless_registry::jobs::{JobError, JobPeers, Rank, Topology, Worker, Workers};
+use dockless_runtime::async_trait;
+use serde_json::Value;
 
 use crate::cluster::Cluster;
+use crate::member_error::MemberError;
+use crate::message::{Answer, Request};
+use crate::raft_member::RaftMember;
+
+/// The time limit of a query. Its sender may give up earlier.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 /// After this many failed surveys in a row, the jobs of a member go to the next. Joining or an election takes fewer.
 const LOST_AFTER: u8 = 3;
@@ -31,12 +40,43 @@ impl FailedSurveys {
     }
 }
 
+/// Answers the query of the node with `key`.
+pub(crate) async fn answer_query(
+    member: &RaftMember,
+    key: &str,
+    kind: &str,
+    body: Value,
+) -> Result<Answer, MemberError> {
+    let sender = member.others().iter().find(|(_, node)| node.key == key).map(|(id, _)| id.to_string());
+    let sender = sender.ok_or(MemberError::NotAllowed("only a member can ask about another one"))?;
+    let registry = &member.content.get().ok_or(MemberError::STARTING)?.registry;
+    Ok(match registry.jobs().queries().answer(&sender, kind, body).await {
+        Ok(answer) => Answer::Query(Some(answer)),
+        Err(JobError::Refused) => Answer::Query(None),
+        Err(error) => Answer::Refused { why: error.to_string() },
+    })
+}
+
+#[async_trait]
 impl JobPeers for Cluster {
+    async fn query(&self, id: &str, kind: &str, body: Value) -> Result<Value, JobError> {
+        let member = self.member().ok_or_else(|| JobError::failed("this node is in no cluster"))?;
+        let (id, request) =
+            (id.parse().map_err(JobError::failed)?, Request::Query { kind: kind.to_owned(), body });
+        let node = member.others().get(&id).cloned().filter(|_| member.understands(id, &request));
+        match member.peers.ask(&node.ok_or(JobError::Refused)?, &request, &[], ANSWER_MAX).await {
+            Ok(Answer::Query(answer)) => answer.ok_or(JobError::Refused),
+            _ => Err(JobError::failed("the member has not answered")),
+        }
+    }
+
     fn workers(&self) -> Option<Workers> {
         let member = self.member()?;
         let leader = member.leader().map(|leader| leader.node_id);
         let failed = member.survey.failed_surveys.lock().clone();
+        let nodes = member.members().nodes;
         let worker = |id: u64| Worker {
+            name: nodes.get(&id).map_or_else(|| id.to_string(), |node| node.label(id)),
             id: id.to_string(),
             rank: if leader == Some(id) { Rank::Leader } else { Rank::Storage },
             is_reachable: id == member.id || leader == Some(id) || !failed.is_lost(id),

@@ -125,6 +125,8 @@ pub(crate) enum Request {
     Volumes(VolumeRequest),
     /// Send a part of a layer, as the only part of the answer.
     LayerPart(PartRequest),
+    /// Answer a query of [`dockless_registry::jobs::Queries`].
+    Query { kind: String, body: serde_json::Value },
 }
 
 impl Request {
@@ -154,6 +156,7 @@ impl Request {
             | Self::LayerPart(PartRequest { part: LayerPart::PreparedIndex { .. }, .. }) => 4,
             Self::Volumes(_) | Self::LayerPart(_) => 3,
             Self::Wanted { .. } | Self::Received { .. } => 5,
+            Self::Query { .. } => 6,
         }
     }
 }
@@ -201,6 +204,8 @@ pub(crate) enum Answer {
     /// An upload; `None` if it is not here.
     Upload(Option<HeldUpload>),
     Uses(Uses),
+    /// The answer to [`Request::Query`]; `None` if its kind is unknown.
+    Query(Option<serde_json::Value>),
     /// The entry of a command for volumes, and what came of it.
     Applied {
         index: u64,

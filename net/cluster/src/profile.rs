@@ -29,7 +29,7 @@ pub(crate) struct Versions {
 impl Versions {
     /// This release.
     pub(crate) const OWN: Self = Self {
-        messages: 5,
+        messages: 6,
         records: record::v6::VERSION,
         settings: dockless_rest::settings::LEVEL,
         volumes: 1,

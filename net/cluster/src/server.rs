@@ -300,6 +300,9 @@ impl Responder {
             Request::Greet => Answer::Greeting(Greeting { joined: true, has_images: true }),
             Request::FindUpload { id } => Answer::Upload(self.copies.held_upload(&id).await),
             Request::Uses { repository } => Answer::Uses(self.protection.uses(&repository).await?),
+            Request::Query { kind, body } => {
+                crate::jobs::answer_query(&self.member, key, &kind, body).await?
+            }
             Request::Wanted { content } => Answer::Wanted(self.protection.wanted_here(content).await?),
             Request::Volumes(_)
             | Request::LayerPart(_)

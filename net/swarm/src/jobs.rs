@@ -136,7 +136,7 @@ impl JobOffers {
         (known.offers, known.was_asked) = (Some(Arc::new(offers)), true);
     }
 
-    /// Handles `POST /peer/v1/jobs` and `POST /peer/v1/job`. `readable` is the repository of the latter.
+    /// Handles `POST` of `/peer/v1/jobs`, `job` and `query`. `readable` is the repository of a `job`.
     pub(crate) async fn answer(
         &self,
         member: Option<&Member>,
@@ -156,13 +156,19 @@ impl JobOffers {
             self.note(member.node, &request.body);
             return Response::json(&self.announcement());
         }
-        let (Some(repository), Some(kind), Ok(body)) =
-            (readable, request.get("kind"), serde_json::from_slice(&request.body))
-        else {
+        let (Some(kind), Ok(body)) = (request.get("kind"), serde_json::from_slice(&request.body)) else {
             return Response::unknown();
         };
-        let request = JobRequest { kind: kind.to_owned(), repository, body };
-        match self.peers.registry.jobs().answer(&member.node.to_string(), request).await {
+        let (jobs, id) = (self.peers.registry.jobs(), member.node.to_string());
+        let shares_state = self.peers.sharing.shares_accounts && member.shares_accounts;
+        let answer = match (request.path.as_str(), readable) {
+            ("job", Some(repository)) => {
+                jobs.answer(&id, JobRequest { kind: kind.to_owned(), repository, body }).await
+            }
+            ("query", _) if shares_state => jobs.queries().answer(&id, kind, body).await,
+            _ => Err(JobError::Refused),
+        };
+        match answer {
             Ok(answer) => Response::json(&answer),
             Err(JobError::Refused) => Response::unknown(),
             Err(error) => Response::refusal(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
@@ -173,7 +179,13 @@ impl JobOffers {
         let rank = |is_cache| if is_cache { Rank::Cache } else { Rank::Storage };
         let (shares_state, silent) = (self.peers.sharing.shares_accounts, self.peers.statuses.silent());
         let members = self.peers.discovery.select(|one| {
-            Some((one.node, one.is_cache, one.is_reachable(), one.connected, one.shares_accounts))
+            Some((
+                (one.node, one.name.clone()),
+                one.is_cache,
+                one.is_reachable(),
+                one.connected,
+                one.shares_accounts,
+            ))
         });
         let now = self.peers.runtime.clock.monotonic();
         let has_met_all = self.peers.joined_at.is_none_or(|at| at + MET_WITHIN <= now);
@@ -181,7 +193,7 @@ impl JobOffers {
         let has_offers = !self.peers.registry.jobs().offers().is_empty();
         let known = lock(&self.known);
         let mut others = Vec::with_capacity(members.len());
-        for (node, is_cache, is_reachable, is_connected, shares_accounts) in members {
+        for ((node, name), is_cache, is_reachable, is_connected, shares_accounts) in members {
             let (known, is_silent) = (known.get(&node), silent.contains(&node));
             is_settled &=
                 !has_offers || !is_connected || is_silent || known.is_some_and(|known| known.was_asked);
@@ -189,6 +201,7 @@ impl JobOffers {
             let none = || (is_reachable && has_met_all).then(Arc::default);
             others.push(Worker {
                 id: node.to_string(),
+                name: label(&name, &node.to_string()),
                 rank: rank(is_cache),
                 is_reachable: is_reachable && !is_silent,
                 shares_state: shares_state && shares_accounts,
@@ -196,7 +209,8 @@ impl JobOffers {
             });
         }
         let (id, rank) = (self.peers.discovery.id().to_string(), rank(self.peers.is_cache()));
-        let own = Worker { id, rank, is_reachable: true, shares_state, offers: None };
+        let name = label(&self.peers.sharing.settings.name, &id);
+        let own = Worker { id, name, rank, is_reachable: true, shares_state, offers: None };
         Workers { topology: Topology::Swarm, own, others, is_settled }
     }
 }
@@ -206,7 +220,8 @@ impl JobPeers for Swarm {
     fn workers(&self) -> Option<Workers> {
         let Some(running) = self.running() else {
             let (id, rank) = (String::new(), Rank::Storage);
-            let own = Worker { id, rank, is_reachable: true, shares_state: false, offers: None };
+            let own =
+                Worker { name: id.clone(), id, rank, is_reachable: true, shares_state: false, offers: None };
             let reconnecting =
                 Workers { topology: Topology::Swarm, own, others: Vec::new(), is_settled: false };
             return self.is_reconnecting().then_some(reconnecting);
@@ -220,10 +235,24 @@ impl JobPeers for Swarm {
     }
 
     async fn request(&self, member: &str, request: JobRequest) -> Result<Value, JobError> {
-        let running = self.running().ok_or_else(|| JobError::failed("this node is in no swarm"))?;
-        let node: NodeId = member.parse().map_err(JobError::failed)?;
         let JobRequest { kind, repository, body } = request;
-        let request = post(&format!("/peer/v1/job?kind={kind}&repository={repository}"), &body);
+        self.send_job(member, &format!("/peer/v1/job?kind={kind}&repository={repository}"), &body).await
+    }
+
+    async fn query(&self, member: &str, kind: &str, body: Value) -> Result<Value, JobError> {
+        self.send_job(member, &format!("/peer/v1/query?kind={kind}"), &body).await
+    }
+}
+
+/// Machines of a fleet may have the same name.
+fn label(name: &str, id: &str) -> String {
+    format!("{name} {id:.8}").trim_start().to_owned()
+}
+
+impl Swarm {
+    async fn send_job(&self, member: &str, path: &str, body: &Value) -> Result<Value, JobError> {
+        let running = self.running().ok_or_else(|| JobError::failed("this node is in no swarm"))?;
+        let (node, request) = (member.parse::<NodeId>().map_err(JobError::failed)?, post(path, body));
         let answer =
             running.peers.until_stopped(running.peers.client.delegate(&node, request, REQUEST_MAX)).await;
         let answer = answer.ok_or_else(|| JobError::failed("this node is reconnecting to its swarm"))?;

@@ -192,7 +192,7 @@ impl Running {
                 self.locator.inherit_claims(member, claims);
                 Ok(Response::json(&true))
             }
-            "jobs" | "job" if request.method == Method::POST => {
+            "jobs" | "job" | "query" if request.method == Method::POST => {
                 Ok(self.jobs.answer(member, readable, request).await)
             }
             "leave" if request.method == Method::POST => {

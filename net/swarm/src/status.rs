@@ -2,16 +2,19 @@
 
 use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::{Caller, ListOf, Page, SearchTerms, TagConflict};
+use dockless_rest::declaration::Typed;
 use dockless_rest::nodes::{
     ContestedTag, Forget, Forgotten, JoinToken, Leave, Left, Membership, Merge, NameConflict, Provider,
     Providers, ReplicaCount, Resolve, Rotate, SwarmMember, SwarmMembers, SwarmRepositories, SwarmStatus,
     Transfers,
 };
+use dockless_rest::operations::{self as op, Operation};
+use dockless_rest::route::Route;
 use dockless_runtime::BoxFuture;
 use dockless_transport::{Member, PROTOCOL};
-use http::{Method, StatusCode};
+use http::StatusCode;
 
-use crate::message::{Request, Response};
+use crate::message::Response;
 use crate::peers::LISTED_MAX;
 use crate::swarm::{MergeError, Running, Swarm, SwarmError};
 
@@ -24,22 +27,34 @@ const RECONNECTED_WITHIN: std::time::Duration = std::time::Duration::from_secs(1
 /// The maximum number of conflicts of immutable tags in a status.
 const CONFLICTS_MAX: usize = 100;
 
+/// Why a request failed.
+enum Refused {
+    Body(serde_json::Error),
+    Swarm(SwarmError),
+}
+
+impl<E: Into<SwarmError>> From<E> for Refused {
+    fn from(error: E) -> Self {
+        Self::Swarm(error.into())
+    }
+}
+
 impl Swarm {
     /// Handles a request of the owner of this node.
-    pub fn administer(&self, request: Request) -> BoxFuture<'_, Response> {
+    pub fn administer<'a>(&'a self, route: &'a Route, body: &'a [u8]) -> BoxFuture<'a, Response> {
         Box::pin(async move {
-            if let Err(error) = check_body(&request.path, &request.body) {
-                return Response::refusal(StatusCode::BAD_REQUEST, &format!("invalid request body: {error}"));
-            }
             // A node reconnects when its logins or its secret change.
             let (clock, until) = (&self.runtime.clock, self.runtime.clock.monotonic() + RECONNECTED_WITHIN);
             while self.is_reconnecting() && self.running().is_none() && clock.monotonic() < until {
                 clock.sleep(RECONNECTED_WITHIN / 500).await;
             }
-            match Box::pin(self.try_administer(&request)).await {
+            match Box::pin(self.try_administer(route, body)).await {
                 Ok(Some(response)) => response,
                 Ok(None) => Response::refusal(StatusCode::NOT_FOUND, "no such endpoint"),
-                Err(error) => {
+                Err(Refused::Body(error)) => {
+                    Response::refusal(StatusCode::BAD_REQUEST, &format!("invalid request body: {error}"))
+                }
+                Err(Refused::Swarm(error)) => {
                     let status = match &error {
                         SwarmError::Token(_)
                         | SwarmError::NoSuchMember(_)
@@ -58,52 +73,50 @@ impl Swarm {
         })
     }
 
-    async fn try_administer(&self, request: &Request) -> Result<Option<Response>, SwarmError> {
-        let reading = request.method == Method::GET || request.method == Method::HEAD;
-        let writing = request.method == Method::POST;
-        Ok(Some(match request.path.as_str() {
-            "" if reading => Response::json(&self.status()?),
-            "token" if reading => Response::json(&JoinToken { token: self.token()?.to_string() }),
-            "create" if writing => Response::json(&JoinToken { token: self.create().await?.to_string() }),
-            "join" if writing => {
-                let Ok(JoinToken { token }) = serde_json::from_slice(&request.body) else { return Ok(None) };
+    async fn try_administer(&self, route: &Route, body: &[u8]) -> Result<Option<Response>, Refused> {
+        Ok(Some(match route.operation {
+            Operation::ShowSwarm => Response::json(&self.status()?),
+            Operation::ShowSwarmToken => Response::json(&JoinToken { token: self.token()?.to_string() }),
+            Operation::CreateSwarm => Response::json(&JoinToken { token: self.create().await?.to_string() }),
+            Operation::JoinSwarm => {
+                let JoinToken { token } = read::<op::JoinSwarm>(body)?;
                 self.join(token.parse()?).await?;
                 Response::json(&self.status()?)
             }
-            "leave" if writing => {
-                let Leave { force } = serde_json::from_slice(&request.body).unwrap_or_default();
+            Operation::LeaveSwarm => {
+                let Leave { force } = read::<op::LeaveSwarm>(body)?;
                 let unshared = self.running().ok_or(SwarmError::Alone)?.peers.sharing.unshared_here()?.len();
                 self.leave(force).await?;
                 Response::json(&Left { left: true, unshared })
             }
-            "forget" if writing => {
-                let Ok(Forget { member }) = serde_json::from_slice(&request.body) else { return Ok(None) };
+            Operation::ForgetMember => {
+                let Forget { member } = read::<op::ForgetMember>(body)?;
                 Response::json(&Forgotten { forgotten: self.forget(&member).await?.to_string() })
             }
-            "rotate" if writing => {
-                let Rotate { without } = serde_json::from_slice(&request.body).unwrap_or_default();
+            Operation::RotateSwarm => {
+                let Rotate { without } = read::<op::RotateSwarm>(body)?;
                 Response::json(&JoinToken { token: self.rotate(&without).await?.to_string() })
             }
-            "merge" if writing => {
-                let Merge { plan } = serde_json::from_slice(&request.body).unwrap_or_default();
+            Operation::MergeSwarm => {
+                let Merge { plan } = read::<op::MergeSwarm>(body)?;
                 Response::json(&Box::pin(self.merge_accounts(plan.as_deref())).await?)
             }
-            "resolve" if writing => {
-                let Ok(Resolve { names }) = serde_json::from_slice(&request.body) else { return Ok(None) };
+            Operation::ResolveConflicts => {
+                let Resolve { names } = read::<op::ResolveConflicts>(body)?;
                 self.resolve_conflicts(names.clone()).await?;
                 Response::json(&Resolve { names })
             }
-            "members" if reading => Response::json(&SwarmMembers {
+            Operation::ListSwarmMembers => Response::json(&SwarmMembers {
                 members: self.running().map(|running| running.known_members()),
             }),
-            "transfers" if reading => {
+            Operation::ListTransfers => {
                 Response::json(&Transfers { transfers: self.running().ok_or(SwarmError::Alone)?.transfers() })
             }
-            "rollout" if reading => {
+            Operation::ShowRollout => {
                 let running = self.running().ok_or(SwarmError::Alone)?;
                 Response::json(&Box::pin(running.rollout()).await?)
             }
-            "repositories" if reading => {
+            Operation::ListSwarmRepositories => {
                 let running = self.running().ok_or(SwarmError::Alone)?;
                 let contents = running.peers.registry.contents();
                 let listed = contents
@@ -137,20 +150,15 @@ impl Swarm {
                 names.dedup();
                 Response::json(&SwarmRepositories { repositories: names })
             }
-            path if reading => {
+            Operation::LocateInSwarm => {
                 let running = self.running().ok_or(SwarmError::Alone)?;
-                if let Some(digest) =
-                    path.strip_prefix("providers/").and_then(|text| Digest::parse(text).ok())
-                {
-                    Response::json(&running.providers_of_digest(&digest).await)
-                } else if let Some(name) = path.strip_prefix("repositories/") {
-                    match RepositoryName::parse(name) {
-                        Ok(repository) => Response::json(&running.providers_of_repository(&repository).await),
-                        Err(_) => return Ok(None),
-                    }
-                } else {
-                    return Ok(None);
-                }
+                let Ok(digest) = Digest::parse(route.part("digest")) else { return Ok(None) };
+                Response::json(&running.providers_of_digest(&digest).await)
+            }
+            Operation::LocateRepository => {
+                let running = self.running().ok_or(SwarmError::Alone)?;
+                let Ok(repository) = RepositoryName::parse(route.part("repository")) else { return Ok(None) };
+                Response::json(&running.providers_of_repository(&repository).await)
             }
             _ => return Ok(None),
         }))
@@ -203,17 +211,8 @@ impl Swarm {
 }
 
 /// An unreadable body must not count as an empty one: `rotate` would then exclude nobody.
-fn check_body(path: &str, body: &[u8]) -> serde_json::Result<()> {
-    match path {
-        _ if body.is_empty() => Ok(()),
-        "join" => serde_json::from_slice::<JoinToken>(body).map(drop),
-        "leave" => serde_json::from_slice::<Leave>(body).map(drop),
-        "forget" => serde_json::from_slice::<Forget>(body).map(drop),
-        "merge" => serde_json::from_slice::<Merge>(body).map(drop),
-        "resolve" => serde_json::from_slice::<Resolve>(body).map(drop),
-        "rotate" => serde_json::from_slice::<Rotate>(body).map(drop),
-        _ => Ok(()),
-    }
+fn read<O: Typed>(body: &[u8]) -> Result<O::Body, Refused> {
+    serde_json::from_slice(if body.is_empty() { b"{}" } else { body }).map_err(Refused::Body)
 }
 
 fn name_conflict(conflict: dockless_registry::access::merge::NameConflict) -> NameConflict {
@@ -305,7 +304,7 @@ mod tests {
             (r#"{"without":"a"}"#, false),
             (r#"{"withuot":["a"]}"#, false),
         ] {
-            assert_eq!(check_body("rotate", body.as_bytes()).is_ok(), is_valid, "{body}");
+            assert_eq!(read::<op::RotateSwarm>(body.as_bytes()).is_ok(), is_valid, "{body}");
         }
     }
 }

@@ -6,6 +6,7 @@ use dockless_common::error::ApiError;
 use dockless_oci::{ErrorCode, RepositoryName, Tag};
 use dockless_registry::{Error, PastChange};
 use dockless_rest::activity::{Change, ChangeAction, Changes, History};
+use dockless_rest::operations as op;
 use dockless_runtime::BoxFuture;
 use http::Response;
 
@@ -16,7 +17,7 @@ pub(super) async fn changes(call: &Call<'_>) -> Result<Response<ResponseBody>, A
     let (n, after) = page(&call.query)?;
     let page = call.registry.stored().changes(&call.caller, n, before(after)?).await?;
     let next = page.next.map(|next| next.to_string());
-    json(&Changes { changes: page.changes.into_iter().map(row).collect(), next })
+    json::<op::ListChanges>(&Changes { changes: page.changes.into_iter().map(row).collect(), next })
 }
 
 /// The images that a tag has named. The caller may pull from the repository.
@@ -26,9 +27,15 @@ pub fn history<'a>(
     tag: &'a Tag,
 ) -> BoxFuture<'a, Result<History, ApiError>> {
     Box::pin(async move {
-        let images = call.registry.contents().tag_history(repository, tag).await?;
-        if images.is_empty() {
-            return Err(Error::ManifestUnknown.into());
+        let mut images = call.registry.contents().tag_history(repository, tag).await?;
+        let authors = call.registry.authors();
+        let latest = images.first_mut().ok_or(Error::ManifestUnknown)?;
+        if let (Some(since_ms), Some(_)) = (latest.since_ms, latest.until_ms) {
+            latest.deleted_by = authors.of_deletion(repository, tag, since_ms).await?;
+        }
+        let pushes = images.iter().map(|image| (tag.clone(), image.digest.clone())).collect();
+        for (user, image) in authors.of_tags(repository, pushes).await?.into_iter().zip(&mut images) {
+            image.pushed_by = user;
         }
         Ok(History { repository: repository.clone(), tag: tag.clone(), images })
     })
@@ -40,7 +47,7 @@ pub fn before(after: Option<&str>) -> Result<Option<u64>, ApiError> {
     after.map(|text| text.parse().map_err(bad)).transpose()
 }
 
-fn row(PastChange { at_ms, change }: PastChange) -> Change {
+fn row(PastChange { at_ms, change, user }: PastChange) -> Change {
     let action = if change.deleted { ChangeAction::Delete } else { ChangeAction::Push };
-    Change { at_ms, action, repository: change.repository, tag: change.tag, digest: change.digest }
+    Change { at_ms, action, repository: change.repository, tag: change.tag, digest: change.digest, user }
 }

@@ -1,13 +1,12 @@
 //! Where a blob or manifest is: repositories and nodes.
 
 use dockless_common::error::ApiError;
-use dockless_common::swarm::Group;
 use dockless_meta::View;
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, ErrorCode, RepositoryName};
 use dockless_registry::Error;
 use dockless_rest::images::DigestDetails;
-use dockless_rest::nodes::Providers;
+use dockless_rest::operations as op;
 use http::StatusCode;
 
 use super::{Node, nodes};
@@ -23,12 +22,10 @@ pub(super) async fn details(node: &Node<'_>, digest: &Digest) -> Result<DigestDe
         let code = ErrorCode::BlobUnknown;
         return Err(ApiError::about(StatusCode::NOT_FOUND, code, message, digest.as_str()));
     };
-    let (path, mut providers) = (format!("providers/{digest}"), None::<Providers>);
-    for group in [Group::Cluster, Group::Swarm] {
-        if providers.is_none() {
-            providers = nodes::get(node, group, &path).await;
-        }
-    }
+    let providers = match nodes::get(node, op::LocateInCluster::at(digest)).await {
+        None => nodes::get(node, op::LocateInSwarm::at(digest)).await,
+        found => found,
+    };
     let nodes = providers.map(|found| found.providers);
     Ok(DigestDetails { digest: digest.clone(), kind, size, repositories, nodes })
 }

@@ -14,8 +14,9 @@ use dockless_volumes::{CreateRequest, Error, Status, User, VolumeName, VolumeSer
 use http::{Method, Response};
 use serde::{Deserialize, Serialize};
 
-use super::volumes::{read, refusal, service};
-use super::{Node, PAGE_MAX, json};
+use super::read_any as read;
+use super::volumes::{refusal, service};
+use super::{Node, PAGE_MAX, any_json};
 
 /// The labels with what the request to add a volume said about its device. The first marks the volumes of this API.
 const LABELS: [&str; 3] = ["dockyard/host", "dockyard/path", "dockyard/paras"];
@@ -125,7 +126,7 @@ pub fn answer<'a>(
             }
             _ => return Err(ApiError::no_such_endpoint()),
         };
-        json(&answer.map_err(refusal)?)
+        any_json(&answer.map_err(refusal)?)
     })
 }
 

@@ -2,44 +2,43 @@
 
 use std::time::Duration;
 
-use dockless_common::body::request::RequestBody;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::query::Query;
+use dockless_common::telemetry::audit::Concerns;
 use dockless_oci::Digest;
 use dockless_registry::access::Action;
 use dockless_registry::gc::retention::{Keep, Retention};
 use dockless_registry::gc::{Cursor, Wait};
 use dockless_registry::{Error, Registry};
+use dockless_rest::operations as op;
 use dockless_rest::repositories::RemovedRepository;
 use dockless_rest::storage::{
     Collect, Collected, Deleted, Freed, Plan, PlannedManifest, Prune, Pruned, RetentionRule, Unused,
 };
 use http::Response;
 
-use super::{json, page, parse_body};
+use super::{json, page, parse_body, read};
 
 /// How long one request collects: shorter than proxies wait. The next one goes on.
 pub(super) const RUN_MAX: Duration = Duration::from_secs(20);
-
-/// A body here is a few words.
-pub(super) const BODY_BYTES_MAX: usize = 64 << 10;
 
 /// `GET gc`
 pub(super) async fn outlook(registry: &Registry) -> Result<Response<ResponseBody>, ApiError> {
     let space = registry.collector().space().await?;
     let freed = space.bytes.iter().map(|(&at_ms, &bytes)| Freed { at_ms, bytes }).collect();
-    json(&Unused { bytes: space.bytes.values().sum(), files: space.files, freed })
+    json::<op::ShowUnused>(&Unused { bytes: space.bytes.values().sum(), files: space.files, freed })
 }
 
 /// `POST gc`
-pub(super) async fn collect(
-    registry: &Registry,
-    body: &mut RequestBody,
-) -> Result<Response<ResponseBody>, ApiError> {
-    let bytes = body.collect(BODY_BYTES_MAX).await?;
-    let run = if bytes.is_empty() { Collect::default() } else { parse_body(&bytes)? };
+pub(super) async fn collect(call: &mut Call<'_>) -> Result<Response<ResponseBody>, ApiError> {
+    let request = read::<op::Collect>(call).await?;
+    json::<op::Collect>(&run(call.registry, request).await?)
+}
+
+/// Collects garbage for some seconds.
+pub async fn run(registry: &Registry, run: Collect) -> Result<Collected, ApiError> {
     let cursor: Cursor = run.after.map(|after| parse_body(after.as_bytes())).transpose()?.unwrap_or_default();
     let wait = if run.now { Wait::None } else { Wait::Full };
     let collected = registry.collector().collect_from(cursor, wait, RUN_MAX).await;
@@ -58,7 +57,7 @@ pub(super) async fn collect(
         files: done.files,
         bytes: done.bytes,
     };
-    json(&Collected {
+    Ok(Collected {
         deleted,
         complete: done.complete,
         after,
@@ -89,13 +88,12 @@ pub(super) async fn plan(registry: &Registry, query: &Query) -> Result<Response<
             untagged_after_ms: keep.untagged_for.map(whole_ms),
         }
     });
-    json(&Plan { rule, manifests: manifests.collect() })
+    json::<op::PlanCollection>(&Plan { rule, manifests: manifests.collect() })
 }
 
 /// `POST prune`
 pub(super) async fn prune(call: &mut Call<'_>) -> Result<Response<ResponseBody>, ApiError> {
-    let body = call.body.collect(BODY_BYTES_MAX).await?;
-    let Prune { repository, keep, older_than_ms, untagged_ms, dry_run } = parse_body(&body)?;
+    let Prune { repository, keep, older_than_ms, untagged_ms, dry_run } = read::<op::Prune>(call).await?;
     call.require(&repository, Action::Delete)?;
     let mut answer = Pruned { repository, removed: Vec::new(), kept: 0, untagged: Vec::new(), bytes: 0 };
     let (registry, repository) = (call.registry, &answer.repository);
@@ -111,7 +109,7 @@ pub(super) async fn prune(call: &mut Call<'_>) -> Result<Response<ResponseBody>,
         (answer.untagged, answer.bytes) =
             registry.retention().prune_untagged(repository, unused_for, dry_run).await?;
     }
-    json(&answer)
+    Ok(Concerns::repository(json::<op::Prune>(&answer)?, answer.repository.as_str()))
 }
 
 /// `DELETE repositories?name=`
@@ -121,7 +119,7 @@ pub(super) async fn remove_repository(
 ) -> Result<Response<ResponseBody>, ApiError> {
     let repository = super::repository(query.get("name").unwrap_or_default())?;
     let removed = registry.deleter().delete_repository(&repository, RUN_MAX).await?;
-    json(&RemovedRepository {
+    json::<op::DeleteRepository>(&RemovedRepository {
         repository,
         manifests: removed.manifests,
         blobs: removed.blobs,

@@ -1,28 +1,24 @@
 //! The operator's requests about the swarm and the cluster.
 
-use dockless_common::body::request::RequestBody;
 use dockless_common::body::response::ResponseBody;
+use dockless_common::call::Call;
 use dockless_common::error::ApiError;
-use dockless_common::query::Query;
 use dockless_common::reply;
-use dockless_common::swarm::{Group, SwarmAnswer, SwarmParts, SwarmRequest};
-use http::{Method, Response, StatusCode, header};
-use serde::de::DeserializeOwned;
+use dockless_common::swarm::SwarmAnswer;
+use dockless_rest::declaration::Typed;
+use dockless_rest::route::{Request, Route};
+use http::{Response, StatusCode, header};
 
-use super::Node;
+use super::{BODY_BYTES_MAX, Node};
 
-/// Answers the operator's request about the swarm or the cluster.
+/// Passes a request to the swarm or the cluster.
 pub(super) async fn administer(
-    swarm: Option<&SwarmParts>,
-    group: Group,
-    method: &Method,
-    path: &str,
-    query: &Query,
-    body: &mut RequestBody,
+    node: &Node<'_>,
+    call: &mut Call<'_>,
+    route: &Route,
 ) -> Result<Response<ResponseBody>, ApiError> {
-    let swarm = swarm.ok_or_else(ApiError::no_such_endpoint)?;
-    let request = SwarmRequest::read(method, path, query, body).await?;
-    match swarm.administer(group, request).await {
+    let swarm = node.swarm.ok_or_else(ApiError::no_such_endpoint)?;
+    match swarm.api.administer(route, &call.body.collect(BODY_BYTES_MAX).await?).await {
         SwarmAnswer::Json(status, body) => {
             let mut response = reply::json(status, body);
             reply::set(response.headers_mut(), header::CACHE_CONTROL, "no-store");
@@ -32,15 +28,9 @@ pub(super) async fn administer(
     }
 }
 
-/// The response to `GET path` below `swarm/` or `cluster/`; `None` if the request is refused.
-pub async fn get<T: DeserializeOwned>(node: &Node<'_>, group: Group, path: &str) -> Option<T> {
-    let request = SwarmRequest {
-        method: Method::GET,
-        path: path.to_owned(),
-        query: Vec::new(),
-        body: bytes::Bytes::new(),
-    };
-    match node.swarm?.administer(group, request).await {
+/// The response of the swarm or the cluster; `None` if the request is refused.
+pub async fn get<O: Typed>(node: &Node<'_>, request: Request<O>) -> Option<O::Answer> {
+    match node.swarm?.api.administer(&request.route(), &[]).await {
         SwarmAnswer::Json(StatusCode::OK, body) => serde_json::from_slice(&body).ok(),
         _ => None,
     }

@@ -4,17 +4,16 @@ use std::fmt::Write as _;
 
 use dockless_oci::error_code::ErrorBody;
 use dockless_registry::access::Action;
-use schemars::JsonSchema;
-use schemars::generate::{Contract, SchemaSettings};
+use dockless_rest::declaration::{Declaration, Described as _, NamedSchema, Requirement};
+use dockless_rest::operations::Operation;
+use schemars::generate::Contract;
 use serde_json::{Map, Value, json};
-
-use super::operation::{OPERATIONS, Operation, Requirement};
 
 /// The beginning of the reference page.
 const INTRODUCTION: &str = "\
 # REST API
 
-<!-- Written by `dockless reference api`. Change serve/admin/src/operation.rs. -->
+<!-- Written by `dockless reference api`. Change core/rest/src/operations.rs. -->
 
 Below `/api/v1` on the port of the registry, as JSON. `/api/v1/openapi.json` describes it for programs.
 
@@ -29,39 +28,22 @@ curl -u you https://registry.lan:5000/api/v1/repositories?q=app
 - Errors have the form of the registry's: `{\"errors\": [{\"code\", \"message\", \"detail\"?}]}`.
 ";
 
-/// The JSON schema of a type, with its name in the document.
-pub(super) struct NamedSchema {
-    name: String,
-    schema: Value,
+/// The operations of the ordinary port.
+fn operations() -> impl Iterator<Item = &'static Declaration> {
+    let all = Operation::ALL.iter().map(|operation| operation.declaration());
+    all.filter(|operation| operation.requires != Requirement::Operator)
 }
 
-/// Describes a type as the node reads it (`Contract::Deserialize`) or writes it.
-pub(super) type Describe = fn(Contract) -> NamedSchema;
-
-/// The [`Describe`] of a type. Its parts are inlined, so that only requests and responses need distinct names.
-pub(super) fn schema<T: JsonSchema>(contract: Contract) -> NamedSchema {
-    let mut settings = SchemaSettings::draft2020_12();
-    (settings.contract, settings.inline_subschemas, settings.meta_schema) = (contract, true, None);
-    let schema = settings.into_generator().into_root_schema_for::<T>().to_value();
-    NamedSchema { name: T::schema_name().into_owned(), schema }
-}
-
-impl Operation {
-    fn request(&self) -> Option<NamedSchema> {
-        self.body.map(|describe| describe(Contract::Deserialize))
-    }
-
-    fn response(&self) -> Option<NamedSchema> {
-        self.answer.map(|describe| describe(Contract::Serialize))
-    }
+fn types(operation: &Declaration) -> [Option<NamedSchema>; 2] {
+    [(operation.body)(Contract::Deserialize), (operation.answer)(Contract::Serialize)]
 }
 
 /// The whole description.
 pub(super) fn document(version: &str) -> Value {
-    let errors = schema::<ErrorBody>(Contract::Serialize);
+    let errors = ErrorBody::describe(Contract::Serialize).map(|errors| (errors.name, errors.schema));
     let any = ("Any".to_owned(), json!({ "type": "object" }));
-    let (mut paths, mut schemas) = (Map::new(), Map::from_iter([any, (errors.name, errors.schema)]));
-    for operation in OPERATIONS {
+    let (mut paths, mut schemas) = (Map::new(), Map::from_iter([any].into_iter().chain(errors)));
+    for operation in operations() {
         let path = paths.entry(operation.path).or_insert_with(|| json!({}));
         path[operation.method.as_str().to_lowercase()] = described(operation, &mut schemas);
     }
@@ -88,12 +70,12 @@ pub(super) fn document(version: &str) -> Value {
 }
 
 /// Describes an operation, and adds the types of its request and response to `schemas`.
-fn described(operation: &Operation, schemas: &mut Map<String, Value>) -> Value {
+fn described(operation: &Declaration, schemas: &mut Map<String, Value>) -> Value {
     let mut add = |NamedSchema { name, schema }| {
         schemas.insert(name.clone(), schema);
         name
     };
-    let (request, response) = (operation.request().map(&mut add), operation.response().map(add));
+    let [request, response] = types(operation).map(|schema| schema.map(&mut add));
     let response = response.as_deref().unwrap_or("Any");
     let schema = |name: &str| json!({ "schema": { "$ref": format!("#/components/schemas/{name}") } });
     let in_path =
@@ -129,17 +111,18 @@ fn described(operation: &Operation, schemas: &mut Map<String, Value>) -> Value {
 #[must_use]
 pub fn api_reference() -> String {
     let mut page = INTRODUCTION.to_owned();
-    for operation in OPERATIONS {
-        let Operation { method, path, summary, query, .. } = operation;
+    for operation in operations() {
+        let Declaration { path, summary, query, .. } = operation;
+        let (method, [request, response]) = (operation.method.as_str(), types(operation));
         let _ = write!(page, "\n## `{method} {path}`\n{summary}. {}\n", requirement(operation.requires));
         for parameter in *query {
             let needed = if parameter.required { "" } else { ", optional" };
             let _ = writeln!(page, "- `{}`{needed}: {}", parameter.name, parameter.meaning);
         }
-        if let Some(request) = operation.request() {
+        if let Some(request) = request {
             let _ = write!(page, "\nBody: {}\n", fields(&request.schema));
         }
-        if let Some(response) = operation.response() {
+        if let Some(response) = response {
             let _ = write!(page, "\nAnswer: {}\n", fields(&response.schema));
         }
     }
@@ -162,7 +145,7 @@ fn fields(schema: &Value) -> String {
 }
 
 /// Such as `getRepositoriesTags` and `deleteTokensByToken`, for generated clients.
-fn id(operation: &Operation) -> String {
+fn id(operation: &Declaration) -> String {
     let words = operation.path.split(['/', '.']).filter(|word| !word.is_empty() && !word.starts_with('{'));
     let last = operation.path.rsplit_once('{').and_then(|(_, last)| last.strip_suffix('}'));
     let mut id = operation.method.as_str().to_lowercase();
@@ -183,6 +166,8 @@ fn requirement(requirement: Requirement) -> String {
             format!("Needs the permission to {action} in the repository.")
         }
         Requirement::Login => "Needs a login.".to_owned(),
+        Requirement::Owner => "Only for the owners of the organisation, and administrators.".to_owned(),
+        Requirement::Operator => "Only on the admin socket.".to_owned(),
         Requirement::State => {
             "Only for administrators; on a node without login, also for clients on its own machine."
                 .to_owned()
@@ -195,20 +180,25 @@ fn requirement(requirement: Requirement) -> String {
 mod tests {
     use std::collections::BTreeSet;
 
-    use http::Method;
+    use dockless_rest::declaration::Method;
 
     use super::*;
 
     #[test]
     fn operations_and_types_have_distinct_names() {
-        let ids: BTreeSet<_> = OPERATIONS.iter().map(id).collect();
-        assert_eq!(ids.len(), OPERATIONS.len(), "{ids:?}");
         let document = document("1");
-        for operation in OPERATIONS {
-            for NamedSchema { name, schema } in operation.request().into_iter().chain(operation.response()) {
+        let paths = document["paths"].as_object().unwrap().values();
+        let described = paths.flat_map(|methods| methods.as_object().unwrap().values());
+        let ids = Vec::from_iter(described.map(|operation| operation["operationId"].as_str().unwrap()));
+        assert_eq!(BTreeSet::from_iter(&ids).len(), ids.len(), "{ids:?}");
+        let all = Operation::ALL.iter().map(|operation| operation.declaration());
+        for operation in all.filter(|operation| operation.requires != Requirement::Operator) {
+            let (request, response) =
+                ((operation.body)(Contract::Deserialize), (operation.answer)(Contract::Serialize));
+            assert!(request.is_none() || operation.method == Method::Post);
+            for NamedSchema { name, schema } in request.into_iter().chain(response) {
                 assert_eq!(document["components"]["schemas"][&name], schema, "two types are called {name}");
             }
-            assert!(operation.body.is_none() || operation.method == Method::POST);
         }
     }
 }

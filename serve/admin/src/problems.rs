@@ -1,9 +1,12 @@
 //! Adds the problems that follow from the state of a node to its list. Parts with recurring work report theirs directly.
 
+mod members;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_common::error::ApiError;
+use dockless_registry::jobs::Jobs;
 use dockless_registry::{STOPPING, SourceKind, SourceReport};
 use dockless_runtime::metric::collector::Collector;
 use dockless_runtime::metric::encoding::{DescriptorEncoder, EncodeMetric as _};
@@ -12,6 +15,8 @@ use dockless_runtime::{
     BoxFuture, Impact, MetricRegistry, Problem, ProblemKind, Problems, Reporter, Runtime, timeout,
 };
 
+use self::members::Members;
+pub use self::members::{of_members, recent};
 use super::Node;
 
 /// How long sources are waited for. Readiness probes usually time out after a second, and a source that hangs does not
@@ -79,14 +84,15 @@ pub enum Engines {
 pub struct Monitor {
     state: Reporter,
     engines: Reporter,
+    members: Arc<Members>,
 }
 
 impl Monitor {
-    /// Also registers the metric of the list.
+    /// Also registers the metric of the list, and answers other members.
     #[must_use]
-    pub fn new(runtime: &Runtime, metrics: &MetricRegistry) -> Self {
+    pub fn new(runtime: &Runtime, metrics: &MetricRegistry, jobs: &Jobs) -> Self {
         metrics.register_collector(Box::new(ProblemCounts(runtime.problems.clone())));
-        Self { state: runtime.reporter(), engines: runtime.reporter() }
+        Self { state: runtime.reporter(), engines: runtime.reporter(), members: Members::new(runtime, jobs) }
     }
 }
 

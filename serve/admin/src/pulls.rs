@@ -7,6 +7,7 @@ use dockless_oci::Tag;
 use dockless_oci::manifest::ReferenceKind;
 use dockless_registry::{ClientInfo, Error, Principal, Pull, PulledContent, PulledImage};
 use dockless_rest::activity::{ImagePull, PullClient, PullRow, Pulls};
+use dockless_rest::operations as op;
 use http::Response;
 
 use super::sources::milliseconds;
@@ -19,7 +20,7 @@ pub(super) async fn pulls(node: &Node<'_>, query: &Query) -> Result<Response<Res
     let images = node.runtime.blocking("pulled images", move || registry.pulled_images()).await;
     let images = images.map_err(Error::from)??;
     let pulls = node.registry.pulls();
-    json(&Pulls {
+    json::<op::ListPulls>(&Pulls {
         pulls: pulls.iter().take(n).map(pull_row).collect(),
         images: images.iter().take(n).map(image_pull).collect(),
     })

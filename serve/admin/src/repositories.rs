@@ -11,18 +11,27 @@ use dockless_registry::access::Action;
 use dockless_registry::{
     Completeness, Error, Freshness, ImageSummary, Page, PullCount, Registry, RepositoryView, SearchTerms,
 };
+use dockless_rest::operations as op;
 use dockless_rest::repositories::{AdoptedBlob, NewTag, Removed, Repositories, SetTag, TagRow, Tags};
 use http::Response;
 
-use super::{Item, json, page, stored};
-
-/// The largest request body: names and digests.
-const BODY_BYTES_MAX: usize = 64 << 10;
+use super::{BODY_BYTES_MAX, json, page, stored};
 
 fn tag_row(view: &RepositoryView, tag: Tag, hides: bool) -> Result<TagRow, Error> {
-    let (digest, pushed_ms, size, scan, vulnerabilities) = Default::default();
+    let (digest, pushed_ms, pushed_by, immutable, size, scan, vulnerabilities) = Default::default();
     let pulls = Some(PullCount::default());
-    let row = TagRow { tag, digest, pushed_ms, size, pulls, scan, vulnerabilities, hides: false };
+    let row = TagRow {
+        tag,
+        digest,
+        pushed_ms,
+        pushed_by,
+        immutable,
+        size,
+        pulls,
+        scan,
+        vulnerabilities,
+        hides: false,
+    };
     let Some(digest) = view.tag(&row.tag)? else { return Ok(row) };
     let pushed_ms = view.tagged_since(&row.tag, &digest)?;
     Ok(TagRow { digest: Some(digest), pushed_ms, hides, ..row })
@@ -49,7 +58,7 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response<ResponseBody>, ApiE
     };
     let repositories = stored::repository_rows(call.registry, &found.items)?;
     checked(
-        json(&Repositories { repositories, next: found.next })?,
+        json::<op::ListRepositories>(&Repositories { repositories, next: found.next })?,
         completeness,
         terms != SearchTerms::default(),
     )
@@ -81,7 +90,11 @@ pub(super) async fn tags(
     } else {
         tag_rows(call, repository, items).await?
     };
-    checked(json(&Tags { repository: repository.clone(), tags, next })?, completeness, !filter.is_empty())
+    checked(
+        json::<op::ListTags>(&Tags { repository: repository.clone(), tags, next })?,
+        completeness,
+        !filter.is_empty(),
+    )
 }
 
 /// Refuses a list that may lack entries. The results of a search get a warning instead.
@@ -118,13 +131,23 @@ async fn tag_rows(
     let mut rows = call.runtime.blocking("list of tags", read).await??;
     let images = rows.iter().filter_map(|row| row.digest.clone()).collect();
     let summaries = contents.summaries(repository, &images).await?;
+    let tags = rows.iter().filter_map(|row| Some((row.tag.clone(), row.digest.clone()?))).collect();
+    let mut users = call.registry.authors().of_tags(repository, tags).await?.into_iter();
     for row in &mut rows {
         let Some(digest) = &row.digest else { continue };
+        (row.pushed_by, row.immutable) =
+            (users.next().flatten(), is_immutable(call.registry, repository, &row.tag));
         row.pulls = Some(call.registry.pull_count(repository, Some(digest)));
         let ImageSummary { size, scan, vulnerabilities } = summaries.get(digest).cloned().unwrap_or_default();
         (row.size, row.scan, row.vulnerabilities) = (size, scan, vulnerabilities);
     }
     Ok(rows)
+}
+
+/// Whether a tag can be neither moved nor deleted. The upstream of a mirror decides about its tags.
+#[must_use]
+pub fn is_immutable(registry: &Registry, repository: &RepositoryName, tag: &Tag) -> bool {
+    registry.settings().is_immutable(repository, tag) && !registry.is_mirrored(repository)
 }
 
 /// `POST repositories/<name>/tags`
@@ -162,7 +185,7 @@ pub(super) async fn set_tag(
         call.gate().copy_manifest(&call.context(source), repository, &digest).await?;
     }
     registry.pusher().set_tag(repository, &new.tag, &digest).await?;
-    json(&SetTag { repository: repository.clone(), tag: new.tag, digest })
+    json::<op::SetTag>(&SetTag { repository: repository.clone(), tag: new.tag, digest })
 }
 
 /// `POST repositories/<name>/blobs/<digest>`: takes over the file that the caller put into the store.
@@ -172,20 +195,25 @@ pub(super) async fn take_over(
     digest: &Digest,
 ) -> Result<Response<ResponseBody>, ApiError> {
     let size = registry.uploads().take_over(repository, digest).await?.ok_or(Error::BlobUnknown)?;
-    json(&AdoptedBlob { repository: repository.clone(), digest: digest.clone(), size })
+    json::<op::AdoptBlob>(&AdoptedBlob { repository: repository.clone(), digest: digest.clone(), size })
 }
 
-/// `DELETE repositories/<name>/{manifests,tags,blobs}/<x>`
+/// Deletes a tag or manifest.
 pub(super) async fn remove(
     call: &Call<'_>,
-    repository: &RepositoryName,
-    item: Item,
+    repository: RepositoryName,
+    reference: &Reference,
+) -> Result<Removed, ApiError> {
+    call.registry.deleter().delete(&call.context(&repository), reference, None).await?;
+    Ok(Removed { repository, removed: true })
+}
+
+/// `DELETE repositories/<name>/blobs/<digest>`
+pub(super) async fn remove_blob(
+    registry: &Registry,
+    repository: RepositoryName,
+    digest: &Digest,
 ) -> Result<Response<ResponseBody>, ApiError> {
-    match &item {
-        Item::Named(reference) => {
-            call.registry.deleter().delete(&call.context(repository), reference, None).await?
-        }
-        Item::Blob(digest) => call.registry.deleter().delete_blob(repository, digest).await?,
-    }
-    json(&Removed { repository: repository.clone(), removed: true })
+    registry.deleter().delete_blob(&repository, digest).await?;
+    json::<op::DeleteBlob>(&Removed { repository, removed: true })
 }

@@ -9,12 +9,17 @@ use dockless_common::query::percent_decode;
 use dockless_common::telemetry::details::Details;
 use dockless_oci::ErrorCode;
 use dockless_registry::Principal;
+use dockless_rest::operations::{self as op, Operation};
 use dockless_rest::replication::{RequestedRun, RuleStatus, RunRule};
-use dockless_rest::settings::{AppliedSettings, NewRule, NewSettings, SettingsHistory, StoredSettings, Undo};
+use dockless_rest::route::Route;
+use dockless_rest::settings::{
+    AppliedSettings, NewRule, NewSettings, OwnRules, RuleStates, SettingsHistory, StoredSettings, Undo,
+};
 use dockless_runtime::{BoxFuture, async_trait};
-use http::{Method, Response, StatusCode};
+use http::{Response, StatusCode};
 
-use super::{Node, json, parse_body};
+use super::permission::permit;
+use super::{Node, json, own_rules, parse_body, read};
 
 /// The largest request: settings of 1 MiB, each byte of which a form or JSON may escape.
 pub const BODY_BYTES_MAX: usize = 4 << 20;
@@ -48,44 +53,6 @@ impl From<SettingsRefusal> for ApiError {
     }
 }
 
-/// A path below `settings`.
-#[derive(Debug, PartialEq, Eq)]
-pub enum SettingsPart {
-    /// All settings.
-    All,
-    /// Their last changes.
-    History,
-    /// The undo of one of these.
-    Undo,
-    /// A list, by its key.
-    List(String),
-    /// An entry of a list, by its id or name.
-    Rule(String, String),
-}
-
-impl SettingsPart {
-    pub(super) fn parse(path: &str) -> Option<Self> {
-        Some(match path.split('/').collect::<Vec<_>>()[..] {
-            ["settings"] => Self::All,
-            ["settings", "history"] => Self::History,
-            ["settings", "undo"] => Self::Undo,
-            ["settings", "rules", key] => Self::List(key.to_owned()),
-            ["settings", "rules", key, id] => Self::Rule(key.to_owned(), percent_decode(id, false)?),
-            _ => return None,
-        })
-    }
-
-    pub(super) fn template(&self) -> &'static str {
-        match self {
-            Self::All => "/settings",
-            Self::History => "/settings/history",
-            Self::Undo => "/settings/undo",
-            Self::List(_) => "/settings/rules/{key}",
-            Self::Rule(..) => "/settings/rules/{key}/{rule}",
-        }
-    }
-}
-
 /// What a request does to the settings.
 pub enum SettingsEdit {
     /// Replaces all by this text.
@@ -108,6 +75,17 @@ pub enum SettingsEdit {
         /// `None` removes it.
         value: Option<serde_json::Value>,
     },
+    /// Adds, replaces or removes a rule of an organisation.
+    Own {
+        /// The organisation.
+        organisation: String,
+        /// `retention`, `immutable` or `policy`.
+        kind: String,
+        /// The id or name of the rule; `None` adds one.
+        id: Option<String>,
+        /// `None` removes it.
+        value: Option<serde_json::Value>,
+    },
     /// Undoes the change with this id, or the latest one.
     Undo(Option<String>),
 }
@@ -120,6 +98,8 @@ pub struct SettingsRequest {
     pub version: Option<String>,
     /// Only validate and compare.
     pub dry_run: bool,
+    /// Connect to the addresses that it names.
+    pub test: bool,
     /// Who sends it.
     pub user: String,
     /// Only the operator may lock out all administrators.
@@ -141,6 +121,12 @@ pub trait SettingsApi: Send + Sync {
     /// Validates, stores and applies a change.
     async fn apply(self: Arc<Self>, request: SettingsRequest) -> Result<AppliedSettings, SettingsRefusal>;
 
+    /// How the rules are doing.
+    async fn states(&self) -> Result<RuleStates, SettingsRefusal>;
+
+    /// The rules of an organisation.
+    async fn own_rules(&self, organisation: &str) -> Result<OwnRules, SettingsRefusal>;
+
     /// The last changes.
     fn past_changes(&self) -> Result<SettingsHistory, SettingsRefusal>;
 
@@ -154,35 +140,46 @@ pub trait SettingsApi: Send + Sync {
     async fn problems(&self) -> Vec<String>;
 }
 
-/// The settings in the ledger, for administrators.
-pub fn show<'a>(node: &'a Node<'_>, call: &'a Call<'_>) -> BoxFuture<'a, Result<StoredSettings, ApiError>> {
-    Box::pin(async move {
-        call.require_administrator()?;
-        Ok(node.settings.ok_or_else(ApiError::no_such_endpoint)?.show().await?)
-    })
+/// The settings of a node. The caller has checked the permission.
+pub fn of<'a>(node: &Node<'a>) -> Result<&'a Arc<dyn SettingsApi>, ApiError> {
+    node.settings.ok_or_else(ApiError::no_such_endpoint)
 }
 
-/// Applies new settings, for administrators.
-pub fn apply<'a>(
+/// How a change is made.
+#[derive(Clone, Default)]
+pub struct Options {
+    /// The version that the stored settings must have.
+    pub version: Option<String>,
+    /// Only validate and compare.
+    pub dry_run: bool,
+    /// Connect to the addresses that it names.
+    pub test: bool,
+}
+
+/// Changes the settings, if the caller may use the operation that makes such a change.
+pub fn change<'a>(
     node: &'a Node<'_>,
     call: &'a Call<'_>,
-    new: NewSettings,
-) -> BoxFuture<'a, Result<AppliedSettings, ApiError>> {
-    let edit = if new.partial { SettingsEdit::Partial(new.text) } else { SettingsEdit::Whole(new.text) };
-    Box::pin(change(node, call, edit, new.version, new.dry_run))
-}
-
-async fn change(
-    node: &Node<'_>,
-    call: &Call<'_>,
     edit: SettingsEdit,
-    version: Option<String>,
-    dry_run: bool,
-) -> Result<AppliedSettings, ApiError> {
-    call.require_administrator()?;
-    let settings = node.settings.ok_or_else(ApiError::no_such_endpoint)?.clone();
-    let (user, is_operator) = (call.caller.subject().to_owned(), call.caller.principal() == Principal::Owner);
-    Ok(settings.apply(SettingsRequest { edit, version, dry_run, user, is_operator }).await?)
+    Options { version, dry_run, test }: Options,
+) -> BoxFuture<'a, Result<AppliedSettings, ApiError>> {
+    Box::pin(async move {
+        match &edit {
+            SettingsEdit::Own { organisation, kind, value, .. } => {
+                permit(call, op::AddOwnRule::at(organisation, kind)).await?;
+                if value.is_some() {
+                    own_rules::check_exists(call, organisation).await?;
+                }
+            }
+            _ => permit(call, op::ApplySettings::at()).await?,
+        }
+        let (user, is_operator) =
+            (call.caller.subject().to_owned(), call.caller.principal() == Principal::Owner);
+        Ok(of(node)?
+            .clone()
+            .apply(SettingsRequest { edit, version, dry_run, test, user, is_operator })
+            .await?)
+    })
 }
 
 /// Adds the changes to the entry of a response in the audit log.
@@ -192,36 +189,24 @@ pub fn audited<B>(mut response: Response<B>, applied: &AppliedSettings, dry_run:
     response
 }
 
-/// Answers a request below `settings`.
+/// Answers a request that changes the settings.
 pub(super) async fn answer(
     node: &Node<'_>,
     call: &mut Call<'_>,
-    part: SettingsPart,
+    route: &Route,
 ) -> Result<Response<ResponseBody>, ApiError> {
-    let (edit, version, dry_run) = match (part, call.method) {
-        (SettingsPart::All, &Method::GET | &Method::HEAD) => return json(&show(node, call).await?),
-        (SettingsPart::History, &Method::GET | &Method::HEAD) => {
-            call.require_administrator()?;
-            return json(&node.settings.ok_or_else(ApiError::no_such_endpoint)?.past_changes()?);
+    let body = call.body.collect(BODY_BYTES_MAX).await?;
+    let (edit, options) = match route.operation {
+        Operation::ApplySettings => {
+            let NewSettings { text, version, dry_run, partial, test } = parse_body(&body)?;
+            let edit = if partial { SettingsEdit::Partial(text) } else { SettingsEdit::Whole(text) };
+            (edit, Options { version, dry_run, test })
         }
-        (SettingsPart::All, &Method::POST) => {
-            let NewSettings { text, version, dry_run, partial } =
-                parse_body(&call.body.collect(BODY_BYTES_MAX).await?)?;
-            (if partial { SettingsEdit::Partial(text) } else { SettingsEdit::Whole(text) }, version, dry_run)
+        Operation::UndoSettings => {
+            let Undo { change, version, dry_run } = parse_body(&body)?;
+            (SettingsEdit::Undo(change), Options { version, dry_run, test: false })
         }
-        (SettingsPart::Undo, &Method::POST) => {
-            let Undo { change, version, dry_run } = parse_body(&call.body.collect(BODY_BYTES_MAX).await?)?;
-            (SettingsEdit::Undo(change), version, dry_run)
-        }
-        (SettingsPart::List(key), &Method::POST) => {
-            let NewRule { value, version, dry_run } = parse_body(&call.body.collect(BODY_BYTES_MAX).await?)?;
-            (SettingsEdit::Add { key, value }, version, dry_run)
-        }
-        (SettingsPart::Rule(key, id), &Method::POST) => {
-            let NewRule { value, version, dry_run } = parse_body(&call.body.collect(BODY_BYTES_MAX).await?)?;
-            (SettingsEdit::Rule { key, id, value: Some(value) }, version, dry_run)
-        }
-        (SettingsPart::Rule(key, id), &Method::DELETE) => {
+        Operation::RemoveRule | Operation::RemoveOwnRule => {
             let dry_run = match call.query.get("dry_run") {
                 None | Some("false") => false,
                 Some("true") => true,
@@ -229,16 +214,31 @@ pub(super) async fn answer(
                     return Err(ApiError::bad(ErrorCode::Unsupported, "`dry_run` must be `true` or `false`"));
                 }
             };
-            (
-                SettingsEdit::Rule { key, id, value: None },
-                call.query.get("version").map(str::to_owned),
-                dry_run,
-            )
+            let version = call.query.get("version").map(str::to_owned);
+            (edit_of_rule(route, None), Options { version, dry_run, test: false })
         }
-        (part, _) => return Err(ApiError::wrong_method(super::operation::allow(part.template()))),
+        _ => {
+            let NewRule { value, version, dry_run, test } = parse_body(&body)?;
+            (edit_of_rule(route, Some(value)), Options { version, dry_run, test })
+        }
     };
-    let applied = change(node, call, edit, version, dry_run).await?;
-    Ok(audited(json(&applied)?, &applied, dry_run))
+    let dry_run = options.dry_run;
+    let applied = change(node, call, edit, options).await?;
+    Ok(audited(json::<op::ApplySettings>(&applied)?, &applied, dry_run))
+}
+
+/// The change of the rule that a path names.
+fn edit_of_rule(route: &Route, value: Option<serde_json::Value>) -> SettingsEdit {
+    // Earlier releases needed a slash in a name to be escaped twice.
+    let id = route.get("rule").map(|id| percent_decode(id, false).unwrap_or_else(|| id.to_owned()));
+    if let Some(organisation) = route.get("organisation").map(str::to_owned) {
+        return SettingsEdit::Own { organisation, kind: route.part("kind").to_owned(), id, value };
+    }
+    let key = route.part("key").to_owned();
+    match id {
+        Some(id) => SettingsEdit::Rule { key, id, value },
+        None => SettingsEdit::Add { key, value: value.unwrap_or_default() },
+    }
 }
 
 /// `POST replication`
@@ -246,10 +246,10 @@ pub(super) async fn run_rule(
     node: &Node<'_>,
     call: &mut Call<'_>,
 ) -> Result<Response<ResponseBody>, ApiError> {
-    let RunRule { name } = parse_body(&call.body.collect(BODY_BYTES_MAX).await?)?;
-    let request = node.settings.ok_or_else(ApiError::no_such_endpoint)?.run_rule(&name).await?;
+    let RunRule { name } = read::<op::RunReplication>(call).await?;
+    let request = of(node)?.run_rule(&name).await?;
     let message = format!("there is no replication rule `{name}`; `dockless status` lists them");
     let request =
         request.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, ErrorCode::NameUnknown, message))?;
-    json(&RequestedRun { request })
+    json::<op::RunReplication>(&RequestedRun { request })
 }

@@ -6,6 +6,7 @@ use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_registry::{Registry, SourceKind, SourceReport};
 use dockless_rest::node::{Engine, Engines};
+use dockless_rest::operations as op;
 use http::Response;
 
 use super::json;
@@ -14,7 +15,7 @@ use super::json;
 pub(super) async fn engines(registry: &Registry) -> Result<Response<ResponseBody>, ApiError> {
     let reports = registry.sources().await;
     let engines = reports.into_iter().filter(|report| report.traits.kind == SourceKind::Engine);
-    json(&Engines { engines: engines.map(engine).collect() })
+    json::<op::ListEngines>(&Engines { engines: engines.map(engine).collect() })
 }
 
 fn engine(report: SourceReport) -> Engine {

@@ -2,10 +2,10 @@
 
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
-use dockless_common::swarm::Group;
 use dockless_oci::ErrorCode;
 use dockless_registry::{FrozenVolumes, QuotaUse, ScrubStatus, SourceKind};
 use dockless_rest::node::{DiskStatus, QuotaStatus, ScrubProgress, Status, UpstreamStatus};
+use dockless_rest::operations as op;
 use dockless_rest::storage::{BackupSnapshot, BackupVolumes, MissingBlobs};
 use dockless_runtime::Impact;
 use dockless_tls::Certificates;
@@ -49,7 +49,7 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
         used,
     };
     let quotas = quotas?.into_iter().map(quota).collect();
-    json(&Status {
+    json::<op::ShowStatus>(&Status {
         version: node.facts.version.clone(),
         data: node.facts.data.clone(),
         listeners: node.facts.listeners.clone(),
@@ -71,7 +71,7 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
         quotas,
         scrub: ScrubProgress { began_ms, finished_ms, blobs, bytes, damaged },
         jobs: super::jobs::list(node.runtime).jobs,
-        guest: nodes::get(node, Group::Swarm, "guest").await,
+        guest: nodes::get(node, op::ShowGuest::at()).await,
     })
 }
 
@@ -85,7 +85,7 @@ pub(super) async fn backup(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
     let (snapshot, missing) = node.registry.stored().write_snapshot(directory.clone()).await?;
     let missing = missing.map(|missing| MissingBlobs { count: missing.count, digests: missing.digests });
     let volumes = frozen.map(|directory| BackupVolumes { directory, left_out });
-    json(&BackupSnapshot {
+    json::<op::BeginBackup>(&BackupSnapshot {
         directory,
         snapshot,
         has_bucket: node.registry.stored().has_bucket(),
@@ -97,7 +97,7 @@ pub(super) async fn backup(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
 /// `GET trust`
 pub(super) fn trust(tls: Option<&Certificates>) -> Result<Response<ResponseBody>, ApiError> {
     match tls {
-        Some(tls) => json(&tls.trust()),
+        Some(tls) => json::<op::ShowTrust>(&tls.trust()),
         None => {
             Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::Unsupported, "this node does not use TLS"))
         }

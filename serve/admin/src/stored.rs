@@ -1,7 +1,6 @@
 //! What this node stores: the usage of its repositories and its disk, and moving its blobs to another backend. In a swarm,
 //! other members may have more.
 
-use dockless_common::body::request::RequestBody;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
@@ -9,12 +8,13 @@ use dockless_common::query::Query;
 use dockless_meta::{Usage, View};
 use dockless_oci::RepositoryName;
 use dockless_registry::{Error, Page, Registry, SearchTerms};
+use dockless_rest::operations as op;
 use dockless_rest::repositories::{NodeUsage, RepositoryRow, Totals, Usage as DiskUsage};
 use dockless_rest::storage::{DataUsage, KindUsage, Move, Moved, MovedBlobs};
 use http::Response;
 
-use super::gc::{BODY_BYTES_MAX, RUN_MAX};
-use super::{json, parse_body};
+use super::gc::RUN_MAX;
+use super::{json, read};
 
 fn repository_row(name: &RepositoryName, view: &View) -> Result<RepositoryRow, Error> {
     let held = view.repository_exists(name)?;
@@ -56,7 +56,7 @@ pub(super) fn usage(registry: &Registry, query: &Query) -> Result<Response<Respo
         if !view.repository_exists(&repository).map_err(Error::from)? {
             return Err(Error::NameUnknown.into());
         }
-        return json(&DiskUsage::Repository(repository_row(&repository, &view)?));
+        return json::<op::ShowUsage>(&DiskUsage::Repository(repository_row(&repository, &view)?));
     }
     let all = view.totals().map_err(Error::from)?;
     let totals = Totals {
@@ -66,7 +66,7 @@ pub(super) fn usage(registry: &Registry, query: &Query) -> Result<Response<Respo
         blobs: all.blobs,
         bytes: all.bytes,
     };
-    json(&DiskUsage::Node(NodeUsage { totals, orphans: all.orphans }))
+    json::<op::ShowUsage>(&DiskUsage::Node(NodeUsage { totals, orphans: all.orphans }))
 }
 
 /// `GET disk`
@@ -76,17 +76,13 @@ pub(super) async fn disk(registry: &Registry) -> Result<Response<ResponseBody>, 
         let (kind, description) = content.names();
         KindUsage { kind: kind.to_owned(), description: description.to_owned(), bytes }
     });
-    json(&DataUsage { bytes: usage.values().sum(), kinds: kinds.collect() })
+    json::<op::ShowDisk>(&DataUsage { bytes: usage.values().sum(), kinds: kinds.collect() })
 }
 
 /// `POST storage/move`
-pub(super) async fn settle(
-    registry: &Registry,
-    body: &mut RequestBody,
-) -> Result<Response<ResponseBody>, ApiError> {
-    let bytes = body.collect(BODY_BYTES_MAX).await?;
-    let Move { after } = if bytes.is_empty() { Move::default() } else { parse_body(&bytes)? };
-    let done = registry.stored().settle_blobs(after, RUN_MAX).await?;
+pub(super) async fn settle(call: &mut Call<'_>) -> Result<Response<ResponseBody>, ApiError> {
+    let Move { after } = read::<op::MoveBlobs>(call).await?;
+    let done = call.registry.stored().settle_blobs(after, RUN_MAX).await?;
     let moved = MovedBlobs { blobs: done.blobs, bytes: done.bytes, damaged: done.damaged };
-    json(&Moved { moved, after: done.after, complete: done.complete })
+    json::<op::MoveBlobs>(&Moved { moved, after: done.after, complete: done.complete })
 }

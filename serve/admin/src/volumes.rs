@@ -7,59 +7,20 @@ use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_oci::{ErrorCode, RepositoryName, Tag};
 use dockless_registry::access::Action;
-use dockless_rest::volumes::{
-    NewSize, NewSnapshot, NewVolume, RemovedVolume, Restore, SnapshotRow, Snapshots, Unmount, VolumeList,
-};
+use dockless_rest::operations::{self as op, Operation};
+use dockless_rest::route::Route;
+use dockless_rest::volumes::{NewVolume, RemovedVolume, SnapshotRow, Snapshots, Unmount, VolumeList};
 use dockless_runtime::BoxFuture;
 use dockless_volumes::{
-    CreateRequest, Error, Snapshot, Source, Status, User, VolumeName, VolumeService, parse_image,
-    parse_snapshot,
+    CreateRequest, Error, Snapshot, Source, Status, VolumeName, VolumeService, parse_image, parse_snapshot,
 };
-use http::{Method, Response, StatusCode};
-use serde::de::DeserializeOwned;
+use http::{Response, StatusCode};
 
-use super::{Node, json, page, parse_body};
+use super::{Node, json, page, read};
 
-/// The largest body: the labels of a volume, escaped.
-const BODY_BYTES_MAX: usize = 64 << 10;
-
-/// What a path below a volume names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "operation.rs describes each")]
-pub enum VolumePart {
-    Itself,
-    Resize,
-    Snapshots,
-    Restore,
-    Mount,
-    Unmount,
-}
-
-impl VolumePart {
-    /// Parses the path below `volumes/`.
-    pub(super) fn parse(path: &str) -> Result<(VolumeName, Self), ApiError> {
-        let (name, part) = match path.split_once('/') {
-            None => (path, Self::Itself),
-            Some((name, "resize")) => (name, Self::Resize),
-            Some((name, "snapshots")) => (name, Self::Snapshots),
-            Some((name, "restore")) => (name, Self::Restore),
-            Some((name, "mount")) => (name, Self::Mount),
-            Some((name, "unmount")) => (name, Self::Unmount),
-            Some(_) => return Err(ApiError::no_such_endpoint()),
-        };
-        Ok((VolumeName::parse(name).map_err(refusal)?, part))
-    }
-
-    /// The path in the list of operations. Mounts change the node's machine, so only the admin socket has them.
-    pub(super) fn template(self) -> Option<&'static str> {
-        match self {
-            Self::Itself => Some("/volumes/{volume}"),
-            Self::Resize => Some("/volumes/{volume}/resize"),
-            Self::Snapshots => Some("/volumes/{volume}/snapshots"),
-            Self::Restore => Some("/volumes/{volume}/restore"),
-            Self::Mount | Self::Unmount => None,
-        }
-    }
+/// The volume in the path of a request.
+pub(super) fn named(route: &Route) -> Result<VolumeName, ApiError> {
+    VolumeName::parse(route.part("volume")).map_err(refusal)
 }
 
 /// `GET volumes?n=&after=`
@@ -80,49 +41,52 @@ pub fn list<'a>(node: &'a Node<'_>, call: &'a Call<'_>) -> BoxFuture<'a, Result<
 pub(super) async fn answer(
     node: &Node<'_>,
     call: &mut Call<'_>,
-    name: &VolumeName,
-    part: VolumePart,
+    route: &Route,
 ) -> Result<Response<ResponseBody>, ApiError> {
-    let service = service(node)?;
-    let status = match (part, call.method) {
-        (VolumePart::Itself, &Method::GET | &Method::HEAD) => service.inspect(name).await,
-        (VolumePart::Itself, &Method::POST) => create(service, name, request(call).await?).await,
-        (VolumePart::Itself, &Method::DELETE) => {
+    let (name, service) = (&named(route)?, service(node)?);
+    let status = match route.operation {
+        Operation::ShowVolume => service.inspect(name).await,
+        Operation::CreateVolume => create(service, name, request(call).await?).await,
+        Operation::RemoveVolume => {
             service.remove(name, call.query.get("force") == Some("true")).await.map_err(refusal)?;
-            return json(&RemovedVolume { name: name.clone(), removed: true });
+            return json::<op::RemoveVolume>(&RemovedVolume { name: name.clone(), removed: true });
         }
-        (VolumePart::Itself, _) => return Err(ApiError::wrong_method("GET, HEAD, POST, DELETE")),
-        (VolumePart::Snapshots, &Method::GET | &Method::HEAD) => {
+        Operation::ListSnapshots => {
             let snapshots = service.snapshots(name).await.map_err(refusal)?;
-            return json(&Snapshots { snapshots: snapshots.into_iter().map(snapshot_row).collect() });
+            return json::<op::ListSnapshots>(&Snapshots {
+                snapshots: snapshots.into_iter().map(snapshot_row).collect(),
+            });
         }
-        (VolumePart::Snapshots, &Method::POST) => {
-            let tag = read::<NewSnapshot>(call).await?.tag.map_or_else(|| tag_of_now(call), Ok)?;
-            return json(&snapshot_row(service.snapshot(name, &tag).await.map_err(refusal)?));
+        Operation::TakeSnapshot => {
+            let tag = read::<op::TakeSnapshot>(call).await?.tag.map_or_else(|| tag_of_now(call), Ok)?;
+            return json::<op::TakeSnapshot>(&snapshot_row(
+                service.snapshot(name, &tag).await.map_err(refusal)?,
+            ));
         }
-        (VolumePart::Resize, &Method::POST) => service.resize(name, read::<NewSize>(call).await?.size).await,
-        (VolumePart::Restore, &Method::POST) => {
-            let snapshot = parse_snapshot(&read::<Restore>(call).await?.snapshot).map_err(refusal)?;
+        Operation::ResizeVolume => service.resize(name, read::<op::ResizeVolume>(call).await?.size).await,
+        Operation::RestoreVolume => {
+            let snapshot =
+                parse_snapshot(&read::<op::RestoreVolume>(call).await?.snapshot).map_err(refusal)?;
             require_pull(call, &snapshot.repository)?;
             service.restore(name, &snapshot).await
         }
-        (VolumePart::Mount, &Method::POST) => {
-            service.mount(name, read::<User>(call).await?).await.map_err(refusal)?;
+        Operation::MountVolume => {
+            service.mount(name, read::<op::MountVolume>(call).await?).await.map_err(refusal)?;
             service.inspect(name).await
         }
-        (VolumePart::Unmount, &Method::POST) => {
-            let Unmount { directory, force } = read(call).await?;
+        Operation::UnmountVolume => {
+            let Unmount { directory, force } = read::<op::UnmountVolume>(call).await?;
             service.unmount(name, directory.as_deref(), force).await.map_err(refusal)?;
             service.inspect(name).await
         }
-        _ => return Err(ApiError::wrong_method("POST")),
+        _ => return Err(ApiError::no_such_endpoint()),
     };
-    json(&visible(call, status.map_err(refusal)?))
+    json::<op::ShowVolume>(&visible(call, status.map_err(refusal)?))
 }
 
 /// Reads the request for a new volume, and checks that the caller may read its source.
 async fn request(call: &mut Call<'_>) -> Result<CreateRequest, ApiError> {
-    let NewVolume { size, access, labels, image, snapshot, volume } = read(call).await?;
+    let NewVolume { size, access, labels, image, snapshot, volume } = read::<op::CreateVolume>(call).await?;
     let source = match (image, snapshot, volume) {
         (None, None, None) => Source::Empty,
         (Some(image), None, None) => {
@@ -191,12 +155,6 @@ fn snapshot_row(Snapshot { name, digest, volume, size, used, created_ms }: Snaps
 
 pub(super) fn service<'a>(node: &Node<'a>) -> Result<&'a Arc<VolumeService>, ApiError> {
     node.volumes.ok_or_else(ApiError::no_such_endpoint)
-}
-
-/// Reads a body in JSON. An empty one is an empty object.
-pub(super) async fn read<T: DeserializeOwned>(call: &mut Call<'_>) -> Result<T, ApiError> {
-    let bytes = call.body.collect(BODY_BYTES_MAX).await?;
-    parse_body(if bytes.is_empty() { b"{}" } else { &bytes })
 }
 
 pub(super) fn refusal(error: Error) -> ApiError {

@@ -85,7 +85,7 @@ pub fn logged_target(bytes: &[u8]) {
 
 /// A path is a place or an error.
 pub fn admin_path(bytes: &[u8]) {
-    admin::read(text(bytes));
+    let _ = admin::route(&http::Method::DELETE, &format!("/{}", text(bytes)));
 }
 
 /// What is put in place of a bare error is an error of the same status.

@@ -37,6 +37,7 @@ use dockless_common::telemetry::metrics::HttpMetrics;
 use dockless_common::telemetry::record::RequestRecord;
 use dockless_common::telemetry::{Telemetry, audit, target};
 use dockless_legacy::Legacy;
+use dockless_registry::Actor;
 use dockless_registry::Registry;
 use dockless_registry::access::{Access, Namespaces};
 use dockless_runtime::entropy::hex_id;
@@ -138,6 +139,7 @@ impl Handler {
         let metrics = Arc::new(HttpMetrics::register(&parts.metrics));
         let namespaces: Arc<dyn Namespaces> = Arc::new(parts.registry.clone());
         parts.access.connect_namespaces(Arc::downgrade(&namespaces));
+        let monitor = Monitor::new(&parts.runtime, &parts.metrics, parts.registry.jobs());
         Ok(Arc::new(Self {
             _namespaces: namespaces,
             registry: parts.registry,
@@ -146,7 +148,7 @@ impl Handler {
             // A random prefix keeps ids of different nodes and runs apart.
             request_prefix: hex_id(&*parts.runtime.entropy, 6),
             request_count: AtomicU64::new(0),
-            monitor: Monitor::new(&parts.runtime, &parts.metrics),
+            monitor,
             runtime: parts.runtime,
             settings: parts.settings,
             registered: parts.metrics,
@@ -222,6 +224,8 @@ impl Handler {
                     None => {
                         let span = record.span.clone();
                         let (body, record) = (&mut body, &mut *record);
+                        let has_author = !parts.method.is_safe() && self.access.required();
+                        let actor = if has_author { Actor::of_request() } else { Actor::default() };
                         let answered = self.answer(Incoming {
                             parts: &parts,
                             body,
@@ -230,7 +234,7 @@ impl Handler {
                             record,
                         });
                         let refuse = |error: ApiError| error.naming_member(&self.registry).into_response();
-                        answered.instrument(span).await.unwrap_or_else(refuse)
+                        actor.run(answered.instrument(span)).await.unwrap_or_else(refuse)
                     }
                 };
                 if !self.settings.allowed_origins.is_empty() {
@@ -251,7 +255,7 @@ impl Handler {
             }
         }
         record.received = body.received();
-        if let Some(log) = &self.telemetry.audit
+        if let Some(log) = &record.audit
             && let Some(entry) = audit::entry(&record, &parts.headers, &response)
         {
             log.write(&entry).await;
@@ -267,7 +271,8 @@ impl Handler {
     /// Opens the record of a request.
     fn record(&self, parts: &Parts, connection: &Connection, origin: &RequestOrigin) -> Box<RequestRecord> {
         let user_agent = parts.headers.get(header::USER_AGENT).and_then(|value| value.to_str().ok());
-        let logged = self.telemetry.audit.is_some() || RequestRecord::is_logged();
+        let audit = self.telemetry.audit.as_ref().filter(|log| log.is_on(self.access.required()));
+        let logged = audit.is_some() || RequestRecord::is_logged();
         let peer = || origin.client.map_or_else(|| connection.peer.to_string(), |client| client.to_string());
         self.metrics.began();
         Box::new(RequestRecord {
@@ -286,8 +291,9 @@ impl Handler {
             token: None,
             details: None,
             body: None,
-            audit: self.telemetry.audit.clone(),
+            audit: audit.cloned(),
             repository: None,
+            organisation: None,
             status: None,
             received: 0,
             sent: 0,

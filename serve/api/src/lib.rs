@@ -18,6 +18,7 @@ pub use dockless_common::settings::{Protocols, Settings, SettingsError};
 pub use dockless_common::swarm::{GuestApi, SwarmAnswer, SwarmApi, SwarmParts, SwarmRequest};
 pub use dockless_common::telemetry::audit::{AuditLog, AuditTarget};
 pub use dockless_common::telemetry::details::Details as AuditDetails;
+pub use dockless_common::telemetry::recent::RecentEvents;
 pub use dockless_common::telemetry::{ContinueTrace, Telemetry};
 pub use handler::{BUCKETS_PREFIX, Handler, HandlerParts};
 pub use server::{BoundListener, Duplex, ListenerSocket, MemberStream, Served, serve};

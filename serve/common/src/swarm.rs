@@ -6,6 +6,7 @@ use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, ErrorCode, RepositoryName};
 use dockless_registry::MemberRegistry;
+use dockless_rest::route::Route;
 use dockless_runtime::{Problem, async_trait};
 use http::{Method, StatusCode};
 
@@ -17,12 +18,12 @@ use crate::query::Query;
 /// The largest request body: an offer of some hundred manifests or tags.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// A request to a [`SwarmApi`].
+/// A member's request to a [`SwarmApi`].
 #[derive(Clone, Debug)]
 pub struct SwarmRequest {
     /// The method.
     pub method: Method,
-    /// The path below `/peer/v1/` or `/admin/v1/swarm/`.
+    /// The path below `/peer/v1/`.
     pub path: String,
     /// The query parameters.
     pub query: Vec<(String, String)>,
@@ -80,11 +81,8 @@ pub trait SwarmApi: Send + Sync {
     /// Answers a member's request below `/peer/v1/`.
     async fn answer(&self, member: &NodeId, request: SwarmRequest) -> SwarmAnswer;
 
-    /// Answers the operator's request below `/admin/v1/swarm`.
-    async fn administer(&self, request: SwarmRequest) -> SwarmAnswer;
-
-    /// Answers the operator's request below `/admin/v1/cluster`.
-    async fn administer_cluster(&self, request: SwarmRequest) -> SwarmAnswer;
+    /// Answers the operator's request about the swarm or the cluster.
+    async fn administer(&self, route: &Route, body: &[u8]) -> SwarmAnswer;
 }
 
 /// What a member does for guests besides answering their clients.
@@ -107,23 +105,4 @@ pub struct SwarmParts {
     pub guests: Arc<dyn GuestApi>,
     /// The registry that members read. It never asks other members for content.
     pub registry: MemberRegistry,
-}
-
-impl SwarmParts {
-    /// Passes the operator's request to the swarm or the cluster.
-    pub async fn administer(&self, group: Group, request: SwarmRequest) -> SwarmAnswer {
-        match group {
-            Group::Swarm => self.api.administer(request).await,
-            Group::Cluster => self.api.administer_cluster(request).await,
-        }
-    }
-}
-
-/// What the operator asks about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Group {
-    /// `/admin/v1/swarm`.
-    Swarm,
-    /// `/admin/v1/cluster`.
-    Cluster,
 }

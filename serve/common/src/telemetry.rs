@@ -4,6 +4,7 @@ pub mod audit;
 pub mod details;
 pub mod metrics;
 pub mod private_labels;
+pub mod recent;
 pub mod record;
 pub mod target;
 

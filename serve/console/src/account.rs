@@ -211,13 +211,18 @@ pub(super) fn read_grants(form: &Query, otherwise: &str) -> Result<Vec<Grant>, A
             return Err(ApiError::bad(ErrorCode::Unsupported, message));
         }
     };
+    parse_grants(named.unwrap_or(otherwise), permission)
+}
+
+/// A grant for each pattern in a text.
+pub(super) fn parse_grants(patterns: &str, permission: Permission) -> Result<Vec<Grant>, ApiError> {
     let read = |text: &str| {
         let repositories = Pattern::parse(text);
         let repositories =
             repositories.map_err(|error| ApiError::bad(ErrorCode::NameInvalid, error.to_string()))?;
         Ok(Grant { repositories, permission })
     };
-    named.unwrap_or(otherwise).split([',', ' ']).filter(|text| !text.is_empty()).map(read).collect()
+    patterns.split([',', ' ']).filter(|text| !text.is_empty()).map(read).collect()
 }
 
 /// Makes the token that a form describes, and shows it.

@@ -7,6 +7,7 @@ use dockless_common::readable::{date, size};
 use dockless_oci::{Reference, RepositoryName};
 use dockless_registry::jobs::Topology;
 use dockless_registry::{Error, PastChange, Principal, PulledContent, PulledImage};
+use dockless_rest::operations as op;
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
@@ -23,10 +24,11 @@ const PULLS_MAX: usize = 25;
 
 pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
     let call = &visit.call;
-    call.require_list()?;
+    visit.permit(op::ListChanges::at()).await?;
     let after = call.query.get("after").filter(|after| !after.is_empty());
     let listed = call.registry.stored().changes(&call.caller, ROWS_MAX, before(after)?).await?;
     let pulls = if after.is_none() && call.may_see_state() { Some(pulls(visit).await?) } else { None };
+    let has_users = listed.changes.iter().any(|change| change.user.is_some());
     let content = html! {
         h1 { "Activity" }
         @if after.is_none() && call.may_see_state() { (super::replication::rules(visit)) }
@@ -41,8 +43,9 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
                 caption { "The latest first" }
                 thead { tr {
                     th scope="col" { "Time (UTC)" } th scope="col" { "Change" } th scope="col" { "Image" }
+                    @if has_users { th scope="col" { "By" } }
                 } }
-                tbody { @for change in &listed.changes { (changed(change)) } }
+                tbody { @for change in &listed.changes { (changed(change, has_users)) } }
             }
         }
         @if let Some(next) = listed.next {
@@ -53,7 +56,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     Ok(respond(StatusCode::OK, page(visit, "Activity", &content)))
 }
 
-fn changed(PastChange { at_ms, change }: &PastChange) -> Markup {
+fn changed(PastChange { at_ms, change, user }: &PastChange, has_users: bool) -> Markup {
     let reference = match (&change.tag, &change.digest) {
         (Some(tag), _) => Some(Reference::Tag(tag.clone())),
         (None, digest) => digest.clone().map(Reference::Digest),
@@ -69,6 +72,7 @@ fn changed(PastChange { at_ms, change }: &PastChange) -> Markup {
                     None => (repository(&change.repository)),
                 }
             }
+            @if has_users { td class="name" { (user.as_deref().unwrap_or_default()) } }
         }
     }
 }

@@ -7,10 +7,12 @@ use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::query::Query;
 use dockless_common::readable::count;
+use dockless_common::telemetry::audit::Concerns;
 use dockless_common::telemetry::details::Details;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
 use dockless_registry::Error;
 use dockless_registry::access::Action;
+use dockless_rest::operations as op;
 use http::{Response, StatusCode};
 use maud::html;
 
@@ -66,7 +68,7 @@ impl Target {
 
 pub(super) async fn ask(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
     let target = Target::read(&visit.call.query)?;
-    visit.call.require(target.repository(), Action::Delete)?;
+    visit.permit(op::DeleteRepository::at().with("name", target.repository())).await?;
     let (field, name, back, consequence) = match &target {
         Target::Image(image) => {
             let consequence = match &image.reference {
@@ -96,9 +98,13 @@ pub(super) async fn ask(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Api
 
 pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
     let target = Target::read(&visit.form().await?)?;
+    visit.permit(op::DeleteRepository::at().with("name", target.repository())).await?;
+    Ok(Concerns::repository(delete(visit, &target).await?, target.repository().as_str()))
+}
+
+async fn delete(visit: &Visit<'_>, target: &Target) -> Result<Response<ResponseBody>, ApiError> {
     let call = &visit.call;
-    call.require(target.repository(), Action::Delete)?;
-    match &target {
+    match target {
         Target::Image(ImageName { repository, reference }) => {
             call.registry.deleter().delete(&call.context(repository), reference, None).await?;
             Ok(see_other(&repository_path(repository)))

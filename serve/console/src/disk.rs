@@ -8,6 +8,8 @@ use dockless_common::error::ApiError;
 use dockless_common::readable::{count, date, size};
 use dockless_registry::gc::forecast::Space;
 use dockless_registry::{DiskSpace, DiskUsage, Error, QuotaUse, SearchTerms};
+use dockless_rest::operations as op;
+use dockless_rest::storage::{Collect, Collected};
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
@@ -24,7 +26,7 @@ const DATES_MAX: usize = 10;
 
 pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
     let call = &visit.call;
-    call.require_list()?;
+    visit.permit(op::ListRepositories::at()).await?;
     let after = call.query.get("after").filter(|after| !after.is_empty());
     let found =
         call.registry.stored().largest(&call.caller, &SearchTerms::default(), ROWS_MAX, after).await?;
@@ -66,6 +68,35 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     Ok(respond(StatusCode::OK, page(visit, "Disk space", &content)))
 }
 
+/// Collects garbage for some seconds. What is within its grace period stays, as a push may rely on it.
+pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
+    visit.permit(op::Collect::at()).await?;
+    let request = Collect { after: visit.form().await?.get("after").map(str::to_owned), now: false };
+    let Collected { deleted, after, warning, .. } =
+        dockless_admin::gc::run(visit.call.registry, request).await?;
+    let content = html! {
+        h1 { "Garbage collection" }
+        p class="note" role="status" {
+            "This node has deleted " (count(deleted.tags, "tag")) ", " (count(deleted.manifests, "manifest")) " and "
+            (count(deleted.files, "file")) ", and freed " (size(deleted.bytes)) "."
+        }
+        @if let Some(warning) = warning { p class="note bad" { (warning) } }
+        @if let Some(after) = &after { p { "It has not finished." } (collect_button("Go on", Some(after))) }
+        @else { p { "What became unused only lately stays for its grace period." } }
+        p { a href=(PATH) { "Disk space" } }
+    };
+    Ok(respond(StatusCode::OK, page(visit, "Garbage collection", &content)))
+}
+
+fn collect_button(text: &str, after: Option<&str>) -> Markup {
+    html! {
+        form method="post" action=(PATH) {
+            @if let Some(after) = after { input type="hidden" name="after" value=(after); }
+            button name="do" value="collect" { (text) }
+        }
+    }
+}
+
 /// How long the page waits to know what will be freed.
 const FORECAST_WAIT: Duration = Duration::from_millis(20);
 
@@ -82,6 +113,7 @@ async fn node(visit: &Visit<'_>) -> Result<Markup, ApiError> {
     let (disk, quotas) = visit.call.runtime.blocking("disk space", ask).await.map_err(Error::from)?;
     let space = registry.collector().recent_space(FORECAST_WAIT).await?;
     let usage = registry.stored().recent_disk_usage(USAGE_WAIT).await?;
+    let may_collect = visit.permit(op::Collect::at()).await.is_ok() && !registry.settings().read_only;
     let jobs = dockless_admin::jobs::list(visit.call.runtime).jobs;
     Ok(html! {
         p class="facts" {
@@ -102,6 +134,7 @@ async fn node(visit: &Visit<'_>) -> Result<Markup, ApiError> {
         h2 { "Will be freed" }
         @if let Some(space) = space { (freed(&space)) }
         @else { p { "This is being calculated. Load the page again in a moment." } }
+        @if may_collect { (collect_button("Run garbage collection", None)) }
     })
 }
 

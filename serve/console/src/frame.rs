@@ -89,8 +89,10 @@ fn places(visit: &Visit<'_>) -> Markup {
                 (link("/activity", "Activity"))
                 @if visit.node.volumes.is_some() { (link("/volumes", "Volumes")) }
                 (link("/disk", "Disk space"))
-                @if visit.call.may_see_state() { (link("/nodes", "Nodes")) }
-                @if visit.call.caller.is_administrator() { (link("/settings", "Settings")) }
+                @if visit.call.may_see_state() { (link("/nodes", "Nodes")) (link(super::problems::PATH, "Problems")) }
+                @if visit.call.caller.is_administrator() {
+                    (link("/rules", "Rules")) (link("/settings", "Settings")) (link(super::audit::PATH, "Audit"))
+                }
             }
         }
     }
@@ -116,6 +118,11 @@ pub(super) fn ago(visit: &Visit<'_>, at_ms: u64) -> Markup {
         _ => exact.split(' ').next().unwrap_or_default().to_owned(),
     };
     html! { time datetime={ (exact) "Z" } title={ (exact) " UTC" } { (text) } }
+}
+
+/// The user behind a push, below its time.
+pub(super) fn by(user: Option<&str>) -> Markup {
+    html! { @if let Some(user) = user { " " span class="by name" { "by " (user) } } }
 }
 
 /// The script that keeps a page up to date.

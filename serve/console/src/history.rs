@@ -1,17 +1,19 @@
 //! The images that a tag has named, and going back to one.
 
 use dockless_admin::changes::history;
+use dockless_admin::repositories::is_immutable;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::date;
 use dockless_oci::{Digest, Reference, Tag};
 use dockless_registry::Error;
-use dockless_registry::access::Action;
+use dockless_rest::operations as op;
 use http::{Response, StatusCode};
 use maud::html;
 
 use super::account::unknown_form;
-use super::frame::{page, repository_path, short};
+use super::frame::{by, page, repository_path, short};
+use super::repository::may_tag;
 use super::{ImageName, Visit, html as respond, see_other};
 
 /// The page with the history of a tag.
@@ -28,11 +30,9 @@ fn tag_of(name: &ImageName) -> Result<&Tag, ApiError> {
 
 pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response<ResponseBody>, ApiError> {
     let (call, repository) = (&visit.call, &name.repository);
-    call.require(repository, Action::Pull)?;
+    visit.permit(op::ShowHistory::at(repository, tag_of(name)?)).await?;
     let images = history(call, repository, tag_of(name)?).await?.images;
-    let may_go_back = call.caller.may(repository, Action::Push)
-        && !call.registry.settings().read_only
-        && !call.registry.is_mirrored(repository);
+    let may_go_back = may_tag(visit, repository) && !is_immutable(call.registry, repository, tag_of(name)?);
     let content = html! {
         h1 { "History of " a href=(repository_path(repository)) { (repository) } (super::image::rest(name)) }
         table {
@@ -47,8 +47,8 @@ pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response
                         th scope="row" {
                             a href=(ImageName::by_digest(repository, &image.digest).path()) { code { (short(&image.digest)) } }
                         }
-                        td { @if let Some(at_ms) = image.since_ms { (date(at_ms)) } }
-                        td { (image.until_ms.map_or_else(|| "now".to_owned(), date)) }
+                        td { @if let Some(at_ms) = image.since_ms { (date(at_ms)) } (by(image.pushed_by.as_deref())) }
+                        td { (image.until_ms.map_or_else(|| "now".to_owned(), date)) @if let Some(user) = &image.deleted_by { div class="second name" { "deleted by " (user) } } }
                         @if may_go_back {
                             td {
                                 @if image.until_ms.is_some() {
@@ -71,7 +71,7 @@ pub(super) async fn send(
     visit: &mut Visit<'_>,
     name: &ImageName,
 ) -> Result<Response<ResponseBody>, ApiError> {
-    visit.call.require(&name.repository, Action::Push)?;
+    visit.permit(op::SetTag::at(&name.repository)).await?;
     let form = visit.form().await?;
     let digest = form.get("digest").and_then(|text| Digest::parse(text).ok()).ok_or_else(unknown_form)?;
     let registry = visit.call.registry;

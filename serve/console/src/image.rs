@@ -1,21 +1,23 @@
 //! An image: platforms or layers, how it runs, and what refers to it.
 
 use dockless_admin::inspect::details;
+use dockless_admin::repositories::is_immutable;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::size;
 use dockless_oci::Reference;
 use dockless_oci::manifest::ReferenceKind;
-use dockless_registry::access::Action;
+use dockless_oci::{ErrorCode, Tag};
 use dockless_registry::kind;
 use dockless_registry::scans::{REQUEST_TYPE, RESULT_TYPE};
 use dockless_rest::images::{Details, ImageConfiguration, ReferenceRow, ReferrerRow};
+use dockless_rest::operations as op;
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
 use super::commands::pull_commands;
 use super::frame::{bar, list_gap, page, repository_path, short, with_query};
-use super::repository::may_delete;
+use super::repository::{may_delete, may_tag};
 use super::{ImageName, Visit, html as respond, overview, scans, trust};
 
 /// The platform under which BuildKit stores attestations in an index.
@@ -23,7 +25,7 @@ pub(super) const UNKNOWN_PLATFORM: &str = "unknown/unknown";
 
 pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response<ResponseBody>, ApiError> {
     let call = &visit.call;
-    call.require(&name.repository, Action::Pull)?;
+    visit.permit(op::Inspect::at(&name.repository, &name.reference)).await?;
     let (mut shown, completeness) = details(call, &name.repository, &name.reference).await?;
     // ollama gives a model the config of an image, but it has neither files nor a platform.
     shown.image.take_if(|_| shown.about.kind == kind::OLLAMA_MODEL);
@@ -32,6 +34,12 @@ pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response
         |row: &&ReferrerRow| row.scan.is_none() && row.artifact_type.as_deref() != Some(REQUEST_TYPE);
     let referrers: Vec<_> = shown.referrers.iter().filter(is_listed).collect();
     let is_index = shown.references.iter().any(|row| row.kind == ReferenceKind::Manifest);
+    let is_fixed = match &name.reference {
+        Reference::Tag(tag) => is_immutable(call.registry, &name.repository, tag),
+        Reference::Digest(_) => {
+            shown.tags.iter().any(|tag| is_immutable(call.registry, &name.repository, tag))
+        }
+    };
     let content = html! {
         h1 { a href=(repository_path(&name.repository)) { (name.repository) } (rest(name)) }
         (list_gap(&completeness))
@@ -45,6 +53,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response
                 span { "created " (day(created)) }
             }
             @if let Some(source) = &shown.source { span { "from " (source) } }
+            @if is_fixed { span { "immutable" } }
             (trust::facts(&shown.trust))
         }
         (overview::about(&shown.about))
@@ -73,10 +82,17 @@ pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response
             }
         }
         (compare_form(name, &shown))
+        @if may_tag(visit, &name.repository) && shown.source.is_none() {
+            h2 { "Add a tag" }
+            form method="post" action=(ImageName::by_digest(&name.repository, &shown.digest).path()) class="row" {
+                label { "New tag for this image" input name="tag" required maxlength="128" autocomplete="off"; }
+                button { "Add" }
+            }
+        }
         @if matches!(name.reference, Reference::Tag(_)) && shown.source.is_none() {
             p { a href=(super::history::path(name)) { "History of this tag" } }
         }
-        @if may_delete(visit, &name.repository) && shown.source.is_none() {
+        @if may_delete(visit, &name.repository) && shown.source.is_none() && !is_fixed {
             p { a class="danger" href=(with_query("/delete", &[("image", &name.to_string())])) {
                 @if matches!(name.reference, Reference::Tag(_)) { "Delete this tag" }
                 @else { "Delete this manifest and its tags" }
@@ -84,6 +100,26 @@ pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response
         }
     };
     Ok(respond(StatusCode::OK, page(visit, &name.to_string(), &content)))
+}
+
+/// Adds a tag to an image. One that names another image is not moved, so that a slip replaces no release.
+pub(super) async fn send(
+    visit: &mut Visit<'_>,
+    name: &ImageName,
+) -> Result<Response<ResponseBody>, ApiError> {
+    let (repository, registry) = (&name.repository, visit.call.registry);
+    visit.permit(op::SetTag::at(repository)).await?;
+    let Reference::Digest(digest) = &name.reference else { return Err(ApiError::wrong_method("GET, HEAD")) };
+    let tag = Tag::parse(visit.form().await?.get("tag").unwrap_or_default().trim());
+    let tag = tag.map_err(|error| ApiError::bad(ErrorCode::TagInvalid, error.to_string()))?;
+    registry.check_not_mirrored(repository)?;
+    if registry.contents().stored_tag(repository, &tag).await?.is_some_and(|other| other.digest != *digest) {
+        let message =
+            format!("the tag {tag} names another image: choose another name, or delete that tag first");
+        return Err(ApiError::new(StatusCode::CONFLICT, ErrorCode::TagInvalid, message));
+    }
+    registry.pusher().set_tag(repository, &tag, digest).await?;
+    Ok(super::see_other(&ImageName::tagged(repository, &tag).path()))
 }
 
 /// What follows the repository in the name; a digest is cut.

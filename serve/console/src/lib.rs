@@ -2,6 +2,7 @@
 
 mod account;
 mod activity;
+mod audit;
 mod commands;
 mod compare;
 mod delete;
@@ -23,11 +24,13 @@ mod repositories;
 mod repository;
 mod retention;
 mod rollout;
+mod rules;
 mod scans;
 mod session;
 mod settings;
 mod tags;
 mod trust;
+mod untagged;
 mod users;
 mod volumes;
 
@@ -36,6 +39,7 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 use dockless_admin::Node;
+use dockless_admin::permission::permit;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::connection::Scheme;
@@ -45,6 +49,9 @@ use dockless_common::query::Query;
 use dockless_common::reply;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::access::{Access, Accounts};
+use dockless_rest::declaration::Typed;
+use dockless_rest::node::RegistryProblems;
+use dockless_rest::route::Request;
 use dockless_runtime::BoxFuture;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
@@ -74,6 +81,11 @@ pub enum Page {
     Volumes,
     Nodes,
     Settings,
+    /// The rules of an organisation, or else of administrators; with a kind, the form for one.
+    Rules(Option<String>, Option<String>),
+    Audit,
+    Problems,
+    Untagged(RepositoryName),
     Login,
     Logout,
     BeginOpenId,
@@ -85,6 +97,29 @@ pub enum Page {
     Style,
     Icon,
     Script,
+}
+
+impl Page {
+    /// The repository that its path names.
+    #[must_use]
+    pub fn repository(&self) -> Option<&RepositoryName> {
+        match self {
+            Self::Repository(name) | Self::Untagged(name) => Some(name),
+            Self::Image(name) | Self::Files(name) | Self::Scans(name) | Self::History(name) => {
+                Some(&name.repository)
+            }
+            _ => None,
+        }
+    }
+
+    /// The organisation that its path names.
+    #[must_use]
+    pub fn organisation(&self) -> Option<&str> {
+        match self {
+            Self::Organisation(name) | Self::Rules(Some(name), _) => Some(name),
+            _ => None,
+        }
+    }
 }
 
 /// The name of an image in this registry: `team/app:1.0` or `team/app@sha256:...`.
@@ -146,6 +181,9 @@ fn page_at(path: &str, parts: &Parts) -> Option<Page> {
         "/volumes" => Page::Volumes,
         "/nodes" => Page::Nodes,
         "/settings" => Page::Settings,
+        "/rules" => Page::Rules(None, None),
+        audit::PATH => Page::Audit,
+        problems::PATH => Page::Problems,
         "/login" => Page::Login,
         "/logout" => Page::Logout,
         "/login/openid" => Page::BeginOpenId,
@@ -164,7 +202,13 @@ fn page_at(path: &str, parts: &Parts) -> Option<Page> {
                 "scans" => Page::Scans(name.parse().ok()?),
                 "history" => Page::History(name.parse().ok()?),
                 "repositories" => Page::Repository(RepositoryName::parse(name).ok()?),
-                "organisations" => Page::Organisation(name.to_owned()),
+                "untagged" => Page::Untagged(RepositoryName::parse(name).ok()?),
+                "rules" => Page::Rules(None, Some(name.to_owned())),
+                "organisations" => match name.split('/').collect::<Vec<_>>()[..] {
+                    [name, "rules"] => Page::Rules(Some(name.to_owned()), None),
+                    [name, "rules", kind] => Page::Rules(Some(name.to_owned()), Some(kind.to_owned())),
+                    _ => Page::Organisation(name.to_owned()),
+                },
                 _ => return None,
             }
         }
@@ -193,6 +237,8 @@ pub struct Visit<'a> {
     pub host: String,
     /// Whether the browser uses TLS.
     pub scheme: Scheme,
+    /// For the note above the page; [`answer`] fills it in.
+    pub problems: RegistryProblems,
 }
 
 impl Visit<'_> {
@@ -202,6 +248,11 @@ impl Visit<'_> {
 
     fn accounts(&self) -> Result<&Accounts, ApiError> {
         self.access().accounts().ok_or_else(ApiError::no_accounts)
+    }
+
+    /// Checks that the caller may do what this request of the REST API does.
+    async fn permit<O: Typed>(&self, request: Request<O>) -> Result<(), ApiError> {
+        permit(&self.call, request).await
     }
 
     /// The name of the user who is logged in.
@@ -247,6 +298,9 @@ pub fn answer(
         let is_for_login =
             matches!(page, Page::Login | Page::Logout | Page::BeginOpenId | Page::FinishOpenId);
         let is_asset = matches!(page, Page::Style | Page::Icon | Page::Script);
+        if !is_asset {
+            visit.problems = Box::pin(problems::for_banner(&visit)).await;
+        }
         let answer = match unchecked.filter(|_| !is_for_login && !is_asset) {
             Some(error) => Err(error),
             None => try_answer(&mut visit, page).await,
@@ -264,7 +318,12 @@ async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<Respon
         Page::Login if sent => login::send(visit).await,
         Page::Logout if sent => Ok(login::end(visit).await),
         Page::Retention if sent => retention::send(visit).await,
-        Page::Settings if sent => settings::send(visit).await,
+        Page::Settings if sent => Box::pin(settings::send(visit)).await,
+        Page::Rules(name, Some(kind)) if sent => {
+            Box::pin(rules::form::send(visit, rules::Scope(name.as_deref()), &kind)).await
+        }
+        Page::Disk if sent => Box::pin(disk::send(visit)).await,
+        Page::Image(name) if sent => Box::pin(image::send(visit, &name)).await,
         Page::Delete if sent => delete::send(visit).await,
         Page::Account if sent => account::send(visit).await,
         Page::Users if sent => users::send(visit).await,
@@ -283,6 +342,13 @@ async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<Respon
         Page::Disk => disk::show(visit).await,
         Page::Volumes => volumes::show(visit).await,
         Page::Settings => settings::show(visit).await,
+        Page::Rules(name, None) => Box::pin(rules::show(visit, rules::Scope(name.as_deref()))).await,
+        Page::Rules(name, Some(kind)) => {
+            Box::pin(rules::form::show(visit, rules::Scope(name.as_deref()), &kind)).await
+        }
+        Page::Audit => Box::pin(audit::show(visit)).await,
+        Page::Problems => Box::pin(problems::show(visit)).await,
+        Page::Untagged(name) => Box::pin(untagged::show(visit, &name)).await,
         Page::Nodes => nodes::show(visit).await,
         Page::Repositories => Box::pin(repositories::show(visit)).await,
         Page::Repository(name) => Box::pin(repository::show(visit, &name)).await,
@@ -292,7 +358,7 @@ async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<Respon
         Page::History(name) => Box::pin(history::show(visit, &name)).await,
         Page::Compare => Box::pin(compare::show(visit)).await,
         Page::Delete => Box::pin(delete::ask(visit)).await,
-        Page::Login => Ok(login::show(visit)),
+        Page::Login => Ok(login::show(visit).await),
         Page::BeginOpenId => openid::begin(visit).await,
         Page::FinishOpenId => Ok(openid::finish(visit).await),
         Page::Account => account::show(visit).await,

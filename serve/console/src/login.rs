@@ -7,7 +7,7 @@ use dockless_common::telemetry::audit::SessionEvent;
 use dockless_registry::Credentials;
 use dockless_registry::access::{Caller, Refusal};
 use http::{Response, StatusCode, header};
-use maud::html;
+use maud::{Markup, html};
 
 use super::frame::{self, page, with_query};
 use super::{Visit, html as respond, see_other, session};
@@ -41,8 +41,22 @@ pub(super) fn next(given: Option<&str>) -> &str {
     given.filter(is_own).unwrap_or("/")
 }
 
-pub(super) fn show(visit: &Visit<'_>) -> Response<ResponseBody> {
+pub(super) async fn show(visit: &Visit<'_>) -> Response<ResponseBody> {
+    if let Some(hint) = first_user(visit).await {
+        return respond(StatusCode::OK, page(visit, "Log in", &html! { h1 { "Log in" } (hint) }));
+    }
     form(visit, next(visit.call.query.get("next")), StatusCode::OK, None)
+}
+
+/// How to add the first user, if nobody can log in yet.
+pub(super) async fn first_user(visit: &Visit<'_>) -> Option<Markup> {
+    let is_unused = visit.access().accounts()?.is_unused().await;
+    is_unused.then(|| html! {
+        div class="note" role="status" {
+            p { "This registry has no user yet. Add the first one on the machine of the node, and log in here:" }
+            pre { code { "dockless user add NAME --administrator" } }
+        }
+    })
 }
 
 fn form(visit: &Visit<'_>, next: &str, status: StatusCode, problem: Option<&str>) -> Response<ResponseBody> {

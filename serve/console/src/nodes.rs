@@ -8,10 +8,8 @@ use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::size;
 use dockless_common::reply;
-use dockless_common::swarm::Group;
-use dockless_rest::nodes::{
-    ClusterMember, ClusterStatus, Membership, Rollout, SwarmMember, SwarmStatus, Transfer,
-};
+use dockless_rest::nodes::{ClusterMember, ClusterStatus, Membership, SwarmMember, Transfer};
+use dockless_rest::operations as op;
 use http::{Response, StatusCode, header};
 use maud::{Markup, html};
 
@@ -94,27 +92,26 @@ fn short(id: &str) -> &str {
 }
 
 pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
-    visit.call.require_state()?;
+    visit.permit(op::ShowSwarm::at()).await?;
     let node = &visit.node;
-    let swarm = get(node, Group::Swarm, "").await.and_then(|status: SwarmStatus| status.membership);
+    let swarm = get(node, op::ShowSwarm::at()).await.and_then(|status| status.membership);
     let live = match swarm {
         Some(swarm) => {
-            let running: Rollout = get(node, Group::Swarm, "rollout").await.unwrap_or_default();
+            let running = get(node, op::ShowRollout::at()).await.unwrap_or_default();
             let own = running.nodes.first().map_or(&[][..], |own| &own.transfers);
             html! { (rollout::section(&running)) (of_swarm(&swarm, own)) }
         }
         None => {
-            let cluster: Option<ClusterStatus> = get(node, Group::Cluster, "").await;
+            let cluster = get(node, op::ShowCluster::at()).await;
             cluster.filter(|cluster| cluster.joined).map_or_else(alone, |cluster| of_cluster(&cluster))
         }
     };
-    let problems = super::problems::section(visit).await?;
     let content = html! {
         div class="row center apart" {
             h1 { "Nodes" }
             span id="refresh" { a class="button" href="/nodes" { "Refresh" } }
         }
-        div id="live" { (problems) (live) }
+        div id="live" { (live) }
         (live_script())
     };
     let mut response = respond(StatusCode::OK, page(visit, "Nodes", &content));

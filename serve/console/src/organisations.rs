@@ -1,19 +1,30 @@
 //! Organisations: members, teams and robots.
 
+use std::collections::BTreeSet;
+
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::query::Query;
-use dockless_registry::access::{Organisation, Role, Team, Token};
+use dockless_registry::access::{Grant, Organisation, Permission, Role, Team, Token};
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
 use super::account::{
-    delete_token, grants, make_token, new_token, permission_choice, read_grants, tokens_of, unknown_form,
+    delete_token, grants, make_token, new_token, parse_grants, permission_choice, read_grants, tokens_of,
+    unknown_form,
 };
 use super::frame::{page, with_query};
+use super::rules::Scope;
 use super::{Visit, html as respond, see_other};
 
 const PATH: &str = "/organisations";
+
+/// The fields for the repositories of an edited team, with their labels.
+const GRANT_FIELDS: [(Permission, &str, &str); 3] = [
+    (Permission::Pull, "pull", "May pull from"),
+    (Permission::Push, "push", "May pull from and push to"),
+    (Permission::Delete, "delete", "May pull, push and delete in"),
+];
 
 pub(super) async fn list(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
     visit.user()?;
@@ -72,13 +83,21 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Response<Respo
         robots.into_iter().filter(|(_, token)| token.owner == name || reaches(token)).collect();
     let issuers: Vec<_> = visit.access().issuers().collect();
     let issuers: Vec<_> = issuers.iter().map(|issuer| issuer.name.as_str()).collect();
-    let has_provider = visit.access().provider().is_some();
+    let has_provider = visit.access().provider().is_some() || visit.access().has_directory();
+    let edited = visit.call.query.get("team");
     let content = html! {
         h1 { (name) }
-        p { a href=(with_query("/", &[("q", &format!("{name}/"))])) { "Repositories" } }
+        p class="facts" {
+            span { a href=(with_query("/", &[("q", &format!("{name}/"))])) { "Repositories" } }
+            @if manages {
+                span { a href=(Scope(Some(name)).path()) { "Retention, immutable tags and signatures" } }
+                span { a href=(with_query(super::audit::PATH, &[("organisation", name)])) { "Audit events" } }
+            }
+        }
         (members(name, &organisation, manages))
-        (teams(name, &organisation, manages, has_provider))
+        (teams(name, &organisation, manages))
         @if manages {
+            (team_form(name, &organisation, edited, has_provider))
             (tokens_of(&robots, &path(name)))
             h2 { "New robot" }
             p { "A robot is a user for programs, with the permissions of its token only. It can also reach other organisations that you own." }
@@ -126,7 +145,7 @@ fn members(name: &str, organisation: &Organisation, manages: bool) -> Markup {
     }
 }
 
-fn teams(name: &str, organisation: &Organisation, manages: bool, has_provider: bool) -> Markup {
+fn teams(name: &str, organisation: &Organisation, manages: bool) -> Markup {
     html! {
         h2 { "Teams" }
         @if organisation.teams.is_empty() { p { "There is none." } } @else {
@@ -145,28 +164,57 @@ fn teams(name: &str, organisation: &Organisation, manages: bool, has_provider: b
                             }
                             td { @if of_team.grants.is_empty() { "pull" } @else { (grants(&of_team.grants)) } }
                             @if manages {
-                                td { (button(name, "Remove", &format!("Remove {team}"), &[("do", "remove-team"), ("team", team)])) }
+                                td { a href={ (with_query(&path(name), &[("team", team)])) "#team" } aria-label={ "Edit " (team) } { "Edit" } " " (button(name, "Remove", &format!("Remove {team}"), &[("do", "remove-team"), ("team", team)])) }
                             }
                         }
                     }
                 }
             }
         }
-        @if manages {
-            h2 { "New team, or one to replace" }
-            form method="post" action=(path(name)) class="stack" {
-                input type="hidden" name="do" value="team";
-                label { "Team" input name="team" required maxlength="64" autocomplete="off"; }
-                label { "Members" input name="members" placeholder="alice, bob" autocomplete="off"; }
-                @if has_provider {
-                    label { "Groups of the company login, one a line" textarea name="groups" rows="2" {} }
+    }
+}
+
+/// The form for a new team, or for the one called `edited`.
+fn team_form(name: &str, organisation: &Organisation, edited: Option<&str>, has_provider: bool) -> Markup {
+    let (edited, team) = edited.and_then(|edited| organisation.teams.get_key_value(edited)).unzip();
+    let joined = |names: Option<&BTreeSet<String>>, separator| {
+        Vec::from_iter(names.into_iter().flatten().map(String::as_str)).join(separator)
+    };
+    let groups = joined(edited.and_then(|edited| organisation.groups.get(edited)), "\n");
+    html! {
+        h2 id="team" { @if let Some(edited) = edited { "Edit the team " (edited) } @else { "New team, or one to replace" } }
+        form method="post" action=(path(name)) class="stack" {
+            input type="hidden" name="do" value="team";
+            label { "Team" input name="team" value=[edited] readonly[edited.is_some()] required maxlength="64" autocomplete="off"; }
+            label { "Members"
+                input name="members" value=(joined(team.map(|team| &team.members), ", ")) placeholder="alice, bob" autocomplete="off";
+            }
+            @if has_provider || !groups.is_empty() {
+                label { "Groups of the company login, one a line" textarea name="groups" rows="2" { (groups) } }
+            }
+            @if let Some(team) = team {
+                @for (permission, field, label) in GRANT_FIELDS {
+                    @let own = team.grants.iter().filter(|grant| grant.permission == permission);
+                    label { (label)
+                        input name=(field) value=(Vec::from_iter(own.map(|grant| grant.repositories.as_str())).join(", ")) autocomplete="off";
+                    }
                 }
+            } @else {
                 label { "Repositories" input name="repositories" value={ (name) "/**" } required autocomplete="off"; }
                 (permission_choice(false))
-                button { "Save" }
             }
+            button { "Save" }
         }
     }
+}
+
+/// The grants of a team's form: one permission for a new team, and all three for an edited one.
+fn team_grants(form: &Query) -> Result<Vec<Grant>, ApiError> {
+    let mut grants = read_grants(form, "")?;
+    for (permission, field, _) in GRANT_FIELDS {
+        grants.extend(parse_grants(form.get(field).unwrap_or_default(), permission)?);
+    }
+    Ok(grants)
 }
 
 pub(super) async fn send(visit: &mut Visit<'_>, name: &str) -> Result<Response<ResponseBody>, ApiError> {
@@ -192,7 +240,7 @@ async fn change(visit: &Visit<'_>, name: &str, form: &Query) -> Result<(), ApiEr
         Some("remove-member") => accounts.set_member(caller, name, field("user"), None).await?,
         Some("team") => {
             let members = field("members").split([',', ' ']).filter(|member| !member.is_empty());
-            let team = Team { members: members.map(str::to_owned).collect(), grants: read_grants(form, "")? };
+            let team = Team { members: members.map(str::to_owned).collect(), grants: team_grants(form)? };
             let groups = field("groups").lines().map(str::trim).filter(|group| !group.is_empty());
             accounts
                 .set_team(caller, name, field("team"), Some((team, groups.map(str::to_owned).collect())))

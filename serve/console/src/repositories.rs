@@ -42,6 +42,12 @@ struct Row {
 
 pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
     let call = &visit.call;
+    if let Some(hint) = super::login::first_user(visit).await.filter(|_| !call.caller.may_list()) {
+        return Ok(respond(
+            StatusCode::OK,
+            page(visit, "Repositories", &html! { h1 { "Repositories" } (hint) }),
+        ));
+    }
     if !call.caller.may_list() {
         return Ok(respond(StatusCode::OK, page(visit, "Repositories", &nothing_public(visit))));
     }

@@ -7,6 +7,7 @@ use dockless_common::readable::{count, size};
 use dockless_oci::{ErrorCode, RepositoryName};
 use dockless_registry::access::{Action, Audience, Pattern};
 use dockless_registry::kind::IMAGE;
+use dockless_rest::operations as op;
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
@@ -20,7 +21,7 @@ pub(super) async fn show(
     name: &RepositoryName,
 ) -> Result<Response<ResponseBody>, ApiError> {
     let call = &visit.call;
-    call.require(name, Action::Pull)?;
+    visit.permit(op::ListTags::at(name)).await?;
     let (table, total) = Box::pin(tags::section(visit, name)).await?;
     // The table of tags has the note about a gap.
     let (shown, _) = overview(call, name).await?;
@@ -42,6 +43,7 @@ pub(super) async fn show(
         (answers(current.as_ref().zip(shown.current.as_ref()), shown.pulls, &shown.audience, &actions))
         @if let Some(current) = &current { (pull_commands(visit, current, kind)) }
         (table)
+        @if !call.registry.is_mirrored(name) && shown.manifests + shown.tags > 0 { p { a href={ "/untagged/" (name) } { "Untagged images" } } }
         p { a href=(with_query("/retention", &[("repository", name.as_str())])) { "What goes when, and deleting old tags" } }
         @if may_delete(visit, name) {
             p { a class="danger" href=(with_query("/delete", &[("repository", name.as_str())])) { "Delete this repository" } }
@@ -61,9 +63,15 @@ async fn visibility(
     };
     let (public, manages) =
         (accounts.is_public(name).await, accounts.manages(&visit.call.caller, name).await?);
+    let patterns = accounts.public_patterns(name).await;
     let (other, value) = if public { ("Make it private", "false") } else { ("Make it public", "true") };
     Ok(html! {
-        @if manages {
+        @if manages && !patterns.is_empty() {
+            div class="faint" {
+                "by the pattern " code { (patterns.join(", ")) } "; "
+                code { "dockless public rm '" (patterns[0]) "'" } " makes all its repositories private"
+            }
+        } @else if manages {
             form method="post" action=(repository_path(name)) {
                 button class="plain" name="public" value=(value) { (other) }
             }
@@ -90,4 +98,10 @@ pub(super) fn may_delete(visit: &Visit<'_>, name: &RepositoryName) -> bool {
     visit.call.caller.may(name, Action::Delete)
         && !registry.settings().read_only
         && !registry.is_mirrored(name)
+}
+
+/// Whether the caller may set a tag here.
+pub(super) fn may_tag(visit: &Visit<'_>, name: &RepositoryName) -> bool {
+    let registry = visit.call.registry;
+    visit.call.caller.may(name, Action::Push) && !registry.settings().read_only && !registry.is_mirrored(name)
 }

@@ -7,10 +7,12 @@ use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::query::Query;
 use dockless_common::readable::{count, date};
+use dockless_common::telemetry::audit::Concerns;
 use dockless_oci::{ErrorCode, RepositoryName, Tag};
 use dockless_registry::access::{Action, Pattern};
 use dockless_registry::gc::plan::Planned;
 use dockless_registry::gc::retention::{Keep, Pruned, Retention};
+use dockless_rest::operations as op;
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
@@ -63,7 +65,7 @@ fn repository(query: &Query) -> Result<RepositoryName, ApiError> {
 pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
     let call = &visit.call;
     let name = repository(&call.query)?;
-    call.require(&name, Action::Pull)?;
+    visit.permit(op::PlanCollection::at().with("repository", &name)).await?;
     let after = call.query.get("after").filter(|after| !after.is_empty());
     let after = after.map(|text| text.parse().map_err(|error| ApiError::digest(text, error))).transpose()?;
     let planned = call.registry.collector().plan(&name, after.as_ref(), MANIFESTS_MAX).await?;
@@ -203,5 +205,5 @@ pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>
     let keep = keep
         .ok_or_else(|| ApiError::bad(ErrorCode::Unsupported, "the form does not say which tags to keep"))?;
     visit.call.registry.retention().prune(&name, keep, false).await?;
-    Ok(see_other(&repository_path(&name)))
+    Ok(Concerns::repository(see_other(&repository_path(&name)), name.as_str()))
 }

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use dockless_admin::inspect::{Summary, summary};
+use dockless_admin::repositories::is_immutable;
 use dockless_common::error::ApiError;
 use dockless_common::readable::size;
 use dockless_oci::manifest::ReferenceKind;
@@ -14,7 +15,7 @@ use dockless_registry::{
 };
 use maud::{Markup, html};
 
-use super::frame::{ago, list_gap, repository_path, short, with_query};
+use super::frame::{ago, by, list_gap, repository_path, short, with_query};
 use super::image::UNKNOWN_PLATFORM;
 use super::repository::may_delete;
 use super::{ImageName, Visit, overview, scans, trust};
@@ -44,6 +45,8 @@ struct Row {
     image: Image,
     figures: ImageSummary,
     facts: Option<Facts>,
+    /// Who pushed its first tag.
+    user: Option<String>,
 }
 
 /// What this node knows of an image that it has.
@@ -77,9 +80,13 @@ pub(super) async fn section(
     let local = call.registry.with_sources(Vec::new());
     let images = items.iter().filter_map(|image| image.digest.clone()).collect();
     let (mut summaries, mut rows) = (contents.summaries(name, &images).await?, Vec::new());
+    let pushes =
+        items.iter().filter_map(|image| Some((image.tags[0].1.clone(), image.digest.clone()?))).collect();
+    let mut users = call.registry.authors().of_tags(name, pushes).await?.into_iter();
     for image in items {
-        let mut row = Row { image, figures: ImageSummary::default(), facts: None };
+        let mut row = Row { image, figures: ImageSummary::default(), facts: None, user: None };
         if let Some(digest) = &row.image.digest {
+            row.user = users.next().flatten();
             row.figures = summaries.remove(digest).unwrap_or_default();
             row.facts = Box::pin(facts(visit, &local, name, digest)).await?;
         }
@@ -185,18 +192,20 @@ fn table(visit: &Visit<'_>, name: &RepositoryName, rows: &[Row], selects: bool) 
                 th scope="col" { "Digest" }
             } }
             tbody {
-                @for Row { image, figures, facts } in rows {
+                @for Row { image, figures, facts, user } in rows {
                     @let (pushed_ms, first) = &image.tags[0];
+                    @let is_fixed = image.tags.iter().any(|(_, tag)| is_immutable(visit.call.registry, name, tag));
                     tr {
                         @if selects {
                             td class="select" {
-                                @if let Some(digest) = &image.digest {
+                                @if let Some(digest) = image.digest.as_ref().filter(|_| !is_fixed) {
                                     input type="checkbox" name="digest" value=(digest) aria-label={ "Select " (first) };
                                 }
                             }
                         }
                         th scope="row" {
                             (links(name, &image.tags))
+                            @if is_fixed { span class="badge" title="It has a tag that can be neither moved nor deleted" { "immutable" } " " }
                             @if let Some(facts) = facts { (trust::mark(&facts.trust)) }
                         }
                         td class="platforms" { @if let Some(facts) = facts { (platforms(&facts.summary)) } @else if image.digest.is_some() { "elsewhere" } }
@@ -207,7 +216,7 @@ fn table(visit: &Visit<'_>, name: &RepositoryName, rows: &[Row], selects: bool) 
                             }
                         }
                         td class="number" { @if let Some(bytes) = figures.size { (size(bytes)) } }
-                        td class="when" { @if *pushed_ms > 0 { (ago(visit, *pushed_ms)) } }
+                        td class="when" { @if *pushed_ms > 0 { (ago(visit, *pushed_ms)) } (by(user.as_deref())) }
                         td class="digest" {
                             @match &image.digest {
                                 Some(digest) => a href=(ImageName::by_digest(name, digest).path()) title=(digest) { code { (short(digest)) } },

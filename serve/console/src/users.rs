@@ -17,6 +17,11 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     visit.call.require_administrator()?;
     let accounts = visit.accounts()?;
     let users = accounts.users(&visit.call.caller).await?;
+    // The caller is an administrator, so nobody else can be the last one.
+    let own = visit.user()?;
+    let is_last = accounts.is_last_administrator(own).await;
+    let with_password =
+        Vec::from_iter(users.iter().filter(|(name, user)| user.password.is_some() && name != own));
     let content = html! {
         h1 { "Users" }
         @if users.is_empty() { p { "There is none yet." } } @else {
@@ -25,7 +30,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
                     th scope="col" { "User" } th scope="col" class="wide" { "Since (UTC)" } th scope="col" { "Rights" }
                     th scope="col" { "Change" }
                 } }
-                tbody { @for (name, user) in &users { (row(accounts, name, user)) } }
+                tbody { @for (name, user) in &users { (row(accounts, name, user, is_last && name == own)) } }
             }
         }
         h2 { "New user" }
@@ -36,11 +41,21 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
             label class="choice" { input type="checkbox" name="administrator" value="true"; "Administrator" }
             button class="main" { "Add" }
         }
+        @if !with_password.is_empty() {
+            h2 { "Reset a password" }
+            p { "The user’s sessions end. Tokens stay valid." }
+            form method="post" action=(PATH) class="stack" {
+                input type="hidden" name="do" value="password";
+                label { "For" select name="name" { @for (name, _) in with_password { option { (name) } } } }
+                label { "New password" input name="password" type="password" minlength="8" required autocomplete="new-password"; }
+                button { "Reset" }
+            }
+        }
     };
     Ok(respond(StatusCode::OK, page(visit, "Users", &content)))
 }
 
-fn row(accounts: &Accounts, name: &str, user: &User) -> Markup {
+fn row(accounts: &Accounts, name: &str, user: &User, is_last: bool) -> Markup {
     let button = |action: &str, text: &str| {
         html! {
             form method="post" action=(PATH) {
@@ -59,10 +74,12 @@ fn row(accounts: &Accounts, name: &str, user: &User) -> Markup {
                 @else if accounts.is_administrator_by_group(user) { span class="badge" { "administrator by group" } }
             }
             td {
-                @if user.disabled { (button("enable", "Enable")) } @else { (button("disable", "Disable")) }
-                @if user.administrator { (button("demote", "No administrator")) }
-                @else { (button("promote", "Administrator")) }
-                @if user.disabled { (button("remove", "Remove")) }
+                @if is_last { span class="faint" { "the only administrator" } } @else {
+                    @if user.disabled { (button("enable", "Enable")) } @else { (button("disable", "Disable")) }
+                    @if user.administrator { (button("demote", "No administrator")) }
+                    @else { (button("promote", "Administrator")) }
+                    @if user.disabled { (button("remove", "Remove")) }
+                }
             }
         }
     }
@@ -76,6 +93,20 @@ pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>
         Some("add") => {
             let administrator = form.get("administrator").is_some();
             accounts.add_user(caller, name, form.get("password"), administrator).await?;
+        }
+        Some("password") => {
+            // One's own is changed with the current one, on the page of the account.
+            visit.call.require_administrator()?;
+            if caller.user() == Some(name) {
+                return Ok(see_other("/account"));
+            }
+            accounts.set_password(caller, name, form.get("password").unwrap_or_default()).await?;
+            let content = html! {
+                h1 { "Users" }
+                p class="note" role="status" { (name) " has a new password." }
+                p { a href=(PATH) { "All users" } }
+            };
+            return Ok(respond(StatusCode::OK, page(visit, "Users", &content)));
         }
         Some("enable") => accounts.set_disabled(caller, name, false).await?,
         Some("disable") => accounts.set_disabled(caller, name, true).await?,

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+pub use dockless_rest::node::{DomainCertificate, Trust};
 use dockless_runtime::metric::Gauge;
 use dockless_runtime::metric::collector::Collector;
 use dockless_runtime::metric::encoding::{DescriptorEncoder, EncodeMetric as _};
@@ -27,8 +28,6 @@ use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 use acme::Domain;
 pub use acme::{ACME_PROTOCOL, Acme, LETS_ENCRYPT};
@@ -74,30 +73,6 @@ pub enum TlsError {
     /// A cryptographic operation failed.
     #[error("certificates cannot be created: {0}")]
     Crypto(String),
-}
-
-/// What a client needs to trust this node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Trust {
-    /// The certificate to trust, in PEM: the node's own authority, or the last one of a given chain.
-    pub pem: String,
-    /// Its SHA-256 fingerprint: upper-case hex with colons.
-    pub fingerprint: String,
-    /// Whether it is the node's own authority.
-    pub own: bool,
-    /// The names with a certificate by ACME. Clients that use them need no other trust.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub domains: Vec<DomainCertificate>,
-}
-
-/// The certificate of a name in `tls.domains`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct DomainCertificate {
-    /// The name.
-    pub name: String,
-    /// When it expires, in milliseconds since 1970; absent until the first one is issued.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expires_ms: Option<u64>,
 }
 
 /// The certificates that a node's listeners serve.

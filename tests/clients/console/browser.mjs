@@ -7,8 +7,12 @@
 //   node browser.mjs openid ADDRESS USER                          logs in at the provider, and prints a new token
 //   node browser.mjs content ADDRESS USER PASSWORD PATH...        opens uploaded pages, whose script sets the title to "ran"
 //   node browser.mjs sites ADDRESS - PORT                         uses `app:v1` from pages of other sites at this port
+//   node browser.mjs administer ADDRESS USER PASSWORD LDAP CA UP DOWN   adds a rule of each kind; a registry is UP, none DOWN
+//   node browser.mjs own ADDRESS USER PASSWORD                    manages the organisation `acme`
+//   node browser.mjs stranger ADDRESS USER PASSWORD               looks for the pages of administrators and owners
 import { ok, deepEqual, equal } from "node:assert/strict";
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { join } from "node:path";
 import axe from "axe-core";
@@ -249,8 +253,147 @@ async function sites(port) {
   equal(await send(`${address}/v2/app/manifests/${digest}`, { method: "DELETE", credentials: "include" }), 202);
 }
 
+// The steps of those who manage something, without scripts.
+async function manager(password) {
+  const page = await browser.newPage(FORMS.plain);
+  await logIn(page, password);
+  const follow = (name) => page.getByRole("link", { name, exact: true }).first().click();
+  const press = (name) => page.getByRole("button", { name, exact: true }).first().click();
+  const sees = (text) => page.getByRole("main").getByText(text).first().waitFor().catch(async () => {
+    throw new Error(`${page.url()} lacks ${text}:\n${await page.getByRole("main").innerText()}`);
+  });
+  const fill = async (fields) => {
+    for (const [name, value] of Object.entries(fields)) await page.locator(`main [name=${name}]:not([type=hidden])`).last().fill(value);
+  };
+  const save = async (effect) => {
+    await press("Show the effect");
+    await sees(effect);
+    await press("Save");
+    await page.waitForURL(/\/rules$/);
+  };
+  const add = async (noun, fields, effect) => {
+    await follow(`Add a new ${noun}`);
+    equal(await page.getByRole("button", { name: "Save" }).count(), 0, "nothing is saved without a preview");
+    await fill(fields);
+    await save(effect);
+  };
+  const test = async (result) => {
+    await press("Test the connection");
+    await sees(new RegExp(`The connection to .* ${result}`));
+  };
+  return { page, follow, press, sees, fill, save, add, test };
+}
+
+async function administer(password, ldap, ca, up, down) {
+  const { page, follow, press, sees, fill, save, add, test } = await manager(password);
+  await follow("Rules");
+  await follow("Add a new LDAP directory");
+  await page.getByText("More", { exact: true }).click();
+  await fill({
+    servers: ldap, ca: readFileSync(ca, "utf8"), bind_dn: "cn=dockless,dc=example,dc=org", bind_password: "mistyped",
+    user_base: "ou=people,dc=example,dc=org", group_base: "ou=groups,dc=example,dc=org", administrator_groups: "platform",
+  });
+  await test("fails");
+  await fill({ bind_password: "reader" });
+  await test("works");
+  await save(/ldap/);
+  await follow(ldap);
+  ok(!(await page.content()).includes("reader"), "a stored password is not shown");
+  await test("works");
+  await follow("Cancel");
+
+  await add("rule for immutable tags", { repositories: "acme/**", tags: "v*" }, "acme/app (v1)");
+  await add("retention rule", { repositories: "acme/**", keep_newest: "10" }, /keep_newest/);
+  await add("quota", { repositories: "acme/**", bytes: "1GiB" }, /1GiB/);
+  await sees(/MiB used/);
+  await add("rule of the trust policy", { repositories: "vault/**", keys: readFileSync(ca, "utf8") }, /vault/);
+  await follow("Add a new webhook");
+  await fill({ url: `http://${down}/hook` });
+  await test("fails");
+  await save(/hook/);
+  await follow("Add a new upstream");
+  await fill({ address: `hub.example=http://${up}`, username: "root", password });
+  await test("works");
+  await save(/hub.example/);
+  await add("replication rule", { name: "backup", to: `http://${down}` }, /backup/);
+  await follow("Add a new OpenID provider");
+  await fill({ issuer: `http://${down}`, client_id: "dockless" });
+  await test("fails");
+
+  await follow("Settings");
+  await press("Undo…");
+  await sees(/backup/);
+  await press("Undo this change");
+  await follow("Rules");
+  equal(await page.getByRole("link", { name: "backup" }).count(), 0);
+
+  await follow("Users");
+  await sees("the only administrator");
+  await page.getByLabel("New password").fill("another password");
+  await press("Reset");
+  await sees("erin has a new password");
+  await follow("Disk space");
+  await press("Run garbage collection");
+  await sees("This node has deleted");
+  await follow("Audit");
+  await fill({ user, repository: "acme/**" });
+  await press("Filter");
+  await sees("push acme/app:v1");
+}
+
+async function own(password) {
+  const { page, follow, press, sees, fill, save, add } = await manager(password);
+  await follow("acme/app");
+  await page.getByRole("row", { name: /v1.*immutable.*root/ }).waitFor();
+  await follow("Untagged images");
+  await sees("1 image");
+  await page.getByRole("link", { name: /^sha256:/ }).click();
+  await fill({ tag: "rescued" });
+  await press("Add");
+  await page.waitForURL(/app:rescued$/);
+  await follow("Activity");
+  await page.getByRole("row", { name: /rescued.*alice/ }).waitFor();
+
+  await follow("Organisations");
+  await follow("acme");
+  await fill({ team: "web" });
+  await press("Save");
+  await follow("Edit web");
+  await fill({ groups: "web-developers", push: "acme/web/**" });
+  await press("Save");
+  await sees("acme/web/**");
+  await follow("Retention, immutable tags and signatures");
+  equal(await page.getByRole("link", { name: "Add a new webhook" }).count(), 0);
+  // The administrator keeps ten.
+  await add("retention rule", { name: "few", keep_newest: "1" }, "No present tag or permission is affected");
+  await follow("Add a new rule for immutable tags");
+  await fill({ repositories: "**", tags: "build-*" });
+  await press("Show the effect");
+  await sees("only to its own repositories");
+  await fill({ repositories: "acme/app" });
+  await save("acme/app (build-1, build-2)");
+  await follow("acme/app");
+  await press("Remove…");
+  await press("Remove the rule for immutable tags");
+  await sees("None is set. A rule keeps tags");
+  await follow("acme");
+  await follow("Audit events");
+  await sees("push acme/app:v1");
+  for (const path of ["/rules", "/settings", "/problems"]) equal((await page.goto(address + path)).status(), 404, path);
+}
+
+async function stranger(password) {
+  const { page } = await manager(password);
+  for (const name of ["Rules", "Settings", "Audit", "Problems", /The registry has/, "acme/app"]) {
+    equal(await page.getByRole("link", { name }).count(), 0, name);
+  }
+  for (const path of ["/rules", "/rules/ldap", "/problems", "/audit", "/organisations/acme/rules", "/untagged/acme/app"]) {
+    equal((await page.goto(address + path)).status(), 404, path);
+  }
+}
+
 try {
-  await { pages, keyboard, hidden, scans, cleanup, openid, content, sites }[command](...rest);
+  await { pages, keyboard, hidden, scans, cleanup, openid, content, sites, administer, own, stranger }[command](...rest);
 } finally {
   await browser.close();
 }

@@ -40,6 +40,10 @@ fn a_team_member_pushes_until_the_account_is_disabled() {
     machine.as_user("bob", &bob, &[of_alice[0].clone(), to_site.clone()]);
     contains_all(&machine.shell(&push("registry.lan:5000/acme/other:1")).fails(), &["denied"]);
 
+    contains_all(&machine.run(&block(ACCOUNTS, "Set rules for an organisation")), &["builds", "releases"]);
+    machine.run(&push("registry.lan:5000/acme/web/site:v1"));
+    contains_all(&machine.shell("dockless rm acme/web/site:v1").fails(), &["immutable"]);
+
     machine.run(&block(ACCOUNTS, "Take access away"));
     contains_all(&machine.shell(&to_site).fails(), &["unauthorized"]);
     machine.run("docker logout registry.lan:5000; docker pull registry.lan:5000/acme/web/site:1");

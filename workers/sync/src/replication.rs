@@ -87,7 +87,9 @@ impl Rule {
         format!("{JOB_PREFIX}{}", self.name)
     }
 
-    fn description(&self) -> String {
+    /// What it does, in words.
+    #[must_use]
+    pub fn description(&self) -> String {
         let ((from, to), remote) = (self.images.prefixes(), self.remote.name());
         let text = match self.direction {
             Direction::Push => format!("pushes to {remote}/{to}"),
@@ -95,6 +97,15 @@ impl Rule {
             Direction::MoveIn => format!("moves in from {remote}/{from}"),
         };
         text.trim_end_matches('/').to_owned()
+    }
+
+    /// Whether it copies from or into this repository of the registry.
+    #[must_use]
+    pub fn covers(&self, repository: &RepositoryName) -> bool {
+        match self.direction {
+            Direction::Push => self.images.inner(repository).is_some(),
+            Direction::Pull | Direction::MoveIn => self.images.source_of(repository).is_some(),
+        }
     }
 }
 

@@ -24,6 +24,10 @@ const MEDIA_TYPE: &str = "application/vnd.docker.distribution.events.v1+json";
 /// How the names of the jobs begin. A hash of the URL follows, because the URL may contain a secret.
 pub(crate) const JOB_PREFIX: &str = "webhook/";
 
+pub(crate) fn job_of(url: &str) -> String {
+    format!("{JOB_PREFIX}{}", Digest::sha256(url.as_bytes()).hex())
+}
+
 /// What a webhook is told.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
@@ -54,6 +58,28 @@ impl Settings {
             return Err(SettingsError::Authorization);
         }
         Ok(dockless_http::client(ClientOptions { ca: self.ca.as_deref(), ..Default::default() })?.build()?)
+    }
+
+    /// Sends a notification without events. Returns why the receiver has not accepted it.
+    pub async fn test(&self, runtime: &Runtime) -> Option<String> {
+        match self.client() {
+            Ok(http) => self
+                .post(&http, runtime, br#"{"events":[]}"#.to_vec())
+                .await
+                .err()
+                .map(|error| error.explained()),
+            Err(error) => Some(error.to_string()),
+        }
+    }
+
+    async fn post(&self, http: &Client, runtime: &Runtime, body: Vec<u8>) -> Result<(), SendError> {
+        let mut request =
+            http.post(&self.url).timeout(ANSWER_MAX).body(body).header(CONTENT_TYPE, MEDIA_TYPE);
+        if let Some(authorization) = &self.authorization {
+            request = request.header(AUTHORIZATION, authorization.current(runtime).await);
+        }
+        let status = request.send().await.map_err(|error| SendError::Request(error.without_url()))?.status();
+        if status.is_success() { Ok(()) } else { Err(SendError::Status(status)) }
     }
 }
 
@@ -93,6 +119,20 @@ pub(crate) enum SendError {
     Request(reqwest::Error),
 }
 
+impl SendError {
+    /// With its first cause, such as a refused connection.
+    pub(crate) fn explained(&self) -> String {
+        match self {
+            Self::Status(status) => format!("the receiver answers {status}"),
+            Self::Request(error) => {
+                let causes =
+                    std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
+                causes.last().map(ToString::to_string).unwrap_or_default()
+            }
+        }
+    }
+}
+
 /// The changes that a webhook wants. Other members get it with the offer.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Filter {
@@ -129,13 +169,7 @@ impl Receiver {
     pub(crate) async fn send(&self, runtime: &Runtime, change: &Change) -> Result<(), SendError> {
         let envelope = Envelope::new(change, runtime.clock.unix_ms(), self.settings.address.as_deref());
         let body = serde_json::to_vec(&envelope).expect("text and numbers always serialise");
-        let mut request = self.http.post(&self.settings.url).timeout(ANSWER_MAX).body(body);
-        request = request.header(CONTENT_TYPE, MEDIA_TYPE);
-        if let Some(authorization) = &self.settings.authorization {
-            request = request.header(AUTHORIZATION, authorization.current(runtime).await);
-        }
-        let status = request.send().await.map_err(|error| SendError::Request(error.without_url()))?.status();
-        if status.is_success() { Ok(()) } else { Err(SendError::Status(status)) }
+        self.settings.post(&self.http, runtime, body).await
     }
 }
 
@@ -157,7 +191,7 @@ impl Webhook {
             tags: settings.tags.iter().map(ToString::to_string).collect(),
             since_ms: webhooks.runtime.clock.unix_ms(),
         };
-        let job = format!("{JOB_PREFIX}{}", Digest::sha256(settings.url.as_bytes()).hex());
+        let job = job_of(&settings.url);
         let begun_after = *webhooks.ledger.applied().borrow();
         let receiver = Arc::new(Receiver { job, settings, filter, begun_after, http });
         Ok(Self { webhooks: webhooks.clone(), receiver })

@@ -13,8 +13,10 @@ use dockless_runtime::{Lru, Runtime, async_trait};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::deliveries::{Deliveries, Delivery};
 use crate::follower::{Follower, NO_POSITION};
 use crate::notification::{Change, event_id};
+use crate::webhook::SendError;
 use crate::webhook::{JOB_PREFIX, Receiver};
 
 /// The kind of the requests.
@@ -71,6 +73,7 @@ pub struct Webhooks {
     pub(crate) ledger: Arc<dyn Ledger>,
     pub(crate) jobs: Arc<Jobs>,
     pub(crate) is_mirrored: IsMirrored,
+    deliveries: Arc<Deliveries>,
     receivers: Mutex<Vec<Arc<Receiver>>>,
     followed: Mutex<HashMap<String, Arc<Followed>>>,
 }
@@ -83,12 +86,17 @@ impl Webhooks {
         jobs: Arc<Jobs>,
         is_mirrored: IsMirrored,
     ) -> Arc<Self> {
-        let (receivers, followed) = Default::default();
-        let webhooks = Arc::new(Self { runtime, ledger, jobs, is_mirrored, receivers, followed });
+        let ((receivers, followed), deliveries) = (Default::default(), Deliveries::new(&jobs));
+        let webhooks = Arc::new(Self { runtime, ledger, jobs, is_mirrored, deliveries, receivers, followed });
         let handler: Arc<dyn JobHandler> = webhooks.clone();
         webhooks.jobs.handle(KIND, Arc::downgrade(&handler));
         webhooks.runtime.spawn("webhooks of members", webhooks.clone().follow_members());
         webhooks
+    }
+
+    /// The latest attempt for each URL, at any member.
+    pub async fn latest_deliveries(&self, urls: &[&str]) -> Vec<Option<Delivery>> {
+        self.deliveries.latest(&self.jobs, &*self.runtime.clock, urls).await
     }
 
     async fn follow_members(self: Arc<Self>) {
@@ -121,6 +129,7 @@ impl Webhooks {
         self.runtime.spawn("webhook", async move {
             follower.run().await;
             lock(&this.followed).remove(&job);
+            this.deliveries.own().remove(&job);
         });
     }
 
@@ -150,7 +159,11 @@ impl Webhooks {
         };
         let accepted = followed.accepted.lock().await;
         if accepted.get(&change.id).is_none() {
-            receiver.send(&self.runtime, change).await.map_err(JobError::failed)?;
+            let sent = receiver.send(&self.runtime, change).await;
+            let (at_ms, problem) =
+                (self.runtime.clock.unix_ms(), sent.as_ref().err().map(SendError::explained));
+            self.deliveries.own().insert(job.to_owned(), Delivery { at_ms, problem });
+            sent.map_err(JobError::failed)?;
             accepted.insert(change.id.clone(), ());
         }
         Ok(())

@@ -4,7 +4,9 @@ use std::ops::Deref;
 
 use dockless_config::failure::Failure;
 use dockless_oci::RepositoryName;
-use dockless_rest::repositories::{NodeUsage, Repositories, RepositoryRow, TagRow, Tags, Totals};
+use dockless_rest::operations as op;
+use dockless_rest::repositories::{Repositories, RepositoryRow, TagRow, Tags, Totals, Usage};
+use dockless_rest::route::Request;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
@@ -42,7 +44,13 @@ impl<T> Serialize for Received<T> {
     }
 }
 
-/// Names and tags need no escaping in URLs.
+/// What a response of the type `A` can be read as.
+pub(crate) trait Decoded<A>: DeserializeOwned {}
+
+impl<A: DeserializeOwned> Decoded<A> for A {}
+
+impl<A: DeserializeOwned> Decoded<A> for Received<A> {}
+
 impl AdminClient {
     /// All repositories of the registry, sorted by name.
     pub(crate) async fn repositories(&mut self) -> Result<Vec<RepositoryRow>, Failure> {
@@ -57,8 +65,8 @@ impl AdminClient {
     async fn repositories_in(&mut self, scope: &str) -> Result<Vec<RepositoryRow>, Failure> {
         let (mut all, mut after) = (Vec::new(), String::new());
         loop {
-            let page: Repositories =
-                self.get(&format!("repositories?scope={scope}&n={PAGE_ITEMS}&after={after}")).await?;
+            let request = op::ListRepositories::at().with("scope", scope).with("n", PAGE_ITEMS);
+            let page: Repositories = self.ask(request.with("after", &after)).await?;
             all.extend(page.repositories);
             match page.next {
                 Some(next) => after = next,
@@ -69,19 +77,14 @@ impl AdminClient {
 
     /// All tags of a repository, sorted by name.
     pub(crate) async fn tags(&mut self, repository: &RepositoryName) -> Result<Vec<TagRow>, Failure> {
-        self.tags_by(repository, "sort=name").await
+        self.tags_by(op::ListTags::at(repository)).await
     }
 
     /// The tags of a repository that a query selects and sorts.
-    pub(crate) async fn tags_by(
-        &mut self,
-        repository: &RepositoryName,
-        query: &str,
-    ) -> Result<Vec<TagRow>, Failure> {
+    pub(crate) async fn tags_by(&mut self, request: Request<op::ListTags>) -> Result<Vec<TagRow>, Failure> {
         let (mut all, mut after) = (Vec::new(), String::new());
         loop {
-            let path = format!("repositories/{repository}/tags?{query}&n={PAGE_ITEMS}&after={after}");
-            let page: Tags = self.get(&path).await?;
+            let page: Tags = self.ask(request.with("n", PAGE_ITEMS).with("after", &after)).await?;
             all.extend(page.tags);
             match page.next {
                 Some(next) => after = next,
@@ -92,11 +95,17 @@ impl AdminClient {
 
     /// The contents of a repository.
     pub(crate) async fn usage(&mut self, repository: &RepositoryName) -> Result<RepositoryRow, Failure> {
-        self.get(&format!("usage?repository={repository}")).await
+        match self.ask(op::ShowUsage::at().with("repository", repository)).await? {
+            Usage::Repository(row) => Ok(row),
+            Usage::Node(_) => Err(Failure::failed("the node sent its totals instead of a repository")),
+        }
     }
 
     /// The contents of the node; `None` if this user may not see them.
     pub(crate) async fn totals(&mut self) -> Result<Option<Totals>, Failure> {
-        Ok(self.get_optional::<NodeUsage>("usage").await?.map(|usage| usage.totals))
+        Ok(match self.ask_optional(op::ShowUsage::at()).await? {
+            Some(Usage::Node(usage)) => Some(usage.totals),
+            _ => None,
+        })
     }
 }

@@ -9,6 +9,7 @@ use dockless_oci::descriptor::Descriptor;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::{Digest, Reference, RepositoryName, media_type};
 use dockless_registry::Manifest;
+use dockless_rest::operations as op;
 use dockless_runtime::Disk as _;
 use dockless_runtime::disk::{RealDisk, link_file};
 use dockless_store::incoming_path;
@@ -240,7 +241,7 @@ impl AdminClient {
         if link_file(file, &link).is_err() {
             return false;
         }
-        let path = format!("/admin/v1/repositories/{repository}/blobs/{digest}");
+        let path = format!("/admin/v1{}", op::AdoptBlob::at(repository, digest));
         let taken = match self.exchange(request(Method::POST, &path).body(empty())).await {
             Ok(answer) => self.whole(answer.into_body(), ANSWER_BYTES_MAX).await.is_ok(),
             Err(_) => false,

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use dockless_rest::nodes::{self, Membership, MergePlan, SwarmMember};
+use dockless_rest::operations as op;
 
 use super::print;
 use crate::client_files::consent;
@@ -40,7 +41,7 @@ pub(super) struct Resolve {
 impl Merge {
     pub(super) async fn run(&self) -> Result<(), Failure> {
         let plan: MergePlan =
-            self.node.connect().await?.post("swarm/merge", &nodes::Merge::default()).await?;
+            self.node.connect().await?.tell(op::MergeSwarm::at(), &nodes::Merge::default()).await?;
         if self.dry_run || plan.members.is_empty() {
             return print(&self.node, &plan, &described(&plan));
         }
@@ -51,7 +52,7 @@ impl Merge {
         }
         consent("Merge these accounts and settings?", self.yes, "--yes")?;
         let confirmed = nodes::Merge { plan: Some(plan.id) };
-        let done: MergePlan = self.node.connect().await?.post("swarm/merge", &confirmed).await?;
+        let done: MergePlan = self.node.connect().await?.tell(op::MergeSwarm::at(), &confirmed).await?;
         let failed =
             done.members.iter().filter_map(|one| Some(format!("{}: {}", one.name, one.problem.as_ref()?)));
         let failed: Vec<_> = failed.collect();
@@ -68,7 +69,8 @@ impl Merge {
 impl Resolve {
     pub(super) async fn run(&self) -> Result<(), Failure> {
         let asked = nodes::Resolve { names: self.names.clone() };
-        let done: nodes::Resolve = self.node.connect().await?.post("swarm/resolve", &asked).await?;
+        let done: nodes::Resolve =
+            self.node.connect().await?.tell(op::ResolveConflicts::at(), &asked).await?;
         let line = |name: &String| {
             if name.contains('/') {
                 return format!("removed the second team {name}\n");

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use dockless_rest::nodes::{Transfer, Transfers};
+use dockless_rest::operations as op;
 use dockless_runtime::Runtime;
 use serde::Serialize;
 use serde_json::json;
@@ -33,11 +34,11 @@ impl Top {
         let mut client = self.node.connect().await?;
         let clock = Runtime::real().clock;
         let goes_on = !self.once && !self.node.json && std::io::stdout().is_terminal();
-        let mut before: Transfers = client.get("swarm/transfers").await?;
+        let mut before: Transfers = client.ask(op::ListTransfers::at()).await?;
         loop {
             let since = clock.monotonic();
             clock.sleep(LOOK_EVERY).await;
-            let now: Transfers = client.get("swarm/transfers").await?;
+            let now: Transfers = client.ask(op::ListTransfers::at()).await?;
             let seconds = clock.monotonic().saturating_sub(since).as_secs_f64();
             let transfers = with_speed(&before, &now, seconds);
             if self.node.json {

@@ -66,6 +66,7 @@ impl Settings {
         add_new(&mut all.sync, &shared.sync, PartialEq::eq);
         add_new(&mut all.replication, &shared.replication, |one, other| one.name == other.name);
         add_new(&mut all.webhook, &shared.webhook, |one, other| one.url == other.url);
+        all.organisation.clone_from(&shared.organisation);
         all.access.open &= !all.has_logins();
         all
     }

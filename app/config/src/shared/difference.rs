@@ -9,7 +9,14 @@ use super::{Document, Entry};
 use crate::FileOrText;
 
 /// The keys whose entries protect something.
-const PROTECTIONS: [&str; 4] = ["access.accounts", "tags.immutable", "storage.quotas", "trust.policy"];
+const PROTECTIONS: [&str; 6] = [
+    "access.accounts",
+    "tags.immutable",
+    "storage.quotas",
+    "trust.policy",
+    "organisation.immutable",
+    "organisation.policy",
+];
 
 impl Document {
     /// The protections that `after` removes or changes, and the entries whose secrets it removes.

@@ -7,8 +7,8 @@ use toml::{Table, Value};
 
 use super::identity::{free_id, patterns, without_name};
 use super::keys::{KEYS, SharedKey};
-use super::{Document, Entry, NAME, invalid};
-use crate::ConfigError;
+use super::{Document, Entry, NAME, OwnEdit, invalid};
+use crate::{ConfigError, organisation};
 
 /// A change of the settings, which can be made to whatever is stored.
 pub enum Edit {
@@ -25,11 +25,18 @@ pub enum Edit {
         /// A document with only the new entry; `None` removes it.
         new: Option<Document>,
     },
+    /// Changes a rule of an organisation.
+    Own(OwnEdit),
+}
+
+/// Whether administrators can change the entries of a key one by one.
+fn has_entries(key: &SharedKey) -> bool {
+    (key.is_list && !key.name.starts_with(organisation::PREFIX)) || matches!(key.name, "openid" | "ldap")
 }
 
 fn list_named(name: &str) -> Result<&'static SharedKey, ConfigError> {
-    SharedKey::named(name).filter(|key| key.is_list).ok_or_else(|| {
-        let lists: Vec<_> = KEYS.iter().filter(|key| key.is_list).map(|key| key.name).collect();
+    SharedKey::named(name).filter(|key| has_entries(key)).ok_or_else(|| {
+        let lists: Vec<_> = KEYS.iter().filter(|key| has_entries(key)).map(|key| key.name).collect();
         invalid(format!("`{name}` is no list of the settings; these are: {}", lists.join(", ")))
     })
 }
@@ -41,6 +48,7 @@ impl Edit {
             Self::Whole(_) => true,
             Self::Partial(document) => document.keys.contains_key(key.name),
             Self::Entry { key: name, .. } => name == key.name,
+            Self::Own(_) => false,
         }
     }
 
@@ -52,9 +60,12 @@ impl Edit {
         let mut document = stored.clone();
         match self {
             Self::Whole(new) => {
-                document.keys.clone_from(&new.keys);
+                document.keys.retain(|name, _| name.starts_with(organisation::PREFIX));
+                let of_owners = std::mem::replace(&mut document.keys, new.keys.clone());
                 document.keep_ids(stored);
+                document.keys.extend(of_owners);
             }
+            Self::Own(edit) => return edit.apply_to(stored),
             Self::Partial(new) => KEYS.iter().for_each(|key| document.overlay(key, new)),
             Self::Entry { key, id, new } => {
                 if !document.replace(list_named(key)?, id, new.as_ref())? {
@@ -65,6 +76,18 @@ impl Edit {
         document.keys.retain(|_, entries| !entries.is_empty());
         document.keep_secrets(stored)?;
         Ok(Some(document))
+    }
+
+    /// The entries of `outcome` that the change names and that have an address, with their secrets.
+    pub fn addresses_in(&self, outcome: &Document) -> Document {
+        let (Self::Whole(named) | Self::Partial(named) | Self::Entry { new: Some(named), .. }) = self else {
+            return Document::default();
+        };
+        let keys = KEYS.iter().filter(|key| !key.destination.is_empty()).map(|key| {
+            let is_named = |entry: &&Entry| named.entries(key).iter().any(|other| other.id == entry.id);
+            (key.name, Vec::from_iter(outcome.entries(key).iter().filter(is_named).cloned()))
+        });
+        Document { keys: keys.collect(), ..Document::default() }
     }
 }
 
@@ -81,16 +104,18 @@ impl Document {
         Self::parse(Path::new("value"), &toml::to_string(&table).map_err(|error| invalid(error.to_string()))?)
     }
 
-    /// The entries of all lists.
+    /// The entries of all lists, and the login providers.
     pub fn rules(&self) -> Vec<StoredRule> {
-        let entries = KEYS.iter().filter(|key| key.is_list).flat_map(|key| {
-            self.entries(key).iter().map(|Entry { id, value }| StoredRule {
-                key: key.name.to_owned(),
-                id: id.clone(),
-                value: serde_json::to_value(value).unwrap_or_default(),
-            })
-        });
-        entries.collect()
+        let keys = KEYS.iter().filter(|key| key.is_list || has_entries(key));
+        keys.flat_map(|key| self.entries(key).iter().map(|entry| entry.stored(key.name))).collect()
+    }
+
+    /// The settings with only the entry of this id.
+    pub fn only(&self, StoredRule { key, id, .. }: &StoredRule) -> Self {
+        let is_meant = |entry: &&Entry| entry.id.is_empty() || entry.id == *id;
+        let keys = SharedKey::named(key)
+            .map(|key| (key.name, self.entries(key).iter().filter(is_meant).cloned().collect()));
+        Self { keys: keys.into_iter().collect(), ..Self::default() }
     }
 
     /// Takes what `new` says about a key.
@@ -134,7 +159,9 @@ impl Document {
         new: Option<&Self>,
     ) -> Result<bool, ConfigError> {
         let entries = self.keys.entry(key.name).or_default();
-        let is_meant = |at: &usize| entries[*at].id == id || entries[*at].name() == Some(id);
+        let is_meant = |at: &usize| {
+            (!key.is_list && id == key.name) || entries[*at].id == id || entries[*at].name() == Some(id)
+        };
         let at = match (0..entries.len()).filter(is_meant).collect::<Vec<_>>()[..] {
             [] => return Ok(false),
             [at] => at,

@@ -43,6 +43,11 @@ struct Replaced {
 /// The changes with the names of their rows, the latest first.
 pub struct History(Vec<(String, Record)>);
 
+/// Owners must neither displace the history of administrators, nor get in the way of their undo.
+fn is_of_owners(change: &PastChange) -> bool {
+    change.changes.first().is_some_and(|first| first.key.starts_with(crate::organisation::PREFIX))
+}
+
 fn parts_of(id: &str) -> String {
     format!("{}{id}/", RowKind::SettingsUndo.prefix())
 }
@@ -68,7 +73,7 @@ impl History {
         removal.map(|(_, record)| record.change.time_ms)
     }
 
-    /// The change with this id, or else the latest one that is in force and no undo itself.
+    /// The change with this id, or else the latest one of an administrator that is in force and no undo itself.
     pub fn find(&self, id: Option<&str>) -> Option<&PastChange> {
         let mut undone = BTreeSet::new();
         self.changes().find(|change| match (id, &change.undoes) {
@@ -78,7 +83,7 @@ impl History {
                 undone.insert(other.clone());
                 false
             }
-            (None, None) => true,
+            (None, None) => !is_of_owners(change),
         })
     }
 
@@ -120,10 +125,11 @@ impl History {
 
     /// For each change that is too old, the deletions of its rows.
     pub fn surplus(&self, view: &View) -> Result<Vec<Vec<AccountChange>>, LedgerError> {
-        let (mut bytes, mut all) = (0, Vec::new());
-        for (number, (name, record)) in self.0.iter().enumerate() {
-            bytes += record.bytes;
-            if number >= KEPT_MAX || bytes > KEPT_BYTES_MAX {
+        let (mut totals, mut all) = ([(0, 0); 2], Vec::new());
+        for (name, record) in &self.0 {
+            let (count, bytes) = &mut totals[usize::from(is_of_owners(&record.change))];
+            (*count, *bytes) = (*count + 1, *bytes + record.bytes);
+            if *count > KEPT_MAX || *bytes > KEPT_BYTES_MAX {
                 let rows =
                     view.rows_below(&parts_of(&record.change.id))?.into_iter().chain(view.rows_below(name)?);
                 all.push(

@@ -50,7 +50,7 @@ const fn rules(name: &'static str) -> SharedKey {
 }
 
 /// A new key, or a new field of one, needs a higher [`LEVEL`](dockless_rest::settings::LEVEL).
-pub(super) static KEYS: [SharedKey; 18] = [
+pub(super) static KEYS: [SharedKey; 21] = [
     scalar("access.accounts"),
     scalar("access.open"),
     list("access.administrators"),
@@ -110,6 +110,9 @@ pub(super) static KEYS: [SharedKey; 18] = [
         files: &["ca"],
         ..list("webhook")
     },
+    rules("organisation.immutable"),
+    rules("organisation.retention"),
+    SharedKey { files: &["keys", "timestamp_authorities", "trusted_root"], ..rules("organisation.policy") },
 ];
 
 impl SharedKey {

@@ -174,7 +174,7 @@ impl Rows {
                     .unwrap_or_else(|| Pattern::parse("**").expect("two stars are a pattern").into());
                 let (substitute, effect) = substitute(key, &repositories);
                 values.extend(substitute);
-                if key.name == "trust.policy" {
+                if matches!(key.name, "trust.policy" | "organisation.policy") {
                     usable.refusals.extend(repositories.iter().map(|one| refusing_rule(one.clone(), &cause)));
                 }
                 usable.problems.push(format!(
@@ -297,6 +297,8 @@ pub fn decides_effects(name: &str) -> bool {
         "access.rules",
         "tags.immutable",
         "gc.retention",
+        "organisation.immutable",
+        "organisation.retention",
     ]
     .contains(&key)
 }
@@ -330,10 +332,14 @@ fn substitute(key: &SharedKey, repositories: &Patterns) -> (Option<Value>, &'sta
             let rule = "users = [':']\nrepositories = ['none']\nactions = ['pull']".parse().ok();
             (rule.map(Value::Table), "it grants nothing")
         }
-        "tags.immutable" => (entry("tags", "*".into()), "all tags of its repositories are immutable"),
-        "gc.retention" => (entry("untagged_after", "never".into()), "its repositories keep all images"),
+        "tags.immutable" | "organisation.immutable" => {
+            (entry("tags", "*".into()), "all tags of its repositories are immutable")
+        }
+        "gc.retention" | "organisation.retention" => {
+            (entry("untagged_after", "never".into()), "its repositories keep all images")
+        }
         "storage.quotas" => (entry("bytes", "0".into()), "its repositories accept nothing new"),
-        "trust.policy" => (None, "the images of its repositories are refused"),
+        "trust.policy" | "organisation.policy" => (None, "the images of its repositories are refused"),
         _ => (None, "it is left out"),
     }
 }

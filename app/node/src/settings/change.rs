@@ -7,7 +7,7 @@ use dockless_api::{SettingsApi as _, SettingsEdit, SettingsRefusal, SettingsRequ
 use dockless_config::failure::Failure;
 use dockless_config::shared::history::{self, History};
 use dockless_config::shared::rows::Rows;
-use dockless_config::shared::{Document, Edit};
+use dockless_config::shared::{Document, Edit, OwnEdit};
 use dockless_meta::{ACCOUNT_CHANGES_MAX, AccountChange, Command, Rejection, WebhookCursor};
 use dockless_registry::scans::offered_scans;
 use dockless_rest::settings::{AppliedSettings, Change, ChangeKind, Effect, PastChange};
@@ -15,7 +15,7 @@ use dockless_runtime::entropy::hex_id;
 
 use super::loaded::Loaded;
 use super::state::InForce;
-use super::{LiveSettings, effects, named, unavailable, upstreams};
+use super::{LiveSettings, connections, effects, named, restrictions, unavailable, upstreams};
 
 /// How often a change is tried again when another one came first.
 const ATTEMPTS_MAX: usize = 5;
@@ -27,6 +27,8 @@ struct Outcome {
     confirmed: Vec<&'static str>,
     /// The id of the change that it undoes.
     undoes: Option<String>,
+    /// The entries with an address that it names.
+    addresses: Document,
 }
 
 fn outcome(live: &LiveSettings, edit: &SettingsEdit, rows: &Rows) -> Result<Outcome, SettingsRefusal> {
@@ -45,6 +47,12 @@ fn outcome(live: &LiveSettings, edit: &SettingsEdit, rows: &Rows) -> Result<Outc
                 value.as_ref().map(|value| Document::of_entry(key, value)).transpose().map_err(refused)?;
             Edit::Entry { key: key.clone(), id: id.clone(), new }
         }
+        SettingsEdit::Own { organisation, kind, id, value } => Edit::Own(OwnEdit {
+            organisation: organisation.clone(),
+            kind: kind.clone(),
+            id: id.clone(),
+            value: value.clone(),
+        }),
         SettingsEdit::Undo(id) => {
             let view = live.ledger.view().map_err(unavailable)?;
             let history = History::read(&view).map_err(unavailable)?;
@@ -54,15 +62,29 @@ fn outcome(live: &LiveSettings, edit: &SettingsEdit, rows: &Rows) -> Result<Outc
             };
             let document = history::undone(&view, rows, id).map_err(unavailable)?;
             let document = document.map_err(|error| SettingsRefusal::Conflict(error.to_string()))?;
-            return Ok(Outcome { document, confirmed: Vec::new(), undoes: Some(id.clone()) });
+            return Ok(Outcome {
+                document,
+                confirmed: Vec::new(),
+                undoes: Some(id.clone()),
+                addresses: Document::default(),
+            });
         }
     };
     let document = edit.apply_to(&rows.document()).map_err(refused)?.ok_or_else(|| {
-        SettingsRefusal::Unknown(
-            "the list has no entry with this id or name; `GET /api/v1/settings` has all".to_owned(),
-        )
+        SettingsRefusal::Unknown(match &edit {
+            Edit::Own(own) => {
+                let (name, rule) = (&own.organisation, own.id.as_deref().unwrap_or_default());
+                format!("{name} has no rule `{rule}` of this kind; `dockless org rule {name}` lists them")
+            }
+            _ => "the list has no entry with this id or name; `GET /api/v1/settings` has all".to_owned(),
+        })
     })?;
-    Ok(Outcome { document, confirmed: rows.confirmed_by(&edit), undoes: None })
+    Ok(Outcome {
+        addresses: edit.addresses_in(&document),
+        document,
+        confirmed: rows.confirmed_by(&edit),
+        undoes: None,
+    })
 }
 
 /// Changes the settings in the ledger.
@@ -83,7 +105,7 @@ pub(super) async fn apply(
                 "the settings have changed since version {expected}: read them again, and repeat the change"
             )));
         }
-        let (stored, Outcome { document, confirmed, undoes }) =
+        let (stored, Outcome { document, confirmed, undoes, addresses }) =
             (rows.document(), outcome(&live, &request.edit, &rows)?);
         let mut changes = stored.changes_to(&document);
         let confirmation = |key: &&str| Change {
@@ -94,13 +116,24 @@ pub(super) async fn apply(
         };
         changes.extend(confirmed.iter().map(confirmation));
         let mut changed_rows = rows.changes_to(&document, &confirmed, &hex_id(&*live.runtime.entropy, 16));
+        let connections = if request.test {
+            Box::pin(connections::test(&live, &addresses)).await.map_err(invalid)?
+        } else {
+            Vec::new()
+        };
+        if let Some(failed) = connections.iter().find(|one| one.problem.is_some() && !request.dry_run) {
+            return Err(SettingsRefusal::Conflict(format!("{failed}; nothing was changed")));
+        }
         if changed_rows.is_empty() {
-            return Ok(AppliedSettings { version, changes, effects: Vec::new() });
+            return Ok(AppliedSettings { version, changes, effects: Vec::new(), connections });
         }
         let (before, after) = check(&live, &request, (rows, &changed_rows), &document, &changes).await?;
         changed_rows.extend(start_of_webhooks(&live, &stored, &document)?);
         let mut effects: Vec<Effect> = stored.losses_in(&document);
         effects.extend(Box::pin(effects::of_settings(&live, &before, &after)).await);
+        if request.dry_run {
+            effects.extend(Box::pin(restrictions::of_settings(&live, &before, &after)).await);
+        }
         effects.sort_by_key(|effect| effect.kind);
         let past = PastChange {
             id: hex_id(&*live.runtime.entropy, 4),
@@ -117,11 +150,11 @@ pub(super) async fn apply(
             return Err(SettingsRefusal::Invalid(why.to_owned()));
         }
         if request.dry_run {
-            return Ok(AppliedSettings { version, changes, effects });
+            return Ok(AppliedSettings { version, changes, effects, connections });
         }
         if live.store(changed_rows).await? {
             live.runtime.spawn("trim the history of the settings", trim_history(live.clone()));
-            return Ok(AppliedSettings { version: live.rows()?.version(), changes, effects });
+            return Ok(AppliedSettings { version: live.rows()?.version(), changes, effects, connections });
         }
     }
     Err(SettingsRefusal::Conflict("too many concurrent changes of the settings: try again".to_owned()))
@@ -184,8 +217,14 @@ fn validate(
         let why = "these settings would switch logins off: everybody could pull, push and delete all images";
         return Err(Failure::usage(why).hint("add `accounts = true` to `[access]`, or else `open = true`"));
     }
-    shared
-        .check_shared(!file.scan.is_empty() || !offered_scans(&live.registry.jobs().workers()).is_empty())?;
+    let has_scans = !file.scan.is_empty() || !offered_scans(&live.registry.jobs().workers()).is_empty();
+    shared.check_shared(has_scans)?;
+    let available = (has_scans, live.registry.settings().announces_signature_api());
+    shared.organisation.check_policy(
+        &current.shared.settings.organisation,
+        &*live.runtime.disk,
+        available,
+    )?;
     let loaded = live.loader.all(shared, 1, &current.shared)?;
     let shared = Arc::new(Loaded { contested: changed.usable().contested, ..loaded });
     let in_force = InForce::new(&live.loader, current.file.clone(), shared, Some(current)).valid()?;

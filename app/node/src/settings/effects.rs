@@ -25,7 +25,7 @@ const CHANGES_MAX: usize = 100;
 /// The number of repositories that are read at once.
 const PAGE: usize = 1_000;
 
-fn unknown(why: impl std::fmt::Display) -> Effect {
+pub(super) fn unknown(why: impl std::fmt::Display) -> Effect {
     Effect::new(EffectKind::Unknown, format!("there may be more: {why}"))
 }
 
@@ -35,6 +35,7 @@ pub(super) async fn of_settings(live: &Arc<LiveSettings>, before: &InForce, afte
     let has_same_access = (&old.access, &old.openid, &old.ldap) == (&new.access, &new.openid, &new.ldap);
     let has_same_retention = (&before.shared.settings.gc, &old.tags)
         == (&after.shared.settings.gc, &new.tags)
+        && old.organisation == new.organisation
         && before.shared.contested.len() == after.shared.contested.len();
     if has_same_access && has_same_retention {
         return Vec::new();

@@ -69,7 +69,7 @@ pub(super) struct Loader {
     metrics: Arc<MetricRegistry>,
     /// Registered with the first upstream.
     upstream_metrics: OnceLock<UpstreamMetrics>,
-    via: String,
+    pub(super) via: String,
     public_url: Option<String>,
 }
 
@@ -117,7 +117,14 @@ impl Loader {
         Loaded { contested, problems, ..loaded }
     }
 
-    fn load(&self, settings: Settings, policy: Vec<PolicyRule>, previous: &Loaded) -> (Loaded, Vec<Failure>) {
+    fn load(
+        &self,
+        settings: Settings,
+        mut policy: Vec<PolicyRule>,
+        previous: &Loaded,
+    ) -> (Loaded, Vec<Failure>) {
+        let last_list = policy.last().map_or(1, |rule| rule.list);
+        policy.extend(settings.organisation.policy(&*self.runtime.disk, last_list));
         let mut failures = Vec::new();
         let issuers = settings.access.issuers.iter().map(|issuer| self.issuer(issuer, previous));
         let issuers = valid(issuers, &mut failures);

@@ -271,6 +271,23 @@ fn only_administrators_manage_users() {
 }
 
 #[test]
+fn only_the_operator_removes_the_last_administrator() {
+    let fixture = Fixture::new();
+    fixture.run(|accounts, operator| accounts.set_administrator(operator, "alice", true)).unwrap();
+    let alice = fixture.user("alice");
+    for refused in [
+        fixture.run(|accounts, _| accounts.set_administrator(&alice, "alice", false)),
+        fixture.run(|accounts, _| accounts.set_disabled(&alice, "alice", true)),
+        fixture.run(|accounts, _| async { accounts.remove_user(&alice, "alice").await.map(drop) }),
+    ] {
+        assert!(refused.unwrap_err().to_string().contains("last administrator"));
+    }
+    fixture.run(|accounts, _| accounts.set_administrator(&alice, "bob", true)).unwrap();
+    fixture.run(|accounts, _| accounts.set_administrator(&alice, "alice", false)).unwrap();
+    fixture.run(|accounts, operator| accounts.set_administrator(operator, "bob", false)).unwrap();
+}
+
+#[test]
 fn a_session_ends_with_the_password_and_with_the_user() {
     let fixture = Fixture::new();
     let bob = fixture.user("bob");

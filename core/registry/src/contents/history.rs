@@ -39,6 +39,18 @@ pub struct TaggedImage {
     pub since_ms: Option<u64>,
     /// When the tag was moved or deleted; null for the current image.
     pub until_ms: Option<u64>,
+    /// The user or robot that set the tag to it, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pushed_by: Option<String>,
+    /// The one that deleted the tag, if it was its last image.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deleted_by: Option<String>,
+}
+
+impl TaggedImage {
+    fn new(digest: Digest, since_ms: Option<u64>, until_ms: Option<u64>) -> Self {
+        Self { digest, since_ms, until_ms, pushed_by: None, deleted_by: None }
+    }
 }
 
 /// Reads the history in this node's ledger, also for other members. In a swarm, only the holders of an image have it.
@@ -56,13 +68,7 @@ impl TagHistory {
 
     fn earlier(&self, repository: &RepositoryName, tag: &Tag) -> Result<Vec<TaggedImage>, Error> {
         let targets = self.local.view()?.earlier_targets(repository, tag, IMAGES_MAX)?.into_iter();
-        Ok(targets
-            .map(|one| TaggedImage {
-                digest: one.digest,
-                since_ms: one.since_ms,
-                until_ms: Some(one.until_ms),
-            })
-            .collect())
+        Ok(targets.map(|one| TaggedImage::new(one.digest, one.since_ms, Some(one.until_ms))).collect())
     }
 }
 
@@ -95,7 +101,7 @@ impl Contents {
             let view = self.local.view()?;
             if let Some(digest) = view.tag(repository, tag)? {
                 let since_ms = view.tagged_since(repository, tag, &digest)?;
-                return Ok(Some(TaggedImage { digest, since_ms, until_ms: None }));
+                return Ok(Some(TaggedImage::new(digest, since_ms, None)));
             }
             // A known deletion is proof enough.
             if freshness != Freshness::Current || view.change(repository, &name)?.is_none() {

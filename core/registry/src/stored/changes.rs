@@ -1,6 +1,6 @@
 //! The latest pushes and deletions that a caller may see.
 
-use dockless_meta::{ImageChange, PastCommand, image_changes};
+use dockless_meta::{CommandChanges, ImageChange};
 use dockless_runtime::BoxFuture;
 
 use crate::access::Caller;
@@ -22,6 +22,8 @@ pub struct PastChange {
     pub at_ms: Option<u64>,
     /// What changed.
     pub change: ImageChange,
+    /// Who made it; `None` if the registry did, or if that is unknown.
+    pub user: Option<String>,
 }
 
 /// A part of the list of changes.
@@ -47,29 +49,33 @@ impl Stored {
                 return Err(Error::Denied(format!("{} may not list repositories", caller.subject())));
             }
             let (view, caller, n) = (self.local.view()?, caller.clone(), n.min(PAGE_MAX));
-            let read = move || {
-                let (mut page, mut looked_at) = (ChangesPage { changes: Vec::new(), next: before }, 0);
-                while looked_at < COMMANDS_MAX {
-                    let past = view.past_commands(page.next, COMMANDS_AT_ONCE)?;
-                    looked_at += COMMANDS_AT_ONCE;
-                    for PastCommand { index, time_ms, events } in past.commands {
-                        if page.changes.len() >= n {
-                            return Ok(page);
+            let read = move || -> Result<(Vec<CommandChanges>, Option<u64>), Error> {
+                let (mut commands, mut next, mut count) = (Vec::new(), before, 0);
+                for _ in 0..COMMANDS_MAX / COMMANDS_AT_ONCE {
+                    let past = view.past_commands(next, COMMANDS_AT_ONCE)?;
+                    for mut command in past.commands {
+                        if count >= n {
+                            return Ok((commands, next));
                         }
-                        let seen = image_changes(events)
-                            .into_iter()
-                            .filter(|change| caller.sees(&change.repository));
-                        page.changes.extend(seen.map(|change| PastChange { at_ms: time_ms, change }));
-                        page.next = Some(index);
+                        command.changes.retain(|(change, _)| caller.sees(&change.repository));
+                        (count, next) = (count + command.changes.len(), Some(command.index));
+                        commands.push(command);
                     }
-                    page.next = past.before;
-                    if page.next.is_none() {
+                    next = past.before;
+                    if next.is_none() {
                         break;
                     }
                 }
-                Ok(page)
+                Ok((commands, next))
             };
-            self.local.runtime.blocking("latest changes", read).await?
+            let (commands, next) = self.local.runtime.blocking("latest changes", read).await??;
+            let users = self.authors.of_commands(&commands).await?;
+            let changes = commands.into_iter().flat_map(|CommandChanges { time_ms, changes, .. }| {
+                changes.into_iter().map(move |(change, _)| (time_ms, change))
+            });
+            let changes =
+                changes.zip(users).map(|((at_ms, change), user)| PastChange { at_ms, change, user });
+            Ok(ChangesPage { changes: changes.collect(), next })
         })
     }
 }

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use dockless_admin as admin;
 use dockless_admin::health;
+use dockless_admin::permission;
 use dockless_admin::problems::{self, Engines};
 use dockless_common::auth::challenge::{self, RequiredScope, TOKEN_PATH};
 use dockless_common::auth::credentials::credentials;
@@ -15,6 +16,7 @@ use dockless_common::connection::proxy::{Doubt, RequestOrigin};
 use dockless_common::error::ApiError;
 use dockless_common::query::{Query, percent_decode};
 use dockless_common::reply;
+use dockless_common::telemetry::audit::AuditLog;
 use dockless_console as console;
 use dockless_legacy as legacy;
 use dockless_legacy::search;
@@ -103,15 +105,18 @@ impl Handler {
         let Incoming { parts, body, connection, origin, record } = request;
         record.route = "admin";
         record.body = Some(body.copy());
-        let of_everybody = path.strip_prefix("/api/v1/");
+        let of_everybody = path.strip_prefix("/api/v1");
         if of_everybody.is_none() && !connection.admin {
             let message = "the admin API is answered only on the socket in the node's data directory";
             return Err(ApiError::new(StatusCode::FORBIDDEN, ErrorCode::Denied, message));
         }
-        let path = of_everybody.or(path.strip_prefix("/admin/v1/")).unwrap_or_default();
-        let place = admin::endpoint(path, &parts.method)?;
+        let path = of_everybody.or(path.strip_prefix("/admin/v1")).unwrap_or_default();
+        let route = admin::route(&parts.method, path)?;
+        let repository = permission::repository_of(&route, &query)?;
+        (record.repository, record.organisation) =
+            (repository.clone(), route.get("organisation").map(Into::into));
         let realm = self.realm(origin);
-        let wanted = admin::required_scopes(&place, &parts.method, &query);
+        let wanted = permission::required_scopes(&route, repository.as_ref());
         let caller = if connection.admin {
             Caller::administrator()
         } else {
@@ -121,9 +126,9 @@ impl Handler {
         let mut call = self.call(query, parts, caller, origin, body);
         (call.wanted, call.realm) = (wanted, realm);
         if !connection.admin {
-            admin::authorize(&call, &place)?;
+            permission::authorize(&call, &route, repository.as_ref()).await?;
         }
-        admin::answer(&self.node(), &mut call, place).await
+        admin::answer(&self.node(), &mut call, &route).await
     }
 
     async fn answer_dockyard(&self, path: &str, query: Query, request: Incoming<'_>) -> Answer {
@@ -233,6 +238,8 @@ impl Handler {
     async fn answer_console(&self, page: console::Page, query: Query, request: Incoming<'_>) -> Answer {
         let Incoming { parts, body, origin, record, .. } = request;
         record.route = "page";
+        (record.repository, record.organisation) =
+            (page.repository().cloned(), page.organisation().map(Into::into));
         // People type their password into the field for the user, too.
         record.body = (page != console::Page::Login).then(|| body.copy());
         let refused = |refusal| token::refused(refusal, "", self.access.service(), &[]);
@@ -246,7 +253,15 @@ impl Handler {
         let (scheme, host) = console::address(self.settings.public_url.as_deref(), origin);
         let call = self.call(query, parts, caller, origin, body);
         let (path, prefix) = (parts.uri.path(), self.path_prefix(parts));
-        let visit = console::Visit { host, scheme, path, prefix, call, node: self.node() };
+        let visit = console::Visit {
+            host,
+            scheme,
+            path,
+            prefix,
+            call,
+            node: self.node(),
+            problems: Default::default(),
+        };
         Ok(console::answer(visit, page, error).await)
     }
 
@@ -370,6 +385,7 @@ impl Handler {
             connections: self.metrics.connections.get(),
             swarm: self.swarm.as_ref(),
             agent: self.agent.get().map(|role| role as &dyn admin::AgentState),
+            audit: self.telemetry.audit.as_ref().and_then(AuditLog::recent),
             settings: self.registry_settings.get(),
             volumes: self.volumes.get().map(|(service, _)| service),
         }

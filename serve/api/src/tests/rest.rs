@@ -5,6 +5,8 @@ use base64::engine::general_purpose::STANDARD;
 use dockless_common::connection::{Connection, Peer, Scheme};
 use dockless_oci::Digest;
 use dockless_registry::access::Action;
+use dockless_rest::declaration::Requirement;
+use dockless_rest::operations::Operation;
 use serde_json::{Value, json};
 
 use super::fixture::{Answer, Node, OCI_MANIFEST, manifest};
@@ -305,11 +307,11 @@ fn every_described_operation_answers_as_described() {
                 .replace("{token}", token["id"].as_str().unwrap());
             let named = if method == "delete" { "name" } else { "repository" };
             let line = format!("{} /api/v1{filled}?{named}={repository}", method.to_uppercase());
-            // These nodes have no volumes and no settings in the ledger, and the image has no file to download.
+            // These nodes have no volumes, audit events or settings in the ledger, and the image has no file to download.
             if path == "/settings" {
                 node.send(&line, &headers[..1], r##"{"text":"# none"}"##).expect(404);
                 continue;
-            } else if path.starts_with("/settings/") {
+            } else if path.starts_with("/settings/") || path.contains("/rules") || path == "/audit" {
                 let (line, body) = (
                     line.replace(['{', '}'], ""),
                     if path.ends_with("undo") { "{}" } else { r#"{"value":1}"# },
@@ -343,7 +345,30 @@ fn every_described_operation_answers_as_described() {
             answered += 1;
         }
     }
-    assert_eq!(answered, 45);
+    assert_eq!(answered, 46);
+}
+
+#[test]
+fn invalid_names_in_a_path_are_refused() {
+    let node = node();
+    for (method, path) in [("GET", "A/tags"), ("DELETE", "a/blobs/x"), ("DELETE", "a/tags/.x")] {
+        node.send(&format!("{method} /api/v1/repositories/{path}"), &[("authorization", ALICE)], "")
+            .expect(400);
+    }
+}
+
+#[test]
+fn no_administrator_reaches_the_operations_of_the_admin_socket() {
+    let administrators = vec!["alice".to_owned()];
+    let settings = dockless_registry::access::Settings { administrators, ..Default::default() };
+    let node = Node::guarded_by(&[], settings);
+    let all = Operation::ALL.iter().map(|operation| operation.declaration());
+    let of_operator = Vec::from_iter(all.filter(|one| one.requires == Requirement::Operator));
+    assert!(of_operator.len() > 5);
+    for one in of_operator {
+        let line = format!("{} /api/v1{}", one.method.as_str(), one.path.replace(['{', '}'], ""));
+        node.send(&line, &[("authorization", ALICE)], "{}").expect(403);
+    }
 }
 
 #[test]

@@ -17,6 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::auth::credentials::credentials;
 use crate::telemetry::details::Details;
+use crate::telemetry::recent::{Class, RecentEvents};
 use crate::telemetry::record::RequestRecord;
 
 /// The entries that wait to be written, about 400 bytes each.
@@ -44,7 +45,9 @@ pub enum AuditTarget {
 /// Writes the audit log. Clones share it.
 #[derive(Clone, Debug)]
 pub struct AuditLog {
-    sender: mpsc::Sender<Message>,
+    /// `None` without a target.
+    sender: Option<mpsc::Sender<Message>>,
+    recent: Option<Arc<RecentEvents>>,
     /// When each combination of user, token and address was last logged as a login.
     logins: Arc<Lru<String, Duration>>,
 }
@@ -80,6 +83,8 @@ pub struct Entry<'a> {
     target: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     repository: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    organisation: Option<&'a str>,
     /// The manifest or blob that was stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     digest: Option<&'a str>,
@@ -91,6 +96,8 @@ pub struct Entry<'a> {
     /// The monotonic time of a login that clients repeat by themselves.
     #[serde(skip)]
     routine: Option<Duration>,
+    #[serde(skip)]
+    route: &'a str,
 }
 
 impl<'a> Entry<'a> {
@@ -110,13 +117,20 @@ impl<'a> Entry<'a> {
             method: record.method.as_str(),
             target: &record.target,
             repository: record.repository.as_ref().map(|name| name.as_str()),
+            organisation: record.organisation.as_deref(),
             digest: None,
             details: record.known_details().map(|details| details.0).unwrap_or_default(),
             status: status.as_u16(),
             request_id: &record.request_id,
             client: &record.user_agent,
             routine: None,
+            route: record.route,
         }
+    }
+
+    fn class(&self) -> Class {
+        let is_change = self.result != REFUSED && self.event.is_none();
+        if is_change && !["upload", "objects"].contains(&self.route) { Class::Change } else { Class::Routine }
     }
 
     fn line(&self) -> Vec<u8> {
@@ -127,11 +141,16 @@ impl<'a> Entry<'a> {
 }
 
 impl AuditLog {
-    /// Opens the file and starts to write.
+    /// Starts to write to a target, and to the recent events.
     ///
     /// # Errors
     /// If the file cannot be opened or created.
-    pub async fn open(runtime: &Runtime, target: AuditTarget) -> io::Result<Self> {
+    pub async fn open(
+        runtime: &Runtime,
+        target: Option<AuditTarget>,
+        recent: Option<Arc<RecentEvents>>,
+    ) -> io::Result<Self> {
+        let Some(target) = target else { return Ok(Self { sender: None, recent, logins: Arc::default() }) };
         let (disk, opened) = (runtime.disk.clone(), target.clone());
         let open = move || match &opened {
             AuditTarget::Output => Ok(None),
@@ -140,7 +159,19 @@ impl AuditLog {
         let file = runtime.blocking("open audit log", open).await.map_err(io::Error::other)??;
         let (sender, receiver) = mpsc::channel(QUEUE_MAX);
         runtime.spawn("audit log", run(runtime.clone(), target, file, receiver));
-        Ok(Self { sender, logins: Arc::default() })
+        Ok(Self { sender: Some(sender), recent, logins: Arc::default() })
+    }
+
+    /// Whether requests get entries. The recent events alone are kept only while there are users.
+    #[must_use]
+    pub fn is_on(&self, has_logins: bool) -> bool {
+        self.sender.is_some() || (has_logins && self.recent.is_some())
+    }
+
+    /// The latest entries.
+    #[must_use]
+    pub fn recent(&self) -> Option<&Arc<RecentEvents>> {
+        self.recent.as_ref()
     }
 
     /// Adds an entry.
@@ -152,8 +183,12 @@ impl AuditLog {
             }
             self.logins.insert(client, now);
         }
-        // The writer ends only with the process.
-        let _ = self.sender.send(Message::Entry(entry.line())).await;
+        let line = entry.line();
+        self.recent.iter().for_each(|recent| recent.add(entry.class(), line.clone()));
+        if let Some(sender) = &self.sender {
+            // The writer ends only with the process.
+            let _ = sender.send(Message::Entry(line)).await;
+        }
     }
 
     /// Adds a change whose client disconnected before the response. It may have been made nevertheless.
@@ -162,7 +197,8 @@ impl AuditLog {
             return;
         }
         let entry = Entry::new(record, "interrupted", status);
-        if self.sender.try_send(Message::Entry(entry.line())).is_err() {
+        self.recent.iter().for_each(|recent| recent.add(Class::Routine, entry.line()));
+        if self.sender.as_ref().is_some_and(|sender| sender.try_send(Message::Entry(entry.line())).is_err()) {
             tracing::error!(entries = %String::from_utf8_lossy(&entry.line()), "cannot write to the audit log");
         }
     }
@@ -170,7 +206,12 @@ impl AuditLog {
     /// Waits until all entries so far are written.
     pub async fn flush(&self) {
         let (done, written) = oneshot::channel();
-        if self.sender.send(Message::Flush(done)).await.is_ok() {
+        if let Some(recent) = &self.recent {
+            recent.flush().await;
+        }
+        if let Some(sender) = &self.sender
+            && sender.send(Message::Flush(done)).await.is_ok()
+        {
             let _ = written.await;
         }
     }
@@ -264,6 +305,32 @@ pub enum SessionEvent {
     Ended,
 }
 
+/// What a request was about, where only its body says so; an extension of the response. Owners see the entries of their
+/// organisation.
+#[derive(Clone)]
+pub enum Concerns {
+    /// A repository, or a pattern.
+    Repository(String),
+    /// An organisation.
+    Organisation(String),
+}
+
+impl Concerns {
+    /// Adds a repository to the entry of a response.
+    pub fn repository<B>(mut response: Response<B>, name: &str) -> Response<B> {
+        response.extensions_mut().insert(Self::Repository(name.to_owned()));
+        response
+    }
+
+    /// Adds the owner of a token to the entry of a response. Only a robot can belong to an organisation.
+    pub fn owner<B>(mut response: Response<B>, owner: &str, is_robot: bool) -> Response<B> {
+        if is_robot {
+            response.extensions_mut().insert(Self::Organisation(owner.to_owned()));
+        }
+        response
+    }
+}
+
 /// The entry of a request, if it changed something, logged in or was refused.
 pub fn entry<'a>(
     record: &'a RequestRecord,
@@ -304,6 +371,11 @@ pub fn entry<'a>(
         routine,
         ..Entry::new(record, result, status)
     };
+    match response.extensions().get() {
+        Some(Concerns::Repository(name)) => entry.repository = Some(name),
+        Some(Concerns::Organisation(name)) => entry.organisation = Some(name),
+        None => {}
+    }
     if let Some(Details(attached)) = response.extensions().get() {
         entry.details.extend(attached.clone());
     }

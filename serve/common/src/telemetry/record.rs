@@ -49,8 +49,10 @@ pub struct RequestRecord {
     pub body: Option<Arc<OnceLock<Bytes>>>,
     /// Is told if the request ends without a response.
     pub audit: Option<AuditLog>,
-    /// The repository in the path of a request below `/v2`, or that of a bucket.
+    /// The repository that the target names, or that of a bucket.
     pub repository: Option<RepositoryName>,
+    /// The organisation that the target names.
+    pub organisation: Option<String>,
     /// `None` until the response begins.
     pub status: Option<StatusCode>,
     /// Bytes of the request body that were read.
@@ -83,6 +85,7 @@ impl RequestRecord {
     /// Notes who sent the request.
     pub fn identify(&mut self, caller: &Caller) {
         self.subject = caller.subject().to_owned();
+        caller.user().into_iter().for_each(dockless_registry::Actor::identify);
         self.token = caller.login_token().map(str::to_owned);
     }
 

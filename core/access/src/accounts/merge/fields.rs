@@ -167,7 +167,13 @@ pub(super) fn strictness(key: &str, field: &str, value: &Value) -> u8 {
 
 /// The setting of which a row is an entry.
 pub(super) fn list_of(key: &str) -> Option<&str> {
-    Some(key.strip_prefix(SETTINGS)?.split_once('/')?.0)
+    // The rules of owners merge like those of administrators.
+    Some(match key.strip_prefix(SETTINGS)?.split_once('/')?.0 {
+        "organisation.retention" => "gc.retention",
+        "organisation.immutable" => "tags.immutable",
+        "organisation.policy" => "trust.policy",
+        list => list,
+    })
 }
 
 /// The value in the text of a setting's row.

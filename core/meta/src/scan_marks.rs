@@ -1,0 +1,90 @@
+//! Tells the results of scans from pushes, also after their manifests are gone.
+//!
+//! A member of a cluster can go back to a release that knows no such field of an event. So a command that stores or
+//! removes a result gets a row of its own, which is trimmed with the events.
+
+use dockless_oci::manifest::{ManifestFacts, ReferenceKind};
+use dockless_oci::{Digest, Reference, RepositoryName};
+
+use crate::command::Command;
+use crate::event::ImageChange;
+use crate::record::field::FieldReader;
+use crate::record::v1::read_facts;
+use crate::rows::{self, key};
+use crate::tables::{Table, TableError, TableRead, TableWrite};
+
+/// What the artifact types of results, and of requests for them, begin with.
+const SCAN_TYPES: &str = "application/vnd.dockless.scan.";
+
+/// The keys in [`Table::Meta`]: this, and the number of a command.
+const PREFIX: &[u8] = b"scans/";
+
+fn key_of(index: u64) -> Vec<u8> {
+    [PREFIX, &key::of_index(index)].concat()
+}
+
+fn is_scan(facts: &ManifestFacts) -> bool {
+    facts.subject.is_some() && facts.artifact_type.as_ref().is_some_and(|kind| kind.starts_with(SCAN_TYPES))
+}
+
+/// The results that a command stores or removes. Must be read before it is applied.
+pub(crate) fn find(tables: &dyn TableRead, command: &Command) -> Result<Vec<Digest>, TableError> {
+    let removed: Vec<(&RepositoryName, &Digest)> = match command {
+        Command::PutManifest(put) => {
+            return Ok(Vec::from_iter(is_scan(&put.facts).then(|| put.digest.clone())));
+        }
+        Command::DeleteManifest { repository, digest }
+        | Command::RemoveUnused { repository, digest, kind: ReferenceKind::Manifest, .. } => {
+            vec![(repository, digest)]
+        }
+        Command::MergeChanges { changes } => {
+            let deleted = changes.iter().filter_map(|change| match (&change.name, &change.target) {
+                (Reference::Digest(digest), None) => Some((&change.repository, digest)),
+                _ => None,
+            });
+            deleted.collect()
+        }
+        _ => Vec::new(),
+    };
+    let mut found = Vec::new();
+    for (repository, digest) in removed {
+        if let Some(row) = tables.get(Table::Facts, &key::of_content(repository, digest))?
+            && is_scan(&read_facts(&mut FieldReader::new(&row))?)
+        {
+            found.push(digest.clone());
+        }
+    }
+    Ok(found)
+}
+
+/// Stores the result of [`find`] for a command.
+pub(crate) fn store(tables: &mut dyn TableWrite, index: u64, scans: &[Digest]) -> Result<(), TableError> {
+    if scans.is_empty() {
+        return Ok(());
+    }
+    let digests = Vec::from_iter(scans.iter().map(Digest::as_str)).join(" ");
+    tables.put(Table::Meta, &key_of(index), digests.as_bytes())
+}
+
+/// Removes the results from the changes of a command. One that a user has tagged stays.
+pub(crate) fn leave_out<T>(
+    tables: &dyn TableRead,
+    index: u64,
+    changes: &mut Vec<(ImageChange, T)>,
+) -> Result<(), TableError> {
+    if changes.iter().all(|(change, _)| change.tag.is_some()) {
+        return Ok(());
+    }
+    let scans = rows::text(&tables.get(Table::Meta, &key_of(index))?.unwrap_or_default())?;
+    let is_scan = |digest: &Digest| scans.contains(digest.as_str());
+    changes.retain(|(change, _)| change.tag.is_some() || !change.digest.as_ref().is_some_and(is_scan));
+    Ok(())
+}
+
+/// Deletes up to `limit` rows of commands before `first`.
+pub(crate) fn trim(tables: &mut dyn TableWrite, first: u64, limit: usize) -> Result<(), TableError> {
+    for row in tables.range(Table::Meta, PREFIX, Some(&key_of(first)), limit)? {
+        tables.delete(Table::Meta, &row.key)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,167 @@
+//! From an operation to the path of a request, and back.
+
+use std::fmt::{self, Display};
+use std::marker::PhantomData;
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
+use crate::declaration::{Declaration, Method, Typed};
+use crate::operations::Operation;
+
+/// What is escaped in a path or query. Names of repositories and digests stay readable.
+const ESCAPED: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'/').remove(b':').remove(b'@');
+
+/// The parts of a path that may contain slashes. No path has two.
+const WITH_SLASHES: [&str; 3] = ["{repository}", "{user}", "{rule}"];
+
+pub(crate) fn in_path(part: &dyn Display) -> String {
+    utf8_percent_encode(&part.to_string(), ESCAPED).to_string()
+}
+
+/// The path and query of a request for the operation `O`, below `/api/v1` or `/admin/v1`.
+pub struct Request<O> {
+    target: String,
+    operation: PhantomData<fn() -> O>,
+}
+
+impl<O: Typed> Request<O> {
+    pub(crate) fn new(target: String) -> Self {
+        Self { target, operation: PhantomData }
+    }
+
+    /// Adds a parameter to the query.
+    #[must_use]
+    pub fn with(&self, name: &str, value: impl Display) -> Self {
+        debug_assert!(O::OPERATION.declaration().query.iter().any(|one| one.name == name), "{name}");
+        let separator = if self.target.contains('?') { '&' } else { '?' };
+        Self::new(format!("{}{separator}{name}={}", self.target, in_path(&value)))
+    }
+
+    /// The same request as the node sees it, without its query.
+    #[must_use]
+    pub fn route(&self) -> Route {
+        let path = self.target.split('?').next().unwrap_or_default();
+        let path = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
+        Route { operation: O::OPERATION, parts: parts(O::OPERATION.declaration(), &path).unwrap_or_default() }
+    }
+}
+
+impl<O> Display for Request<O> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.target)
+    }
+}
+
+/// The operation that a request means, with the parts of its path.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Route {
+    /// The operation.
+    pub operation: Operation,
+    parts: Vec<(&'static str, String)>,
+}
+
+/// Why a request has no [`Route`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RouteError {
+    /// No operation has its path.
+    Unknown,
+    /// Its path has only these methods, as the `Allow` header lists them.
+    Method(&'static str),
+}
+
+impl Route {
+    /// Finds the operation for a method and a decoded path below `/api/v1` or `/admin/v1`.
+    pub fn find(method: &str, path: &str) -> Result<Self, RouteError> {
+        let method = if method == "HEAD" { "GET" } else { method };
+        let mut allowed = Vec::new();
+        for operation in Operation::ALL.iter().copied() {
+            let declaration = operation.declaration();
+            match parts(declaration, path) {
+                Some(parts) if declaration.method.as_str() == method => return Ok(Self { operation, parts }),
+                Some(_) => allowed.push(declaration.method),
+                None => {}
+            }
+        }
+        Err(RouteError::Method(
+            match [Method::Get, Method::Post, Method::Delete].map(|one| allowed.contains(&one)) {
+                [true, true, true] => "GET, HEAD, POST, DELETE",
+                [true, true, false] => "GET, HEAD, POST",
+                [true, false, true] => "GET, HEAD, DELETE",
+                [true, false, false] => "GET, HEAD",
+                [false, true, true] => "POST, DELETE",
+                [false, true, false] => "POST",
+                [false, false, true] => "DELETE",
+                [false, false, false] => return Err(RouteError::Unknown),
+            },
+        ))
+    }
+
+    /// The part of the path with this name, if the path has one.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.parts.iter().find(|(own, _)| *own == name).map(|(_, value)| value.as_str())
+    }
+
+    /// A part that the path of the operation has.
+    #[must_use]
+    pub fn part(&self, name: &str) -> &str {
+        debug_assert!(self.get(name).is_some(), "{:?} has no {name}", self.operation);
+        self.get(name).unwrap_or_default()
+    }
+}
+
+/// The named parts of a path, if it is one of this operation.
+fn parts(declaration: &Declaration, path: &str) -> Option<Vec<(&'static str, String)>> {
+    let (mut given, mut found) = (path.split('/'), Vec::new());
+    let mut surplus = path.matches('/').count().checked_sub(declaration.path.matches('/').count())?;
+    for wanted in declaration.path.split('/') {
+        let Some(name) = wanted.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')) else {
+            (given.next()? == wanted).then_some(())?;
+            continue;
+        };
+        let count = 1 + if WITH_SLASHES.contains(&wanted) { std::mem::take(&mut surplus) } else { 0 };
+        found.push((name, given.by_ref().take(count).collect::<Vec<_>>().join("/")));
+    }
+    (surplus == 0).then_some(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::operations as op;
+
+    #[test]
+    fn a_repository_may_be_called_like_a_part_of_the_path() {
+        for (method, path, request) in [
+            ("GET", "/repositories/a/tags/tags", op::ListTags::at("a/tags").route()),
+            ("DELETE", "/repositories/a/b/tags/v1", op::DeleteTag::at("a/b", "v1").route()),
+            ("HEAD", "/repositories/inspect/inspect/latest", op::Inspect::at("inspect", "latest").route()),
+        ] {
+            assert_eq!(Route::find(method, path), Ok(request));
+        }
+    }
+
+    #[test]
+    fn each_operation_is_found_by_its_own_path() {
+        for operation in Operation::ALL {
+            let Declaration { method, path, .. } = operation.declaration();
+            assert_eq!(Route::find(method.as_str(), path).map(|route| route.operation), Ok(*operation));
+        }
+    }
+
+    #[test]
+    fn unknown_paths_and_methods_are_refused() {
+        for path in [
+            "/",
+            "/x",
+            "/repositories/",
+            "/repositories/a",
+            "/repositories/a/other/b",
+            "/repositories/inspect/x",
+        ] {
+            assert_eq!(Route::find("GET", path), Err(RouteError::Unknown), "{path}");
+        }
+        assert_eq!(Route::find("PUT", "/repositories"), Err(RouteError::Method("GET, HEAD, DELETE")));
+    }
+}

@@ -1,0 +1,119 @@
+//! The latest audit events of all members: everything for administrators, and for owners those of their organisations.
+
+use std::time::Duration;
+
+use dockless_common::body::response::ResponseBody;
+use dockless_common::call::Call;
+use dockless_common::error::ApiError;
+use dockless_common::lists::warn_if_partial;
+use dockless_common::telemetry::recent::{Filter, Found, QUERY, position};
+use dockless_oci::ErrorCode;
+use dockless_registry::Error;
+use dockless_registry::access::Pattern;
+use dockless_rest::activity::{AuditEvent, AuditEvents};
+use dockless_rest::operations as op;
+use http::{Response, StatusCode};
+use jiff::tz::TimeZone;
+use serde_json::json;
+
+use super::{Node, json, page};
+
+/// How long a member may take to search its events.
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+
+const DAY_MS: u64 = 24 * 3600 * 1000;
+
+pub(super) async fn answer(node: &Node<'_>, call: &Call<'_>) -> Result<Response<ResponseBody>, ApiError> {
+    let events = Box::pin(events(node, call, page(&call.query)?.0)).await?;
+    let mut response = json::<op::ListAuditEvents>(&events)?;
+    if !events.missing.is_empty() {
+        warn_if_partial(response.headers_mut(), &Err(Error::Unavailable(events.missing.join("; "))));
+    }
+    Ok(response)
+}
+
+/// The organisations whose events the caller may see; `None` for all events.
+pub async fn visible(call: &Call<'_>) -> Result<Option<Vec<String>>, ApiError> {
+    if call.caller.is_administrator() {
+        return Ok(None);
+    }
+    let owned = match call.access.accounts() {
+        Some(accounts) => accounts.owned_organisations(&call.caller).await?,
+        None => Vec::new(),
+    };
+    if owned.is_empty() {
+        let message = "only administrators and the owners of organisations may read audit events";
+        return Err(ApiError::new(StatusCode::FORBIDDEN, ErrorCode::Denied, message));
+    }
+    Ok(Some(owned))
+}
+
+/// Up to `n` events that the query selects.
+pub async fn events(node: &Node<'_>, call: &Call<'_>, n: usize) -> Result<AuditEvents, ApiError> {
+    let (owned, jobs) = (visible(call).await?, node.registry.jobs());
+    let is_administrator = owned.is_none();
+    let filter = filter(call, owned, n)?;
+    let own = node.audit.ok_or_else(ApiError::no_such_endpoint)?.search(filter.clone()).await;
+    let own = own.map_err(|error| ApiError::internal(&format!("cannot read the audit events: {error}")))?;
+    let others = jobs.queries().ask_all((&*node.runtime.clock, ANSWER_WITHIN), (QUERY, &json!(filter))).await;
+    let (mut events, mut missing, mut complete_from) = (Vec::new(), Vec::new(), None);
+    for (member, answer) in [(jobs.workers().own.name, Ok(own))].into_iter().chain(others) {
+        match answer {
+            Ok(Found { events: found, has_more }) => {
+                complete_from = complete_from.max(found.last().filter(|_| has_more).map(position));
+                events.extend(found.into_iter().map(|event| AuditEvent { member: member.clone(), ..event }));
+            }
+            Err(why) if is_administrator => missing.push(format!("{member}: {why}")),
+            Err(why) => missing.push(format!("a member: {why}")),
+        }
+    }
+    // Before the last event of a member that has more, the list would have gaps.
+    events.retain(|event| Some(position(event)) >= complete_from);
+    events.sort_by_cached_key(|event| std::cmp::Reverse(position(event)));
+    let has_more = complete_from.is_some() || events.len() > n;
+    events.truncate(n);
+    for event in events.iter_mut().filter(|_| !is_administrator) {
+        (event.address, event.member) = (None, String::new());
+    }
+    let next = events.last().filter(|_| has_more).map(position).map(|(ms, id)| format!("{ms}:{id}"));
+    Ok(AuditEvents { events, next, missing })
+}
+
+fn filter(call: &Call<'_>, owned: Option<Vec<String>>, limit: usize) -> Result<Filter, ApiError> {
+    let given = |name| call.query.get(name).map(str::trim).filter(|text| !text.is_empty());
+    let bad = |message: String| ApiError::bad(ErrorCode::Unsupported, message);
+    // The first millisecond of a time or day, and the one after it.
+    let span = |name| -> Result<Option<(u64, u64)>, ApiError> {
+        let Some(text) = given(name) else { return Ok(None) };
+        let day = || text.parse::<jiff::civil::Date>().ok().filter(|_| text.len() == "2026-12-01".len());
+        let (start, length_ms) = match text.parse::<jiff::Timestamp>() {
+            Ok(time) => (Some(time), 1),
+            Err(_) => (day().and_then(|day| Some(day.to_zoned(TimeZone::UTC).ok()?.timestamp())), DAY_MS),
+        };
+        let mistake =
+            || bad(format!("`{name}` is no day or time; write `2026-12-01` or `2026-12-01T08:00:00Z`"));
+        let start_ms = u64::try_from(start.ok_or_else(mistake)?.as_millisecond()).unwrap_or(0);
+        Ok(Some((start_ms, start_ms + length_ms)))
+    };
+    let after = given("after").map(|text| {
+        let after = text.split_once(':').and_then(|(ms, id)| Some((ms.parse().ok()?, id.to_owned())));
+        after.ok_or_else(|| bad("`after` must be the `next` of the previous page".to_owned()))
+    });
+    let until = span("until")?.map(|(_, end_ms)| (end_ms, String::new()));
+    let organisations = match (given("organisation"), owned) {
+        (None, owned) => owned,
+        (Some(name), Some(owned)) => Some(owned.into_iter().filter(|own| own == name).collect()),
+        (Some(name), None) => Some(vec![name.to_owned()]),
+    };
+    Ok(Filter {
+        user: given("user").map(str::to_owned),
+        repositories: given("repository")
+            .map(Pattern::parse)
+            .transpose()
+            .map_err(|error| bad(error.to_string()))?,
+        organisations,
+        since_ms: span("since")?.map_or(0, |(start_ms, _)| start_ms),
+        before: after.transpose()?.into_iter().chain(until).min(),
+        limit,
+    })
+}

@@ -1,0 +1,143 @@
+//! From a rule to the inputs of its form, and back.
+
+use dockless_common::query::Query;
+use maud::{Markup, html};
+use serde_json::{Map, Value};
+
+use super::kinds::{Field, Input, Kind};
+
+impl Field {
+    /// Its value in a rule, as the form has it.
+    pub(super) fn text(&self, rule: &Value) -> String {
+        let word = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let separator = if self.input == Input::Words { " " } else { "\n" };
+        match (&rule[self.name], self.input) {
+            (Value::Null, Input::Choice(choices)) => choices[0].0.to_owned(),
+            (Value::Null | Value::Bool(false), _) | (_, Input::Secret) => String::new(),
+            (Value::Array(items), _) => {
+                Vec::from_iter(items.iter().map(word)).join(separator).trim().to_owned()
+            }
+            (value, _) => word(value).trim().to_owned(),
+        }
+    }
+
+    /// The text that a browser has sent for it. Browsers send each line break as CRLF.
+    fn sent(&self, form: &Query) -> String {
+        let text = form.get(self.name).unwrap_or_default().replace("\r\n", "\n");
+        if self.input == Input::Secret { text } else { text.trim().to_owned() }
+    }
+
+    fn value(&self, text: &str) -> Result<Value, String> {
+        let list = |items: &mut dyn Iterator<Item = &str>| {
+            items.map(str::trim).filter(|item| !item.is_empty()).collect()
+        };
+        Ok(match self.input {
+            Input::Text | Input::Secret | Input::Choice(_) => text.into(),
+            Input::Number => text
+                .parse::<u32>()
+                .map_err(|_| format!("“{}” needs a whole number, not `{text}`", self.label))?
+                .into(),
+            Input::Words => list(&mut text.split([',', ' ', '\t'])),
+            Input::Lines => list(&mut text.lines()),
+            Input::File => format!("{text}\n").into(),
+            Input::Files => vec![format!("{text}\n")].into(),
+            Input::Flag => true.into(),
+        })
+    }
+
+    fn removal(&self) -> String {
+        format!("without-{}", self.name)
+    }
+}
+
+/// The rule that a form describes. What the user has not changed stays as it is `stored`, also fields that the form lacks.
+pub(super) fn read(kind: &Kind, stored: &Value, form: &Query) -> Result<Value, String> {
+    let mut rule = stored.as_object().cloned().unwrap_or_else(Map::new);
+    for field in kind.all_fields() {
+        let text = field.sent(form);
+        if form.get(&field.removal()).is_none() && text == field.text(stored).replace("\r\n", "\n") {
+            continue;
+        }
+        match text.is_empty() {
+            true => rule.remove(field.name),
+            false => rule.insert(field.name.to_owned(), field.value(&text)?),
+        };
+    }
+    Ok(rule.into())
+}
+
+/// The inputs, with what was `sent` or else with the `stored` rule. `is_own`: whether it is a rule of owners.
+pub(super) fn inputs(kind: &Kind, stored: &Value, sent: Option<&Query>, is_own: bool) -> Markup {
+    let text = |field: &Field| sent.map_or_else(|| field.text(stored), |form| field.sent(form));
+    let one = |field: &Field| {
+        let is_removed = sent.is_some_and(|form| form.get(&field.removal()).is_some());
+        html! {
+            (input(field, &text(field), !stored[field.name].is_null(), is_own))
+            @if field.input == Input::Secret && !stored[field.name].is_null() {
+                label class="choice" { input type="checkbox" name=(field.removal()) checked[is_removed]; "Remove the stored one" }
+            }
+        }
+    };
+    html! {
+        @for field in kind.fields { (one(field)) }
+        @if !kind.further.is_empty() {
+            details open[kind.further.iter().any(|field| !text(field).is_empty())] {
+                summary { "More" }
+                div class="stack" { @for field in kind.further { (one(field)) } }
+            }
+        }
+    }
+}
+
+fn input(field: &Field, text: &str, is_stored: bool, is_own: bool) -> Markup {
+    let Field { name, label, input, example, is_required } = field;
+    let example = Some(*example).filter(|example| !example.is_empty());
+    html! {
+        @match input {
+            Input::Flag => label class="choice" { input type="checkbox" name=(name) value="true" checked[!text.is_empty()]; (label) },
+            Input::Lines | Input::File | Input::Files => label { (label)
+                textarea name=(name) rows=(if *input == Input::Lines { 2 } else { 5 }) placeholder=[example] spellcheck="false" { (text) }
+            },
+            Input::Secret => label { (label)
+                input type="password" name=(name) value=(text) autocomplete="new-password"
+                    placeholder=[is_stored.then_some("stays as it is stored")];
+            },
+            Input::Choice(choices) => label { (label)
+                select name=(name) {
+                    // Owners can make no exception.
+                    @for (value, label) in choices.iter().filter(|(value, _)| !is_own || *value != "off") {
+                        option value=(value) selected[*value == text] { (label) }
+                    }
+                    @if choices.iter().all(|(value, _)| *value != text) { option selected { (text) } }
+                }
+            },
+            Input::Text | Input::Words | Input::Number => label { (label)
+                input name=(name) value=(text) placeholder=[example] required[*is_required] autocomplete="off"
+                    inputmode=[(*input == Input::Number).then_some("numeric")];
+            },
+        }
+    }
+}
+
+/// The title of a rule in a list, and its other fields in words.
+pub(super) fn summary(kind: &Kind, rule: &Value) -> (String, Vec<String>) {
+    let mut texts = kind.all_fields().filter(|field| !rule[field.name].is_null()).filter_map(|field| {
+        let text = match field.input {
+            Input::Flag => {
+                return (rule[field.name] == true).then(|| (field.label.to_owned(), String::new()));
+            }
+            Input::Secret | Input::File | Input::Files => "stored".to_owned(),
+            Input::Choice(choices) => {
+                let text = field.text(rule);
+                choices
+                    .iter()
+                    .find(|(value, _)| *value == text)
+                    .map_or(text, |(_, label)| (*label).to_owned())
+            }
+            _ => field.text(rule).replace('\n', ", "),
+        };
+        Some((format!("{}: ", field.label.trim_end_matches(", one a line")), text))
+    });
+    let (_, title) = texts.next().unwrap_or_default();
+    (title, texts.map(|(label, text)| label + &text).collect())
+}
