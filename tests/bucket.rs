@@ -280,6 +280,7 @@ async fn a_pushed_layer_is_indexed_without_a_download() {
     let files = [file("data", dockless_testkit::image::random_bytes(1, 300_000).to_vec())];
     let (bucket, image) = (Bucket::start(), image_of(&[(Packing::Gzip, &files)]));
     let mut node = machine(&bucket, &[]);
+    node.set("DOCKLESS_INDEX_BACKGROUND", "true");
     node.start();
     node.push("v1", &image).await;
     let digest = &image.layers[0].digest;

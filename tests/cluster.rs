@@ -244,8 +244,10 @@ async fn a_member_without_a_layer_reads_its_spans_from_the_others() {
 #[tokio::test]
 async fn one_member_builds_an_index_and_the_others_receive_it() {
     let image = crate::lazy::image(dockless_testkit::layer::Packing::Gzip);
-    let nodes = three(&ImageBuilder::new(1).build()).await;
+    let before = ImageBuilder::new(1).build();
+    let nodes = three(&before).await;
     is_complete(&nodes[2]).await;
+    crate::lazy::ask_as_a_mount(nodes[0].process(), "you/before", &before).await;
     nodes[1].client().push_with_retries("you/app", "v1", &image).await;
     // Each member indexes the small layer itself.
     for (node, expected) in nodes.iter().zip([(1, 1), (2, 0), (1, 1)]) {

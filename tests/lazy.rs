@@ -6,12 +6,13 @@ mod groups;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use dockless_testkit::command::{CommandResult, on};
 use dockless_testkit::image::random_bytes;
 use dockless_testkit::layer::{Kind, Packing, file, image_of, special};
 use dockless_testkit::process::Options;
-use dockless_testkit::wait::until;
+use dockless_testkit::wait::{let_pass, until};
 use dockless_testkit::{Client, Image, Process};
 use serde_json::Value;
 
@@ -29,6 +30,8 @@ pub(crate) fn image(packing: Packing) -> Image {
     let upper = [file("etc/.wh.gone", ""), special("link", Kind::Symlink, "/etc/greeting")];
     image_of(&[(packing, &lower), (Packing::Gzip, &upper)])
 }
+
+const IN_BACKGROUND: (&str, &str) = ("DOCKLESS_INDEX_BACKGROUND", "true");
 
 fn with(settings: &[(&str, &str)]) -> Options {
     let environment =
@@ -71,6 +74,15 @@ pub(crate) async fn metric(node: &Process, name: &str) -> u64 {
 pub(crate) async fn indexes(node: &Process) -> (u64, u64) {
     let built = metric(node, "layer_indexes_total{origin=\"built\"}").await;
     (built, metric(node, "layer_indexes_total{origin=\"received\"}").await)
+}
+
+/// Sends the first request of an agent that mounts the image.
+pub(crate) async fn ask_as_a_mount(node: &Process, repository: &str, image: &Image) {
+    node.client()
+        .get(&format!("/v2/{repository}/blobs/{}.order", image.layers[0].digest))
+        .send()
+        .await
+        .expect(200);
 }
 
 async fn content(client: &Client, repository: &str, path: &str) -> dockless_testkit::Response {
@@ -148,7 +160,7 @@ async fn hostile_layers_are_refused_and_can_still_be_pulled() {
 
 #[tokio::test]
 async fn an_index_is_built_after_a_push_changes_no_list_and_is_collected() {
-    let (node, image) = (Process::start(&Options::default()), image(Packing::Gzip));
+    let (node, image) = (Process::start(&with(&[IN_BACKGROUND])), image(Packing::Gzip));
     let (client, indexes) = (node.client(), || find(&node.data().join("index"), "index"));
     client.push_image("app", Some("1"), &image).await;
     until("both layers are indexed", async || indexes().len() == 2).await;
@@ -164,6 +176,30 @@ async fn an_index_is_built_after_a_push_changes_no_list_and_is_collected() {
     run(&node, &format!("rm app@{}", image.manifest.digest)).expect(0);
     run(&node, "gc --now").expect(0);
     assert_eq!(find(&node.data(), "index"), Vec::<PathBuf>::new());
+}
+
+#[tokio::test]
+async fn layers_are_indexed_ahead_only_after_a_mount() {
+    let small = |text: &'static str| image_of(&[(Packing::Gzip, &[file("name", text)])]);
+    let node = Process::start(&Options::default());
+    for name in ["browsed", "earlier"] {
+        node.client().push_image(name, Some("1"), &small(name)).await;
+    }
+    assert_eq!(run(&node, "cat browsed:1 name").expect(0).stdout, "browsed");
+    // The node looks for new images twice a second.
+    let_pass(Duration::from_millis(1500)).await;
+    assert_eq!(indexes(&node).await, (1, 0));
+
+    ask_as_a_mount(&node, "browsed", &small("browsed")).await;
+    until("the earlier image is indexed", async || indexes(&node).await == (2, 0)).await;
+    let node = Process::start_in(node.stop().1, &Options::default());
+    node.client().push_image("later", Some("1"), &small("later")).await;
+    until("an image is indexed after a restart", async || indexes(&node).await == (1, 0)).await;
+
+    let node = Process::start_in(node.stop().1, &with(&[(IN_BACKGROUND.0, "false")]));
+    node.client().push_image("last", Some("1"), &small("last")).await;
+    let_pass(Duration::from_millis(1500)).await;
+    assert_eq!(indexes(&node).await, (0, 0));
 }
 
 #[tokio::test]

@@ -126,7 +126,7 @@ async fn a_forged_span_never_reaches_a_reader() {
 
 #[tokio::test]
 async fn a_replica_receives_the_index_and_passes_it_on() {
-    let settings = [("DOCKLESS_SWARM_COPIES", "2")];
+    let settings = [("DOCKLESS_SWARM_COPIES", "2"), IN_BACKGROUND];
     let origin = member(63, None, &settings, &[]);
     let replica = member(63, Some(origin.port()), &settings, &[]);
     origin.knows(1).await;
@@ -145,10 +145,19 @@ async fn a_replica_receives_the_index_and_passes_it_on() {
 }
 
 #[tokio::test]
+async fn a_mount_behind_one_member_makes_all_of_them_index() {
+    let ([first, second], mounted) = (swarm(69, &[]).await, image_of(&[(Packing::Gzip, &[file("a", "b")])]));
+    first.client().push_image("mounted", Some("1"), &mounted).await;
+    ask_as_a_mount(first.process(), "mounted", &mounted).await;
+    second.client().push_image("app", Some("1"), &image(Packing::Gzip)).await;
+    until("the other member has built both", async || indexes(second.process()).await == (2, 0)).await;
+}
+
+#[tokio::test]
 async fn a_replica_builds_the_index_that_no_member_has() {
     let copies = ("DOCKLESS_SWARM_COPIES", "2");
     let origin = member(68, None, &[copies, ("DOCKLESS_INDEX_BACKGROUND", "false")], &[]);
-    let replica = member(68, Some(origin.port()), &[copies], &[]);
+    let replica = member(68, Some(origin.port()), &[copies, IN_BACKGROUND], &[]);
     origin.knows(1).await;
     origin.client().push_image("app", Some("1"), &image(Packing::Gzip)).await;
     until("the replica has built both", async || indexes(replica.process()).await == (2, 0)).await;
@@ -160,7 +169,7 @@ async fn an_index_from_an_upstream_counts_only_for_its_repositories() {
     let (upstream, image) = (Process::start(&Options::default()), image(Packing::Gzip));
     upstream.client().push_image("library/app", Some("1"), &image).await;
     let arguments = vec!["--upstream".to_owned(), format!("docker.io=http://{}", upstream.address())];
-    let mirror = Process::start(&Options { arguments, ..Options::default() });
+    let mirror = Process::start(&Options { arguments, ..with(&[IN_BACKGROUND]) });
     assert_image(&mirror.client(), "docker.io/library/app", "1", &image).await;
     until("the mirror has received one index", async || indexes(&mirror).await == (1, 1)).await;
     assert_eq!(run(&mirror, "cat docker.io/library/app:1 link").expect(0).stdout, "hello\n");
@@ -217,7 +226,7 @@ async fn a_mirror_reads_spans_of_its_upstream_and_bounds_its_cache() {
 async fn an_encrypted_image_is_read_lazily_and_leaves_no_plain_text() {
     let rules = format!("[{{ repositories = 'secret/**', keys = ['{}'] }}]", key("keys/rsa.key"));
     let ([origin, reader], image) =
-        (swarm(65, &[("DOCKLESS_DECRYPTION", &rules)]).await, image(Packing::Tar));
+        (swarm(65, &[("DOCKLESS_DECRYPTION", &rules), IN_BACKGROUND]).await, image(Packing::Tar));
     add_encrypted(origin.process(), "secret/app:1", &image).await;
     let indexes = || fs::read_dir(origin.data().join("index")).into_iter().flatten().flatten();
     let count = || {

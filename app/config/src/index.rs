@@ -15,7 +15,9 @@ use super::units::{Period, Size};
 #[serde(default, deny_unknown_fields)]
 pub struct Index {
     /// Whether layers are indexed after a push, a replication or a mirrored pull. Otherwise the first mount waits for it.
-    pub background: bool,
+    /// If not set: on once the registry has had a mount or a snapshotter, also behind an agent, a guest or a mirror.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub background: Option<bool>,
     /// The size of the cache for spans of layers. Mounted images do not count, and are never evicted.
     pub(crate) cache_size: Size,
     /// How long a read of a mounted image waits for unreachable data before it fails with an I/O error.

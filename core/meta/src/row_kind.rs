@@ -74,6 +74,8 @@ kinds! {
     SettingsUndo = "job/settings/undo/", Swarm;
     /// The status of a replication rule, or what it has copied for a tag.
     Replication = "job/replication/", Swarm;
+    /// It exists once images have been started lazily.
+    LazyStart = "job/index/lazy-start", Swarm;
     /// A part of a `registry::Session`.
     Job = "job/", Swarm;
     /// A secret key, by purpose and id.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::BoxFuture;
+use dockless_spans::LayerPart;
 use dockless_spans::{IndexesFor, PartRequest};
 use dockless_store::{Blob, ChainList, PIECE_BYTES_MIN};
 
@@ -118,6 +119,12 @@ impl InternalRegistry {
         asker: IndexesFor,
     ) -> BoxFuture<'a, Result<Option<Bytes>, Error>> {
         Box::pin(async move {
+            // A swarm that shares no rows learns of mounts only from the first request of each.
+            if request.part == LayerPart::Order
+                && self.local.view()?.member()?.is_some_and(|member| !member.accounts)
+            {
+                self.local.index_demand.note();
+            }
             let source = self.reader.layer_source(&RequestContext::by_owner(&request.repository));
             Ok(self.layers.own_part(&source, &request.digest, &request.part, asker).await?)
         })

@@ -1,6 +1,7 @@
 //! Connects the crate `dockless-spans` to the registry: gives it blobs, keys and sources, and has new images indexed.
 
 mod background;
+mod demand;
 mod duties;
 mod soci;
 
@@ -15,6 +16,7 @@ use dockless_spans::{IsReferenced, LayerPart, PartCheck, ReceivedPart, Repositor
 use dockless_store::Blob;
 use dockless_trust::encryption::{EncryptedLayer, LayerKey};
 
+pub(crate) use self::demand::IndexDemand;
 pub(crate) use self::duties::IndexDuties;
 use crate::error::Error;
 use crate::local::LocalStorage;
@@ -53,6 +55,11 @@ pub struct Indexer {
 }
 
 impl Indexer {
+    /// Notes that this node mounts images, or has a snapshotter. By default, layers are indexed ahead only after that.
+    pub fn expect_mounts(&self) {
+        self.local.index_demand.note();
+    }
+
     /// Keeps directories of the span cache until the result is dropped, for a mount whose image is not open yet.
     pub fn keep_span_directories(&self, directories: &[PathBuf]) -> impl Send + use<> {
         self.layers.keep_directories(directories)
@@ -87,6 +94,10 @@ impl Repository for LayerSource {
 
     fn is_indexer(&self, layer: &Digest) -> bool {
         self.reader.local.index_duties.has(layer)
+    }
+
+    fn indexes_in_background(&self) -> bool {
+        self.reader.local.index_demand.is_met_in_background(&self.reader.local)
     }
 
     async fn others_with(&self, layer: &Digest) -> Result<Vec<Arc<dyn Repository>>, SpanError> {

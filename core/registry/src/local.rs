@@ -28,7 +28,7 @@ use crate::cache::Cache;
 use crate::deltas::Deltas;
 use crate::endpoint::GuessedTimes;
 use crate::error::Error;
-use crate::layers::IndexDuties;
+use crate::layers::{IndexDemand, IndexDuties};
 use crate::settings::Settings;
 use crate::statistics::Statistics;
 
@@ -85,6 +85,7 @@ pub(crate) struct LocalStorage {
     cache: Cache,
     pub(crate) deltas: Deltas,
     pub(crate) index_duties: IndexDuties,
+    pub(crate) index_demand: IndexDemand,
     pub(crate) pushed: Arc<PushedFiles>,
     pub(crate) interrupted: Arc<InterruptedDownloads>,
     pub(crate) guessed_times: OnceLock<Weak<dyn GuessedTimes>>,
@@ -119,6 +120,7 @@ impl LocalStorage {
             cache: Cache::new(settings.cache_bytes_max),
             deltas: Deltas::new(&runtime, &settings),
             index_duties: IndexDuties::default(),
+            index_demand: IndexDemand::default(),
             pushed: PushedFiles::new(&runtime),
             interrupted: InterruptedDownloads::new(&runtime, blobs.clone()),
             guessed_times: OnceLock::new(),

@@ -65,8 +65,8 @@ const RECENT_MAX: usize = 64;
 /// The section `index` of the settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IndexSettings {
-    /// Whether layers are indexed after a push, a replication or a mirrored pull.
-    pub background: bool,
+    /// Whether layers are indexed after a push, a replication or a mirrored pull. `None`: once images are mounted.
+    pub background: Option<bool>,
     /// The size of the span cache, without the layers of mounted images.
     pub cache_bytes_max: u64,
     /// How long a read waits for a span.
@@ -78,7 +78,7 @@ pub struct IndexSettings {
 impl Default for IndexSettings {
     fn default() -> Self {
         Self {
-            background: true,
+            background: None,
             cache_bytes_max: 10 << 30,
             read_timeout: Duration::from_secs(30),
             soci: Vec::new(),

@@ -195,7 +195,7 @@ impl Layers {
         asker: IndexesFor,
     ) -> Result<Option<Bytes>, SpanError> {
         let is_urgent = *part != (LayerPart::PreparedIndex { is_urgent: false });
-        let index = if repository.is_indexer(digest) && (is_urgent || self.settings.background) {
+        let index = if repository.is_indexer(digest) && (is_urgent || repository.indexes_in_background()) {
             self.plain_index(repository, digest, is_urgent).await?
         } else {
             self.held_index(&**repository, digest).await?

@@ -43,6 +43,9 @@ pub trait Repository: Send + Sync {
     /// Whether the layer entered the registry at this node, which therefore gets its index for all members.
     fn is_indexer(&self, layer: &Digest) -> bool;
 
+    /// Whether this node indexes layers for which no reader waits.
+    fn indexes_in_background(&self) -> bool;
+
     /// Some other repositories whose manifests reference the layer. None unless the user owns the node.
     async fn others_with(&self, layer: &Digest) -> Result<Vec<Arc<dyn Repository>>, SpanError>;
 

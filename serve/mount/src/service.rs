@@ -140,6 +140,10 @@ impl Service {
         descriptor: Option<OwnedFd>,
         opened: &mut Option<Opened>,
     ) -> Result<Value, Error> {
+        // A snapshotter asks for its pins when it starts.
+        if !matches!(request, Request::List) {
+            self.registry.indexer().expect_mounts();
+        }
         Ok(match request {
             Request::Open { image, architecture } => {
                 let record = resolve(&self.registry, &image, architecture.as_deref()).await?;

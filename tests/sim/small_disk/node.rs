@@ -68,7 +68,7 @@ impl Node {
             FilesystemStore::open(runtime.clone(), data.join("store"), dockless_store::Settings::default());
         let (ledger, blobs) = (ledger.await.unwrap(), blobs.await.unwrap());
         let mut settings = Settings { data_directory: Some(data.into()), ..Settings::default() };
-        settings.index.background = false;
+        settings.index.background = Some(false);
         let registry = InternalRegistry::new(Parts {
             ledger,
             blobs,

@@ -64,8 +64,8 @@ fn image(root: &Path, plan: &Plan, scratch: &Path, table: &mut Table) -> Result<
     let mut indexed = row("with its index", ("<= 2 x distribution 3.1.2", Rule::MostTimes(2.0, PEER)));
     let mut plain = row("without an index", ("<= 1 x distribution 3.1.2", Rule::MostTimes(1.0, PEER)));
     let mut three = row("three nodes", ("<= 2 x dockless alone", Rule::MostTimes(2.0, "dockless alone")));
-    let config = scratch.join("no-index.toml");
-    std::fs::write(&config, "[index]\nbackground = false\n").map_err(|error| error.to_string())?;
+    let config = scratch.join("index.toml");
+    std::fs::write(&config, "[index]\nbackground = true\n").map_err(|error| error.to_string())?;
     let cost = |servers: &[Server]| -> Result<f64, String> {
         let before = cpu_when_idle(servers)?;
         image.push(root, &servers[0].address.to_string(), |program| Command::new(program))?;
@@ -78,12 +78,12 @@ fn image(root: &Path, plan: &Plan, scratch: &Path, table: &mut Table) -> Result<
             indexed.add(name, cpu);
             plain.add(name, cpu);
         }
-        let alone = cost(&[servers::dockless(root, &folder.join("indexed"))?])?;
-        indexed.add("dockless", alone);
+        let alone = cost(&[servers::dockless(root, &folder.join("plain"))?])?;
+        plain.add("dockless", alone);
         three.add("dockless alone", alone);
         three.add("dockless", cost(&cluster::three(root, &folder.join("three"))?)?);
         let arguments = ["--config", &config.display().to_string()];
-        plain.add("dockless", cost(&[servers::dockless_with(root, &folder.join("plain"), &arguments)?])?);
+        indexed.add("dockless", cost(&[servers::dockless_with(root, &folder.join("indexed"), &arguments)?])?);
         std::fs::remove_dir_all(&folder).map_err(|error| error.to_string())?;
     }
     [indexed, plain, three].into_iter().for_each(|row| table.push(row));

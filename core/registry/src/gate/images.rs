@@ -141,6 +141,8 @@ impl<'a> Gate<'a> {
     ) -> BoxFuture<'a, Result<Bytes, Error>> {
         Box::pin(async move {
             self.admit_blob(context, digest).await?;
+            // Agents, guests and mirrors ask for parts only if they read layers lazily.
+            self.registry.local.index_demand.note();
             let source = self.registry.reader.layer_source(context);
             self.registry.layers.find_part(&source, digest, part).await?.ok_or(Error::BlobUnknown)
         })

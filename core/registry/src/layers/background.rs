@@ -8,6 +8,7 @@ use dockless_meta::event::Event;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, media_type};
 use dockless_store::Sharing;
 use dockless_trust::encryption;
+use futures_util::future::join3;
 
 use super::is_image_config;
 use crate::error::Error;
@@ -36,9 +37,15 @@ impl Indexer {
         let (indexer, stopping) = (self.clone(), self.local.stopping());
         let events = EventFollower::after(self.local.view().map_or(0, |view| view.index()));
         self.local.runtime.spawn("index layers", async move {
+            let local = &*indexer.local;
+            let work = join3(
+                indexer.keep_indexing(events),
+                indexer.layers.keep_trimming(local),
+                local.index_demand.store(local),
+            );
             tokio::select! {
                 () = stopping.requested() => {}
-                _ = futures_util::future::join(indexer.keep_indexing(events), indexer.layers.keep_trimming(&*indexer.local)) => {}
+                _ = work => {}
             }
         });
     }
@@ -47,10 +54,14 @@ impl Indexer {
         if let Err(error) = self.publish_all_soci_indexes().await {
             tracing::warn!(%error, "listing the images that need a SOCI index failed; older images get none until the next start");
         }
-        let mut waiting = VecDeque::new();
-        while self.local.settings().index.background || !self.local.settings().index.soci.is_empty() {
+        let (mut waiting, has_soci) = (VecDeque::new(), || !self.local.settings().index.soci.is_empty());
+        while self.local.settings().index.background != Some(false) || has_soci() {
             self.local.runtime.clock.sleep(POLL).await;
             self.local.pushed.close_expired();
+            // The events wait, so the first mount also gets the images since the start of the node indexed.
+            if !self.local.index_demand.is_met_in_background(&self.local) && !has_soci() {
+                continue;
+            }
             if let Err(error) = self.find_new_images(&mut events, &mut waiting).await {
                 tracing::debug!(%error, "listing new images to index failed; retrying");
             }
@@ -101,7 +112,8 @@ impl Indexer {
     /// Indexes the layers that are here, and leaves the others in the list. `done` has those of other images.
     async fn index_image(&self, image: &mut Waiting, done: &mut HashSet<(RepositoryName, Digest)>) {
         let (repository, layers) = (&image.repository, std::mem::take(&mut image.layers));
-        let is_wanted = self.local.settings().index.background || self.has_soci_view(repository);
+        let is_wanted =
+            self.local.index_demand.is_met_in_background(&self.local) || self.has_soci_view(repository);
         if !is_wanted
             || self.reader.pulled_from_sources.get(&(repository.clone(), image.digest.clone())).is_some()
         {

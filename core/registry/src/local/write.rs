@@ -37,8 +37,8 @@ impl LocalStorage {
             let size = sealed?;
             expected??;
             let is_indexed = repository.as_ref().is_some_and(|name| !is_bucket(name))
-                && this.settings().index.background
-                && !this.blobs.is_on_disk();
+                && !this.blobs.is_on_disk()
+                && this.index_demand.is_met_in_background(&this);
             // Without the file, the layer is read from the bucket.
             let file = if is_indexed { this.blobs.open_upload(&id).await.ok().flatten() } else { None };
             this.blobs.publish(&id, &digest).await?;
