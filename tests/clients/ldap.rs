@@ -242,7 +242,8 @@ fn follows_the_directory(first: &Node, second: &Node, front: &Node) {
     let slapd = Slapd::new();
     connect(first, &slapd, &[format!("ldaps://127.0.0.1:{}", slapd.tls_port)], "check_every = '1s'");
     first.command("org add acme").ok();
-    first.command("org team acme web --group web-developers --grant acme/**=push").ok();
+    // The directory spells it in lower case.
+    first.command("org team acme web --group Web-Developers --grant acme/**=push").ok();
     until("the other member has the team", || second.command("org ls").run().to_string().contains("acme"));
     let issued = log_in(front, "alice", PASSWORD).expect(200).json();
     let bearer = format!("Bearer {}", issued["token"].as_str().unwrap());

@@ -399,10 +399,11 @@ impl Accounts {
     /// The organisations: all for an administrator, else those of the caller.
     pub async fn organisations(&self, caller: &Caller) -> Result<Vec<(String, Organisation)>> {
         let directory = self.try_current().await?;
-        let groups = caller.user().and_then(|name| directory.user(name)).map(|user| self.groups_of(user));
+        let user = caller.user().and_then(|name| directory.user(name));
+        let groups = user.map(|user| (self.groups_of(user), groups::Case::of(user)));
         let seen = |organisation: &Organisation| {
             let is_member = caller.user().is_some_and(|user| organisation.members.contains_key(user))
-                || groups.is_some_and(|groups| organisation.teams_of(groups).next().is_some());
+                || groups.is_some_and(|(groups, case)| organisation.teams_of(groups, case).next().is_some());
             caller.is_administrator() || (is_member && !caller.is_limited())
         };
         let organisations = directory.organisations.iter().filter(|(_, organisation)| seen(organisation));

@@ -197,7 +197,7 @@ fn rights(
     let mut with_groups: HashMap<&str, Vec<Rule>> = HashMap::new();
     for (name, organisation) in organisations.iter().filter(|(_, one)| !one.groups.is_empty()) {
         for (member, user) in users {
-            for team in organisation.teams_of(&user.groups) {
+            for team in organisation.teams_of(&user.groups, super::groups::Case::of(user)) {
                 let own = with_groups.entry(member).or_insert_with(|| rules[member.as_str()].clone());
                 own.push(rule(namespace(name), Permission::Pull));
                 own.extend(team.grants.iter().map(|one| rule(one.repositories.clone(), one.permission)));

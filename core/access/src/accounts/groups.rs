@@ -17,6 +17,24 @@ pub struct GroupRules {
     pub valid_for: Option<Duration>,
 }
 
+/// How the names of groups are compared. An LDAP directory ignores their case, and an OpenID provider may not.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Case {
+    Exact,
+    Ignored,
+}
+
+impl Case {
+    pub(super) fn of(user: &User) -> Self {
+        if user.ldap_subject().is_some() { Self::Ignored } else { Self::Exact }
+    }
+
+    fn finds(self, groups: &BTreeSet<String>, name: &str) -> bool {
+        groups.contains(name)
+            || (self == Self::Ignored && groups.iter().any(|one| one.eq_ignore_ascii_case(name)))
+    }
+}
+
 impl Default for GroupRules {
     fn default() -> Self {
         Self {
@@ -29,16 +47,21 @@ impl Default for GroupRules {
 
 impl GroupRules {
     /// Whether somebody with these groups may log in at the provider.
-    pub(super) fn admit(&self, groups: &BTreeSet<String>) -> bool {
+    pub(super) fn admit(&self, groups: &BTreeSet<String>, case: Case) -> bool {
         self.allowed.is_empty()
-            || self.allowed.iter().chain(&self.administrators).any(|one| groups.contains(one))
+            || self.allowed.iter().chain(&self.administrators).any(|one| case.finds(groups, one))
     }
 }
 
 impl Organisation {
     /// The teams to which one of these groups belongs.
-    pub(super) fn teams_of<'a>(&'a self, groups: &'a BTreeSet<String>) -> impl Iterator<Item = &'a Team> {
-        let linked = self.groups.iter().filter(move |(_, of_team)| !of_team.is_disjoint(groups));
+    pub(super) fn teams_of<'a>(
+        &'a self,
+        groups: &'a BTreeSet<String>,
+        case: Case,
+    ) -> impl Iterator<Item = &'a Team> {
+        let linked =
+            self.groups.iter().filter(move |(_, of_team)| of_team.iter().any(|one| case.finds(groups, one)));
         linked.filter_map(|(team, _)| self.teams.get(team))
     }
 }
@@ -60,7 +83,7 @@ impl Accounts {
             .group_rules(user)
             .administrators
             .iter()
-            .any(|group| self.groups_of(user).contains(group))
+            .any(|group| Case::of(user).finds(self.groups_of(user), group))
     }
 
     /// Whether a user can only log in elsewhere, and is in no allowed group there, or in a directory that is not set.
@@ -68,7 +91,7 @@ impl Accounts {
         let rules = self.rules.load();
         let is_admitted = || {
             (user.ldap_subject().is_none() || rules.ldap.is_some())
-                && rules.group_rules(user).admit(self.groups_of(user))
+                && rules.group_rules(user).admit(self.groups_of(user), Case::of(user))
         };
         user.identity.is_some() && user.password.is_none() && !user.file_user && !is_admitted()
     }

@@ -88,7 +88,7 @@ impl Access {
     ) -> Result<Caller> {
         let guard = self.guard_with_accounts()?;
         let is_known = self.linked(&*guard.accounts.current().await, &user.identity).is_some();
-        let is_admitted = self.rules.load().settings.groups.admit(&user.groups);
+        let is_admitted = self.rules.load().settings.groups.admit(&user.groups, super::groups::Case::Exact);
         let excluded = || {
             let groups = Vec::from_iter(user.groups.iter().map(String::as_str)).join(", ");
             let groups = if groups.is_empty() {

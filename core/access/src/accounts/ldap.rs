@@ -12,6 +12,7 @@ use dockless_runtime::{BoxFuture, Entropy, Lru, async_trait};
 use tokio::sync::Mutex;
 
 use super::directory::{Directory, USER};
+use super::groups::Case;
 use super::identity::{account_name, is_promised, is_reserved};
 use super::record::{Identity, User, encode};
 use super::{AccountError, check_free, delete_tokens};
@@ -238,7 +239,7 @@ impl Guard {
             let (name, account) = self.store_login(ldap, &person).await.map_err(refusal)?;
             let subject = account.ldap_subject().unwrap_or_default();
             *cache.check_of(subject).lock().await = Some(Check { is_present: true, at: now });
-            if !ldap.settings.groups.admit(&person.groups) {
+            if !ldap.settings.groups.admit(&person.groups, Case::Ignored) {
                 return Err(refusal(excluded(&person)));
             }
             cache.passwords.insert(key, (Some(Arc::new((name.clone(), account))), now));
@@ -257,7 +258,7 @@ impl Guard {
     /// Writes what the directory says into the person's account, and returns that.
     async fn store_login(&self, ldap: &Ldap, person: &Person) -> Result<(String, User), AccountError> {
         let new_name = account_name(person.name.split('@').next().unwrap_or_default(), &person.subject);
-        let is_admitted = ldap.settings.groups.admit(&person.groups);
+        let is_admitted = ldap.settings.groups.admit(&person.groups, Case::Ignored);
         let directory = self.accounts.current().await;
         let is_new = directory.account_of(person).is_none() && directory.account(&new_name).is_none();
         let mut is_in_use = self.file().await.hash(&new_name).is_some();
