@@ -23,6 +23,7 @@ fn on_two_machines(lines: &str) {
     let lan = Lan::new(&["a", "b"]);
     let (a, b) = (lan.machine("a"), lan.machine("b"));
     a.docker().build(&a.sandbox, IMAGE, 7);
+    a.run(&format!("docker tag {IMAGE} app:1"));
     b.docker();
     lan.run("a$ dockless serve\nb$ dockless serve");
     for line in lines.lines() {
