@@ -81,7 +81,7 @@ fn row(event: &AuditEvent, has_origin: bool) -> Markup {
             }
             td class="name" { (event.claimed.as_ref().unwrap_or(&event.user)) }
             td class="short" { (event.time.get(..19).unwrap_or(&event.time).replace('T', " ")) }
-            @if has_origin { td { (event.address.as_deref().unwrap_or_default()) div class="second" { (event.member) } } }
+            @if has_origin { td { (event.address.as_deref().unwrap_or_default()) div class="second short" { (event.member) } } }
         }
     }
 }

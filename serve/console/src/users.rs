@@ -71,7 +71,7 @@ fn row(accounts: &Accounts, name: &str, user: &User, is_last: bool) -> Markup {
             td {
                 @if user.disabled { span class="badge" { "disabled" } }
                 @else if user.administrator { span class="badge" { "administrator" } }
-                @else if accounts.is_administrator_by_group(user) { span class="badge" { "administrator by group" } }
+                @else if accounts.is_administrator_by_group(user) { span class="badge" { "administrator" } " by group" }
             }
             td {
                 @if is_last { span class="faint" { "the only administrator" } } @else {
