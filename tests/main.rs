@@ -71,6 +71,8 @@ mod swarm;
 #[cfg(test)]
 mod telemetry;
 #[cfg(test)]
+mod typed_names;
+#[cfg(test)]
 mod upgrade;
 #[cfg(test)]
 mod webhooks;

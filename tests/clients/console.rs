@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::process::Command;
 
 use dockless_testkit::client::basic;
-use dockless_testkit::process::{Options, free_port};
+use dockless_testkit::process::{Options, binary, free_port};
 
 use crate::guides::{block, blocks, fill};
 use crate::inside::sandbox::tools;
@@ -125,7 +125,7 @@ fn images_are_deleted_through_the_nginx_of_the_manual() {
     let location = location.replace("127.0.0.1:5000", &registry.node.host());
     let config = format!(
         "daemon off; master_process off; pid nginx.pid; error_log stderr; events {{}}
-         http {{ access_log off; server {{ listen 127.0.0.1:{port}; {location} }} }}"
+         http {{ access_log off; server {{ listen 127.0.0.1:{port}; keepalive_requests 1; {location} }} }}"
     );
     let mut nginx = Command::new("/usr/sbin/nginx");
     nginx
@@ -138,6 +138,9 @@ fn images_are_deleted_through_the_nginx_of_the_manual() {
     let browser = registry.sandbox.tool("node").arg(tools().join("console/browser.mjs")).arg("cleanup");
     browser.arg(format!("http://tools.test:{port}/registry")).args(["alice", PASSWORD, "alice/notes"]).ok();
     registry.node.get("/v2/alice/notes/manifests/v2").expect(404);
+    // It sends several requests, and this nginx closes the connection after each.
+    let command = registry.sandbox.tool(&binary().display().to_string()).words("ls --host");
+    contains_all(&command.arg(format!("http://127.0.0.1:{port}/registry")).ok(), &["alice/site"]);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //! Commands drop `HOST:PORT/` from the name of an image, so that the name for `docker push` works here too, and take
 //! every path as a local one. This check runs before each of them.
 
+use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -31,11 +32,8 @@ const RESOLVED_WITHIN: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// A usage error for an image of another registry, or a path that is an address.
-pub(super) fn check(mut command: &Command, mut matches: &ArgMatches) -> Result<(), Failure> {
-    while let Some((name, inner)) = matches.subcommand() {
-        let Some(subcommand) = command.find_subcommand(name) else { break };
-        (command, matches) = (subcommand, inner);
-    }
+pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<(), Failure> {
+    let (command, matches) = selected(command, matches);
     if command.get_name() == "copy" {
         return Ok(());
     }
@@ -62,6 +60,47 @@ pub(super) fn check(mut command: &Command, mut matches: &ArgMatches) -> Result<(
         }
         _ => failure,
     })
+}
+
+/// The command line with `:443` or `:80` after each host of an image that is a public name of the node; `None` if there is
+/// none. Without its port, a host is taken for the beginning of a repository, as `docker.io` is.
+pub(super) fn with_default_ports(command: &Command, matches: &ArgMatches) -> Option<Vec<OsString>> {
+    let (command, matches) = selected(command, matches);
+    let arguments = command.get_arguments().filter(|one| names_images(one) && command.get_name() != "copy");
+    let values = arguments.flat_map(|one| matches.get_raw(one.get_id().as_str()).into_iter().flatten());
+    let images = values.filter_map(|value| value.to_str()?.split_once('/'));
+    let images = Vec::from_iter(images.filter(|(host, _)| host.contains('.') && !host.contains(':')));
+    if images.is_empty() {
+        return None;
+    }
+    // The command itself reports a node that cannot be reached.
+    let node = NodeArgs::from_arg_matches(matches).ok()?;
+    let status = async { node.connect().await?.ask_optional(op::ShowStatus::at()).await };
+    let (mut names, upstreams) =
+        super::block_on(status).ok()?.map(|status| (status.names, status.upstreams)).unwrap_or_default();
+    names.extend(node.remote.as_ref().map(Remote::address));
+    let completed = |(host, rest): &(&str, &str)| {
+        let is_own = |address: &String| names.iter().any(|name| name.eq_ignore_ascii_case(address));
+        let address = [443, 80].map(|port| format!("{host}:{port}")).into_iter().find(is_own)?;
+        let is_mirrored = upstreams.iter().any(|upstream| upstream.name == *host);
+        (!is_mirrored)
+            .then(|| (OsString::from(format!("{host}/{rest}")), OsString::from(format!("{address}/{rest}"))))
+    };
+    let completed = Vec::from_iter(images.iter().filter_map(completed));
+    let replaced = |word: OsString| match completed.iter().find(|(typed, _)| *typed == word) {
+        Some((_, whole)) => whole.clone(),
+        None => word,
+    };
+    (!completed.is_empty()).then(|| std::env::args_os().map(replaced).collect())
+}
+
+/// The innermost subcommand, with its arguments.
+fn selected<'a>(mut command: &'a Command, mut matches: &'a ArgMatches) -> (&'a Command, &'a ArgMatches) {
+    while let Some((name, inner)) = matches.subcommand() {
+        let Some(subcommand) = command.find_subcommand(name) else { break };
+        (command, matches) = (subcommand, inner);
+    }
+    (command, matches)
 }
 
 fn names_images(argument: &Arg) -> bool {

@@ -44,10 +44,12 @@ pub(crate) struct AdminClient {
     /// The socket or address, for messages.
     place: String,
     /// The prefix of all paths.
-    api: &'static str,
+    api: String,
     /// Headers for all requests.
     headers: HeaderMap,
     sender: SendRequest<Body>,
+    /// Where to connect again, because a proxy may close the connection after any response.
+    remote: Option<remote::Remote>,
     has_time_limit: bool,
 }
 
@@ -70,12 +72,12 @@ impl AdminClient {
         runtime: Runtime,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         place: String,
-        api: &'static str,
+        api: &str,
         headers: HeaderMap,
     ) -> Result<Self, Failure> {
         let broken = |error: hyper::Error| unreachable(&place, &error.to_string());
         let sender = dockless_http::handshake(&runtime, stream).await.map_err(broken)?;
-        Ok(Self { runtime, place, api, headers, sender, has_time_limit: true })
+        Ok(Self { runtime, place, api: api.to_owned(), headers, sender, remote: None, has_time_limit: true })
     }
 
     /// Lets later requests read images that the trust policy refuses, where this user may push.
@@ -170,6 +172,7 @@ impl AdminClient {
     ) -> Result<Response<Incoming>, Failure> {
         let mut request = request.map_err(|error| Failure::failed(error.to_string()))?;
         request.headers_mut().extend(self.headers.clone());
+        self.reconnect().await?;
         let lost = |error: hyper::Error| {
             let reason =
                 std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
@@ -205,6 +208,7 @@ impl AdminClient {
             .body(Full::new(body).map_err(|never| match never {}).boxed_unsync())
             .map_err(|error| Failure::failed(error.to_string()))?;
         request.headers_mut().extend(self.headers.clone());
+        self.reconnect().await?;
         let (clock, has_time_limit) = (self.runtime.clock.clone(), self.has_time_limit);
         let whole = async {
             let sent = self.sender.send_request(request).await;

@@ -60,7 +60,10 @@ impl CheckConfig {
         name_origins(document.as_table_mut(), Some(&given), Some(&variables));
         output::text(&document.to_string())?;
         match self.data.clone().or_else(|| super::data_directory(&settings, &environment).ok()) {
-            Some(data) => show_ledger(&data).await,
+            Some(data) => {
+                show_running(&data, super::configuration_file(self.config.clone(), &environment).is_some())
+                    .await
+            }
             None => Ok(()),
         }
     }
@@ -88,16 +91,27 @@ fn name_origins(table: &mut toml_edit::Table, given: Option<&Table>, variables: 
     }
 }
 
-/// Prints the settings in the ledger of a running node as comments, so that the output stays a configuration file.
-async fn show_ledger(data: &Path) -> Result<(), Failure> {
+/// Prints the settings of a running node as comments, so that the output stays a configuration file. `has_file`: whether
+/// this command has read one, which the node's own rules would only repeat.
+async fn show_running(data: &Path, has_file: bool) -> Result<(), Failure> {
     let stored: Result<Option<StoredSettings>, Failure> =
         async { AdminClient::connect(data).await?.ask_optional(op::ShowSettings::at()).await }.await;
+    let commented = |title: &str, lines: &[&str]| {
+        output::line(&format!("\n# {title}"))?;
+        lines.iter().try_for_each(|line| output::line(format!("# {line}").trim_end()))
+    };
     match stored {
-        Ok(Some(stored)) if stored.text.lines().count() > 1 => {
-            output::line("\n# From the ledger (`dockless settings`); these apply too:")?;
-            stored.text.lines().skip(1).try_for_each(|line| output::line(format!("# {line}").trim_end()))
+        Ok(Some(stored)) => {
+            if !has_file && !stored.file.is_empty() {
+                let title = "Rules with which the running node was started; give `--config FILE` to see all of its file:";
+                commented(title, &Vec::from_iter(stored.file.lines()))?;
+            }
+            match Vec::from_iter(stored.text.lines().skip(1)).as_slice() {
+                [] => Ok(()),
+                lines => commented("From the ledger (`dockless settings`); these apply too:", lines),
+            }
         }
-        Ok(_) => Ok(()),
+        Ok(None) => Ok(()),
         Err(failure) => {
             output::note(&format!("note: settings in the ledger are not shown: {}", failure.message));
             Ok(())

@@ -373,7 +373,10 @@ pub fn main() -> ! {
 
 fn run() -> u8 {
     let mut definition = command();
-    let matches = definition.get_matches_mut();
+    let mut matches = definition.get_matches_mut();
+    if let Some(words) = addresses::with_default_ports(&definition, &matches) {
+        matches = definition.try_get_matches_from_mut(words).unwrap_or_else(|error| error.exit());
+    }
     let Cli { remote, command } = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let done = if remote.is_some() && !command.takes_host() {
         Err(only_here())
@@ -457,7 +460,7 @@ fn dispatch(command: Commands) -> Result<(), Failure> {
 }
 
 /// Runs a command that speaks to a node, on this thread.
-fn block_on(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| Failure::failed(format!("cannot start: {error}")))?.block_on(work)
 }

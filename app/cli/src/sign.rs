@@ -73,6 +73,12 @@ impl Sign {
         let mut client = self.node.connect().await?;
         let (repository, image) = (&target.repository, find_image(&mut client, &target).await?);
         let host = written.strip_suffix(without_host(written)).unwrap_or_default();
+        // A signature names the image as the user does, so without a port that was only added for finding it.
+        let is_typed = std::env::args_os().any(|word| word == written.as_str());
+        let host = host
+            .rsplit_once(':')
+            .filter(|_| !is_typed)
+            .map_or_else(|| host.to_owned(), |(name, _)| format!("{name}/"));
         let mut artifacts = Vec::new();
         for (choice, format) in [
             (Writable::CosignTag, Format::CosignTag),

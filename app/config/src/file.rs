@@ -58,7 +58,13 @@ fn unknown_key(path: &Path, text: &str, key: String, offset: usize) -> ConfigErr
     let sections = keys::sections();
     let names =
         known.iter().map(|key| key.name.as_str()).chain(sections.iter().map(|section| section.name.as_str()));
-    let nearest = keys::nearest(&key, names.filter(|name| !name.is_empty())).map(str::to_owned);
+    // A key of another section is meant only if it has the very same name.
+    let is_possible = |name: &&str| match (key.rsplit_once('.'), name.rsplit_once('.').unwrap_or(("", name)))
+    {
+        (Some((section, last)), (of_name, last_of_name)) => section == of_name || last == last_of_name,
+        (None, _) => !name.is_empty(),
+    };
+    let nearest = keys::nearest(&key, names.filter(is_possible)).map(str::to_owned);
     let line = text.get(..offset).map_or(1, |before| before.matches('\n').count() + 1);
     ConfigError::UnknownKey { path: path.to_owned(), line, key, nearest }
 }

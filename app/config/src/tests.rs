@@ -125,6 +125,12 @@ fn an_unknown_key_is_refused_with_its_line_and_the_nearest_key() {
 }
 
 #[test]
+fn a_merely_similar_key_of_another_section_is_not_suggested() {
+    let (_, hint) = refusal("[ldap]\nclient_secrets = 'x'", &[]);
+    assert!(!hint.contains("openid"), "{hint}");
+}
+
+#[test]
 fn an_unknown_variable_is_refused_with_the_nearest() {
     let (message, hint) = refusal("", &[("DOCKLESS_LISTN", "x")]);
     assert_eq!(message, "unknown environment variable `DOCKLESS_LISTN`");

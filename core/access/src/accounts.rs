@@ -17,6 +17,7 @@ mod reserved;
 mod store;
 #[cfg(test)]
 mod tests;
+mod without_effect;
 mod workload;
 
 use std::collections::BTreeSet;

@@ -269,6 +269,19 @@ impl Caller {
         self.may_list() && self.is_entitled(repository, Action::Catalog)
     }
 
+    /// The patterns of the repositories to which the user may push, for the message of a refusal.
+    pub fn push_patterns(&self) -> Vec<&str> {
+        let policies = match self.login.as_ref().and_then(|login| login.grants.as_ref()) {
+            Some(limit) => [Some(limit), None],
+            None => [self.account.as_ref(), Some(&self.policy)],
+        };
+        let patterns =
+            policies.into_iter().flatten().flat_map(|policy| policy.patterns(self.user(), Action::Push));
+        // A token may name more than its user is still granted.
+        let is_granted = |pattern: &&str| self.is_entitled_by_name(&pattern.replace('*', "a"), Action::Push);
+        patterns.map(Pattern::as_str).filter(is_granted).collect()
+    }
+
     /// What the names of all repositories that the caller may see begin with; other names may begin so, too.
     pub fn visible_prefixes(&self) -> Vec<&str> {
         if !self.may_list() {

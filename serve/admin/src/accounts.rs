@@ -162,6 +162,7 @@ pub(super) async fn change(
             let (name, member) = (route.part("organisation"), route.part("user"));
             let NewMember { role } = read::<op::SetMember>(call).await?;
             accounts.set_member(caller, name, member, Some(role)).await?;
+            return changed(Vec::from_iter(accounts.unknown_member(caller, member).await));
         }
         Operation::SetTeam => {
             let (name, team) = (route.part("organisation"), route.part("team"));
@@ -172,7 +173,8 @@ pub(super) async fn change(
         Operation::SetPublic => {
             let NewVisibility { repositories, public } = read::<op::SetPublic>(call).await?;
             accounts.set_public(caller, &repositories, public).await?;
-            return Ok(Concerns::repository(changed(Vec::new())?, repositories.as_str()));
+            let notes = Vec::from_iter(accounts.bare_namespace(&repositories).await);
+            return Ok(Concerns::repository(changed(notes)?, repositories.as_str()));
         }
         _ => return Err(ApiError::no_such_endpoint()),
     }

@@ -23,6 +23,9 @@ const NAMESPACE_BYTES_MAX: usize = 253 + 6;
 /// The longest client name that is recorded with a pull, in bytes.
 const AGENT_BYTES_MAX: usize = 64;
 
+/// The most patterns that a refused push names.
+const NAMED_PATTERNS_MAX: usize = 3;
+
 /// A `/v2` request with an authenticated caller.
 pub struct Call<'a> {
     /// The registry of this node.
@@ -155,7 +158,12 @@ impl Call<'_> {
             return Ok(());
         }
         if self.caller.user().is_some() && !self.caller.is_entitled(repository, action) {
-            let message = format!("{} may not {} here", self.caller.subject(), action.as_str());
+            let mut message = format!("{} may not {} here", self.caller.subject(), action.as_str());
+            let mut allowed = if action == Action::Push { self.caller.push_patterns() } else { Vec::new() };
+            allowed.truncate(NAMED_PATTERNS_MAX);
+            if !allowed.is_empty() {
+                message = format!("{message}, but for example to {}", allowed.join(", "));
+            }
             return Err(ApiError::about(
                 StatusCode::FORBIDDEN,
                 ErrorCode::Denied,

@@ -27,6 +27,8 @@ pub(crate) struct Remote {
     host: Host,
     /// Whether to use TLS. Nodes accept plain HTTP from their own machine.
     tls: bool,
+    /// The path below which a proxy serves the REST API, or nothing. The registry API is always at the root.
+    prefix: String,
 }
 
 impl Remote {
@@ -40,13 +42,20 @@ impl FromStr for Remote {
     type Err = InvalidArgument;
 
     fn from_str(text: &str) -> Result<Self, InvalidArgument> {
-        if let Some(host) = text.strip_prefix("http://") {
+        // Without a scheme, a path would rather be the name of a repository.
+        let path_at = text.find("://").and_then(|at| Some(at + 3 + text[at + 3..].find('/')?));
+        let (address, prefix) = text.split_at(path_at.unwrap_or(text.len()));
+        if !prefix.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/-._~%".contains(&byte)) {
+            return Err(InvalidArgument::new(text, "an address such as https://HOST or https://HOST/PREFIX"));
+        }
+        let prefix = prefix.trim_end_matches('/').to_owned();
+        if let Some(host) = address.strip_prefix("http://") {
             let host =
                 Host::parse(host, 80).ok_or_else(|| InvalidArgument::new(text, "HOST or HOST:PORT"))?;
-            return Ok(Self { host, tls: false });
+            return Ok(Self { host, tls: false, prefix });
         }
-        let host: Host = text.parse()?;
-        Ok(Self { tls: text.starts_with("https://") || !host.is_loopback(), host })
+        let host: Host = address.parse()?;
+        Ok(Self { tls: text.starts_with("https://") || !host.is_loopback(), host, prefix })
     }
 }
 
@@ -72,7 +81,7 @@ impl AdminClient {
     pub(crate) async fn connect_remote(remote: &Remote) -> Result<Self, Failure> {
         let runtime = Runtime::real();
         let files = ClientFiles::find()?;
-        let place = remote.to_string();
+        let (place, api) = (remote.to_string(), format!("{}/api/v1", remote.prefix));
         let mut headers = HeaderMap::new();
         let host = HeaderValue::from_str(&remote.host.to_string());
         headers.insert(header::HOST, host.map_err(|error| Failure::usage(error.to_string()))?);
@@ -83,18 +92,29 @@ impl AdminClient {
             let stream = dockless_http::connect(&place).await;
             let stream = stream.map_err(|error| unreachable(&place, &error.to_string()))?;
             if !remote.tls {
-                return Self::over(runtime.clone(), stream, place.clone(), "/api/v1", headers).await;
+                return Self::over(runtime.clone(), stream, place.clone(), &api, headers).await;
             }
             let stream = connector(remote, &files)?.connect(server_name(remote)?, stream).await;
             let stream = stream.map_err(|error| {
                 unreachable(&place, &error.to_string())
                     .hint(format!("if its certificate is not trusted here: dockless trust {}", remote.host))
             })?;
-            Self::over(runtime.clone(), stream, place.clone(), "/api/v1", headers).await
+            Self::over(runtime.clone(), stream, place.clone(), &api, headers).await
         };
-        dockless_runtime::timeout(&*runtime.clock, CONNECT_MAX, connect)
+        let client = dockless_runtime::timeout(&*runtime.clock, CONNECT_MAX, connect)
             .await
-            .map_err(|_| unreachable(&place, &format!("no answer within {} s", CONNECT_MAX.as_secs())))?
+            .map_err(|_| unreachable(&place, &format!("no answer within {} s", CONNECT_MAX.as_secs())))??;
+        Ok(Self { remote: Some(remote.clone()), ..client })
+    }
+
+    /// Replaces a connection that has ended between two requests. No request is sent twice.
+    pub(super) async fn reconnect(&mut self) -> Result<(), Failure> {
+        let Some(remote) = &self.remote else { return Ok(()) };
+        let ready = dockless_runtime::timeout(&*self.runtime.clock, CONNECT_MAX, self.sender.ready()).await;
+        if !matches!(ready, Ok(Ok(()))) {
+            self.sender = Box::pin(Self::connect_remote(remote)).await?.sender;
+        }
+        Ok(())
     }
 }
 
@@ -142,5 +162,16 @@ mod tests {
         assert_eq!(read("https://localhost").unwrap(), "https://localhost:443");
         assert_eq!(read("[::1]:5000").unwrap(), "http://[::1]:5000");
         assert!(read("registry.lan/team").is_err());
+    }
+
+    #[test]
+    fn a_path_after_a_scheme_is_a_prefix() {
+        let read = |text: &str| text.parse::<Remote>().map(|remote| (remote.address(), remote.prefix));
+        assert_eq!(
+            read("https://tools.lan/registry/").unwrap(),
+            ("tools.lan:443".into(), "/registry".into())
+        );
+        assert_eq!(read("http://[::1]:8080/").unwrap(), ("[::1]:8080".into(), String::new()));
+        assert!(read("https://tools.lan/registry?q=app").is_err());
     }
 }

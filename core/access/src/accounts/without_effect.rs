@@ -1,0 +1,27 @@
+//! Notes about changes that are stored, but probably do not do what was meant.
+
+use super::Accounts;
+use crate::{Caller, Pattern};
+
+impl Accounts {
+    /// For a new member who has no account. Only administrators may learn which users exist.
+    pub async fn unknown_member(&self, caller: &Caller, name: &str) -> Option<String> {
+        if !caller.is_administrator() || self.current().await.user(name).is_some() {
+            return None;
+        }
+        if let Some(passwords) = &self.passwords
+            && passwords.has_now(name).await
+        {
+            return None;
+        }
+        Some(format!("there is no user {name} yet; this counts for whoever gets that name"))
+    }
+
+    /// For a public pattern that is the bare name of a user or organisation.
+    pub async fn bare_namespace(&self, pattern: &Pattern) -> Option<String> {
+        let (directory, name) = (self.current().await, pattern.as_str());
+        (directory.user(name).is_some() || directory.organisations.contains_key(name)).then(|| {
+            format!("this concerns only a repository called {name}; for all below it, write '{name}/**'")
+        })
+    }
+}
