@@ -39,6 +39,30 @@ async fn a_member_without_the_rule_neither_moves_nor_deletes_an_immutable_tag() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_member_deletes_a_platform_of_an_immutable_tag() {
+    let [a, b] = swarm_of(149, &[RULE]).await;
+    let careless = member(149, Some(a.port()), &[], &[]);
+    careless.knows(2).await;
+    let platform = ImageBuilder::new(1).build();
+    let index =
+        dockless_testkit::image::index(dockless_oci::Algorithm::Sha256, &[&platform.manifest], &json!({}));
+    a.client().push_image("app", None, &platform).await;
+    a.client().put_manifest("app", "v1", &index).await.expect(201);
+    let digest = platform.manifest.digest.as_str();
+    let path = format!("/v2/app/manifests/{digest}");
+    a.client().delete(&path).send().await.expect(409);
+    for member in [&a, &b, &careless] {
+        member.has_enough_copies().await;
+        member.answers("/v2/app/manifests/v1", 200).await;
+    }
+    careless.client().delete(&path).send().await.expect(202);
+    for member in [&a, &b, &careless] {
+        member.answers(&path, 200).await;
+        pull(&member.client(), "app", digest, &platform).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_earlier_of_two_pushes_keeps_an_immutable_tag_after_a_partition() {
     let [mut a, mut b] = swarm_of(142, &[RULE]).await;
     a.remembers(1).await;

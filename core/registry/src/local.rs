@@ -6,6 +6,8 @@ mod pushed;
 mod read;
 mod write;
 
+pub(crate) use self::write::with_its_indexes;
+
 use std::collections::HashSet;
 use std::future::Future;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

@@ -1,5 +1,6 @@
 //! Stores blobs and manifests on this node in an order that survives crashes, and enforces immutable tags.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dockless_meta::command::{Command, PutManifest, TagCondition};
@@ -17,6 +18,21 @@ use crate::statistics::Content;
 /// The maximum number of tags of one manifest that are checked for immutable ones. A manifest with more is not deleted
 /// if the repository has immutable tags.
 const TAGS_CHECKED_MAX: usize = 10_000;
+
+/// A manifest, and the indexes that have it, also through others. A tag of any of them needs the manifest. The search
+/// ends at [`TAGS_CHECKED_MAX`] indexes.
+pub(crate) fn with_its_indexes(
+    view: &View,
+    repository: &RepositoryName,
+    digest: &Digest,
+) -> Result<BTreeSet<Digest>, Error> {
+    let (mut found, mut next) = (BTreeSet::from([digest.clone()]), vec![digest.clone()]);
+    while let Some(child) = next.pop().filter(|_| found.len() < TAGS_CHECKED_MAX) {
+        let indexes = view.referencing(repository, &child, TAGS_CHECKED_MAX)?;
+        next.extend(indexes.into_iter().filter(|index| found.insert(index.clone())));
+    }
+    Ok(found)
+}
 
 impl LocalStorage {
     /// Turns an upload into a durable blob and links it to a repository; returns the size. Runs to its end even if the
@@ -146,7 +162,8 @@ impl LocalStorage {
         .await
     }
 
-    /// Whether an immutable tag points to the manifest. A mirror has none: its upstream registry decides about tags.
+    /// Whether an immutable tag points to the manifest, or to an index that has it. A mirror has none: its upstream
+    /// registry decides about tags.
     pub(crate) fn has_immutable_tag(
         &self,
         view: &View,
@@ -154,9 +171,16 @@ impl LocalStorage {
         digest: &Digest,
         is_mirrored: bool,
     ) -> Result<bool, Error> {
-        let tags = view.tags_of(repository, digest, TAGS_CHECKED_MAX)?;
-        let full = tags.len() == TAGS_CHECKED_MAX;
-        Ok(full || (!is_mirrored && tags.iter().any(|tag| self.settings().is_immutable(repository, tag))))
+        let images = with_its_indexes(view, repository, digest)?;
+        for image in &images {
+            let tags = view.tags_of(repository, image, TAGS_CHECKED_MAX)?;
+            let full = tags.len().max(images.len()) >= TAGS_CHECKED_MAX;
+            if full || (!is_mirrored && tags.iter().any(|tag| self.settings().is_immutable(repository, tag)))
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Deletes a tag, and tells the other members.

@@ -22,6 +22,7 @@ use self::decision::{Decision, Held, Situation, decide};
 use self::rule_ages::RuleAges;
 use crate::error::Error;
 use crate::internal::InternalRegistry;
+use crate::local::with_its_indexes;
 use crate::registry::Registry;
 
 /// The number of tags of a deleted manifest that are searched for an immutable one.
@@ -249,8 +250,8 @@ impl Planner<'_> {
         match protecting {
             None => self.plan.changes.push(received.clone()),
             Some(_) if self.guard.is_cache => {}
-            Some((tag, pushed_ms)) => {
-                self.note_conflict(&tag, digest, pushed_ms, None)?;
+            Some((tag, image, pushed_ms)) => {
+                self.note_conflict(&tag, &image, pushed_ms, None)?;
                 let restoration =
                     self.restoration(&received.name, digest.clone(), received.stamp.time_ms + 1);
                 self.plan.changes.push(restoration);
@@ -259,12 +260,14 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// An immutable tag that points to a manifest, and when it was pushed.
-    fn protecting_tag(&self, digest: &Digest) -> Result<Option<(Tag, u64)>, Error> {
-        let stored = self.view.tags_of(self.repository, digest, TAGS_MAX)?;
-        for tag in stored.iter().filter(|tag| self.is_immutable(tag)).chain(self.tags.keys()) {
-            if let Some(held) = self.held(tag)?.filter(|held| held.target.as_ref() == Some(digest)) {
-                return Ok(Some((tag.clone(), held.pushed_ms)));
+    /// An immutable tag that needs a manifest, with its image and when it was pushed.
+    fn protecting_tag(&self, digest: &Digest) -> Result<Option<(Tag, Digest, u64)>, Error> {
+        for image in with_its_indexes(&self.view, self.repository, digest)? {
+            let stored = self.view.tags_of(self.repository, &image, TAGS_MAX)?;
+            for tag in stored.iter().filter(|tag| self.is_immutable(tag)).chain(self.tags.keys()) {
+                if let Some(held) = self.held(tag)?.filter(|held| held.target.as_ref() == Some(&image)) {
+                    return Ok(Some((tag.clone(), image, held.pushed_ms)));
+                }
             }
         }
         Ok(None)

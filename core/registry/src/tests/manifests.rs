@@ -310,6 +310,27 @@ fn immutable_tags_are_set_once() {
 }
 
 #[test]
+fn an_immutable_tag_keeps_the_platforms_of_its_index() {
+    let machine = Machine::memory(immutable());
+    let put_index = |reference: &str, media_type: &str, child: &[u8]| {
+        let entry = json!({ "mediaType": media_type, "digest": Digest::sha256(child), "size": child.len() });
+        let index = json!({ "schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [entry] }).to_string();
+        machine.put("a", Digest::sha256(child).as_str(), child).unwrap();
+        machine.put("a", reference, index.as_bytes()).unwrap();
+        index.into_bytes()
+    };
+    let delete = |bytes: &[u8]| {
+        machine.run(machine.registry.deleter().delete_manifest(&name("a"), &Digest::sha256(bytes)))
+    };
+    let (released, free) = (image_of("1"), image_of("2"));
+    let inner = put_index("inner", OCI_MANIFEST, &released);
+    put_index("v1", OCI_INDEX, &inner);
+    put_index("latest", OCI_MANIFEST, &free);
+    assert_eq!([delete(&released), delete(&inner)], [Err(Error::TagImmutable), Err(Error::TagImmutable)]);
+    assert_eq!(delete(&free), Ok(()));
+}
+
+#[test]
 fn an_immutable_tag_keeps_the_media_type_of_its_manifest() {
     let machine = Machine::memory(immutable());
     // These bytes do not contain a media type.
