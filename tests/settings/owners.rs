@@ -70,7 +70,10 @@ async fn retention_of_owners_deletes_nothing_that_administrators_keep() {
     assert!(effect.expect(0).stdout.contains("acme/free"));
     assert_eq!(machine.ok("org rule acme")["rules"], json!([]));
     machine.ok("org rule acme retention few --keep-newest 1");
-    machine.ok("gc --now");
+    machine.run(&["gc", "--now"]).expect(0).assert_stderr("retention removed 3 tags");
+    let is_logged =
+        async || machine.process().stderr().contains("retention removed a tag repository=acme/kept tag=b");
+    until("the removal is not logged", is_logged).await;
     for (repository, tags) in [
         ("acme/kept", json!(["a", "c", "v1"])),
         ("acme/free", json!(["c", "v1"])),

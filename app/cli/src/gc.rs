@@ -64,6 +64,9 @@ impl Gc {
         if self.node.json {
             return output::json(&Output { deleted: all, warning, unused });
         }
+        if all.tags > 0 {
+            output::note(&format!("retention removed {}", output::count(all.tags, "tag")));
+        }
         let manifests = output::count(all.manifests, "manifest");
         let files = output::count(all.files, "blob");
         output::line(&format!("freed {}: {manifests}, {files}", output::size(all.bytes)))?;

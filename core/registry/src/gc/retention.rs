@@ -294,7 +294,10 @@ impl Pruner {
             });
             for (expired, result) in batch.iter().zip(join_all(removing).await) {
                 match result {
-                    Ok(()) => removed.push(expired.tag.clone()),
+                    Ok(()) => {
+                        tracing::info!(%repository, tag = %expired.tag, digest = %expired.digest, "retention removed a tag");
+                        removed.push(expired.tag.clone());
+                    }
                     // It was pushed again or removed meanwhile.
                     Err(Error::TagChanged | Error::ManifestUnknown) => {}
                     Err(error) => return Err(error),
