@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dockless_runtime::{ProblemKind, Runtime, timeout};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, oneshot};
 
 use crate::Channel;
 use crate::connection::Connection;
@@ -248,8 +248,24 @@ impl Held {
 
     /// As [`Held::serve`], but also closes the connection when `end` completes.
     pub async fn serve_until(self, files: &dyn Filesystem, end: impl Future<Output = ()>) {
+        let connection = self.connection.clone();
+        self.close_after(connection.serve(files), end).await;
+    }
+
+    /// As [`Held::serve_until`], on a thread on which `files` may use [`Runtime::blocking_in_place`].
+    pub async fn serve_on_own_thread(self, files: Arc<dyn Filesystem>, end: impl Future<Output = ()>) {
+        let (connection, runtime) = (self.connection.clone(), self.daemon.runtime.clone());
+        let serving = async move {
+            let (_ends_the_thread, dropped) = oneshot::channel::<()>();
+            let serve = move || connection.serve_blocking(&*files, dropped);
+            runtime.on_own_thread("fuse", serve).await.map_err(io::Error::other)?
+        };
+        self.close_after(serving, end).await;
+    }
+
+    async fn close_after(self, serving: impl Future<Output = io::Result<()>>, end: impl Future<Output = ()>) {
         tokio::select! {
-            served = self.connection.serve(files) => if let Err(error) = served {
+            served = serving => if let Err(error) = served {
                 tracing::error!(name = self.name, %error, "a FUSE connection failed");
             },
             () = end => {}

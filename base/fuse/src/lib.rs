@@ -19,6 +19,7 @@ pub mod operation;
 mod other_systems;
 mod protocol;
 mod turn;
+mod wakeup;
 
 pub use connection::Connection;
 pub use daemon::{Daemon, Held};

@@ -13,7 +13,8 @@ use crate::entropy::{Entropy, real::RealEntropy};
 use crate::job::RunningJobs;
 use crate::network::{Network, RealNetwork};
 use crate::problems::Problems;
-use crate::spawn::{Spawn, real::RealSpawn};
+use crate::spawn::Spawn;
+use crate::spawn::real::{IS_OWN_THREAD, RealSpawn};
 
 /// Access to the machine for all parts of the node.
 #[derive(Clone)]
@@ -102,6 +103,33 @@ impl Runtime {
         let (work, result) = with_result(work);
         self.spawn.spawn_at_low_priority(name, work);
         result.await.map_err(|_| TaskLost { name })
+    }
+
+    /// Like [`Runtime::blocking`], for work that lasts, such as the loop of a server.
+    ///
+    /// # Errors
+    /// [`TaskLost`] if there is no result.
+    pub async fn on_own_thread<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, TaskLost> {
+        let (work, result) = with_result(work);
+        self.spawn.spawn_thread(name, work);
+        result.await.map_err(|_| TaskLost { name })
+    }
+
+    /// Like [`Runtime::blocking`], but a thread of [`Runtime::on_own_thread`] does the work itself. That saves two
+    /// wake-ups, and delays the other futures of that thread.
+    ///
+    /// # Errors
+    /// [`TaskLost`] if there is no result.
+    pub async fn blocking_in_place<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, TaskLost> {
+        if IS_OWN_THREAD.get() { Ok(work()) } else { self.blocking(name, work).await }
     }
 
     /// Starts a background task.

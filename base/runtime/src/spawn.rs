@@ -18,4 +18,9 @@ pub trait Spawn: Send + Sync {
     fn spawn_at_low_priority(&self, name: &'static str, work: Box<dyn FnOnce() + Send>) {
         self.spawn_blocking(name, work);
     }
+
+    /// Like [`Spawn::spawn_blocking`], for work that lasts too long for a pool of threads.
+    fn spawn_thread(&self, name: &'static str, work: Box<dyn FnOnce() + Send>) {
+        self.spawn_blocking(name, work);
+    }
 }

@@ -324,7 +324,7 @@ impl OpenVolume {
             drop(allocation);
             Ok(())
         };
-        self.storage.runtime.blocking("volumes-write", write).await?
+        self.storage.runtime.blocking_in_place("volumes-write", write).await?
     }
 
     fn want(&self, sequence: u64) {
@@ -359,7 +359,7 @@ impl OpenVolume {
             Some(_) => self.patiently(|| self.replicate(&log, last)).await,
             None => {
                 let sync = move || log.sync(last);
-                self.storage.runtime.blocking("volumes-sync", sync).await?.map_err(|error| {
+                self.storage.runtime.blocking_in_place("volumes-sync", sync).await?.map_err(|error| {
                     Error::Failed(format!("the log of the volume {} was not synced ({error}): check the disk, then mount it again", self.fence.name))
                 })
             }
@@ -390,7 +390,7 @@ impl OpenVolume {
             let read = self
                 .storage
                 .runtime
-                .blocking("volumes-read", move || within.records_after(after, APPEND_BYTES));
+                .blocking_in_place("volumes-read", move || within.records_after(after, APPEND_BYTES));
             if let Some((records, end)) = read.await?? {
                 self.submit(Command::Append(self.fence.clone()), records).await?;
                 *replicated = end;

@@ -94,7 +94,7 @@ impl Attachment {
         let (attached, file) = (host.metrics.attached.clone(), blocks.clone());
         host.runtime.spawn("serve a volume", async move {
             attached.inc();
-            held.serve_until(&*file, close.notified()).await;
+            held.serve_on_own_thread(file, close.notified()).await;
             attached.dec();
         });
         blocks
