@@ -134,6 +134,22 @@ impl Uploads {
         })
     }
 
+    /// As [`Self::finish`], for a client that names no digest; returns the SHA-256 that the store has computed.
+    pub fn finish_as_received<'a>(
+        &'a self,
+        caller: &'a Caller,
+        repository: &'a RepositoryName,
+        id: &'a UploadId,
+    ) -> BoxFuture<'a, Result<Digest, Error>> {
+        Box::pin(async move {
+            self.upload(caller, repository, id).await?;
+            let digest = self.local.blobs.upload_digest(id, Algorithm::Sha256).await?;
+            let digest = digest.ok_or(StoreError::UploadUnknown)?;
+            self.finish(caller, repository, id, &digest).await?;
+            Ok(digest)
+        })
+    }
+
     /// Stores bytes as a blob of a repository, durably; returns their SHA-256 digest.
     pub fn store_blob<'a>(
         &'a self,

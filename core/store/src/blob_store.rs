@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dockless_oci::digest::Digest;
+use dockless_oci::digest::{Algorithm, Digest};
 use dockless_runtime::{Stat, async_trait};
 
 use crate::blob::{Blob, BlobRead};
@@ -118,12 +118,12 @@ pub trait BlobStore: Send + Sync {
         Ok(None)
     }
 
-    /// Whether the bytes of an upload so far have this digest; `false` also if that is unknown without reading them again.
-    /// They need not be durable.
+    /// The digest of the bytes of an upload so far; `None` if that is unknown without reading them again. They need not be
+    /// durable.
     ///
     /// # Errors
     /// [`StoreError::UploadUnknown`], [`StoreError::Io`].
-    async fn has_digest(&self, id: &UploadId, digest: &Digest) -> Result<bool, StoreError>;
+    async fn upload_digest(&self, id: &UploadId, algorithm: Algorithm) -> Result<Option<Digest>, StoreError>;
 
     /// The chain list of the bytes that were written so far, for an upload that will have `size` bytes; `None` if it is unknown.
     ///

@@ -859,8 +859,8 @@ impl BlobStore for BucketStore {
         self.inside.disk.read_upload(id, offset, max).await
     }
 
-    async fn has_digest(&self, id: &UploadId, digest: &Digest) -> Result<bool, StoreError> {
-        self.inside.disk.has_digest(id, digest).await
+    async fn upload_digest(&self, id: &UploadId, algorithm: Algorithm) -> Result<Option<Digest>, StoreError> {
+        self.inside.disk.upload_digest(id, algorithm).await
     }
 
     async fn partial_chain_list(&self, id: &UploadId, size: u64) -> Result<Option<ChainList>, StoreError> {

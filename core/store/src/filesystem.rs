@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use dockless_oci::digest::Digest;
+use dockless_oci::digest::{Algorithm, Digest};
 use dockless_runtime::disk::{OpenMode, read_exact_at};
 use dockless_runtime::{Runtime, async_trait};
 
@@ -262,12 +262,9 @@ impl BlobStore for FilesystemStore {
         Ok(Some(Arc::new(UploadReader { runtime, file })))
     }
 
-    async fn has_digest(&self, id: &UploadId, digest: &Digest) -> Result<bool, StoreError> {
-        let (session, digest) = (self.sessions.get(id)?, digest.clone());
-        let compare = move |_: &Context, _: &Standing, work: &mut Work| {
-            Ok(work.progress.digest(digest.algorithm()).as_ref() == Some(&digest))
-        };
-        self.with_work("compare a digest", &session, compare).await
+    async fn upload_digest(&self, id: &UploadId, algorithm: Algorithm) -> Result<Option<Digest>, StoreError> {
+        let read = move |_: &Context, _: &Standing, work: &mut Work| Ok(work.progress.digest(algorithm));
+        self.with_work("read the digest of an upload", &self.sessions.get(id)?, read).await
     }
 
     async fn partial_chain_list(&self, id: &UploadId, size: u64) -> Result<Option<ChainList>, StoreError> {

@@ -119,10 +119,10 @@ impl BlobStore for MemoryStore {
         Ok(Bytes::copy_from_slice(&rest[..rest.len().min(max).min(READ_BYTES_MAX)]))
     }
 
-    async fn has_digest(&self, id: &UploadId, digest: &Digest) -> Result<bool, StoreError> {
+    async fn upload_digest(&self, id: &UploadId, algorithm: Algorithm) -> Result<Option<Digest>, StoreError> {
         let held = lock(&self.held);
         let session = held.uploads.get(id).ok_or(StoreError::UploadUnknown)?;
-        Ok(session.progress.digest(digest.algorithm()).as_ref() == Some(digest))
+        Ok(session.progress.digest(algorithm))
     }
 
     async fn partial_chain_list(&self, id: &UploadId, size: u64) -> Result<Option<ChainList>, StoreError> {

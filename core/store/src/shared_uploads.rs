@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use dockless_oci::Digest;
+use dockless_oci::{Algorithm, Digest};
 use dockless_runtime::clock::Elapsed;
 use dockless_runtime::{Clock, async_trait, timeout};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -275,8 +275,8 @@ impl BlobStore for SharedUploads {
         self.own.read_upload(id, offset, max).await
     }
 
-    async fn has_digest(&self, id: &UploadId, digest: &Digest) -> Result<bool, StoreError> {
-        self.own.has_digest(id, digest).await
+    async fn upload_digest(&self, id: &UploadId, algorithm: Algorithm) -> Result<Option<Digest>, StoreError> {
+        self.own.upload_digest(id, algorithm).await
     }
 
     async fn partial_chain_list(&self, id: &UploadId, size: u64) -> Result<Option<ChainList>, StoreError> {

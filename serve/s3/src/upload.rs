@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
-use dockless_oci::digest::{Algorithm, Hasher};
-use dockless_oci::hex;
+use dockless_oci::{Algorithm, hex};
 use dockless_registry::{Action, Caller, Registry, SMALL_BYTES_MAX, UploadId};
 use dockless_runtime::Runtime;
 use futures_util::StreamExt as _;
@@ -70,12 +69,16 @@ struct Unfinished {
     registry: Registry,
     runtime: Runtime,
     place: Place,
-    id: Option<UploadId>,
+    id: UploadId,
+    is_finished: bool,
 }
 
 impl Drop for Unfinished {
     fn drop(&mut self) {
-        let Some(id) = self.id.take() else { return };
+        if self.is_finished {
+            return;
+        }
+        let id = self.id.clone();
         let (registry, Place { caller, repository, .. }) = (self.registry.clone(), self.place.clone());
         self.runtime.spawn("upload cancel", async move {
             // It may already be gone, and will expire otherwise.
@@ -129,7 +132,7 @@ impl ObjectStore {
         }
         let stated_md5 = body.md5.as_deref().map(decode_md5).transpose()?;
         let mut checksums = body.stated.hasher();
-        let (mut md5, mut sha256, mut size) = (Md5::new(), Hasher::new(Algorithm::Sha256), 0_u64);
+        let (mut md5, mut size) = (Md5::new(), 0_u64);
         // Most objects are small, and stored without an upload.
         let mut small = BytesMut::new();
         let mut upload: Option<(Unfinished, Box<dyn dockless_registry::UploadWriter>)> = None;
@@ -156,13 +159,11 @@ impl ObjectStore {
                     let writer = &mut upload.insert(self.begin(place).await?).1;
                     let first = std::mem::take(&mut small).freeze();
                     if !first.is_empty() {
-                        sha256.update(&first);
                         writer.write(first).await.map_err(|error| of_registry(error.into()))?;
                     }
                     writer
                 }
             };
-            sha256.update(&bytes);
             writer.write(bytes).await.map_err(|error| of_registry(error.into()))?;
         }
         if stated_length.is_some_and(|length| length != size) {
@@ -183,13 +184,10 @@ impl ObjectStore {
             }
             Some((mut unfinished, writer)) => {
                 writer.close().await.map_err(|error| of_registry(error.into()))?;
-                let digest = sha256.finish();
-                if let Some(id) = unfinished.id.clone() {
-                    let finished =
-                        self.registry.uploads().finish(&place.caller, &place.repository, &id, &digest).await;
-                    finished.map_err(of_registry)?;
-                }
-                unfinished.id = None;
+                let uploads = self.registry.uploads();
+                let finished = uploads.finish_as_received(&place.caller, &place.repository, &unfinished.id);
+                let digest = finished.await.map_err(of_registry)?;
+                unfinished.is_finished = true;
                 Some(Piece { digest, size })
             }
         };
@@ -205,7 +203,8 @@ impl ObjectStore {
             registry: self.registry.clone(),
             runtime: self.runtime.clone(),
             place: place.clone(),
-            id: Some(upload.id.clone()),
+            id: upload.id.clone(),
+            is_finished: false,
         };
         let writer = self.registry.uploads().append(caller, repository, &upload.id, Some(0)).await;
         Ok((unfinished, writer.map_err(of_registry)?))

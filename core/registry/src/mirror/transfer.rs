@@ -146,7 +146,8 @@ impl Transfer {
         );
         received?;
         if let Some(download) = &self.download
-            && self.local.blobs.has_digest(&id, &self.digest).await?
+            && self.local.blobs.upload_digest(&id, self.digest.algorithm()).await?.as_ref()
+                == Some(&self.digest)
         {
             download.verified();
         }
