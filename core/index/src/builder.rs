@@ -40,6 +40,8 @@ pub struct Builder {
     /// The stored bytes of the current span, and what follows them.
     pending: Vec<u8>,
     spans: Spans,
+    /// See [`Builder::with_digest_of_input`].
+    is_digest_of_input: bool,
 }
 
 enum Codec {
@@ -56,7 +58,8 @@ struct Spans {
     done: Vec<Span>,
     windows: Vec<u8>,
     entries: Collector,
-    diff_id: Hasher,
+    /// `None` if the digest of the layer is its diff ID.
+    diff_id: Option<Hasher>,
     span_bytes: usize,
     tar_bytes_max: u64,
 }
@@ -71,7 +74,7 @@ impl Builder {
             done: Vec::new(),
             windows: Vec::new(),
             entries: Collector::new()?,
-            diff_id: Hasher::new(Algorithm::Sha256),
+            diff_id: Some(Hasher::new(Algorithm::Sha256)),
             span_bytes: SPAN_BYTES * size.div_ceil(1 << 30).clamp(1, 4) as usize,
             tar_bytes_max: size.saturating_mul(RATIO_MAX).saturating_add(TAR_BYTES_FREE).min(TAR_BYTES_MAX),
         };
@@ -83,7 +86,15 @@ impl Builder {
             codec: None,
             pending: Vec::new(),
             spans,
+            is_digest_of_input: false,
         })
+    }
+
+    /// States whether the digest is that of the bytes that follow, which is not so for an encrypted layer. An archive
+    /// without compression is then not hashed again for its diff ID.
+    #[must_use]
+    pub fn with_digest_of_input(self, is_digest_of_input: bool) -> Self {
+        Self { is_digest_of_input, ..self }
     }
 
     /// Takes the next bytes.
@@ -150,6 +161,10 @@ impl Builder {
 
     fn begin(&mut self) -> Result<(), IndexError> {
         self.compression = Compression::of(&self.pending);
+        let is_plain = self.is_digest_of_input && self.compression == Compression::None;
+        if is_plain && self.digest.algorithm() == Algorithm::Sha256 {
+            self.spans.diff_id = None;
+        }
         self.codec = Some(match (self.layout, self.compression) {
             (Layout::Seekable, Compression::Gzip) => Codec::Blocks(Inflater::new(), Checkpoint::default()),
             (Layout::Seekable, Compression::Zstd) => Codec::Frames(Decompressor::new(self.compression)?),
@@ -185,9 +200,9 @@ impl Builder {
         }
         let entries = spans.entries.finish()?;
         let index = LayerIndex {
+            diff_id: spans.diff_id.map_or_else(|| self.digest.clone(), Hasher::finish),
             digest: self.digest,
             size: self.size,
-            diff_id: spans.diff_id.finish(),
             compression: self.compression,
             layout: self.layout,
             has_several_members,
@@ -205,7 +220,9 @@ impl Spans {
             let limit = self.tar_bytes_max >> 20;
             return Err(refused(format!("decompresses to more than {limit} MiB, the limit for its size")));
         }
-        self.diff_id.update(tar);
+        if let Some(diff_id) = &mut self.diff_id {
+            diff_id.update(tar);
+        }
         self.entries.push(tar)
     }
 

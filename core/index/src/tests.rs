@@ -52,7 +52,8 @@ fn gzip(bytes: &[u8], level: u32) -> Vec<u8> {
 }
 
 fn build(layer: &[u8], layout: Layout, piece: usize) -> Result<Vec<u8>, IndexError> {
-    let mut builder = Builder::new(Digest::sha256(layer), layer.len() as u64, layout)?;
+    let mut builder =
+        Builder::new(Digest::sha256(layer), layer.len() as u64, layout)?.with_digest_of_input(true);
     layer.chunks(piece).try_for_each(|piece| builder.push(piece))?;
     builder.finish()
 }

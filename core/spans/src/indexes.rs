@@ -141,7 +141,8 @@ impl Layers {
         content: Blob,
     ) -> Result<Result<Vec<u8>, IndexError>, SpanError> {
         let mut builder = Builder::new(digest.clone(), content.size, layout)
-            .map_err(|error| index_error(digest, &error))?;
+            .map_err(|error| index_error(digest, &error))?
+            .with_digest_of_input(cipher.0.is_none());
         let mut batches = Batches::new(content, cipher.clone());
         while let Some(batch) = batches.next().await? {
             let push = move || batch.plain().try_for_each(|piece| builder.push(&piece)).map(|()| builder);
