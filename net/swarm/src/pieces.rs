@@ -12,6 +12,7 @@ mod first;
 mod guests;
 mod interrupted;
 mod link;
+mod precedence;
 mod review;
 mod session;
 mod shared;
@@ -34,6 +35,7 @@ use tokio::sync::Notify;
 
 use self::connect::{INTRODUCED_WITHIN, Links};
 pub(crate) use self::download::PieceDownload;
+use self::precedence::Precedence;
 use self::shared::SharedBlob;
 use self::upload_limit::UploadLimit;
 use crate::locator::Locator;
@@ -57,6 +59,7 @@ pub(crate) struct Pieces {
     peers: Arc<Peers>,
     locator: Arc<Locator>,
     upload_limit: Option<Arc<UploadLimit>>,
+    pub(crate) precedence: Precedence,
     directory: PathBuf,
     blobs: Mutex<HashMap<Digest, Weak<SharedBlob>>>,
     /// Wakes the review when an exchange begins.
@@ -81,6 +84,7 @@ impl Pieces {
         let limit = |limit| UploadLimit::new(peers.runtime.clock.clone(), limit);
         Arc::new(Self {
             upload_limit: peers.sharing.settings.upload_limit.map(limit),
+            precedence: Precedence::default(),
             peers,
             locator,
             directory,

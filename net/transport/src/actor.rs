@@ -678,11 +678,13 @@ impl Actor {
         self.balance_links(now);
         // Two members that joined at the same time may have missed each other in the first search.
         let has_few = self.shared.members().values().filter(|member| member.is_reachable()).count() < FEW;
-        if std::mem::take(&mut self.has_new_relay)
-            || (has_few && !nobody && self.acquaintance.is_due(now, &self.runtime))
-        {
+        let kademlia = &mut self.swarm.behaviour_mut().kademlia;
+        if std::mem::take(&mut self.has_new_relay) {
             // An error means that no other member is known.
-            let _ = self.swarm.behaviour_mut().kademlia.bootstrap();
+            let _ = kademlia.bootstrap();
+        } else if has_few && !nobody && self.acquaintance.is_due(now, &self.runtime) {
+            // One lookup reaches as many as `FEW`. A bootstrap would repeat it for each bucket.
+            kademlia.get_closest_peers(peer_of(&self.settings.key.id()));
         }
     }
 

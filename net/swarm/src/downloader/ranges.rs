@@ -182,6 +182,9 @@ impl Downloader {
         let is_as_strict = member.is_some_and(|member| self.peers.sharing.is_as_strict_as(member));
         let asker = if is_as_strict { IndexesFor::SameTrust } else { IndexesFor::LessTrust };
         let bytes = self.peers.registry.layer_part(&request, asker).await?.ok_or(Error::BlobUnknown)?;
+        if matches!(request.part, LayerPart::Range { is_urgent: true, .. }) {
+            self.pieces.precedence.note_urgent_span(self.peers.runtime.clock.monotonic());
+        }
         Ok(Response::Json(StatusCode::OK, bytes.into()))
     }
 }

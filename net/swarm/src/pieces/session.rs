@@ -284,6 +284,7 @@ impl Connection {
         let start = piece as u64 * piece_bytes(self.blob.size);
         let mut read = Bytes::new();
         while offset < length {
+            self.pieces.precedence.give_way(&*self.pieces.peers.runtime.clock).await;
             if self.current().cancelled {
                 waiting.add(&Message::Stop);
                 return Ok(());
