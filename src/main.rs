@@ -1,5 +1,5 @@
 //! `dockless`: a container registry without a dock, in one binary.
 
 fn main() {
-    dockless_cli::main()
+    dockless_cli::main(option_env!("SOURCE_COMMIT"))
 }

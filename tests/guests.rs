@@ -30,7 +30,7 @@ fn restart(mut guest: Machine, token: &str) -> Machine {
 
 fn guest_token(member: &Machine) -> String {
     let command = member.run(&["swarm", "token", "--guest"]).expect(0).stdout;
-    command.trim().strip_prefix("dockless serve --swarm-token ").unwrap().to_owned()
+    command.trim().strip_prefix("dockless join ").unwrap().to_owned()
 }
 
 /// Adds a user, and returns a token of theirs, which is faster to check than a password.
@@ -157,7 +157,7 @@ async fn guests_share_a_layer_act_as_their_users_and_end_with_a_rotation() {
         let code = if command.starts_with("user") { 3 } else { 1 };
         guests[0].run(&command.split(' ').collect::<Vec<_>>()).expect(code).assert_stderr("is a guest");
     }
-    server.run(&["swarm", "join", &token]).assert_stderr("dockless serve --swarm-token");
+    server.run(&["swarm", "join", &token]).expect(1).assert_stderr("cannot become a guest");
 
     server.run(&["swarm", "rotate"]).expect(0);
     let [_, _, last] = guests;

@@ -214,7 +214,7 @@ async fn a_node_joins_and_leaves_with_commands() {
     let [a, b] = [(); 2].map(|()| Machine::new(Kind::Swarm).started());
     assert_eq!(a.ok("swarm status"), serde_json::json!({ "joined": false }));
     let created = on(&a.data(), &["swarm", "create"]).expect(0).stdout;
-    let token = created.trim().strip_prefix("dockless swarm join ").unwrap().to_owned();
+    let token = created.trim().strip_prefix("dockless join ").unwrap().to_owned();
     on(&b.data(), &["swarm", "join", &token[..30]]).expect(1).assert_stderr("cut off");
     assert!(b.membership().is_none());
     let nowhere = format!("127.0.0.1:{}", free_port());

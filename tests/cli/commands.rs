@@ -264,7 +264,6 @@ async fn without_a_node_all_commands_explain_how_to_start_one() {
 
 #[test]
 fn some_commands_run_without_a_node() {
-    assert_eq!(run(&["version"]).expect(0).stdout, format!("dockless {}\n", env!("CARGO_PKG_VERSION")));
     assert_eq!(run(&["version", "--json"]).expect(0).json()["version"], env!("CARGO_PKG_VERSION"));
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let script = run(&["completion", shell]).expect(0).stdout;
@@ -276,7 +275,9 @@ fn some_commands_run_without_a_node() {
     assert!(run(&["reference", "man", "serve"]).expect(0).stdout.contains(".TH dockless-serve 1"));
     run(&["reference", "man", "sevre"]).expect(2).assert_stderr("no command `sevre`");
     let help = run(&["--help"]).expect(0).stdout;
-    assert!(help.contains("Exit codes:"));
+    let all = run(&["help", "all"]).expect(0).stdout;
+    assert!(help.contains("dockless help all") && !help.contains("fsck"), "{help}");
+    assert!(all.contains("Exit codes:") && all.contains("\n  fsck "), "{all}");
     assert_eq!(run(&["help"]).expect(0).stdout, help);
     assert_eq!(run(&["help", "serve"]).expect(0).stdout, run(&["serve", "--help"]).expect(0).stdout);
 }

@@ -126,7 +126,7 @@ fn section_a_registry_for_a_team() {
             }
             _ => panic!("`{line}` is not understood"),
         }
-        if line.contains("--swarm-token dls1") {
+        if line.contains("--join dls1") {
             settle(&machines, "user ls", |_| true);
         }
     }

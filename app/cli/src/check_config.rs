@@ -1,16 +1,19 @@
-//! `dockless config`: checks the configuration and shows the settings in force.
+//! `dockless config`: checks the configuration and shows it with the settings and the steps of an upgrade.
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use dockless_config::failure::Failure;
 use dockless_config::{self as config, Settings};
+use dockless_node::release;
 use dockless_rest::operations as op;
 use dockless_rest::settings::StoredSettings;
+use dockless_runtime::Runtime;
 use toml::{Table, Value};
 use toml_edit::{DocumentMut, Item};
 
 use super::admin_client::AdminClient;
+use super::upgrade_steps;
 use crate::output;
 
 /// `dockless config`.
@@ -18,7 +21,9 @@ use crate::output;
 #[command(after_help = "\
 Reads the configuration as `dockless serve` would, from the file and the environment,
 and says where each value comes from. Errors are reported with exit code 2.
-If the node runs, the settings in its ledger follow as comments.")]
+If the node runs, the settings in its ledger follow as comments.
+
+Before an upgrade and for 30 days after it, the steps that concern this node follow too.")]
 pub(crate) struct CheckConfig {
     /// The configuration file (also DOCKLESS_CONFIG)
     #[arg(long, value_name = "FILE")]
@@ -26,7 +31,7 @@ pub(crate) struct CheckConfig {
     /// The data directory of the running node, if the configuration names none
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Show also the settings that have their default values
+    /// Show also the keys that have their default values
     #[arg(long)]
     all: bool,
     /// Print JSON
@@ -52,21 +57,40 @@ impl CheckConfig {
             return output::json(&table);
         }
         if table.is_empty() {
-            output::line("# Every setting has its default value; `dockless config --all` shows them.")?;
+            output::line("# Every key has its default value; `dockless config --all` shows them.")?;
         }
         let text = toml::to_string(&table).map_err(|error| unprintable(&error))?;
         let mut document = text.parse::<DocumentMut>().map_err(|error| unprintable(&error))?;
         let variables = config::keys_in_environment(&environment)?;
         name_origins(document.as_table_mut(), Some(&given), Some(&variables));
         output::text(&document.to_string())?;
-        match self.data.clone().or_else(|| super::data_directory(&settings, &environment).ok()) {
-            Some(data) => {
-                show_running(&data, super::configuration_file(self.config.clone(), &environment).is_some())
-                    .await
-            }
-            None => Ok(()),
-        }
+        let Some(data) = self.data.clone().or_else(|| super::data_directory(&settings, &environment).ok())
+        else {
+            return Ok(());
+        };
+        let has_file = super::configuration_file(self.config.clone(), &environment).is_some();
+        let stored = show_running(&data, has_file).await?;
+        show_upgrade_steps(&data, given, stored.as_ref())
     }
+}
+
+/// Prints the steps that concern a node which an earlier build has run, as comments.
+fn show_upgrade_steps(data: &Path, given: Table, stored: Option<&StoredSettings>) -> Result<(), Failure> {
+    let Runtime { disk, clock, .. } = Runtime::real();
+    let Some(build) = release::earlier_build(&*disk, data, clock.unix_ms()) else { return Ok(()) };
+    let of_node = stored.iter().flat_map(|stored| [&stored.text, &stored.file]);
+    let keys: Vec<Table> = of_node.filter_map(|text| text.parse().ok()).chain([given]).collect();
+    output::line(&format!(
+        "\n# A build up to {build} has run this node. These steps of the upgrade may concern it:"
+    ))?;
+    for step in upgrade_steps::concerning(build, &keys, |path| disk.stat(&data.join(path)).is_ok()) {
+        output::line(&format!("# - {step}"))?;
+    }
+    // The two earlier builds keep no settings.
+    if stored.is_none() && build == release::EARLIER_BUILDS[0].0 {
+        output::line("# Run this command while the node runs, to get the steps for its settings too.")?;
+    }
+    Ok(())
 }
 
 /// Adds a comment to each value. `given` has those that are no defaults, `variables` those of the environment.
@@ -93,7 +117,7 @@ fn name_origins(table: &mut toml_edit::Table, given: Option<&Table>, variables: 
 
 /// Prints the settings of a running node as comments, so that the output stays a configuration file. `has_file`: whether
 /// this command has read one, which the node's own rules would only repeat.
-async fn show_running(data: &Path, has_file: bool) -> Result<(), Failure> {
+async fn show_running(data: &Path, has_file: bool) -> Result<Option<StoredSettings>, Failure> {
     let stored: Result<Option<StoredSettings>, Failure> =
         async { AdminClient::connect(data).await?.ask_optional(op::ShowSettings::at()).await }.await;
     let commented = |title: &str, lines: &[&str]| {
@@ -107,14 +131,15 @@ async fn show_running(data: &Path, has_file: bool) -> Result<(), Failure> {
                 commented(title, &Vec::from_iter(stored.file.lines()))?;
             }
             match Vec::from_iter(stored.text.lines().skip(1)).as_slice() {
-                [] => Ok(()),
-                lines => commented("From the ledger (`dockless settings`); these apply too:", lines),
+                [] => {}
+                lines => commented("From the ledger (`dockless settings`); these apply too:", lines)?,
             }
+            Ok(Some(stored))
         }
-        Ok(None) => Ok(()),
+        Ok(None) => Ok(None),
         Err(failure) => {
             output::note(&format!("note: settings in the ledger are not shown: {}", failure.message));
-            Ok(())
+            Ok(None)
         }
     }
 }

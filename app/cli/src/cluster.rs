@@ -2,11 +2,13 @@
 
 use clap::{Args, Subcommand};
 use dockless_cluster::REMOVAL_JOB;
+use dockless_config::join::Role;
 use dockless_meta::Replica;
 use dockless_rest::nodes::{ClusterStatus, JoinToken, RemoveNode};
 use dockless_rest::operations as op;
 
-use super::admin_client::Received;
+use super::admin_client::{AdminClient, Received};
+use super::join::{Join, print_command, print_command_for_agents};
 use super::output::{self, Table};
 use super::{Failure, NodeArgs};
 
@@ -15,8 +17,8 @@ use super::{Failure, NodeArgs};
 #[command(after_help = "\
 Three machines that are one registry, each with a running node:
   a$ dockless cluster create             keeps the images of a, prints the command for the others
-  b$ dockless cluster join dlc1-...@a:5001
-  c$ dockless cluster join dlc1-...@a:5001
+  b$ dockless join dlc1-...@a:5001
+  c$ dockless join dlc1-...@a:5001
 
 Any of the three may fail, and pushes and pulls continue. Anyone with the token can join.")]
 pub(crate) struct Cluster {
@@ -28,7 +30,8 @@ pub(crate) struct Cluster {
 enum Commands {
     /// Create a cluster from this node and its images, and print the join command
     Create(Plain),
-    /// Join the cluster of a token; the node must have no images
+    /// The same as `dockless join`
+    #[command(hide = true)]
     Join(Join),
     /// Show the members, the leader, and the blobs that each still has to replicate
     Status(Plain),
@@ -63,7 +66,7 @@ struct Remove {
 
 #[derive(Args)]
 struct Token {
-    /// Print the token for agents instead, which gives read-only access to all images
+    /// Print the command for agents instead, which may read all images; a pipe or file gets only their secret
     #[arg(long)]
     agent: bool,
     /// Print the command for guests instead: laptops and build machines, which may do only what their users may
@@ -75,15 +78,6 @@ struct Token {
 
 #[derive(Args)]
 struct Plain {
-    #[command(flatten)]
-    node: NodeArgs,
-}
-
-#[derive(Args)]
-struct Join {
-    /// What `dockless cluster create` or `dockless cluster token` printed on another machine
-    #[arg(value_name = "TOKEN")]
-    token: String,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -100,14 +94,11 @@ impl Cluster {
                 return super::swarm::print_guest_token(node).await;
             }
             Commands::Token(token) => &token.node,
-            Commands::Join(join) => &join.node,
+            Commands::Join(join) => return join.run_expecting(Role::ClusterMember).await,
             Commands::Remove(remove) => &remove.node,
         };
         let mut client = node.connect().await?;
-        let print_token = |answer: JoinToken, before: &str| {
-            if node.json { output::json(&answer) } else { output::line(&format!("{before}{}", answer.token)) }
-        };
-        let join_command = |answer| print_token(answer, "dockless cluster join ");
+        let join_command = |answer: JoinToken| print_command(node, &answer);
         let answer: Received<ClusterStatus> = match &self.command {
             Commands::Create(_) => {
                 return join_command(client.ask(op::CreateCluster::at()).await?);
@@ -116,25 +107,31 @@ impl Cluster {
                 return join_command(client.ask(op::RotateCluster::at()).await?);
             }
             Commands::Token(Token { agent: true, .. }) => {
-                return print_token(client.ask(op::ShowAgentToken::at()).await?, "");
+                return print_command_for_agents(node, &mut client).await;
             }
             Commands::Token(_) => return join_command(client.ask(op::ShowClusterToken::at()).await?),
-            Commands::Join(join) => {
-                let body = JoinToken { token: join.token.clone() };
-                client.wait_for_jobs();
-                super::jobs::follow(node, Replica::INSTALL_JOB, client.tell(op::JoinCluster::at(), &body))
-                    .await?
-            }
             Commands::Remove(remove) => {
                 let body = RemoveNode { node: remove.name.clone(), force: remove.force };
                 client.wait_for_jobs();
                 super::jobs::follow(node, REMOVAL_JOB, client.tell(op::RemoveNode::at(), &body)).await?
             }
             Commands::Recover(_) => client.ask(op::RecoverCluster::at()).await?,
-            Commands::Status(_) => client.ask(op::ShowCluster::at()).await?,
+            Commands::Status(_) | Commands::Join(_) => client.ask(op::ShowCluster::at()).await?,
         };
-        if node.json { output::json(&answer) } else { output::text(&status(&answer)) }
+        print_status(node, &answer)
     }
+}
+
+/// Joins, and shows the progress of the transfer of the state.
+pub(super) async fn join(node: &NodeArgs, mut client: AdminClient, token: &str) -> Result<(), Failure> {
+    let body = JoinToken { token: token.to_owned() };
+    client.wait_for_jobs();
+    let joining = client.tell(op::JoinCluster::at(), &body);
+    print_status(node, &super::jobs::follow(node, Replica::INSTALL_JOB, joining).await?)
+}
+
+fn print_status(node: &NodeArgs, answer: &Received<ClusterStatus>) -> Result<(), Failure> {
+    if node.json { output::json(answer) } else { output::text(&status(answer)) }
 }
 
 /// The state of the cluster for people.

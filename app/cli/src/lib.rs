@@ -29,6 +29,7 @@ mod hold_mounts;
 mod import;
 mod inspect;
 mod jobs;
+mod join;
 mod kubernetes;
 mod login;
 mod logins;
@@ -62,6 +63,7 @@ mod tag;
 mod tags;
 mod token;
 mod trust;
+mod upgrade_steps;
 mod user;
 mod verify;
 mod version;
@@ -77,7 +79,7 @@ use dockless_config::{self as config, Settings, Sources};
 use dockless_oci::target;
 use dockless_runtime::disk::RealDisk;
 
-/// The text of `--help` after the list of commands.
+/// The text of `dockless help all` after the list of commands.
 const AFTER_HELP: &str = "\
 Start a node and use it:
   dockless serve                         a registry on 127.0.0.1:5000
@@ -87,7 +89,8 @@ Start a node and use it:
                                          serve the images of this machine's docker too
 
 Reach it from other machines:
-  dockless serve --listen 0.0.0.0:5000 --htpasswd FILE
+  dockless serve --listen 0.0.0.0:5000 --accounts
+  dockless user add NAME --administrator
   dockless trust HOST:5000               on each of them, as root
 
 Manage a node from another machine:
@@ -117,9 +120,11 @@ pub(crate) struct Cli {
 enum Commands {
     /// Run a node: a complete registry, until it is stopped
     Serve(serve::Serve),
+    /// Connect the node to others, as a token says
+    Join(join::Join),
     /// Stop the node on this machine
     Stop(stop::Stop),
-    /// Check the configuration, and show the settings in force
+    /// Check the configuration, and show it with the steps of an upgrade
     #[command(name = "config")]
     CheckConfig(check_config::CheckConfig),
     /// Show and change the settings of the registry, without a restart
@@ -194,9 +199,9 @@ enum Commands {
     Engines(engines::Engines),
     /// Show the latest pulls: which images, by whom, and where the bytes came from
     Pulls(pulls::Pulls),
-    /// Serve images together with other nodes: create, join, status, leave, lookup
+    /// Serve images together with other nodes: create, token, status
     Swarm(swarm::Swarm),
-    /// Replicate the registry with raft, so that a failed node loses no push: create, join, status
+    /// Lose no push when a node fails, by raft: create, token, status
     Cluster(cluster::Cluster),
     /// Manage file systems for containers: create, mount, snapshot, clone
     Volume(volume::Volume),
@@ -212,7 +217,7 @@ enum Commands {
     Token(token::Token),
     /// Choose which repositories everybody may pull
     Public(public::Public),
-    /// Make docker, podman, helm and other clients here trust a node's certificate
+    /// Make docker and other clients here trust a node's certificate
     Trust(trust::Trust),
     /// Let docker, podman, containerd and BuildKit on this machine pull through a node
     Mirror(mirror::Mirror),
@@ -363,16 +368,23 @@ fn path_value(path: &std::path::Path) -> Result<toml::Value, Failure> {
     Ok(toml::Value::String(text.to_owned()))
 }
 
-/// Runs the command that was given on the command line, and ends the process with its exit code.
-pub fn main() -> ! {
-    // Must be the first step, because all TLS connections use this provider. The only possible error is that one is
+/// Runs the command that was given on the command line, and ends the process with its exit code. `commit` is that of
+/// the source.
+pub fn main(commit: Option<&'static str>) -> ! {
+    if let Some(commit) = commit {
+        dockless_node::release::COMMIT.get_or_init(|| commit);
+    }
+    // Must precede the command, because all TLS connections use this provider. The only possible error is that one is
     // already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     exit::immediately(run())
 }
 
 fn run() -> u8 {
-    let mut definition = command();
+    if std::env::args_os().skip(1).eq(["help", "all"]) {
+        return output::text(&command().render_help().to_string()).map_or(1, |()| 0);
+    }
+    let mut definition = help::short(Cli::command());
     let mut matches = definition.get_matches_mut();
     if let Some(words) = addresses::with_default_ports(&definition, &matches) {
         matches = definition.try_get_matches_from_mut(words).unwrap_or_else(|error| error.exit());
@@ -397,6 +409,7 @@ fn run() -> u8 {
 fn dispatch(command: Commands) -> Result<(), Failure> {
     match command {
         Commands::Serve(serve) => serve.run(None),
+        Commands::Join(join) => block_on(join.run()),
         Commands::Stop(stop) => block_on(stop.run()),
         Commands::CheckConfig(check) => block_on(check.run()),
         Commands::Ls(ls) => block_on(ls.run()),
@@ -465,7 +478,7 @@ fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Fail
     runtime.map_err(|error| Failure::failed(format!("cannot start: {error}")))?.block_on(work)
 }
 
-/// The command line as clap sees it, for completion and the reference page.
+/// The command line with the list of all commands.
 fn command() -> clap::Command {
     help::grouped(Cli::command())
 }

@@ -67,7 +67,7 @@ fn manual(words: &[String]) -> Result<String, Failure> {
     root.build();
     let command = words.iter().try_fold(&root, |command, word| command.find_subcommand(word));
     let command = command.ok_or_else(|| {
-        Failure::usage(format!("there is no command `{}`; `dockless --help` lists them", words.join(" ")))
+        Failure::usage(format!("there is no command `{}`; `dockless help all` lists them", words.join(" ")))
     })?;
     let name = command.get_display_name().unwrap_or(command.get_name()).to_owned();
     let mut page = Vec::new();

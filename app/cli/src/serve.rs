@@ -1,20 +1,26 @@
 //! `dockless serve`: runs a node until it is told to stop.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
 use dockless_config as config;
 use dockless_config::failure::Failure;
+use dockless_config::join::Role;
 use dockless_config::settings::{LogFormat, LogLevel, Settings};
 use dockless_engines::EngineAddress;
+use dockless_node::joining::with_joined_token;
 use dockless_node::notify::Notifier;
-use dockless_node::{self as node, BeforeServing, Start, activation, logging};
-use dockless_runtime::disk::is_pipe;
+use dockless_node::{self as node, BeforeServing, Ended, Start, activation, logging};
+use dockless_runtime::disk::{RealDisk, is_pipe};
 use dockless_telemetry::Tracer;
 use dockless_upstream::UpstreamAddress;
 use toml::{Table, Value};
 
 use super::path_value;
+
+/// How long the tasks of a node may take to end, before it starts again in this process.
+const TASKS_END_WITHIN: Duration = Duration::from_secs(30);
 
 /// `dockless serve`.
 #[derive(Args, Default)]
@@ -27,9 +33,9 @@ the log settings, and the rules that `dockless settings` can also set.
 Examples:
   dockless serve
       for this machine only
-  dockless serve --listen 0.0.0.0:5000 --htpasswd users
-      for other machines too, with TLS and logins; create the file of users
-      with: htpasswd -B -c users alice
+  dockless serve --listen 0.0.0.0:5000 --accounts
+      for other machines too, with TLS and logins; then add the first user:
+      dockless user add alice --administrator
   dockless serve --domain registry.example.org --accounts
       on the internet, with a certificate that every client trusts
   dockless serve --engine unix:///var/run/docker.sock
@@ -37,7 +43,7 @@ Examples:
   dockless serve --upstream docker.io
       a mirror of Docker Hub: docker pull 127.0.0.1:5000/docker.io/library/alpine
   dockless serve --config /etc/dockless/dockless.toml
-      with other settings; see: dockless reference configuration")]
+      with a configuration; see: dockless reference configuration")]
 pub(crate) struct Serve {
     /// The configuration file, in TOML (also DOCKLESS_CONFIG)
     #[arg(long, value_name = "FILE")]
@@ -90,16 +96,17 @@ pub(crate) struct Serve {
     /// 127.0.0.1:5000/docker.io/library/alpine. Logins are set by `upstream` in the configuration file.
     #[arg(long, value_name = "REGISTRY")]
     upstream: Vec<UpstreamAddress>,
-    /// Join the swarm of this token, as `dockless swarm create` prints it (also DOCKLESS_SWARM_TOKEN)
+    /// Become a member of a swarm or cluster, a guest or an agent, as the token says
     ///
-    /// With the token of `dockless swarm token --guest`, the node is a guest instead of a member.
-    #[arg(long, value_name = "TOKEN")]
+    /// `dockless swarm token` and `dockless cluster token` print it on a member. A guest or an agent needs it at each start.
+    #[arg(long, value_name = "TOKEN", conflicts_with_all = ["swarm_token", "agent_token"])]
+    join: Option<String>,
+    #[arg(long, value_name = "TOKEN", hide = true)]
     swarm_token: Option<String>,
-    /// Run as an agent of the cluster at this address, such as `https://a.lan:5000`; may be given several times
+    /// A server for an agent in place of the one in its token, such as `https://a.lan:5000`; may be given several times
     #[arg(long, value_name = "URL")]
     agent_of: Vec<String>,
-    /// The token of agents, as `dockless cluster token --agent` prints it (also DOCKLESS_AGENT_TOKEN)
-    #[arg(long, value_name = "TOKEN")]
+    #[arg(long, value_name = "TOKEN", hide = true)]
     agent_token: Option<String>,
     /// Run as the volume plugin `dockless` of docker and podman; needs root
     ///
@@ -140,31 +147,43 @@ impl Serve {
             // it needs CAP_SYS_RESOURCE.
             let _ = rustix::process::configure_io_flusher_behavior(true);
         }
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start: {error}")))?;
         let file = super::configuration_file(self.config.clone(), &environment);
         let is_from_pipe = file.as_deref().is_some_and(is_pipe);
         let again = || -> Result<Settings, Failure> {
             if is_from_pipe {
                 return Err(Failure::usage("it came from a pipe, which can be read only once"));
             }
-            Ok(super::load(self.config.clone(), self.flags()?)?.0)
+            with_joined_token(super::load(self.config.clone(), self.flags()?)?.0, &RealDisk, &data)
         };
-        let start = Start {
-            settings,
-            data,
-            sockets,
-            log,
-            notifier: Notifier::new(&environment),
-            load_settings: &again,
-            json: self.json,
-            print_line: &crate::output::line,
-            before_serving,
+        let run_once = || {
+            let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+            let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start: {error}")))?;
+            let start = Start {
+                settings: with_joined_token(settings.clone(), &RealDisk, &data)?,
+                data: data.clone(),
+                sockets: sockets.iter().map(activation::PassedSocket::duplicate).collect::<Result<_, _>>()?,
+                log: log.clone(),
+                notifier: Notifier::new(&environment),
+                load_settings: &again,
+                json: self.json,
+                print_line: &crate::output::line,
+                before_serving,
+            };
+            crate::allocator::keep_returning_memory(&dockless_runtime::Runtime::on(runtime.handle().clone()));
+            let ended = runtime.block_on(node::run(start));
+            match ended {
+                Ok(Ended::Joined) => runtime.shutdown_timeout(TASKS_END_WITHIN),
+                // Remaining tasks already had time to end.
+                _ => runtime.shutdown_background(),
+            }
+            ended
         };
-        crate::allocator::keep_returning_memory(&dockless_runtime::Runtime::on(runtime.handle().clone()));
-        let ended = runtime.block_on(node::run(start));
-        // Remaining tasks already had time to end.
-        runtime.shutdown_background();
+        let ended = loop {
+            match run_once() {
+                Ok(Ended::Joined) => {}
+                ended => break ended.map(drop),
+            }
+        };
         if let Some(tracer) = tracer {
             tracer.stop();
         }
@@ -208,6 +227,9 @@ impl Serve {
                 Value::Table(Table::from_iter([("address".to_owned(), Value::String(address.to_string()))]))
             };
             set("upstream", Value::Array(self.upstream.iter().map(upstream).collect()));
+        }
+        if let Some(token) = &self.join {
+            set(Role::of(token)?.key(), Value::String(token.clone()));
         }
         if let Some(token) = &self.swarm_token {
             set("swarm.token", Value::String(token.clone()));

@@ -52,7 +52,7 @@ impl Status {
 /// The text output.
 fn shown(status: &node::Status, trust: Option<&Trust>) -> String {
     let mut lines = vec![
-        ("version", status.version.clone()),
+        ("version", super::version::with_commit(&status.version, status.commit.as_deref())),
         ("data", status.data.display().to_string()),
         ("listens on", status.listeners.join(" ")),
         ("since", output::elapsed(status.uptime_ms / 1000)),

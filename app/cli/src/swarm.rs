@@ -6,12 +6,14 @@ mod top;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use dockless_config::join::Role;
 use dockless_rest::nodes::{self, Forgotten, JoinToken, Left, Provider, Providers, SwarmMember, SwarmStatus};
 use dockless_rest::operations as op;
 use dockless_runtime::Runtime;
 use serde::Serialize;
 
 use super::admin_client::{AdminClient, Received};
+use super::join::{Join, print_command};
 use super::output::{self, Table};
 use super::{Failure, NodeArgs};
 
@@ -25,13 +27,12 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 #[command(after_help = "\
 Two machines that serve each other's images:
   a$ dockless swarm create               prints the command for the others
-  b$ dockless swarm join dls1-...@a
+  b$ dockless join dls1-...@a
   a$ docker push 127.0.0.1:5000/you/app:1
   b$ docker pull 127.0.0.1:5000/you/app:1
 
-A node that is started with --swarm-token, DOCKLESS_SWARM_TOKEN or
-`swarm.token_file` joins automatically. Anyone with the token can join, and read
-and change everything: give laptops the token of `dockless swarm token --guest`.")]
+Anyone with the token can join, and read and change everything: give laptops
+the token of `dockless swarm token --guest`.")]
 pub(crate) struct Swarm {
     #[command(subcommand)]
     action: Action,
@@ -41,7 +42,8 @@ pub(crate) struct Swarm {
 enum Action {
     /// Create a swarm and print the join command
     Create(Plain),
-    /// Join the swarm of a token
+    /// The same as `dockless join`
+    #[command(hide = true)]
     Join(Join),
     /// Show the members and the under-replicated repositories
     Status(Plain),
@@ -74,15 +76,6 @@ struct Token {
     /// Print the command for guests instead: laptops and build machines, which may do only what their users may
     #[arg(long)]
     guest: bool,
-    #[command(flatten)]
-    node: NodeArgs,
-}
-
-#[derive(Args)]
-struct Join {
-    /// What `dockless swarm create` or `dockless swarm token` printed on another machine
-    #[arg(value_name = "TOKEN")]
-    token: String,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -130,18 +123,18 @@ impl Swarm {
             Action::Top(top) => top.run().await,
             Action::Merge(merge) => merge.run().await,
             Action::Resolve(resolve) => resolve.run().await,
-            Action::Join(join) => join.run().await,
+            Action::Join(join) => join.run_expecting(Role::SwarmMember).await,
             Action::Lookup(lookup) => lookup.run().await,
             Action::Create(Plain { node }) => {
-                print_token(node, &node.connect().await?.ask(op::CreateSwarm::at()).await?)
+                print_command(node, &node.connect().await?.ask(op::CreateSwarm::at()).await?)
             }
             Action::Token(Token { guest: true, node }) => print_guest_token(node).await,
             Action::Token(Token { node, .. }) => {
-                print_token(node, &node.connect().await?.ask(op::ShowSwarmToken::at()).await?)
+                print_command(node, &node.connect().await?.ask(op::ShowSwarmToken::at()).await?)
             }
             Action::Rotate(Rotate { without, node }) => {
                 let body = nodes::Rotate { without: without.clone() };
-                print_token(node, &node.connect().await?.tell(op::RotateSwarm::at(), &body).await?)
+                print_command(node, &node.connect().await?.tell(op::RotateSwarm::at(), &body).await?)
             }
             Action::Status(Plain { node }) => {
                 let answer: Received<SwarmStatus> = node.connect().await?.ask(op::ShowSwarm::at()).await?;
@@ -166,14 +159,9 @@ fn print(node: &NodeArgs, answer: &impl Serialize, text: &str) -> Result<(), Fai
     if node.json { output::json(answer) } else { output::text(text) }
 }
 
-fn print_token(node: &NodeArgs, answer: &JoinToken) -> Result<(), Failure> {
-    print(node, answer, &format!("dockless swarm join {}\n", answer.token))
-}
-
-/// Prints the command with which a guest of the node's swarm or cluster starts.
+/// Prints the command with which a guest of the node's swarm or cluster joins.
 pub(super) async fn print_guest_token(node: &NodeArgs) -> Result<(), Failure> {
-    let answer: JoinToken = node.connect().await?.ask(op::ShowGuestToken::at()).await?;
-    print(node, &answer, &format!("dockless serve --swarm-token {}\n", answer.token))
+    print_command(node, &node.connect().await?.ask(op::ShowGuestToken::at()).await?)
 }
 
 impl Lookup {
@@ -191,38 +179,31 @@ impl Lookup {
     }
 }
 
-impl Join {
-    /// Joins, and waits for a member. Without one the node leaves again, so that a corrected token can be given.
-    async fn run(&self) -> Result<(), Failure> {
-        let mut client = self.node.connect().await?;
-        let was_joined = client.ask::<_, SwarmStatus>(op::ShowSwarm::at()).await?.joined;
-        let mut answer: Received<SwarmStatus> =
-            client.tell(op::JoinSwarm::at(), &JoinToken { token: self.token.clone() }).await?;
-        // The token of this node names no other member.
-        if !was_joined
-            || client.ask::<_, JoinToken>(op::ShowSwarmToken::at()).await?.token != self.token.trim()
-        {
-            let Some(reached) = wait_for_member(&mut client).await? else {
-                if !was_joined {
-                    client.tell::<_, Left>(op::LeaveSwarm::at(), &nodes::Leave { force: true }).await?;
-                }
-                let place = self
-                    .token
-                    .split_once('@')
-                    .map_or("on this network".to_owned(), |(_, at)| format!("at {at}"));
-                let result = if was_joined {
-                    "this node stays in the swarm and keeps trying"
-                } else {
-                    "this node has not joined"
-                };
-                let seconds = JOIN_MAX.as_secs();
-                return Err(Failure::failed(format!("no member was reached {place} within {seconds} s; {result}"))
-                    .hint("check that a member runs, that its port is open, and that `dockless swarm token` there prints this token"));
+/// Joins, and waits for a member. Without one the node leaves again, so that a corrected token can be given.
+pub(super) async fn join(node: &NodeArgs, mut client: AdminClient, token: &str) -> Result<(), Failure> {
+    let was_joined = client.ask::<_, SwarmStatus>(op::ShowSwarm::at()).await?.joined;
+    let mut answer: Received<SwarmStatus> =
+        client.tell(op::JoinSwarm::at(), &JoinToken { token: token.to_owned() }).await?;
+    // The token of this node names no other member.
+    if !was_joined || client.ask::<_, JoinToken>(op::ShowSwarmToken::at()).await?.token != token.trim() {
+        let Some(reached) = wait_for_member(&mut client).await? else {
+            if !was_joined {
+                client.tell::<_, Left>(op::LeaveSwarm::at(), &nodes::Leave { force: true }).await?;
+            }
+            let place =
+                token.split_once('@').map_or("on this network".to_owned(), |(_, at)| format!("at {at}"));
+            let result = if was_joined {
+                "this node stays in the swarm and keeps trying"
+            } else {
+                "this node has not joined"
             };
-            answer = reached;
-        }
-        print(&self.node, &answer, &status(&answer))
+            let seconds = JOIN_MAX.as_secs();
+            return Err(Failure::failed(format!("no member was reached {place} within {seconds} s; {result}"))
+                    .hint("check that a member runs, that its port is open, and that `dockless swarm token` there prints this token"));
+        };
+        answer = reached;
     }
+    print(node, &answer, &status(&answer))
 }
 
 /// The state of the swarm, once the node has reached another member and has its accounts.

@@ -10,6 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::ConfigError;
+use super::join::AgentInvitation;
 use super::secret::{Secret, read_text};
 use super::settings::Settings;
 
@@ -26,7 +27,8 @@ pub struct Agent {
     pub token: Option<Secret>,
     /// A file with the value of `agent.token`.
     pub token_file: Option<PathBuf>,
-    /// The client addresses of the cluster, such as `https://a.lan:5000`: a load balancer, or each server.
+    /// The client addresses of the cluster, such as `https://a.lan:5000`: a load balancer, or each server. If empty:
+    /// the server that the token names.
     pub servers: Vec<String>,
     /// A PEM file with the certificates of the servers, or of the authorities that signed them. The system's root
     /// certificates are trusted as well.
@@ -60,7 +62,8 @@ impl AgentToken {
             (None, Some(path)) => read_text(disk, path)?,
             (None, None) => return Ok(None),
         };
-        let secret = super::secret::from_digits(text.trim().trim_start_matches(PREFIX));
+        let secret =
+            super::secret::from_digits(AgentInvitation::parse(&text).secret.trim_start_matches(PREFIX));
         let invalid = || {
             ConfigError::Contradiction(format!(
                 "`{key}` is not a token for agents: use the one that `dockless cluster token --agent` prints, or 64 \
@@ -95,6 +98,11 @@ impl Agent {
     /// Whether the node is a guest: an agent whose token is a guest token.
     pub fn is_guest(&self) -> bool {
         self.token.as_ref().is_some_and(|token| GuestToken::is_meant(token.reveal()))
+    }
+
+    /// Whether this is the value of `agent.token`.
+    pub fn has_token(&self, text: &str) -> bool {
+        self.token.as_ref().is_some_and(|token| token.reveal() == text)
     }
 
     /// The token of a guest.
@@ -139,7 +147,8 @@ impl Agent {
         let has_cluster = is_guest || !agent.servers.is_empty();
         if !has_cluster && (settings.upstream.is_empty() || !agent.names.is_empty()) {
             return contradiction(
-                "this agent has no cluster: set `agent.servers`, or only `upstream` for a mirror".to_owned(),
+                "this agent has no cluster: use the whole line that `dockless cluster token --agent` shows, or set `agent.servers`, \
+                 or only `upstream` for a mirror".to_owned(),
             );
         }
         if settings.upstream.iter().any(|upstream| upstream.address.0.name() == CLUSTER) {
@@ -166,11 +175,6 @@ impl Agent {
             None => Ok(()),
         }
     }
-
-    /// The certificates in `agent.ca`.
-    pub fn ca(&self, disk: &dyn Disk) -> Result<Option<Vec<u8>>, ConfigError> {
-        self.ca.as_deref().map(|path| read_text(disk, path).map(String::into_bytes)).transpose()
-    }
 }
 
 impl Settings {
@@ -191,6 +195,17 @@ impl Settings {
             (*value, *file) = (None, None);
             agent.token = Some(token);
         }
+    }
+
+    /// The certificates in `agent.ca` and in the token of an agent.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn agent_ca(&self, disk: &dyn Disk) -> Result<Option<Vec<u8>>, ConfigError> {
+        let of_file = self.agent.ca.as_deref().map(|path| read_text(disk, path)).transpose()?;
+        let of_token =
+            self.agent_token_text(disk).and_then(|token| AgentInvitation::parse(&token).authority());
+        Ok(of_file.into_iter().chain(of_token).reduce(|all, more| all + &more).map(String::into_bytes))
     }
 
     /// The token of this node, if it is an agent.

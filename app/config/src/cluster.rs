@@ -18,7 +18,7 @@ use super::settings::Settings;
 const PORT: u16 = 5001;
 
 /// Three or more nodes with one agreed state: acknowledged changes survive as long as a quorum does. A node is in a
-/// cluster after `dockless cluster create` or `dockless cluster join`.
+/// cluster after `dockless cluster create` or `dockless join`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Cluster {

@@ -14,6 +14,7 @@ mod file_or_text;
 pub mod fuzz;
 mod index;
 pub mod issuer;
+pub mod join;
 mod keys;
 pub mod ldap;
 pub mod ndn;
@@ -139,6 +140,7 @@ impl Settings {
             .try_into()
             .map_err(|error: toml::de::Error| ConfigError::Contradiction(error.to_string()))?;
         settings.adopt_guest_token(disk);
+        settings.adopt_servers_of_token(disk);
         settings.check()?;
         Ok(settings)
     }
@@ -202,6 +204,14 @@ impl Settings {
             (Some(_), None) => return contradiction("`tls.certificate` is set but `tls.key` is not"),
             (None, Some(_)) => return contradiction("`tls.key` is set but `tls.certificate` is not"),
             _ => {}
+        }
+        let (swarm, cluster) = (&self.swarm, &self.cluster);
+        if (swarm.token.is_some() || swarm.token_file.is_some())
+            && (cluster.token.is_some() || cluster.token_file.is_some())
+        {
+            return contradiction(
+                "a node is in a swarm or in a cluster, never in both: give only one of their tokens",
+            );
         }
         if self.access.token_key.is_some() && self.access.token_key_file.is_some() {
             return contradiction(

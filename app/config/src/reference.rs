@@ -8,12 +8,13 @@ use super::keys::{self, Key, Kind, Section};
 use super::settings::Settings;
 
 /// Which flag of `dockless serve` sets which key; a test compares it with the flags.
-pub const FLAGS: [(&str, &str); 16] = [
+pub const FLAGS: [(&str, &str); 17] = [
     ("access.accounts", "--accounts"),
     ("access.htpasswd", "--htpasswd"),
     ("access.open", "--open"),
     ("agent.servers", "--agent-of"),
-    ("agent.token", "--agent-token"),
+    ("agent.token", "--join"),
+    ("cluster.token", "--join"),
     ("data", "--data"),
     ("engine.addresses", "--engine"),
     ("engine.load", "--engine-load"),
@@ -22,18 +23,52 @@ pub const FLAGS: [(&str, &str); 16] = [
     ("log.format", "--log-format"),
     ("log.level", "--log-level"),
     ("read_only", "--read-only"),
-    ("swarm.token", "--swarm-token"),
+    ("swarm.token", "--join"),
     ("tls.names", "--tls-name"),
     ("volumes.plugin", "--volume-plugin"),
 ];
 
-/// The introduction of the page.
-const INTRODUCTION: &str = "\
+/// The keys that most people need, and what for.
+const COMMON_KEYS: [(&str, &str); 20] = [
+    ("listen", "let other machines reach the node"),
+    ("data", "choose where it stores everything"),
+    ("access.accounts", "require logins"),
+    ("tls.domains", "get a certificate for a public name"),
+    ("tls.certificate", "use a certificate of your own"),
+    ("tls.key", "give the key of that certificate"),
+    ("http.public_url", "name the address of a proxy or load balancer"),
+    ("http.plain_http", "leave TLS to that proxy"),
+    ("upstream", "mirror other registries"),
+    ("limits.cache_bytes_max", "limit the cache of a mirror"),
+    ("gc.retention", "delete old tags"),
+    ("tags.immutable", "keep tags from being replaced"),
+    ("storage.quotas", "limit the size of repositories"),
+    ("storage.driver", "keep blobs in a bucket"),
+    ("swarm.token_file", "join a swarm, or be a guest, without a token in the command"),
+    ("swarm.copies", "choose how many members store an image"),
+    ("cluster.token_file", "join a cluster without a token in the command"),
+    ("openid.issuer", "let users log in at an identity provider"),
+    ("webhook", "report pushes to another service"),
+    ("log.level", "see more or fewer messages"),
+];
+
+/// The beginning of the page.
+const TITLE: &str = "\
 # Configuration
 
 <!-- Written by `dockless reference configuration`. Change the documentation of the types in app/config/src/settings.rs. -->
 
-A node needs no configuration. Settings can come from three places; later ones override earlier ones:
+A node needs no configuration, and most people need only some of these keys:
+
+| key | to |
+| --- | --- |
+";
+
+/// What follows the common keys.
+const INTRODUCTION: &str = "
+## Where keys come from
+
+Later places override earlier ones:
 
 1. one TOML file, named by `--config FILE` or `DOCKLESS_CONFIG`;
 2. the environment: `DOCKLESS_` and the key in capitals, dots as underscores (lists separated by commas);
@@ -56,7 +91,7 @@ listen = [\"0.0.0.0:5000\"]
 public_url = \"https://registry.example.org:5000\"
 
 [access]
-htpasswd = \"/etc/dockless/htpasswd\"
+accounts = true
 
 [[access.rules]]
 users = [\"*\"]
@@ -73,7 +108,11 @@ actions = [\"pull\", \"push\"]
 /// The whole page, in Markdown.
 pub fn page() -> String {
     let defaults = Table::try_from(Settings::default()).unwrap_or_default();
-    let mut page = INTRODUCTION.to_owned();
+    let mut page = TITLE.to_owned();
+    for (key, purpose) in COMMON_KEYS {
+        let _ = writeln!(page, "| [`{key}`](#{}) | {purpose} |", key.replace('.', ""));
+    }
+    page.push_str(INTRODUCTION);
     for section in keys::sections() {
         write_section(&mut page, &section, &defaults);
     }

@@ -256,7 +256,7 @@ pub struct Access {
     /// With rules, only what one of them grants is allowed.
     pub rules: Vec<Rule>,
     /// Platforms such as GitHub Actions, GitLab and Kubernetes, whose OpenID Connect tokens a robot can accept as its
-    /// password; see `docs/guides/accounts.md`.
+    /// password; see `docs/guides/ci.md`.
     pub issuers: Vec<Issuer>,
     /// The key that signs tokens: 64 hexadecimal digits. Nodes behind the same address need the same key. If not set: a
     /// key that the node creates at its first start.

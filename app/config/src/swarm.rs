@@ -29,7 +29,7 @@ const UPLOAD_LIMIT_MIN: u64 = 1 << 20;
 const ZONE_BYTES_MAX: usize = 64;
 
 /// Many equal nodes that serve each other's images. A node is in a swarm once it has a token: from here, or by
-/// `dockless swarm create` and `dockless swarm join`.
+/// `dockless swarm create` and `dockless join`.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Swarm {

@@ -17,6 +17,20 @@ pub enum PassedSocket {
     Unix(UnixListener),
 }
 
+impl PassedSocket {
+    /// Another descriptor of the socket, which keeps it open while the node starts again.
+    ///
+    /// # Errors
+    /// The process has too many open files.
+    pub fn duplicate(&self) -> Result<Self, Failure> {
+        let duplicate = match self {
+            Self::Tcp(listener) => listener.try_clone().map(Self::Tcp),
+            Self::Unix(listener) => listener.try_clone().map(Self::Unix),
+        };
+        duplicate.map_err(super::failed("cannot use a socket of the service manager"))
+    }
+}
+
 /// Takes the sockets. Must be called before other threads start, because it removes the variables that name them.
 ///
 /// # Errors

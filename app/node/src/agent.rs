@@ -57,7 +57,7 @@ pub(super) async fn open(
         (servers, members) = (Some(joined.servers()), Some(joined));
     } else {
         let Some(token) = settings.own_agent_token(&*runtime.disk)? else { return Ok(None) };
-        let ca = agent.ca(&*runtime.disk)?;
+        let ca = settings.agent_ca(&*runtime.disk)?;
         if !agent.servers.is_empty() {
             let named = Servers::new(runtime.clone(), &agent.servers, ca.as_deref()).map_err(unusable)?;
             let cluster = UpstreamRegistry::cluster(runtime.clone(), named.clone(), &token.login(), metrics);

@@ -8,7 +8,7 @@ use dockless_config::failure::Failure;
 use dockless_runtime::Runtime;
 use dockless_store::{DataDirectory, DataDirectoryError};
 
-use super::failed;
+use super::{failed, release};
 
 /// Locks the data directory.
 ///
@@ -23,8 +23,11 @@ pub(super) async fn open(runtime: &Runtime, data: &Path) -> Result<DataDirectory
             "give this node a directory of its own with `--data`, then run: dockless import {data}"
         )));
     }
-    let (disk, path) = (runtime.disk.clone(), data.to_owned());
-    let opened = runtime.blocking("open data directory", move || DataDirectory::open(&*disk, &path)).await;
+    let (machine, path) = (runtime.clone(), data.to_owned());
+    let open = move || {
+        DataDirectory::open(&*machine.disk, &path).inspect(|_| release::note_upgrade(&machine, &path))
+    };
+    let opened = runtime.blocking("open data directory", open).await;
     opened.map_err(failed("cannot open the data directory"))?.map_err(|error| {
         let failure = Failure::failed(error.to_string());
         match error {

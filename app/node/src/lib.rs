@@ -17,6 +17,7 @@ mod disk;
 pub mod embedded;
 mod engines;
 mod guests;
+pub mod joining;
 pub mod kubernetes;
 mod listening;
 mod load;
@@ -29,6 +30,7 @@ mod objects;
 pub mod port_holder;
 pub mod processes;
 mod protection;
+pub mod release;
 pub mod restore;
 mod server;
 mod settings;
@@ -70,7 +72,7 @@ use server::{Server, Sockets};
 use settings::LiveSettings;
 use signals::{SignalAction, Signals};
 use stateful_set::StatefulSet;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use crate::logging::LogHandle;
 use crate::notify::{Notifier, State};
@@ -113,15 +115,24 @@ pub struct Start<'a> {
     pub before_serving: Option<BeforeServing<'a>>,
 }
 
-/// Runs a node until a signal stops it.
+/// Why a node has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ended {
+    /// A signal has stopped it.
+    Stopped,
+    /// It must be started again, [with the token](joining::with_joined_token) that it was given.
+    Joined,
+}
+
+/// Runs a node until a signal stops it, or it becomes a guest or an agent.
 ///
 /// # Errors
 /// If it cannot start, or does not stop cleanly.
-pub fn run(start: Start<'_>) -> LocalBoxFuture<'_, Result<(), Failure>> {
+pub fn run(start: Start<'_>) -> LocalBoxFuture<'_, Result<Ended, Failure>> {
     Box::pin(run_until_stopped(start))
 }
 
-async fn run_until_stopped(mut start: Start<'_>) -> Result<(), Failure> {
+async fn run_until_stopped(mut start: Start<'_>) -> Result<Ended, Failure> {
     let passed = std::mem::take(&mut start.sockets);
     let mut signals = Signals::catch()?;
     let context = Context::open(Runtime::real(), &start.settings, &start.data).await?;
@@ -162,8 +173,15 @@ async fn run_until_stopped(mut start: Start<'_>) -> Result<(), Failure> {
     };
     let reloads = Arc::new(runtime.reporter());
     let reload = || start.reload(runtime, live, tls.as_ref(), reloads.clone());
-    let ended =
-        until_stopped(&start.notifier, &mut signals, server.drain(&context), Box::pin(end), reload).await;
+    let ended = until_stopped(
+        &start.notifier,
+        &mut signals,
+        &context.restart,
+        server.drain(&context),
+        Box::pin(end),
+        reload,
+    )
+    .await;
     server.remove_sockets(runtime);
     ended
 }
@@ -177,6 +195,8 @@ struct Context<'a> {
     data: PathBuf,
     /// Locked until it is dropped.
     directory: DataDirectory,
+    /// Makes the node end with [`Ended::Joined`].
+    restart: Arc<Notify>,
 }
 
 impl<'a> Context<'a> {
@@ -188,7 +208,7 @@ impl<'a> Context<'a> {
         let runtime =
             counting_syncs(machine, &metrics).with_budget_of_parts(&data, Some(parts), settings.reserve().0);
         let directory = data::open(&runtime, &data).await?;
-        Ok(Self { runtime, settings, metrics, data, directory })
+        Ok(Self { runtime, settings, metrics, data, directory, restart: Arc::default() })
     }
 }
 
@@ -214,7 +234,7 @@ impl Services {
         context: &Context<'_>,
         bound: &[Bound],
     ) -> Result<(Self, mpsc::Receiver<MemberStream>), Failure> {
-        let Context { runtime, settings, metrics, data, directory } = context;
+        let Context { runtime, settings, metrics, data, directory, .. } = context;
         let (access, unsaved_key) = access::open(runtime, settings, directory).await?;
         let access = Arc::new(access);
         access.register(metrics);
@@ -281,22 +301,29 @@ impl Services {
 async fn until_stopped(
     notifier: &Notifier,
     signals: &mut Signals,
+    restart: &Notify,
     stop: impl Future<Output = ()>,
     end: impl Future<Output = Result<(), Failure>>,
     reload: impl Fn(),
-) -> Result<(), Failure> {
+) -> Result<Ended, Failure> {
     let mut end = std::pin::pin!(end);
-    loop {
+    let why = loop {
         tokio::select! {
-            ended = &mut end => return ended,
+            ended = &mut end => return ended.map(|()| Ended::Stopped),
+            () = restart.notified() => break Ended::Joined,
             action = signals.next() => match action {
                 SignalAction::Reload => reload(),
-                SignalAction::Stop => break,
+                SignalAction::Stop => break Ended::Stopped,
             },
         }
+    };
+    if why == Ended::Joined {
+        notifier.tell(State::Reloading);
+        tracing::info!("starting again with the token of `dockless join`");
+    } else {
+        notifier.tell(State::Stopping);
+        tracing::info!("stopping: waiting for running requests; a second signal stops at once");
     }
-    notifier.tell(State::Stopping);
-    tracing::info!("stopping: waiting for running requests; a second signal stops at once");
     let stopped = async {
         stop.await;
         end.await
@@ -304,7 +331,7 @@ async fn until_stopped(
     tokio::select! {
         ended = stopped => {
             tracing::info!("stopped");
-            ended
+            ended.map(|()| why)
         }
         () = signals.stop() => Err(Failure::failed("stopped at once by a second signal")),
     }

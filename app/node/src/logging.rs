@@ -24,6 +24,7 @@ const OBJECTS: &str = "s3s";
 const OWN: &str = "dockless";
 
 /// Changes which messages are logged.
+#[derive(Clone)]
 pub struct LogHandle(reload::Handle<Targets, Registry>);
 
 impl LogHandle {

@@ -136,7 +136,7 @@ impl Record {
                 return Err(Failure::usage(
                     "this data directory belongs to a guest, but no guest token is given: everybody could pull its cached images",
                 )
-                .hint("a guest needs its token at each start, in `--swarm-token`, `DOCKLESS_SWARM_TOKEN` or `swarm.token_file`; `dockless swarm token --guest` prints it on a member. To run without logins instead, add `--open`"));
+                .hint("a guest needs its token at each start, in `--join`, `DOCKLESS_SWARM_TOKEN` or `swarm.token_file`; `dockless swarm token --guest` prints it on a member. To run without logins instead, add `--open`"));
             }
             if has_lost_logins {
                 return Err(refusal(&format!("was last used with {lost_keys}")));

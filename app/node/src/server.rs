@@ -71,11 +71,11 @@ impl Api {
         services: &Services,
         listening: &Listening,
     ) -> Result<Self, Failure> {
-        let Context { runtime, settings, metrics, data, directory } = context;
+        let Context { runtime, settings, metrics, data, directory, .. } = context;
         let Services { access, registry, cluster, tls, .. } = services;
         // The node may have joined a cluster. If its ledger cannot be read yet, requests are refused until it can.
         let _unavailable = services.live.clone().refresh().await;
-        let joined = swarm::start(runtime, settings, services).await?;
+        let joined = swarm::start(context, services).await?;
         listening.warn(settings, access.required(), tls.as_deref());
         Listening::explain_private_hub(settings, access);
         if access.required() && access.has_anonymous_writes() && !settings.tls.domains.is_empty() {
@@ -102,6 +102,7 @@ impl Api {
             tls: tls.clone(),
             facts: NodeFacts {
                 version: env!("CARGO_PKG_VERSION").to_owned(),
+                commit: super::release::COMMIT.get().map(|commit| (*commit).to_owned()),
                 data: data.clone(),
                 listeners: listening.urls.clone(),
                 names: listening.declared_names(settings),

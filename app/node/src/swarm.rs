@@ -5,6 +5,7 @@ use std::sync::Arc;
 use dockless_api::{Guest, MemberStream, Peer, SwarmAnswer, SwarmApi, SwarmParts, SwarmRequest};
 use dockless_cluster::Cluster;
 use dockless_config::failure::Failure;
+use dockless_config::join::Role;
 use dockless_config::{AgentToken, Settings};
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
@@ -25,8 +26,9 @@ use http::StatusCode;
 use tokio::sync::mpsc;
 
 use super::guests::Guests;
+use super::joining::Joining;
 use super::settings::LiveSettings;
-use super::{Services, cluster};
+use super::{Context, Services, cluster};
 
 /// The number of connections of other members that may wait for the HTTP server.
 const WAITING_MAX: usize = 64;
@@ -81,11 +83,8 @@ pub(super) fn beside(runtime: &Runtime, settings: &Settings) -> Result<Option<Ar
 
 /// Sets what the swarm shares: pushed images, those of the registry `beside` this node, and those of engines that the
 /// settings allow. Then joins the swarm from the settings, or the one that the node was in before.
-pub(super) async fn start(
-    runtime: &Runtime,
-    settings: &Settings,
-    services: &Services,
-) -> Result<SwarmParts, Failure> {
+pub(super) async fn start(context: &Context<'_>, services: &Services) -> Result<SwarmParts, Failure> {
+    let Context { runtime, settings, .. } = context;
     let Services { swarm, registry, live, .. } = services;
     let (cluster, engines, beside) =
         (services.cluster.clone(), services.engines.clone(), services.beside.clone());
@@ -104,7 +103,7 @@ pub(super) async fn start(
         swarm.start(token).await.map_err(|error| Failure::failed(error.to_string()))?;
     } else if token.is_some() {
         return Err(Failure::usage("this node is in a cluster, so it cannot join a swarm")
-            .hint("leave out `swarm.token`, `swarm.token_file` and `--swarm-token`"));
+            .hint("leave out `--join`, `swarm.token` and `swarm.token_file`"));
     }
     let agents = settings.cluster_agent_token(&*runtime.disk)?;
     swarm.guest_queue().into_iter().for_each(|queue| cluster.admit_guests(queue));
@@ -117,6 +116,7 @@ pub(super) async fn start(
         agents,
         guests: guests.clone(),
         is_guest: settings.agent.is_guest(),
+        joining: Arc::new(Joining::new(context, services)),
     };
     Ok(SwarmParts { api: Arc::new(api), guests, registry: shared })
 }
@@ -129,6 +129,7 @@ struct Api {
     agents: Option<AgentToken>,
     guests: Arc<Guests>,
     is_guest: bool,
+    joining: Arc<Joining>,
 }
 
 impl Api {
@@ -140,10 +141,9 @@ impl Api {
             Operation::ShowGuest | Operation::RefreshGuest => {
                 cluster::json(&self.swarm.guest_status(is_change).await?)
             }
-            _ if self.is_guest && (is_change || path.ends_with("token")) => cluster::refusal(
-                StatusCode::CONFLICT,
-                "this node is a guest: run that on a member, or start the node with another `--swarm-token`",
-            ),
+            _ if self.is_guest && (is_change || path.ends_with("token")) => {
+                cluster::refusal(StatusCode::CONFLICT, "this node is a guest: run that on a member")
+            }
             Operation::ShowGuestToken => match self.guests.token() {
                 Some(token) => cluster::json(&JoinToken { token: token.to_string() }),
                 None => cluster::refusal(
@@ -152,6 +152,16 @@ impl Api {
                 ),
             },
             _ => return None,
+        })
+    }
+
+    /// Answers a request to join, if it has the token of a guest or an agent.
+    async fn join_as_cache(&self, body: &[u8]) -> Option<SwarmAnswer> {
+        let JoinToken { token } = serde_json::from_slice(body).ok()?;
+        let role = Role::of(&token).ok().filter(|role| matches!(role, Role::Guest | Role::Agent))?;
+        Some(match self.joining.become_cache(role, token).await {
+            Ok(()) => SwarmAnswer::Json(StatusCode::ACCEPTED, br#"{"joined":false}"#.to_vec()),
+            Err(failure) => cluster::refusal(StatusCode::CONFLICT, &failure.message),
         })
     }
 
@@ -216,11 +226,19 @@ impl SwarmApi for Api {
 
     async fn administer(&self, route: &Route, body: &[u8]) -> SwarmAnswer {
         let (operation, was_joined) = (route.operation, self.cluster.is_joined());
+        if operation == Operation::JoinSwarm
+            && let Some(answer) = self.join_as_cache(body).await
+        {
+            return answer;
+        }
         if let Some(answer) = self.administer_guests(operation).await {
             return answer;
         }
         if was_joined && matches!(operation, Operation::CreateSwarm | Operation::JoinSwarm) {
-            return cluster::refusal(StatusCode::CONFLICT, "this node is in a cluster, not in a swarm");
+            return cluster::refusal(
+                StatusCode::CONFLICT,
+                "this node is in a cluster, not in a swarm, and no node can be in both",
+            );
         }
         if operation.declaration().path.starts_with("/swarm") {
             return answer(self.swarm.administer(route, body).await);

@@ -56,6 +56,9 @@ pub struct Problem {
 pub struct Status {
     /// The version of the program.
     pub version: String,
+    /// The commit that it was built from; null if that is unknown.
+    #[serde(default)]
+    pub commit: Option<String>,
     /// The data directory.
     pub data: PathBuf,
     /// The addresses on which it listens.

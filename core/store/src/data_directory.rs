@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! lock         locked while a process uses the directory
-//! format       "dockless data directory, format 1\n"
+//! format       "dockless data directory, format 1\n", and since 0.2.0 a line with the release that created it
+//! upgraded     the build before 0.2.0 that has used the directory, and the time of its upgrade
 //! store/       blobs and uploads (this crate)
 //! ledger/      repositories, tags and manifests
 //! keys/        the node's keys and certificates, and which settings protect it
@@ -40,6 +41,9 @@ pub const FORMAT: u32 = 1;
 
 /// The text before the number in the file `format`.
 const STAMP_PREFIX: &str = "dockless data directory, format ";
+
+/// The text before the release in its second line.
+const RELEASE_PREFIX: &str = "created by ";
 
 /// The maximum size of the file `format`. Later formats may add lines to it.
 const STAMP_BYTES_MAX: usize = 4096;
@@ -185,6 +189,13 @@ impl DataDirectory {
         }
     }
 
+    /// Whether a data directory was created by 0.2.0 or later. Blocks.
+    #[must_use]
+    pub fn names_its_release(disk: &dyn Disk, data: &Path) -> bool {
+        let stamp = read_file(disk, &data.join("format"), STAMP_BYTES_MAX).unwrap_or_default();
+        String::from_utf8_lossy(&stamp).lines().any(|line| line.starts_with(RELEASE_PREFIX))
+    }
+
     fn check_stamp(&self, disk: &dyn Disk) -> Result<(), DataDirectoryError> {
         let io = |error| DataDirectoryError::Io { path: self.path.clone(), error };
         let stamp = self.path.join("format");
@@ -205,8 +216,8 @@ impl DataDirectory {
                         Err(error) => return Err(io(error)),
                     }
                 }
-                write_file_durable(disk, &stamp, format!("{STAMP_PREFIX}{FORMAT}\n").as_bytes(), false)
-                    .map_err(io)
+                let text = format!("{STAMP_PREFIX}{FORMAT}\n{RELEASE_PREFIX}{}\n", env!("CARGO_PKG_VERSION"));
+                write_file_durable(disk, &stamp, text.as_bytes(), false).map_err(io)
             }
             Err(error) if error.kind() == ErrorKind::FileTooLarge => {
                 Err(DataDirectoryError::FormatUnreadable { path: stamp })

@@ -65,11 +65,11 @@ pub enum ClusterError {
     Member,
     /// It is in none.
     #[error(
-        "this node is in no cluster: `dockless cluster create` creates one, `dockless cluster join TOKEN` joins one"
+        "this node is in no cluster: `dockless cluster create` creates one, `dockless join TOKEN` joins one"
     )]
     Alone,
     /// It is in a swarm.
-    #[error("this node is in a swarm: `dockless swarm leave` first")]
+    #[error("this node is in a swarm, and no node can be in a cluster too: `dockless swarm leave` first")]
     Swarm,
     /// It has images, which would be lost.
     #[error(

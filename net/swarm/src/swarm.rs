@@ -74,7 +74,7 @@ pub enum SwarmError {
     Joined,
     /// It is not in a swarm.
     #[error(
-        "this node is in no swarm: create one with `dockless swarm create`, or join one with `dockless swarm join TOKEN`"
+        "this node is in no swarm: create one with `dockless swarm create`, or join one with `dockless join TOKEN`"
     )]
     Alone,
     /// The token is invalid.

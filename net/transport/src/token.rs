@@ -46,12 +46,10 @@ pub enum TokenError {
     #[error("this is not a {0} token, which begins with `{prefix}` and is printed by `dockless {0} create`", prefix = .0.prefix())]
     Unknown(TokenKind),
     /// A cluster token was expected.
-    #[error("this is the token of a swarm: use it with `dockless swarm join`")]
+    #[error("this is the token of a swarm: use it with `dockless join`")]
     OfSwarm,
     /// The token of members was expected.
-    #[error(
-        "this is a guest token, with which a node is started: stop this one, and run `dockless serve --swarm-token TOKEN`"
-    )]
+    #[error("this is a guest token: use it with `dockless join`")]
     OfGuest,
     /// A part is missing, or a character is wrong.
     #[error("the {0} token was cut off or mistyped: copy it again completely")]

@@ -66,6 +66,8 @@ const BODY_BYTES_MAX: usize = 512 << 10;
 pub struct NodeFacts {
     /// The program's version.
     pub version: String,
+    /// The commit that it was built from.
+    pub commit: Option<String>,
     /// The data directory.
     pub data: PathBuf,
     /// The listeners, as the user would write them.

@@ -51,6 +51,7 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
     let quotas = quotas?.into_iter().map(quota).collect();
     json::<op::ShowStatus>(&Status {
         version: node.facts.version.clone(),
+        commit: node.facts.commit.clone(),
         data: node.facts.data.clone(),
         listeners: node.facts.listeners.clone(),
         names: node.facts.names.clone(),

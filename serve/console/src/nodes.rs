@@ -123,7 +123,7 @@ fn alone() -> Markup {
     html! {
         p { "This node works alone. With others it can be one registry, here and there:" }
         pre { code { "dockless swarm create" } }
-        pre { code { "dockless swarm join TOKEN" } }
+        pre { code { "dockless join TOKEN" } }
     }
 }
 

@@ -269,7 +269,7 @@ impl UpstreamClient {
                 Err(self.unavailable("requires a login: `swarm.beside` only supports public registries"))
             }
             StatusCode::LOOP_DETECTED if self.is_direct => Err(self.unavailable(
-                "is a node of Dockless: `dockless swarm join` it instead of naming it in `swarm.beside`",
+                "is a node of Dockless: join its swarm instead of naming it in `swarm.beside`",
             )),
             status if status.is_redirection() && self.is_direct => Err(self
                 .unavailable("redirects clients, which is not supported: disable redirects in its configuration")),

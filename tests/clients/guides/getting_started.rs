@@ -18,7 +18,7 @@ fn four_clients_use_a_new_node() {
         &machine.run(&block(PAGE, "Push and pull")),
         &["Pushed", "Image is up to date", "\"Layers\""],
     );
-    contains_all(&machine.run(&block(PAGE, "Look around")), &["you/app", "Everyday:\n  serve "]);
+    contains_all(&machine.run(&block(PAGE, "Look around")), &["you/app", "dockless help all"]);
     let tags = machine.run("curl --silent 127.0.0.1:5000/v2/you/app/tags/list");
     contains_all(&tags, &["[\"stable\"]"]);
 }
@@ -29,9 +29,9 @@ fn another_machine_trusts_the_node_and_logs_in() {
     let (registry, client) = (lan.machine("registry"), lan.machine("client"));
     client.docker().build(&client.sandbox, "you/app:1", 7);
     let answers = [
-        ("htpasswd -B", "echo secret | htpasswd -i -B"),
+        ("dockless user add", "echo the-password-of-you | dockless user add --password-stdin"),
         ("dockless trust", "dockless trust --yes"),
-        ("docker login", "echo secret | docker login --username you --password-stdin"),
+        ("docker login", "echo the-password-of-you | docker login --username you --password-stdin"),
     ];
     let printed = lan.run(&fill(&blocks(PAGE, "From other machines", "console")[0], &answers));
     contains_all(&printed, &["Login Succeeded", "Pushed", "\nyou/app "]);

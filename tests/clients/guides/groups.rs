@@ -102,10 +102,12 @@ fn agents() {
     push(a);
     a.serve("dockless serve --listen 0.0.0.0:5000 --accounts");
     a.until("echo the-password-of-you | dockless user add you --password-stdin");
-    worker.run(&format!("cp {} servers.pem", a.sandbox.path("node/keys/authority.pem").display()));
     worker.docker();
-    let login = [("docker login", "echo the-password-of-you | docker login --password-stdin")];
-    let printed = lan.run(&fill(&console("docs/guides/agents.md", "Start"), &login));
+    let on_terminal = [
+        ("dockless cluster token --agent", "script -qec 'dockless cluster token --agent' /dev/null"),
+        ("docker login", "echo the-password-of-you | docker login --password-stdin"),
+    ];
+    let printed = lan.run(&fill(&console("docs/guides/agents.md", "Start"), &on_terminal));
     contains_all(&printed, &["Login Succeeded", "Downloaded newer image", "cluster/you/app"]);
     worker.shell(&format!("docker logout 127.0.0.1:5000; docker pull {IMAGE}")).fails();
 }

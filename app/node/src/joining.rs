@@ -1,0 +1,155 @@
+//! Makes a running node a guest or an agent: it keeps the token, and starts again with it.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_cluster::Cluster;
+use dockless_config::failure::Failure;
+use dockless_config::join::{AgentInvitation, Role};
+use dockless_config::{AgentToken, Settings};
+use dockless_meta::Ledger as _;
+use dockless_registry::access::Access;
+use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
+use dockless_runtime::{Disk, Runtime, timeout};
+use dockless_upstream::Servers;
+use futures_util::future::Either;
+use http::header::AUTHORIZATION;
+use http::{Request, StatusCode};
+use tokio::sync::Notify;
+
+use super::{Context, Services, failed};
+
+/// The file with the token, within the data directory.
+const FILE: &str = "swarm/joined";
+
+/// The token of an agent contains a certificate.
+const FILE_BYTES_MAX: usize = 64 << 10;
+
+/// How long the servers of an agent may take to answer.
+const ANSWER_MAX: Duration = Duration::from_secs(15);
+
+/// The configuration with the token that `dockless join` has given the node, unless it has one of its own. Blocks.
+///
+/// # Errors
+/// The token cannot be read, or contradicts the configuration.
+pub fn with_joined_token(settings: Settings, disk: &dyn Disk, data: &Path) -> Result<Settings, Failure> {
+    let path = data.join(FILE);
+    let token = match read_file(disk, &path, FILE_BYTES_MAX) {
+        Ok(token) if !settings.agent.is_on() => token,
+        Ok(_) => return Ok(settings),
+        // Opening the data directory says what is wrong with it.
+        Err(_) if disk.list(data).is_err() => return Ok(settings),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(settings),
+        Err(error) => return Err(Failure::failed(format!("cannot read `{}`: {error}", path.display()))),
+    };
+    settings.as_cache(disk, &String::from_utf8_lossy(&token)).map_err(|error| {
+        Failure::usage(format!("`dockless join` has made this node a cache: {error}"))
+            .hint("for a node of another kind, use an empty data directory")
+    })
+}
+
+/// Takes the tokens of guests and agents.
+pub(super) struct Joining {
+    runtime: Runtime,
+    settings: Settings,
+    path: PathBuf,
+    cluster: Arc<Cluster>,
+    access: Arc<Access>,
+    restart: Arc<Notify>,
+}
+
+impl Joining {
+    pub(super) fn new(context: &Context<'_>, services: &Services) -> Self {
+        Self {
+            runtime: context.runtime.clone(),
+            settings: context.settings.clone(),
+            path: context.data.join(FILE),
+            cluster: services.cluster.clone(),
+            access: services.access.clone(),
+            restart: context.restart.clone(),
+        }
+    }
+
+    /// Keeps the token, and lets the node start again. A refusal changes nothing.
+    pub(super) async fn become_cache(self: &Arc<Self>, role: Role, token: String) -> Result<(), Failure> {
+        let (this, given) = (self.clone(), token.clone());
+        let check = self.runtime.blocking("check a token", move || this.check(role, &given));
+        if let Some((servers, agents)) = check.await.map_err(failed("cannot check the token"))?? {
+            self.try_login(&servers, &agents).await?;
+        }
+        let (disk, path) = (self.runtime.disk.clone(), self.path.clone());
+        let keep = self.runtime.blocking("keep a token", move || {
+            create_dir_durable(&*disk, path.parent().unwrap_or(&path))?;
+            write_file_durable(&*disk, &path, token.as_bytes(), true)
+        });
+        keep.await.map_err(failed("cannot keep the token"))?.map_err(failed("cannot keep the token"))?;
+        self.restart.notify_one();
+        Ok(())
+    }
+
+    /// Checks that the node could start with the token. Returns the servers and the secret of an agent. Blocks.
+    fn check(&self, role: Role, token: &str) -> Result<Option<(Arc<Servers>, AgentToken)>, Failure> {
+        let (disk, mut settings) = (&*self.runtime.disk, self.settings.clone());
+        let previous = self.check_present_role(role)?;
+        if previous.is_some_and(|token| AgentInvitation::parse(&token).servers == settings.agent.servers) {
+            settings.agent.servers.clear();
+        }
+        let cache = settings.as_cache(disk, token)?;
+        if cache.agent.servers.is_empty() {
+            return Ok(None);
+        }
+        let servers =
+            Servers::new(self.runtime.clone(), &cache.agent.servers, cache.agent_ca(disk)?.as_deref());
+        Ok(Some(servers.map_err(failed("the token was cut off or mistyped"))?)
+            .zip(cache.own_agent_token(disk)?))
+    }
+
+    /// The login of agents counts only within a repository, which need not exist.
+    async fn try_login(&self, servers: &Servers, agents: &AgentToken) -> Result<(), Failure> {
+        let request = Request::get("/v2/dockless/join/tags/list?n=1")
+            .header(AUTHORIZATION, format!("Bearer {}", agents.login()))
+            .body(Either::Left(Bytes::new()));
+        let asking = servers.forward(request.map_err(failed("cannot ask the cluster"))?);
+        let answer = timeout(&*self.runtime.clock, ANSWER_MAX, asking).await;
+        match answer.map_err(failed("no server answers"))?.map_err(failed("no server answers"))?.status() {
+            StatusCode::UNAUTHORIZED => Err(Failure::failed(
+                "the cluster does not accept this token: get the present one with `dockless cluster token --agent`",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses a node that would lose images, logins or its membership. Returns the token that it has joined with.
+    fn check_present_role(&self, role: Role) -> Result<Option<String>, Failure> {
+        let refuse = |why: &str| Err(Failure::failed(why.to_owned()));
+        if self.settings.agent.is_on() {
+            let kept = read_file(&*self.runtime.disk, &self.path, FILE_BYTES_MAX).ok();
+            let kept = kept.and_then(|token| String::from_utf8(token).ok());
+            return match kept.filter(|token| self.settings.agent.has_token(token)) {
+                Some(token) if Role::of(&token)? == role => Ok(Some(token)),
+                Some(_) => refuse(
+                    "a guest cannot become an agent, nor an agent a guest: start with an empty data directory",
+                ),
+                None => refuse("this node was started with a token: start it again with `--join TOKEN`"),
+            };
+        }
+        let view = self.cluster.ledger().view().map_err(failed("cannot read the ledger"))?;
+        if self.cluster.is_joined() {
+            return refuse("this node is a member of a cluster, so it cannot become a guest or an agent");
+        }
+        if view.member().map_err(failed("cannot read the ledger"))?.is_some() {
+            return refuse("this node is a member of a swarm, so it cannot become a guest or an agent");
+        }
+        if self.access.required() || view.totals().map_err(failed("cannot read the ledger"))?.repositories > 0
+        {
+            return refuse(
+                "a guest or an agent is only a cache, and this node has images or logins of its own: start one with an \
+                 empty data directory",
+            );
+        }
+        Ok(None)
+    }
+}
