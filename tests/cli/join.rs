@@ -58,6 +58,7 @@ async fn a_running_node_becomes_a_guest_or_an_agent_and_stays_one() {
         serves_only_alice(cache, &alice, &image).await;
     }
     caches[0].run(&["join", &tokens[1]]).expect(1).assert_stderr("a guest cannot become an agent");
+    caches[0].run(&["swarm", "leave"]).expect(1).assert_stderr("an empty data directory");
     server.run(&["cluster", "rotate"]).expect(0);
     caches[0].run(&["join", &tokens[0]]).expect(1).assert_stderr("keeps trying");
     caches[1].run(&["join", &tokens[1]]).expect(1).assert_stderr("does not accept this token");

@@ -30,7 +30,7 @@ pub(crate) struct Cluster {
 enum Commands {
     /// Create a cluster from this node and its images, and print the join command
     Create(Plain),
-    /// The same as `dockless join`
+    /// The same as `dockless join`, for the members of a cluster
     #[command(hide = true)]
     Join(Join),
     /// Show the members, the leader, and the blobs that each still has to replicate
@@ -94,7 +94,7 @@ impl Cluster {
                 return super::swarm::print_guest_token(node).await;
             }
             Commands::Token(token) => &token.node,
-            Commands::Join(join) => return join.run_expecting(Role::ClusterMember).await,
+            Commands::Join(join) => return join.join_as(Role::ClusterMember).await,
             Commands::Remove(remove) => &remove.node,
         };
         let mut client = node.connect().await?;

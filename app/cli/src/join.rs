@@ -47,18 +47,14 @@ impl Join {
         self.join_as(Role::of(&self.token)?).await
     }
 
-    /// The same for `swarm join` and `cluster join`, whose node explains a text that is no token.
-    pub(super) async fn run_expecting(&self, usual: Role) -> Result<(), Failure> {
-        self.join_as(
-            Role::of(&self.token)
-                .ok()
-                .filter(|role| matches!(role, Role::Guest | Role::Agent))
-                .unwrap_or(usual),
-        )
-        .await
+    /// The same for `swarm join`, whose node explains the tokens of others than members and caches.
+    pub(super) async fn run_for_swarm(&self) -> Result<(), Failure> {
+        let cache = Role::of(&self.token).ok().filter(|role| matches!(role, Role::Guest | Role::Agent));
+        self.join_as(cache.unwrap_or(Role::SwarmMember)).await
     }
 
-    async fn join_as(&self, role: Role) -> Result<(), Failure> {
+    /// Joins in this role; the node refuses a token for another.
+    pub(super) async fn join_as(&self, role: Role) -> Result<(), Failure> {
         let Self { token, node } = self;
         let client = node.connect().await.map_err(|failure| match failure.exit {
             Exit::Unreachable if node.remote.is_none() => {

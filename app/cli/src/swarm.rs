@@ -6,7 +6,6 @@ mod top;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use dockless_config::join::Role;
 use dockless_rest::nodes::{self, Forgotten, JoinToken, Left, Provider, Providers, SwarmMember, SwarmStatus};
 use dockless_rest::operations as op;
 use dockless_runtime::Runtime;
@@ -123,7 +122,7 @@ impl Swarm {
             Action::Top(top) => top.run().await,
             Action::Merge(merge) => merge.run().await,
             Action::Resolve(resolve) => resolve.run().await,
-            Action::Join(join) => join.run_expecting(Role::SwarmMember).await,
+            Action::Join(join) => join.run_for_swarm().await,
             Action::Lookup(lookup) => lookup.run().await,
             Action::Create(Plain { node }) => {
                 print_command(node, &node.connect().await?.ask(op::CreateSwarm::at()).await?)

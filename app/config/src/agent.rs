@@ -111,7 +111,7 @@ impl Agent {
     /// The token is invalid. The error does not quote it.
     pub fn guest_token(&self) -> Result<Option<GuestToken>, ConfigError> {
         let token = self.token.as_ref().filter(|_| self.is_guest());
-        let invalid = |error| ConfigError::Contradiction(format!("`swarm.token`: {error}"));
+        let invalid = |error| ConfigError::Contradiction(format!("cannot be a guest: {error}"));
         token.map(|token| token.reveal().parse()).transpose().map_err(invalid)
     }
 

@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 use super::{Context, Services, failed};
 
 /// The file with the token, within the data directory.
-const FILE: &str = "swarm/joined";
+const FILE: &str = "swarm/cache-token";
 
 /// The token of an agent contains a certificate.
 const FILE_BYTES_MAX: usize = 64 << 10;

@@ -141,6 +141,13 @@ impl Api {
             Operation::ShowGuest | Operation::RefreshGuest => {
                 cluster::json(&self.swarm.guest_status(is_change).await?)
             }
+            Operation::LeaveSwarm | Operation::JoinSwarm | Operation::JoinCluster if self.is_guest => {
+                cluster::refusal(
+                    StatusCode::CONFLICT,
+                    "this node is a guest, and only a cache: for another role, start it with an empty data directory and \
+                 without a guest token",
+                )
+            }
             _ if self.is_guest && (is_change || path.ends_with("token")) => {
                 cluster::refusal(StatusCode::CONFLICT, "this node is a guest: run that on a member")
             }
