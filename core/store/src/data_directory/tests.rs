@@ -29,7 +29,8 @@ fn a_new_directory_gets_a_format_stamp() {
     drop(directory);
     disk.crash(0);
     let stamp = read_file(&*disk, &Path::new(ROOT).join("format"), 100).unwrap();
-    assert_eq!(stamp, include_bytes!("../../fixtures/format-1/format"));
+    let release = concat!("created by ", env!("CARGO_PKG_VERSION"), "\n");
+    assert_eq!(stamp, [include_bytes!("../../fixtures/format-1/format"), release.as_bytes()].concat());
     DataDirectory::open(&*disk, Path::new(ROOT)).unwrap();
 }
 
