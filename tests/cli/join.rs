@@ -7,11 +7,14 @@ use dockless_testkit::{Image, ImageBuilder, Machine, pull};
 
 use crate::agents::{server, user};
 
-/// The token of the command that a member prints. For agents, it is on standard error.
+/// The token that a member prints. Without a terminal, the whole token of agents is only in the JSON.
 fn invitation(member: &Machine, command: &str) -> String {
     let printed = member.run(&Vec::from_iter(command.split(' '))).expect(0);
-    let line = printed.stderr.lines().chain(printed.stdout.lines()).next().unwrap();
-    line.strip_prefix("dockless join ").unwrap().to_owned()
+    assert!(!printed.stderr.contains("1-"), "the token would reach the log of a script");
+    match command.ends_with("--agent") {
+        true => member.ok(command)["join"].as_str().unwrap().to_owned(),
+        false => printed.stdout.trim().strip_prefix("dockless join ").unwrap().to_owned(),
+    }
 }
 
 fn started_with(kind: Kind, token: &str) -> Machine {

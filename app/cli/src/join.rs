@@ -47,7 +47,7 @@ impl Join {
         self.join_as(Role::of(&self.token)?).await
     }
 
-    /// The same for `swarm join`, whose node explains the tokens of others than members and caches.
+    /// Runs `swarm join`, which also takes the token of a guest or an agent. The node refuses any other.
     pub(super) async fn run_for_swarm(&self) -> Result<(), Failure> {
         let cache = Role::of(&self.token).ok().filter(|role| matches!(role, Role::Guest | Role::Agent));
         self.join_as(cache.unwrap_or(Role::SwarmMember)).await
@@ -107,7 +107,7 @@ impl Join {
     }
 }
 
-/// An agent has asked its servers before it took the token.
+/// Why a guest reaches no member. An agent needs no such check: its node tries the token before it stores it.
 fn problem_with_members(status: &Status) -> Option<&str> {
     let guest = status.guest.as_ref().filter(|guest| !guest.members.iter().any(|member| member.reached))?;
     Some(guest.problem.as_deref().unwrap_or("no member answers"))
@@ -137,10 +137,7 @@ pub(super) async fn print_command_for_agents(
     }
     match token {
         Some(token) if std::io::stdout().is_terminal() => print_command(node, &JoinToken { token }),
-        token => {
-            token.inspect(|token| output::note(&format!("dockless join {token}")));
-            output::line(&secret.token)
-        }
+        _ => output::line(&secret.token),
     }
 }
 

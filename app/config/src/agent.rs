@@ -147,7 +147,7 @@ impl Agent {
         let has_cluster = is_guest || !agent.servers.is_empty();
         if !has_cluster && (settings.upstream.is_empty() || !agent.names.is_empty()) {
             return contradiction(
-                "this agent has no cluster: use the whole line that `dockless cluster token --agent` shows, or set `agent.servers`, \
+                "this agent has no cluster: use the whole line that `dockless cluster token --agent` shows on a terminal, or set `agent.servers`, \
                  or only `upstream` for a mirror".to_owned(),
             );
         }

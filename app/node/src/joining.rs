@@ -107,7 +107,7 @@ impl Joining {
             .zip(cache.own_agent_token(disk)?))
     }
 
-    /// The login of agents counts only within a repository, which need not exist.
+    /// Asks a server whether it accepts the token. It checks agents only on the routes of a repository, which need not exist.
     async fn try_login(&self, servers: &Servers, agents: &AgentToken) -> Result<(), Failure> {
         let request = Request::get("/v2/dockless/join/tags/list?n=1")
             .header(AUTHORIZATION, format!("Bearer {}", agents.login()))

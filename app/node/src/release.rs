@@ -37,7 +37,7 @@ fn by_its_files(disk: &dyn Disk, data: &Path) -> Option<&'static str> {
     (!DataDirectory::names_its_release(disk, data)).then_some(build)
 }
 
-/// Records the earlier build, before this one creates the files by which it is told. Blocks.
+/// Records which earlier build has used the directory. Must come first, because this build creates the same files. Blocks.
 pub(super) fn note_upgrade(runtime: &Runtime, data: &Path) {
     let (disk, path) = (&*runtime.disk, data.join(FILE));
     let is_first_start = disk.stat(&path).is_err_and(|error| error.kind() == ErrorKind::NotFound);

@@ -243,16 +243,12 @@ impl Held {
     /// Answers requests until the file system is unmounted, then closes the connection. If the future is dropped, the
     /// requests wait for the next server.
     pub async fn serve(self, files: &dyn Filesystem) {
-        self.serve_until(files, std::future::pending()).await;
-    }
-
-    /// As [`Held::serve`], but also closes the connection when `end` completes.
-    pub async fn serve_until(self, files: &dyn Filesystem, end: impl Future<Output = ()>) {
         let connection = self.connection.clone();
-        self.close_after(connection.serve(files), end).await;
+        self.close_after(connection.serve(files), std::future::pending()).await;
     }
 
-    /// As [`Held::serve_until`], on a thread on which `files` may use [`Runtime::blocking_in_place`].
+    /// As [`Held::serve`], on a thread on which `files` may use [`Runtime::blocking_in_place`]. Also closes the connection
+    /// when `end` completes.
     pub async fn serve_on_own_thread(self, files: Arc<dyn Filesystem>, end: impl Future<Output = ()>) {
         let (connection, runtime) = (self.connection.clone(), self.daemon.runtime.clone());
         let serving = async move {
