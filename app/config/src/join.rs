@@ -1,6 +1,7 @@
 //! The four kinds of token, and what each makes of a node.
 
 use dockless_runtime::Disk;
+use dockless_transport::last_word;
 
 use super::ConfigError;
 use super::secret::{Secret, read_text};
@@ -46,11 +47,6 @@ impl Role {
             Self::Agent => "agent.token",
         }
     }
-}
-
-/// The token in a text that may be the whole command.
-fn last_word(text: &str) -> &str {
-    text.trim_start_matches('\u{feff}').split_whitespace().last().unwrap_or_default()
 }
 
 /// The parts of an agent's token: `SECRET[@URL,…[,AUTHORITY]]`, where the authority is a certificate in Base64.

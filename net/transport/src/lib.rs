@@ -38,5 +38,5 @@ pub use identity::{NodeKey, position_of, position_of_node, verify};
 pub use member::{Contact, DIRECTORIES, Member, PARTS, PROTOCOL};
 pub use secret::{Former, SECRET_BYTES, Secret, SecretNote, SecretReport};
 pub use settings::{LookupCounters, Settings};
-pub use token::{ClusterToken, JoinToken, SwarmToken, TokenError, TokenKind, with_port};
+pub use token::{ClusterToken, JoinToken, SwarmToken, TokenError, TokenKind, last_word, with_port};
 pub use transport::{Incoming, IncomingStream, PeerStream};

@@ -81,8 +81,8 @@ impl<const IS_CLUSTER: bool> JoinToken<IS_CLUSTER> {
     }
 }
 
-/// The token in a text that a user has pasted.
-pub(crate) fn last_word(text: &str) -> &str {
+/// The token in a text that a user has pasted, which may be the whole command.
+pub fn last_word(text: &str) -> &str {
     text.trim_start_matches('\u{feff}').split_whitespace().last().unwrap_or_default()
 }
 
