@@ -77,6 +77,8 @@ fn filter(settings: &Log) -> Targets {
     let targets = Targets::new().with_default(foreign).with_target(RAFT, noisy).with_target(OBJECTS, noisy);
     // It logs an error for each query on a machine without IPv6 multicast.
     let targets = targets.with_target("libp2p_mdns", noisy);
+    // It warns while a node has no peers, which is normal for the first member and for a guest.
+    let targets = targets.with_target("libp2p_kad", noisy);
     let targets =
         targets.with_target(OWN, level).with_target(ACCESS, level).with_target(TRACES, LevelFilter::OFF);
     if settings.access { targets } else { targets.with_target(ACCESS, LevelFilter::OFF) }
