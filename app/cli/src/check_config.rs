@@ -57,7 +57,10 @@ impl CheckConfig {
             return output::json(&table);
         }
         if table.is_empty() {
-            output::line("# Every key has its default value; `dockless config --all` shows them.")?;
+            output::line("# No file or variable sets a key; `dockless config --all` shows the defaults.")?;
+            output::line(
+                "# Flags of `dockless serve` are not shown; `dockless status` describes the running node.",
+            )?;
         }
         let text = toml::to_string(&table).map_err(|error| unprintable(&error))?;
         let mut document = text.parse::<DocumentMut>().map_err(|error| unprintable(&error))?;
