@@ -185,6 +185,18 @@ async fn a_guest_sends_no_login_to_an_excluded_member_also_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lone_guest_reports_no_engine_and_no_other_guests() {
+    let server = member(SECRET, None, &[], &[]);
+    let laptop = guest(&guest_token(&server));
+    reaches(&laptop, 1, 0).await;
+    laptop.client().push_image("you/app", Some("1"), &image(1)).await;
+    let tags = laptop.run(&["tags", "cluster/you/app"]).expect(0).stdout;
+    assert!(tags.contains("not on this node"), "{tags}");
+    let status = laptop.run(&["swarm", "status"]).expect(0).stdout;
+    assert_eq!(status, "this node is a guest; `dockless status` shows its members\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_offline_guest_serves_each_user_what_they_have_pulled() {
     let server = member(SECRET, None, &[ACCOUNTS], &[]);
     let (alice, root) = (user(&server, &["alice"]), user(&server, &["root", "--administrator"]));

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use dockless_oci::digest::Algorithm;
 use dockless_oci::media_type;
 use dockless_testkit::command::{CommandResult, on, run};
-use dockless_testkit::machine::{Kind, form};
+use dockless_testkit::machine::{Kind, form, group_of};
 use dockless_testkit::process::{Options, binary, free_port};
 use dockless_testkit::{Content, Image, ImageBuilder, Machine, Process};
 use serde_json::json;
@@ -314,6 +314,14 @@ async fn the_rows_hold_at_a_member_without_a_replica() {
 #[tokio::test]
 async fn the_rows_hold_at_a_cache() {
     rows_hold_at(Kind::Swarm, &["", "swarm.role = 'cache'"], |member, image| !member.stores(image)).await;
+}
+
+#[tokio::test]
+async fn a_repository_of_another_member_is_not_taken_for_one_of_an_engine() {
+    let [member, cache] = group_of(Kind::Swarm, ["", "swarm.role = 'cache'"]).await;
+    member.push("1", &ImageBuilder::new(1).build()).await;
+    let listed = run(&["--host", &cache.process().address().to_string(), "ls"]).expect(0).stdout;
+    assert!(listed.contains("not on this node"), "{listed}");
 }
 
 #[tokio::test]

@@ -60,7 +60,9 @@ impl Ls {
             });
             return Ok(());
         }
-        output::text(&table(&repositories).render())
+        // A remote node lists the whole registry, also what only other members store.
+        let elsewhere = if is_remote { "not on this node" } else { "in an engine" };
+        output::text(&table(&repositories, elsewhere).render())
     }
 }
 
@@ -113,15 +115,15 @@ fn left_out(answer: &Engines) -> Vec<String> {
     reasons.collect()
 }
 
-/// The text output.
-fn table(repositories: &[RepositoryRow]) -> Table {
+/// The text output. `elsewhere` stands for the size of a repository that the node does not store.
+fn table(repositories: &[RepositoryRow], elsewhere: &str) -> Table {
     let mut table = Table::new(&["REPOSITORY", ">TAGS", ">MANIFESTS", ">BLOBS", ">SIZE"]);
     for RepositoryRow { name, held, manifests, tags, blobs, bytes } in repositories {
         let [tags, manifests, blobs] = [tags, manifests, blobs].map(ToString::to_string);
         let row = if *held {
             vec![name.to_string(), tags, manifests, blobs, output::size(*bytes)]
         } else {
-            vec![name.to_string(), "-".into(), "-".into(), "-".into(), "in an engine".into()]
+            vec![name.to_string(), "-".into(), "-".into(), "-".into(), elsewhere.into()]
         };
         table.row(row);
     }

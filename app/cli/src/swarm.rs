@@ -234,10 +234,12 @@ fn status(answer: &SwarmStatus) -> String {
         None => return "this node is in no swarm; `dockless swarm create` creates one\n".to_owned(),
     };
     if swarm.role == "guest" {
+        let guest = "this node is a guest; `dockless status` shows its members";
+        if swarm.members.is_empty() {
+            return format!("{guest}\n");
+        }
         let others = members(swarm.members.iter().cloned().map(Provider::Member));
-        return format!(
-            "this node is a guest; `dockless status` shows its members, and these are other guests:\n\n{others}"
-        );
+        return format!("{guest}, and these are other guests:\n\n{others}");
     }
     let mut text = format!("this node is {} {:.8} at {}\n", swarm.name, swarm.id, swarm.addresses.join(" "));
     if swarm.members.is_empty() {

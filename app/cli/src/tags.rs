@@ -48,11 +48,12 @@ impl Tags {
         let mut table = Table::new(&["TAG", "PUSHED", ">SIZE", "DIGEST"]);
         for row in &tags {
             let unknown = || "-".to_owned();
+            let place = if row.in_engine { "in an engine" } else { "not on this node" };
             table.row(vec![
                 row.tag.to_string(),
                 row.pushed_ms.map_or_else(unknown, output::date),
                 row.size.map_or_else(unknown, output::size),
-                row.digest.as_ref().map_or("in an engine".into(), ToString::to_string),
+                row.digest.as_ref().map_or(place.into(), ToString::to_string),
             ]);
             if row.hides {
                 let told = "in an engine too: the one above is served".to_owned();

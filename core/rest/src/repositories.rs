@@ -24,7 +24,7 @@ pub struct Repositories {
 pub struct RepositoryRow {
     /// The name of the repository.
     pub name: RepositoryName,
-    /// Whether this node has content of it. If not, a source offers it, and the numbers are 0.
+    /// Whether this node has content of it. If not, an engine or another node has it, and the numbers are 0.
     pub held: bool,
     /// The number of manifests.
     pub manifests: u64,
@@ -135,6 +135,9 @@ pub struct TagRow {
     /// Whether a source has an image of the same name, which this tag hides.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hides: bool,
+    /// Whether it has no digest because it names an image of a container engine. A tag of an upstream registry has none either.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_engine: bool,
 }
 
 /// A request to set a tag. It has either `digest` or `from`.

@@ -17,7 +17,7 @@ use http::Response;
 
 use super::{BODY_BYTES_MAX, json, page, stored};
 
-fn tag_row(view: &RepositoryView, tag: Tag, hides: bool) -> Result<TagRow, Error> {
+fn tag_row(view: &RepositoryView, tag: Tag, in_engine: bool) -> Result<TagRow, Error> {
     let (digest, pushed_ms, pushed_by, immutable, size, scan, vulnerabilities) = Default::default();
     let pulls = Some(PullCount::default());
     let row = TagRow {
@@ -31,10 +31,11 @@ fn tag_row(view: &RepositoryView, tag: Tag, hides: bool) -> Result<TagRow, Error
         scan,
         vulnerabilities,
         hides: false,
+        in_engine,
     };
     let Some(digest) = view.tag(&row.tag)? else { return Ok(row) };
     let pushed_ms = view.tagged_since(&row.tag, &digest)?;
-    Ok(TagRow { digest: Some(digest), pushed_ms, hides, ..row })
+    Ok(TagRow { digest: Some(digest), pushed_ms, hides: in_engine, in_engine: false, ..row })
 }
 
 /// `GET repositories?q=&sort=&scope=&n=&after=`
@@ -123,8 +124,8 @@ async fn tag_rows(
     let (view, _) = contents.repository(repository).await?.with_gap();
     let read = move || {
         let row = |tag: Tag| {
-            let hides = of_engines.contains(&tag);
-            tag_row(&view, tag, hides)
+            let in_engine = of_engines.contains(&tag);
+            tag_row(&view, tag, in_engine)
         };
         tags.into_iter().map(row).collect::<Result<Vec<_>, _>>()
     };
