@@ -57,7 +57,9 @@ impl CheckConfig {
             return output::json(&table);
         }
         if table.is_empty() {
-            output::line("# No file or variable sets a key; `dockless config --all` shows the defaults.")?;
+            output::line(
+                "# No file or variable changes a default; `dockless config --all` shows the defaults.",
+            )?;
             output::line(
                 "# Flags of `dockless serve` are not shown; `dockless status` describes the running node.",
             )?;

@@ -115,7 +115,7 @@ fn left_out(answer: &Engines) -> Vec<String> {
     reasons.collect()
 }
 
-/// The text output. `elsewhere` stands for the size of a repository that the node does not store.
+/// The text output. A repository that the node does not store has `elsewhere` in place of its size.
 fn table(repositories: &[RepositoryRow], elsewhere: &str) -> Table {
     let mut table = Table::new(&["REPOSITORY", ">TAGS", ">MANIFESTS", ">BLOBS", ">SIZE"]);
     for RepositoryRow { name, held, manifests, tags, blobs, bytes } in repositories {
