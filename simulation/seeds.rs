@@ -153,7 +153,7 @@ fn run_all(seeds: impl Iterator<Item = u64> + Send, threads: usize) {
 }
 
 #[test]
-fn fixed_seeds_keep_the_promises() {
+fn the_first_seeds_keep_the_promises() {
     run_all(1..9, 1);
 }
 

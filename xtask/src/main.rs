@@ -24,18 +24,23 @@ mod workspace;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use test::Share;
+
 const USAGE: &str = "usage: cargo xtask <command>
 
   verify            reads only: format, tidy, licences and bans, clippy, generated pages, tests
   verify --changed[=COMMIT]
                     the same for the crates that the changes since COMMIT, or since the upstream branch, can affect
   verify --quick    without the tests
-  verify --clients  with the real clients; `ci` is another name for it
+  verify --clients  with the real clients
+  ci                the same without the tests of the short tier, which `.ci/run` has run before
   fix               writes: clippy's fixes, format, generated pages
   tidy              layers, owners, names and documents, in a second
+  test              the short tier: the crates' own tests, conformance, a few seeds, and one test of each feature
+  test --all        every test that needs no root
   test [CRATE] [FILTER]...
-                    the quick tier: every test that needs no root. CRATE is a folder, such as swarm, or tests for
-                    the tests of the real binary; a FILTER is a part of the names of tests
+                    some of those. CRATE is a folder, such as swarm, or tests for the tests of the real binary;
+                    a FILTER is a part of the names of tests
   test --clients [tests] [FILTER]...
                     with every real client; needs root, installs Debian packages and builds Go tools by name
   test --long [AREA [TEST]...]
@@ -67,8 +72,8 @@ fn main() -> ExitCode {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let root = root();
     let outcome = match words.as_slice() {
-        ["verify", rest @ ..] => verify::run(&root, rest),
-        ["ci"] => verify::run(&root, &["--clients"]),
+        ["verify", rest @ ..] => verify::run(&root, rest, Share::All),
+        ["ci"] => verify::run(&root, &["--clients"], Share::Rest),
         ["fix"] => verify::fix(&root),
         ["tidy"] => tidy::run(&root),
         ["test", "--long", rest @ ..] => test::long::run(&root, rest),

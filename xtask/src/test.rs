@@ -1,4 +1,4 @@
-//! `cargo xtask test`: the three tiers of tests, and one line at the end that says how many passed.
+//! `cargo xtask test`: the tiers of tests, and one line at the end that says how many passed.
 
 mod conda;
 pub(crate) mod long;
@@ -7,6 +7,7 @@ pub(crate) mod packages;
 mod panics;
 mod releases;
 mod runner;
+mod short;
 mod summary;
 mod tools;
 mod trixie;
@@ -17,15 +18,20 @@ use crate::build::{self, Warnings};
 use crate::phases::Phases;
 use crate::workspace::{PRODUCT_TESTS, Selection, Workspace};
 pub(crate) use runner::Runner;
+pub(crate) use short::Share;
 
-/// `cargo xtask test [--clients] [CRATE] [FILTER]...`.
+/// `cargo xtask test [--all | --clients] [CRATE] [FILTER]...`. Without any of these, it runs the short tier.
 pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
+    let share = if words.is_empty() { Share::Short } else { Share::All };
     let (with_clients, words) = match words {
+        ["--all", rest @ ..] => (false, rest),
         ["--clients" | "--clients=all", rest @ ..] => (true, rest),
         _ => (false, words),
     };
     if let Some(flag) = words.iter().find(|word| word.starts_with('-')) {
-        return Err(format!("unexpected {flag}: write test [--clients] [CRATE] [FILTER]..., or test --long"));
+        return Err(format!(
+            "unexpected {flag}: write test [--all | --clients] [CRATE] [FILTER]..., or test --long"
+        ));
     }
     let (workspace, phases) = (Workspace::read(root)?, Phases::begin());
     let (selection, filter) = match words.first().and_then(|word| workspace.find(word)) {
@@ -53,7 +59,7 @@ pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
     };
     if with_clients { while_installing_clients(root, &phases, build) } else { build() }?;
     let mut runner = Runner::new(root, &workspace);
-    phases.run("tests", || runner.run_selection(&selection, with_clients, filter))?;
+    phases.run("tests", || runner.run_selection(&selection, share, with_clients, filter))?;
     phases.print();
     runner.finish()
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use crate::build::{self, Warnings};
 use crate::phases::Phases;
 use crate::program::Program;
-use crate::test::{self, Runner};
+use crate::test::{self, Runner, Share};
 use crate::workspace::{PRODUCT_TESTS, Selection, Workspace};
 use crate::{pages, tidy};
 
@@ -25,8 +25,8 @@ const CLIPPY: [&[&str]; 2] = [
     &["clippy", "--workspace", "--locked", "--test=clients"],
 ];
 
-/// `cargo xtask verify [--changed[=COMMIT]] [--quick | --clients]`.
-pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
+/// `cargo xtask verify [--changed[=COMMIT]] [--quick | --clients]`, with this share of the tests.
+pub(crate) fn run(root: &Path, words: &[&str], share: Share) -> Result<(), String> {
     let (workspace, phases) = (Workspace::read(root)?, Phases::begin());
     let (mut selection, mut runs_tests, mut with_clients) = (workspace.all(), true, false);
     for word in words {
@@ -59,7 +59,7 @@ pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
         return checked.map(|()| println!("verify: the checks passed, and no tests ran"));
     }
     let mut runner = Runner::new(root, &workspace);
-    phases.run("tests", || runner.run_selection(&selection, with_clients, &[]))?;
+    phases.run("tests", || runner.run_selection(&selection, share, with_clients, &[]))?;
     phases.print();
     runner.finish()
 }

@@ -86,6 +86,10 @@ impl Selection<'_> {
         self.0.iter().any(|package| package.name == name)
     }
 
+    pub(crate) fn without(&self, names: &[&str]) -> Self {
+        Self(self.0.iter().copied().filter(|package| !names.contains(&package.name.as_str())).collect())
+    }
+
     /// The arguments of cargo that select the packages.
     pub(crate) fn packages(&self) -> Vec<String> {
         self.0.iter().map(|package| format!("--package={}", package.name)).collect()

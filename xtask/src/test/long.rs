@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use super::releases::{self, OLDEST, RELEASES};
-use super::runner::{self, Runner};
-use super::{packages, target, tools, while_installing_clients};
+use super::runner::{self, PRODUCT_TESTS, Runner};
+use super::{Share, packages, target, tools, while_installing_clients};
 use crate::architecture::Architecture;
 use crate::binary::SHIPPING_PROFILE;
 use crate::build::{self, Warnings};
@@ -12,9 +12,6 @@ use crate::phases::Phases;
 use crate::program::Program;
 use crate::workspace::Workspace;
 use crate::{cross, image, package};
-
-/// The arguments of cargo that select the tests of the whole product.
-const PRODUCT_TESTS: [&str; 2] = ["--package=dockless-tests", "--test=it"];
 
 /// The rolling upgrades that work from every earlier release.
 const UPGRADES: &str = "upgraded_under_load";
@@ -81,7 +78,7 @@ pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
 fn faults(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), String> {
     let skipped = [LOOKUPS, SEEDS, DENY, ARM64, UPGRADES, OLDEST].map(|name| ["--skip", name]).concat();
     let filter = [&["--include-ignored"], &skipped[..], tests].concat();
-    runner.run_selection(&Workspace::read(root)?.all(), false, &filter)
+    runner.run_selection(&Workspace::read(root)?.all(), Share::All, false, &filter)
 }
 
 /// Whole swarms and clusters. `DOCKLESS_SEEDS=FIRST..END` chooses the seeds.
