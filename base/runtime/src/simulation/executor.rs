@@ -1,8 +1,10 @@
 //! The executor: one thread, an order determined by the seed, and virtual time.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::future::Future;
 use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, Wake, Waker};
 
@@ -20,16 +22,18 @@ const VIRTUAL_NS_MAX: u64 = 366 * 24 * 3600 * 1_000_000_000;
 
 pub(super) struct Executor {
     state: Mutex<State>,
+    /// Outside the lock, because tasks read it all the time.
+    now_ns: AtomicU64,
 }
 
 struct State {
     random: Random,
-    now_ns: u64,
     /// The next id for a task or timer.
     next_id: u64,
     running: bool,
     ready: Vec<u64>,
-    tasks: BTreeMap<u64, Task>,
+    /// Each keeps its waker, so that a timer notices that it has the right one already.
+    tasks: BTreeMap<u64, (Task, Waker)>,
     timers: BTreeMap<(u64, u64), Waker>,
 }
 
@@ -81,13 +85,13 @@ impl Executor {
         Arc::new(Self {
             state: Mutex::new(State {
                 random: Random::new(seed),
-                now_ns: 0,
                 next_id: MAIN + 1,
                 running: false,
                 ready: Vec::new(),
                 tasks: BTreeMap::new(),
                 timers: BTreeMap::new(),
             }),
+            now_ns: AtomicU64::new(0),
         })
     }
 
@@ -97,13 +101,17 @@ impl Executor {
     }
 
     pub(super) fn now_ns(&self) -> u64 {
-        self.lock().now_ns
+        self.now_ns.load(Ordering::Relaxed)
     }
 
-    fn add(&self, task: Task) {
+    fn waker(self: &Arc<Self>, id: u64) -> Waker {
+        Waker::from(Arc::new(TaskWaker { id, executor: Arc::downgrade(self) }))
+    }
+
+    fn add(self: &Arc<Self>, task: Task) {
         let mut state = self.lock();
         let id = state.take_id();
-        state.tasks.insert(id, task);
+        state.tasks.insert(id, (task, self.waker(id)));
         state.ready.push(id);
     }
 
@@ -122,10 +130,16 @@ impl Executor {
     }
 
     pub(super) fn set_timer(&self, deadline: u64, timer: Option<u64>, waker: &Waker) -> u64 {
-        let waker = waker.clone();
         let mut state = self.lock();
         let timer = timer.unwrap_or_else(|| state.take_id());
-        let replaced = state.timers.insert((deadline, timer), waker);
+        let replaced = match state.timers.entry((deadline, timer)) {
+            Entry::Occupied(known) if known.get().will_wake(waker) => None,
+            Entry::Occupied(mut known) => Some(known.insert(waker.clone())),
+            Entry::Vacant(new) => {
+                new.insert(waker.clone());
+                None
+            }
+        };
         drop(state);
         drop(replaced);
         timer
@@ -138,31 +152,29 @@ impl Executor {
 
     pub(super) fn block_on<F: Future>(self: &Arc<Self>, future: F) -> F::Output {
         let _running = Running::enter(self);
-        let mut main = pin!(future);
+        let (mut main, waker) = (pin!(future), self.waker(MAIN));
         let give_up = self.now_ns().saturating_add(VIRTUAL_NS_MAX);
         loop {
             let Some(id) = self.next_ready() else {
                 self.advance(give_up);
                 continue;
             };
-            let waker = Waker::from(Arc::new(TaskWaker { id, executor: Arc::downgrade(self) }));
-            let mut context = Context::from_waker(&waker);
             if id != MAIN {
-                self.run(id, &mut context);
-            } else if let Poll::Ready(output) = main.as_mut().poll(&mut context) {
+                self.run(id);
+            } else if let Poll::Ready(output) = main.as_mut().poll(&mut Context::from_waker(&waker)) {
                 return output;
             }
         }
     }
 
-    fn run(&self, id: u64, context: &mut Context<'_>) {
+    fn run(&self, id: u64) {
         let task = self.lock().tasks.remove(&id);
         match task {
-            Some(Task::Blocking(work)) => work(),
-            Some(Task::Future(mut future)) => {
-                let pending = future.as_mut().poll(context).is_pending();
+            Some((Task::Blocking(work), _)) => work(),
+            Some((Task::Future(mut future), waker)) => {
+                let pending = future.as_mut().poll(&mut Context::from_waker(&waker)).is_pending();
                 if pending {
-                    self.lock().tasks.insert(id, Task::Future(future));
+                    self.lock().tasks.insert(id, (Task::Future(future), waker));
                 }
             }
             // The task was woken after its end.
@@ -191,7 +203,7 @@ impl Executor {
             drop(state);
             panic!("deadlock: no task can continue and no timer is set; {tasks} tasks are waiting");
         };
-        state.now_ns = next.max(state.now_ns);
+        self.now_ns.fetch_max(next, Ordering::Relaxed);
         while let Some(timer) = state.timers.first_entry().filter(|timer| timer.key().0 <= next) {
             due.push(timer.remove());
         }
