@@ -119,7 +119,7 @@ impl Settings {
             policy: (&self.registry(data)).into(),
             listen,
             advertise,
-            name: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+            name: crate::host_name(),
             acknowledge: match self.cluster.acknowledge {
                 Acknowledge::Majority => dockless_cluster::Acknowledge::Majority,
                 Acknowledge::Local => dockless_cluster::Acknowledge::Local,

@@ -227,7 +227,7 @@ impl Settings {
             advertise: swarm.advertise.clone(),
             bootstrap: swarm.bootstrap.iter().filter_map(|name| dockless_swarm::address(name)).collect(),
             mdns: swarm.mdns,
-            name: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+            name: crate::host_name(),
             role: match swarm.role {
                 Role::Storage => dockless_swarm::Role::Storage,
                 Role::Cache => dockless_swarm::Role::Cache,

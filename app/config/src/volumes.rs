@@ -90,7 +90,7 @@ impl Settings {
     /// The settings of the volumes that are stored in `directory`.
     pub fn volume_storage(&self, directory: &Path) -> dockless_volume::Settings {
         dockless_volume::Settings {
-            name: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+            name: crate::host_name(),
             read_only: self.read_only,
             scrub_every: self.storage.scrub_every.0,
             trusted_keys: self.volumes.trusted_keys.clone(),

@@ -182,7 +182,7 @@ impl Upkeep {
     }
 
     async fn check(self) {
-        let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let name = dockless_config::host_name();
         let (mut has_failed, reporter) = (false, self.runtime.reporter());
         while let Some((bucket, _)) =
             self.after(if has_failed { RECHECK_AFTER } else { PROBE_LOOK_EVERY }).await

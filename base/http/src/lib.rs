@@ -2,6 +2,7 @@
 
 mod download;
 mod proxy;
+mod send;
 mod tls;
 mod tunnel;
 
@@ -18,6 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use self::download::{DownloadError, ResumedBody, range_from};
 use self::proxy::Proxies;
+pub use self::send::{Client, SendError};
 pub use self::tls::{Identity, also_trusting, trusting, trusting_any};
 pub use self::tunnel::connect;
 

@@ -62,7 +62,7 @@ const BORROWED_MAX: usize = 1_000;
 
 /// Sends requests to one registry.
 pub(crate) struct UpstreamClient {
-    http: reqwest::Client,
+    http: dockless_http::Client,
     pub(crate) runtime: Runtime,
     pub(crate) address: UpstreamAddress,
     accounts: Mutex<Vec<Account>>,
@@ -166,7 +166,7 @@ impl UpstreamClient {
     ) -> Result<Self, UpstreamSetupError> {
         let header = |&(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value));
         let headers = settings.headers.iter().map(header).collect();
-        let http = builder.connect_timeout(CONNECT_MAX).default_headers(headers).build()?;
+        let http = dockless_http::Client::new(builder, CONNECT_MAX, headers)?;
         let Settings { address, accounts, account_files, token_server, via, .. } = settings;
         let via = via.and_then(|via| HeaderValue::from_str(&via).ok());
         let accounts = Mutex::new(accounts);
@@ -450,7 +450,7 @@ impl UpstreamClient {
         headers.extend(self.via.clone().filter(|_| self.is_own(url)).map(|via| (header::VIA, via)));
         headers.extend(authorization.map(|value| (header::AUTHORIZATION, value.clone())));
         let sent = self.http.request(request.method.clone(), url.clone()).headers(headers);
-        let answer = sent.send().await?;
+        let answer = self.http.send(sent).await?;
         self.learn(request.operation(), &answer);
         Ok(answer)
     }

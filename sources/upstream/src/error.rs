@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dockless_http::{DownloadError, root_cause};
+use dockless_http::{DownloadError, SendError, root_cause};
 use dockless_runtime::TaskLost;
 use http::StatusCode;
 
@@ -34,13 +34,13 @@ pub enum UpstreamSetupError {
 pub enum RequestError {
     /// No connection was established.
     #[error("cannot be reached: {}", root_cause(.0))]
-    Unreachable(#[source] reqwest::Error),
+    Unreachable(#[source] SendError),
     /// The server answered the TLS handshake with plain text.
     #[error("cannot be reached with TLS: if it speaks plain HTTP, write `http://` before its address")]
-    PlainHttp(#[source] reqwest::Error),
+    PlainHttp(#[source] SendError),
     /// The connection failed during the request.
     #[error("broke off: {}", root_cause(.0))]
-    Interrupted(#[source] reqwest::Error),
+    Interrupted(#[source] SendError),
     /// The headers of the response did not arrive in time.
     #[error("does not answer within {0:?}")]
     Timeout(Duration),
@@ -111,17 +111,21 @@ pub enum RequestError {
     InvalidWelcome(#[source] serde_json::Error),
 }
 
+impl From<SendError> for RequestError {
+    fn from(error: SendError) -> Self {
+        match error {
+            // The error of rustls is wrapped in I/O errors that hide its type.
+            SendError::Connect(_) if root_cause(&error).to_string().contains("InvalidContentType") => {
+                Self::PlainHttp(error)
+            }
+            SendError::Connect(_) | SendError::TimedOut(_) => Self::Unreachable(error),
+            SendError::Interrupted(_) => Self::Interrupted(error),
+        }
+    }
+}
+
 impl From<reqwest::Error> for RequestError {
     fn from(error: reqwest::Error) -> Self {
-        // The URL may contain a signature.
-        let error = error.without_url();
-        // The error of rustls is wrapped in I/O errors that hide its type.
-        if error.is_connect() && root_cause(&error).to_string().contains("InvalidContentType") {
-            Self::PlainHttp(error)
-        } else if error.is_connect() || error.is_timeout() {
-            Self::Unreachable(error)
-        } else {
-            Self::Interrupted(error)
-        }
+        SendError::from(error).into()
     }
 }

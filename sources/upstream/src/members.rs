@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_http::TlsConfig;
+use dockless_http::{Client, TlsConfig};
 use dockless_oci::{Digest, RepositoryName};
 use dockless_rest::guests::{
     GREETING_PATH, Greeting, GuestStatus, KnownGuest, KnownMember, MemberOfGuest, PERMIT_HEADER, Welcome,
@@ -246,18 +246,18 @@ impl Members {
 
     /// The welcome from the first of `addresses` that answers, which then is the first address of its member.
     async fn greet_at(&self, addresses: &[String], body: &Bytes) -> Result<Welcome, RequestError> {
-        let clock = &*self.runtime.clock;
+        let (clock, Servers { pooled, unpooled, .. }) = (&*self.runtime.clock, &*self.servers);
         let attempts = addresses.iter().zip(0_u32..).map(|(address, place)| {
-            let send = move |client: &reqwest::Client| {
-                client.post(format!("https://{address}{GREETING_PATH}")).body(body.clone()).send()
+            let greeting = move |client: &Client| {
+                client.request(Method::POST, format!("https://{address}{GREETING_PATH}")).body(body.clone())
             };
             async move {
                 clock.sleep(NEXT_AFTER * place).await;
                 self.servers.check_token()?;
-                let mut answer = send(&self.servers.pooled).await?;
+                let mut answer = pooled.send(greeting(pooled)).await?;
                 if answer.status() != StatusCode::OK {
                     // Only a handshake can prove that the token was replaced.
-                    answer = send(&self.servers.unpooled).await?;
+                    answer = unpooled.send(greeting(unpooled)).await?;
                 }
                 if answer.status() != StatusCode::OK {
                     return Err(RequestError::Status(answer.status()));

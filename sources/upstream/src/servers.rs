@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_http::{ClientOptions, DownloadError, TlsConfig};
+use dockless_http::{Client, ClientOptions, DownloadError, SendError, TlsConfig};
 use dockless_runtime::{Runtime, timeout};
 use futures_util::future::Either;
 use futures_util::stream::{self, BoxStream};
@@ -54,9 +54,9 @@ pub struct Servers {
     runtime: Runtime,
     /// Scheme, host and port of each, in the order in which they are asked; not empty.
     origins: Mutex<Vec<String>>,
-    pub(crate) pooled: reqwest::Client,
+    pub(crate) pooled: Client,
     /// Opens a connection for each request.
-    pub(crate) unpooled: reqwest::Client,
+    pub(crate) unpooled: Client,
     /// Whether the token of this guest was replaced. Whoever still takes it may be an excluded machine.
     is_replaced: Arc<AtomicBool>,
 }
@@ -100,7 +100,7 @@ impl Servers {
     ) -> Result<Arc<Self>, UpstreamSetupError> {
         let origins: Option<Vec<String>> = addresses.iter().map(|address| Self::origin(address)).collect();
         let builder = || Ok(dockless_http::client(ClientOptions { ca, ..ClientOptions::default() })?);
-        Self::build(runtime, origins.unwrap_or_default(), Arc::default(), builder)
+        Self::build(runtime, origins.unwrap_or_default(), Arc::default(), None, builder)
     }
 
     /// The members of a guest, which `tls` recognises at any address.
@@ -110,25 +110,23 @@ impl Servers {
         tls: &TlsConfig,
         is_replaced: Arc<AtomicBool>,
     ) -> Result<Arc<Self>, UpstreamSetupError> {
-        Self::build(runtime, origins, is_replaced, || Ok(dockless_http::client_with(tls.clone())))
+        Self::build(runtime, origins, is_replaced, Some(tls), || Ok(dockless_http::client_with(tls.clone())))
     }
 
     fn build(
         runtime: Runtime,
         mut origins: Vec<String>,
         is_replaced: Arc<AtomicBool>,
+        tls: Option<&TlsConfig>,
         builder: impl Fn() -> Result<ClientBuilder, UpstreamSetupError>,
     ) -> Result<Arc<Self>, UpstreamSetupError> {
         if origins.is_empty() {
             return Err(UpstreamSetupError::Servers);
         }
-        let client = |idle_max: usize| -> Result<reqwest::Client, UpstreamSetupError> {
+        let client = |idle_max: usize| -> Result<Client, UpstreamSetupError> {
             // Only HTTP/1 lets a stopping server close a connection with its response.
-            Ok(builder()?
-                .connect_timeout(CONNECT_MAX)
-                .http1_only()
-                .pool_max_idle_per_host(idle_max)
-                .build()?)
+            let builder = builder()?.http1_only().pool_max_idle_per_host(idle_max);
+            Ok(Client::new(builder, CONNECT_MAX, HeaderMap::new())?.with_tls(tls))
         };
         // Agents spread over the servers.
         let mut first = [0];
@@ -236,8 +234,8 @@ impl Servers {
             let is_read = *method == Method::GET || *method == Method::HEAD;
             let limit = if is_read && number + 1 < attempts { READ_MAX } else { ANSWER_MAX };
             let sent = match &body {
-                Either::Left(bytes) => timeout(clock, limit, request.body(bytes.clone()).send()).await,
-                Either::Right(chunks) => Ok(request.body(shared_body(chunks.clone())).send().await),
+                Either::Left(bytes) => timeout(clock, limit, client.send(request.body(bytes.clone()))).await,
+                Either::Right(chunks) => Ok(client.send(request.body(shared_body(chunks.clone()))).await),
             };
             match sent {
                 // Another server may have room. An upload that has begun stays here, so only the next one goes there.
@@ -253,7 +251,9 @@ impl Servers {
                     return Ok(answer);
                 }
                 Ok(Ok(answer)) => last = Ok(answer),
-                Ok(Err(error)) if is_stream && !error.is_connect() => return Err(error.into()),
+                Ok(Err(error)) if is_stream && !matches!(error, SendError::Connect(_)) => {
+                    return Err(error.into());
+                }
                 // The response of another server says more.
                 _ if last.is_ok() => {}
                 Ok(Err(error)) => last = Err(error.into()),

@@ -83,13 +83,15 @@ const USES: &[(&str, &[&str], &str)] = &[
     ("reqwest::Client::new", &[], "use dockless_http::client"),
     (
         "dockless_runtime::simulation",
-        // openraft takes no runtime as an argument, so it asks for the simulated one.
+        // These use libraries or settings that take no runtime as an argument, so they ask for the simulated one.
         &[
             "testkit/",
             "simulation/",
             "core/meta/examples/",
             "net/cluster/src/raft_runtime.rs",
             "core/store/src/bucket/client.rs",
+            "base/http/src/send.rs",
+            "app/config/src/host_name.rs",
         ],
         ONLY_TESTS,
     ),

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use dockless_runtime::{BoxFuture, ProblemKind};
-use http::{HeaderValue, StatusCode, header};
+use http::{HeaderValue, Method, StatusCode, header};
 use reqwest::{Response, Url};
 
 use super::{ANSWER_MAX, Request, UpstreamClient, is_rejected, lock};
@@ -183,15 +183,17 @@ impl UpstreamClient {
         let request = match credentials {
             Some(Credentials::IdentityToken(token)) => {
                 let form = form(service, scope, token);
-                self.http.post(realm.clone()).header(header::CONTENT_TYPE, FORM).body(form)
+                self.http.request(Method::POST, realm.clone()).header(header::CONTENT_TYPE, FORM).body(form)
             }
             known => {
                 let basic = known.and_then(Credentials::basic).map(|basic| (header::AUTHORIZATION, basic));
-                self.http.get(with_scope(realm, service, scope)).headers(basic.into_iter().collect())
+                self.http
+                    .request(Method::GET, with_scope(realm, service, scope))
+                    .headers(basic.into_iter().collect())
             }
         };
         let failed = |error| RequestError::TokenServer { host: host.clone(), source: Box::new(error) };
-        let answer = request.send().await.map_err(|error| failed(RequestError::from(error)))?;
+        let answer = self.http.send(request).await.map_err(|error| failed(RequestError::from(error)))?;
         match answer.status() {
             status if status.is_success() => {
                 let body = self.collect(answer, TOKEN_BYTES_MAX).await.map_err(failed)?;

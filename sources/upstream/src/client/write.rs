@@ -127,7 +127,7 @@ impl UpstreamClient {
         headers.extend(self.via.clone().filter(|_| self.is_own(&write.url)).map(|via| (header::VIA, via)));
         headers.extend(authorization.map(|value| (header::AUTHORIZATION, value)));
         let request = self.http.request(write.method.clone(), write.url.clone()).headers(headers).body(body);
-        let answer = request.send().await?;
+        let answer = self.http.send(request).await?;
         self.learn(Operation::Write, &answer);
         Ok(answer)
     }
