@@ -1,5 +1,5 @@
 //! Stands in for libp2p: one connection to every member, with pings. It has no NAT, no idle members, no provider records
-//! and no TLS; a handshake compares the secrets.
+//! and no TLS between members; a handshake compares the secrets.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -15,7 +15,9 @@ use dockless_transport::links::{Command, Links, MemberTable, StartLinks};
 use dockless_transport::{IncomingStream, PeerStream, Secret, Settings, StartError};
 use futures_util::future::{select, try_join};
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{
+    AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader,
+};
 
 use crate::network::Interface;
 
@@ -26,6 +28,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(35);
 
 /// The product backs off to five minutes.
 const RETRY_EVERY: Duration = Duration::from_secs(4);
+
+/// The first byte from a guest. That from a member is the 0 of a length.
+const TLS_HANDSHAKE: u8 = 0x16;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum Purpose {
@@ -50,7 +55,7 @@ fn fingerprint(secret: &Secret) -> u64 {
 
 struct SimulatedLinks {
     node: Arc<Node>,
-    _stop: ShutdownTrigger,
+    stop: ShutdownTrigger,
 }
 
 struct Node {
@@ -69,12 +74,12 @@ pub(crate) fn on(interface: Interface) -> Arc<StartLinks> {
         let address = settings.listen[0];
         let listener = interface.listen(address).map_err(|error| StartError::Listen { address, error })?;
         table.on_listening(&[address], settings.bootstrap.iter().any(|name| *name != address.to_string()));
-        let ((_stop, stopping), runtime, interface) = (shutdown(), runtime.clone(), interface.clone());
+        let ((stop, stopping), runtime, interface) = (shutdown(), runtime.clone(), interface.clone());
         let (id, connections) = (settings.key.id(), Mutex::default());
         let node = Arc::new(Node { runtime, interface, settings, id, table, connections, stopping });
         node.spawn(node.clone().accept(listener));
         node.spawn(node.clone().reconnect());
-        Ok(Arc::new(SimulatedLinks { node, _stop }))
+        Ok(Arc::new(SimulatedLinks { node, stop }))
     })
 }
 
@@ -141,12 +146,17 @@ impl Node {
     }
 
     async fn accept(self: Arc<Self>, listener: Box<dyn Listener>) {
-        while let Ok((stream, _)) = listener.accept().await {
-            self.spawn(self.clone().answer(stream));
+        while let Ok((stream, from)) = listener.accept().await {
+            self.spawn(self.clone().answer(stream, from));
         }
     }
 
-    async fn answer(self: Arc<Self>, mut stream: PeerStream) -> io::Result<()> {
+    async fn answer(self: Arc<Self>, stream: PeerStream, from: SocketAddr) -> io::Result<()> {
+        let mut stream = BufReader::new(stream);
+        if stream.fill_buf().await?.first() == Some(&TLS_HANDSHAKE) {
+            return self.table.on_guest(&self.settings, Box::new(stream), from.ip()).await;
+        }
+        let mut stream: PeerStream = Box::new(stream);
         let hello: Hello = receive(&mut stream).await?;
         let node = hello.node.parse().unwrap();
         let report = |former| (self.id.to_string(), self.settings.note.response(former));
@@ -278,5 +288,9 @@ impl Links for SimulatedLinks {
             }),
         }
         Box::pin(async {})
+    }
+
+    fn close(&self) {
+        self.stop.trigger();
     }
 }

@@ -51,7 +51,7 @@ use crate::uploads::{self, Uploads};
 use crate::uses::UseReports;
 use crate::{Token, TokenError, compat, lock};
 
-/// How long the port may stay in use after leaving a swarm: until its last request ends.
+/// How long the port may stay in use after leaving a swarm: until the task that has it runs.
 const PORT_FREE_WITHIN: Duration = Duration::from_secs(30);
 
 /// Several members often connect at the same time, and their addresses follow a moment later.
@@ -150,7 +150,9 @@ pub struct Swarm {
     upstreams: Mutex<Vec<String>>,
     /// How often this process has switched to a new secret.
     rotations: Arc<AtomicU64>,
-    /// Notified whenever the node has connected to its swarm.
+    /// The token with which the node could not connect again, and why.
+    failed_reconnection: Mutex<Option<(Token, String)>>,
+    /// Notified whenever the node has connected to its swarm, or has failed to.
     connected: Notify,
     forecast: OnceLock<Weak<dyn Forecast>>,
 }
@@ -256,6 +258,7 @@ impl Swarm {
             rules_hash: Arc::default(),
             upstreams: Mutex::default(),
             rotations: Arc::default(),
+            failed_reconnection: Mutex::default(),
             connected: Notify::new(),
             forecast: OnceLock::new(),
         })
@@ -523,7 +526,7 @@ impl Swarm {
         let (connections, runtime) = (self.connections.clone(), self.runtime.clone());
         let (uploads, rotations) = (self.uploads.clone(), self.rotations.clone());
         let opened_at = rotations.load(Ordering::SeqCst);
-        // Weak, because the port is in use until the last handle of the discovery is dropped.
+        // Weak, so that this task keeps no parts alive.
         let accepting = Arc::downgrade(&running);
         self.runtime.spawn("connections of members", async move {
             while let Some(mut stream) = incoming.next().await {
@@ -549,6 +552,7 @@ impl Swarm {
         self.is_member.store(true, Ordering::SeqCst);
         *self.running.write().unwrap_or_else(PoisonError::into_inner) = Some((running, stop));
         *lock(&self.announced) = Some(announced);
+        *lock(&self.failed_reconnection) = None;
         self.accounts.wake.notify_one();
         self.connected.notify_one();
         Ok(())
@@ -647,13 +651,24 @@ impl Swarm {
         let token = running.token.clone();
         drop(running);
         self.stop();
-        self.run(token, Entry::Joiner).await
+        self.reconnect(token).await
     }
 
-    /// Stops all tasks. The port is released after the last request.
+    /// Connects again after [`Swarm::stop`]. If that fails, as on a full disk, [`Swarm::watch_secret`] repeats it.
+    async fn reconnect(&self, token: Token) -> Result<(), SwarmError> {
+        let result = self.run(token.clone(), Entry::Joiner).await;
+        if let Err(error) = &result {
+            *lock(&self.failed_reconnection) = Some((token, error.to_string()));
+            self.connected.notify_one();
+        }
+        result
+    }
+
+    /// Stops all tasks and closes the port, whatever requests still use the parts.
     fn stop(&self) {
         self.has_left.store(true, Ordering::Relaxed);
-        *self.running.write().unwrap_or_else(PoisonError::into_inner) = None;
+        let stopped = self.running.write().unwrap_or_else(PoisonError::into_inner).take();
+        stopped.inspect(|(running, _)| running.peers.discovery.close());
     }
 }
 

@@ -55,7 +55,7 @@ pub enum StartError {
     Other(String),
 }
 
-/// The swarm connections of a node. Clones share them; the node leaves when the last one is dropped.
+/// The swarm connections of a node. Clones share them; the node leaves when one is closed, or the last one is dropped.
 #[derive(Clone)]
 pub struct Discovery {
     own: NodeId,
@@ -101,12 +101,12 @@ impl Discovery {
         transport: impl FnOnce(Secure) -> Boxed<(PeerId, StreamMuxerBox)>,
     ) -> Result<(Self, Incoming), StartError> {
         let (http, guests, incoming) = transport::incoming();
-        let (table, handle) = Self::prepare(runtime, &settings, http);
-        let links = Libp2pLinks::start(runtime, settings, table, guests, listen, relay, transport).await?;
+        let (table, handle) = Self::prepare(runtime, &settings, http, guests);
+        let links = Libp2pLinks::start(runtime, settings, table, listen, relay, transport).await?;
         Ok((handle(Arc::new(links)), incoming))
     }
 
-    /// Like [`Discovery::start`], without libp2p and without guests.
+    /// Like [`Discovery::start`], without libp2p.
     ///
     /// # Errors
     /// That of `start`.
@@ -115,8 +115,8 @@ impl Discovery {
         settings: Settings,
         start: &StartLinks,
     ) -> Result<(Self, Incoming), StartError> {
-        let (http, _, incoming) = transport::incoming();
-        let (table, handle) = Self::prepare(runtime, &settings, http);
+        let (http, guests, incoming) = transport::incoming();
+        let (table, handle) = Self::prepare(runtime, &settings, http, guests);
         Ok((handle(start(runtime, settings, table)?), incoming))
     }
 
@@ -125,6 +125,7 @@ impl Discovery {
         runtime: &Runtime,
         settings: &Settings,
         http: mpsc::Sender<IncomingStream>,
+        guests: mpsc::Sender<crate::GuestStream>,
     ) -> (MemberTable, impl FnOnce(Arc<dyn Links>) -> Self + use<>) {
         let own = settings.key.id();
         let members: BTreeMap<_, _> = settings
@@ -149,11 +150,21 @@ impl Discovery {
         let agent = agent(&settings.name, settings.accounts, &settings.zone, settings.is_cache, instance);
         let agent = if settings.shares_accounts { agent + " shares=accounts" } else { agent };
         let (description, runtime) = (with_upstreams(agent, &settings.upstreams), runtime.clone());
-        let table =
-            MemberTable { description, incoming: http, shared: shared.clone(), clock: runtime.clock.clone() };
+        let table = MemberTable {
+            description,
+            incoming: http,
+            guests,
+            shared: shared.clone(),
+            clock: runtime.clock.clone(),
+        };
         let introduced = Arc::new(Lru::new(INTRODUCED_MAX));
         let secrets = Arc::new((settings.secret.clone(), settings.former.clone()));
         (table, move |links| Self { own, instance, runtime, links, shared, introduced, secrets })
+    }
+
+    /// Frees the port and ends the connections, although clones are left.
+    pub fn close(&self) {
+        self.links.close();
     }
 
     /// The id of this node.

@@ -2,10 +2,12 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 
 use dockless_meta::NodeId;
-use dockless_runtime::{BoxFuture, Clock, Runtime};
+use dockless_runtime::{BoxFuture, Clock, Runtime, ShutdownTrigger, shutdown};
+use futures_util::future::select;
 use libp2p::core::muxing::StreamMuxerBox;
 use libp2p::core::transport::Boxed;
 use libp2p::{Multiaddr, PeerId, relay};
@@ -16,7 +18,7 @@ use crate::certificate::Certificates;
 use crate::dial;
 use crate::dial_back::{self, DIAL_BACK};
 use crate::discovery::StartError;
-use crate::guest::{GuestAcceptor, GuestStream};
+use crate::guest::GuestAcceptor;
 use crate::http_streams::{HTTP_OVER_LIBP2P, HttpStreams};
 use crate::identity::peer_of;
 use crate::links::{Command, Links, MemberTable};
@@ -36,6 +38,7 @@ pub(crate) struct Libp2pLinks {
     commands: mpsc::Sender<Command>,
     streams: libp2p_stream::Control,
     shared: Arc<Shared>,
+    stop: ShutdownTrigger,
 }
 
 impl Libp2pLinks {
@@ -43,12 +46,11 @@ impl Libp2pLinks {
         runtime: &Runtime,
         settings: Settings,
         table: MemberTable,
-        guests: mpsc::Sender<GuestStream>,
         listen: Vec<Multiaddr>,
         relay: Option<relay::client::Behaviour>,
         transport: impl FnOnce(Secure) -> Boxed<(PeerId, StreamMuxerBox)>,
     ) -> Result<Self, StartError> {
-        let MemberTable { description, incoming: http, shared, clock } = table;
+        let MemberTable { description, incoming: http, guests, shared, clock } = table;
         let other = |error: &dyn std::fmt::Display| StartError::Other(error.to_string());
         let certificates =
             Certificates::new(&settings.secret, &settings.key).map_err(|error| other(&error))?;
@@ -59,13 +61,10 @@ impl Libp2pLinks {
             former.push((certificates, one.clone()));
         }
         let former = Arc::new(former);
-        let replaced = settings.former.iter().map(|one| &one.secret);
         let secure = Secure {
             certificates: certificates.clone(),
             http: http.clone(),
-            guest_acceptor: GuestAcceptor::new(&settings.secret)
-                .and_then(|guests| guests.ending(replaced))
-                .map_err(|error| other(&error))?,
+            guest_acceptor: GuestAcceptor::of_member(&settings).map_err(|error| other(&error))?,
             guests,
             former: former.clone(),
             note: settings.note.clone(),
@@ -79,11 +78,15 @@ impl Libp2pLinks {
         let (commands, requests) = mpsc::channel(COMMANDS_MAX);
         let actor = Actor::new(runtime.clone(), settings, behaviour, transport(secure), shared.clone());
         let actor = Box::pin(actor.listen(listen)).await.map_err(|error| other(&error))?;
-        runtime.spawn("discovery", actor.run(requests));
+        let (stop, stopping) = shutdown();
+        let running = Box::pin(actor.run(requests));
+        runtime.spawn("discovery", async move {
+            select(running, pin!(stopping.requested())).await;
+        });
         let answering = dial_back::answer(asking, clock.clone(), certificates.clone(), shared.clone());
         runtime.spawn("members that ask to be dialled", answering);
         runtime.spawn("unused connections", parting::answer(leaving, clock.clone(), shared.clone()));
-        Ok(Self { clock, certificates, former, commands, streams, shared })
+        Ok(Self { clock, certificates, former, commands, streams, shared, stop })
     }
 }
 
@@ -115,8 +118,12 @@ impl Links for Libp2pLinks {
 
     fn command(&self, command: Command) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            // The task ends only after this sender.
+            // An error means that the links are closed.
             let _ = self.commands.send(command).await;
         })
+    }
+
+    fn close(&self) {
+        self.stop.trigger();
     }
 }

@@ -2,21 +2,24 @@
 //! a simulation has another implementation.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use dockless_meta::NodeId;
 use dockless_runtime::{BoxFuture, Clock, Runtime};
+use rustls::server::Acceptor;
 use tokio::sync::{mpsc, oneshot};
+use tokio_rustls::LazyConfigAcceptor;
 
 use crate::discovery::StartError;
+use crate::guest::{GuestAcceptor, GuestStream};
 use crate::member::{Contact, Member};
 use crate::settings::Settings;
 use crate::shared::Shared;
 use crate::transport::{IncomingStream, PeerStream};
 
-/// The connections of a node to the members of its swarm. They end when it is dropped.
+/// The connections of a node to the members of its swarm. They end when it is closed or dropped.
 pub trait Links: Send + Sync {
     /// A new connection for HTTP to `node`, and the one of its `addresses` that worked.
     fn dial<'a>(
@@ -37,6 +40,9 @@ pub trait Links: Send + Sync {
 
     /// Begins work in the background.
     fn command(&self, command: Command) -> BoxFuture<'_, ()>;
+
+    /// Ends the connections and stops listening.
+    fn close(&self);
 }
 
 /// Work for [`Links`].
@@ -65,6 +71,7 @@ pub struct MemberTable {
     pub description: String,
     /// Takes the HTTP connections of other members.
     pub incoming: mpsc::Sender<IncomingStream>,
+    pub(crate) guests: mpsc::Sender<GuestStream>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) clock: Arc<dyn Clock>,
 }
@@ -90,6 +97,18 @@ impl MemberTable {
         if member.on_description(description, &[address], now_ms) || was_lost {
             self.shared.tell();
         }
+    }
+
+    /// Shakes hands with a guest of the member with these `settings`, and passes its connection to the HTTP server.
+    ///
+    /// # Errors
+    /// If the other end has no current guest token.
+    pub async fn on_guest(&self, settings: &Settings, stream: PeerStream, address: IpAddr) -> io::Result<()> {
+        let acceptor = GuestAcceptor::of_member(settings).map_err(io::Error::other)?;
+        let hello = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        // With a full queue, the guest tries another member.
+        let _ = self.guests.try_send(acceptor.accept(hello, Some(address)).await?);
+        Ok(())
     }
 
     /// A member has answered a ping, or its last connection has ended.

@@ -178,7 +178,10 @@ impl Download {
             if download.offset >= download.size {
                 return Ok(None);
             }
-            let bytes = download.next().await?;
+            let peers = download.downloader.peers.clone();
+            let stopped =
+                || SourceError::Unavailable("this node has left its swarm, or reconnects".to_owned());
+            let bytes = peers.until_stopped(download.next()).await.ok_or_else(stopped)??;
             download.offset += bytes.len() as u64;
             download.timeouts.progressed(download.now());
             Ok(Some((bytes, download)))

@@ -233,7 +233,7 @@ impl Swarm {
         let spreading = self.accounts.spreading.write().await;
         self.stop();
         drop(spreading);
-        self.run(token, Entry::Joiner).await
+        self.reconnect(token).await
     }
 
     fn is_misannounced(&self) -> bool {

@@ -4,6 +4,7 @@ use dockless_registry::WITHDRAWN_PREFIX;
 use dockless_runtime::{Impact, Problem, ProblemKind};
 
 use super::Swarm;
+use crate::lock;
 use crate::peers::label;
 
 /// The most members that a problem names.
@@ -15,6 +16,12 @@ const REFUSES_CLIENTS: ProblemKind = ProblemKind {
     summary: None,
     effect: "clients get 503",
     remedy: "see `dockless swarm status`",
+};
+
+const DISCONNECTED: ProblemKind = ProblemKind {
+    summary: Some("this node cannot connect to its swarm again"),
+    remedy: "remove the cause; the node keeps trying",
+    ..REFUSES_CLIENTS
 };
 
 const LOST: ProblemKind = ProblemKind::warning(
@@ -43,6 +50,7 @@ impl Swarm {
     #[must_use]
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems = Vec::from_iter(self.accounts_problem().map(|why| REFUSES_CLIENTS.with(why)));
+        problems.extend(lock(&self.failed_reconnection).as_ref().map(|(_, why)| DISCONNECTED.with(why)));
         let Some(running) = self.running().filter(|_| !self.settings.is_agent) else { return problems };
         let peers = &running.peers;
         let lost = peers.lost_members();

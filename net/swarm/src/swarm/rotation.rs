@@ -11,7 +11,7 @@ use dockless_transport::{SECRET_BYTES, Secret};
 use serde::{Deserialize, Serialize};
 
 use super::accounts::fingerprint;
-use super::{Entry, Running, Swarm, SwarmError, is_named};
+use super::{Running, Swarm, SwarmError, is_named};
 use crate::rotation::{Generation, LateExclusion, News, Step, spread_rotation, trusted_members};
 use crate::wire::{Gossip, Rotation};
 use crate::{Token, lock};
@@ -143,7 +143,7 @@ impl Swarm {
         drop(running);
         self.rotations.fetch_add(1, SeqCst);
         self.stop();
-        self.run(token, Entry::Joiner).await
+        self.reconnect(token).await
     }
 
     /// What this node has stored about the secret of a token.
@@ -156,7 +156,7 @@ impl Swarm {
     pub(super) async fn watch_secret(self: Arc<Self>) {
         loop {
             let Some(secrets) = self.running().map(|running| running.secrets.clone()) else {
-                self.connected.notified().await;
+                self.connect_after_failure().await;
                 continue;
             };
             let news = secrets.peers.until_stopped(Box::pin(secrets.news())).await;
@@ -164,6 +164,19 @@ impl Swarm {
             if let Some(news) = news {
                 self.act_on(news).await;
             }
+        }
+    }
+
+    /// Repeats a reconnection that has failed, or else waits for the next one.
+    async fn connect_after_failure(&self) {
+        if lock(&self.failed_reconnection).is_none() {
+            return self.connected.notified().await;
+        }
+        self.runtime.clock.sleep(RETRY_AFTER).await;
+        let _changing = self.changing.lock().await;
+        let Some((token, _)) = lock(&self.failed_reconnection).clone() else { return };
+        if Box::pin(self.reconnect(token)).await.is_ok() {
+            tracing::info!("this node is connected to its swarm again");
         }
     }
 

@@ -69,18 +69,16 @@ impl GuestAcceptor {
         Ok(Self { server: Arc::new(server), issuer: issuer.id(), ended: Vec::new() })
     }
 
-    /// Also tells the guests of these `replaced` secrets that their tokens have ended.
-    pub(crate) fn ending<'a>(
-        mut self,
-        replaced: impl Iterator<Item = &'a Secret>,
-    ) -> Result<Self, CertificateError> {
-        for issuer in replaced.map(Issuer::new) {
+    /// Also tells the guests of the member's former secrets that their tokens have ended.
+    pub(crate) fn of_member(settings: &crate::Settings) -> Result<Self, CertificateError> {
+        let mut acceptor = Self::new(&settings.secret)?;
+        for issuer in settings.former.iter().map(|former| Issuer::new(&former.secret)) {
             let mut server =
                 (*Certificates::new(&ending_secret(&issuer.guests), &issuer.key)?.server).clone();
             server.alpn_protocols = vec![PROTOCOL.to_vec()];
-            self.ended.push((protocol_of(&issuer.id()), Arc::new(server)));
+            acceptor.ended.push((protocol_of(&issuer.id()), Arc::new(server)));
         }
-        Ok(self)
+        Ok(acceptor)
     }
 
     /// Whether the other end connects as a guest.
