@@ -115,7 +115,8 @@ impl Peers {
 
     /// The valid changes of a repository that this node accepts. Its own are among them, because it may have been
     /// restored from a backup. So are the tags of open nodes that a trusted sender holds, such as those from before it
-    /// had logins, but they never replace a change that this node trusts.
+    /// had logins, and their pushes of manifests that an open node has deleted. These never replace a change that this
+    /// node trusts.
     pub(crate) fn accepted(
         &self,
         sender: &Member,
@@ -124,12 +125,15 @@ impl Peers {
     ) -> Vec<ReceivedChange> {
         let mut verified = self.verified(sender, repository, changes);
         let view = self.registry.stored().view().ok().filter(|_| self.sharing.trusts_names_of(sender));
-        let is_unprotected = |name: &Reference| {
-            let known = view.as_ref().map(|view| view.change(repository, name));
-            matches!(name, Reference::Tag(_))
-                && matches!(known, Some(Ok(known)) if known.as_ref().is_none_or(|known| !self.sharing.accepts(known)))
+        let is_unprotected = |change: &NameChange| {
+            let is_tag = matches!(change.name, Reference::Tag(_));
+            match view.as_ref().map(|view| view.change(repository, &change.name)) {
+                Some(Ok(Some(known))) => !self.sharing.accepts(&known) && (is_tag || change.target.is_some()),
+                Some(Ok(None)) => is_tag,
+                None | Some(Err(_)) => false,
+            }
         };
-        verified.retain(|change| self.sharing.accepts(change) || is_unprotected(&change.name));
+        verified.retain(|change| self.sharing.accepts(change) || is_unprotected(change));
         verified
     }
 
