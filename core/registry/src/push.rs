@@ -6,7 +6,9 @@ use bytes::Bytes;
 use dockless_meta::command::{Command, PutManifest, Rejection, TagCondition};
 use dockless_meta::is_object_tag;
 use dockless_oci::digest::Algorithm;
-use dockless_oci::manifest::{MANIFEST_BYTES_MAX, ManifestError, ManifestFacts, ParsedManifest};
+use dockless_oci::manifest::{
+    MANIFEST_BYTES_MAX, ManifestError, ManifestFacts, ParsedManifest, ReferenceKind,
+};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::BoxFuture;
 
@@ -344,6 +346,18 @@ impl Pusher {
             self.reader.copy_manifest_of_members(&context, digest).await?;
             let facts = self.local.view()?.facts(repository, digest)?.unwrap_or_default();
             self.replicas.secure_layers(&context, digest, &facts).await?;
+            // A member that has pulled only the manifest keeps it after the others have collected the image.
+            if self.local.view()?.member()?.is_some()
+                && !self.reader.is_known_as_pushed(repository, digest)?
+                && self
+                    .local
+                    .missing_references(repository, &facts)
+                    .await?
+                    .iter()
+                    .any(|(_, kind)| *kind == ReferenceKind::Blob)
+            {
+                return Err(Error::ManifestUnknown);
+            }
             if self.is_immutably_tagged(repository, tag, digest) {
                 return self.mirror.names.replicated(repository).await;
             }
@@ -364,6 +378,7 @@ impl Pusher {
                 self.local.submit(command).await??;
             }
             drop(not_expiring);
+            self.replicas.renew_push(repository, digest).await?;
             self.local.outlast_expiry(repository, digest, repeated).await?;
             self.local.statistics.push(Content::Tag);
             self.mirror.names.replicated(repository).await

@@ -104,6 +104,25 @@ impl Replicas {
         Ok(())
     }
 
+    /// In a swarm, records a manifest that has got a tag as pushed now. An earlier deletion that this member does not
+    /// know yet would otherwise leave the tag without its image.
+    pub(crate) async fn renew_push(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
+        let (view, name) = (self.local.view()?, Reference::Digest(digest.clone()));
+        let Some(Member { node, accounts }) = view.member()? else { return Ok(()) };
+        let known = view.change(repository, &name)?;
+        drop(view);
+        // Its deletion has arrived meanwhile.
+        if known.as_ref().is_some_and(|known| known.target.is_none()) {
+            return Err(Error::ManifestUnknown);
+        }
+        let time_ms =
+            self.local.runtime.clock.unix_ms().max(known.map_or(0, |known| known.stamp.time_ms + 1));
+        let (repository, target, stamp) = (repository.clone(), Some(digest.clone()), Stamp { time_ms, node });
+        let change = NameChange { repository, name, target, stamp, accounts, signature: None };
+        self.local.submit(Command::MergeChanges { changes: vec![change] }).await??;
+        Ok(())
+    }
+
     /// Whether the change of another member may be merged. A mirror takes only tags of other mirrors for which it has no
     /// image, to serve them during an outage. It takes no deletions, because each mirror evicts on its own.
     fn upstream_permits(&self, view: &View, change: &NameChange) -> Result<bool, Error> {

@@ -24,7 +24,7 @@ use std::time::Duration;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_overlay::{Claim, Findings, Leasing, Purpose};
-use dockless_registry::{Freshness, ListOf, NamesError};
+use dockless_registry::{Error, Freshness, ListOf, NamesError};
 use dockless_runtime::Lru;
 use dockless_transport::Member;
 
@@ -32,8 +32,8 @@ use self::absence::{Coverage, Evidence};
 use self::leases::Leases;
 use self::long_lists::{Arrival, LongLists};
 use self::recent::{DONE_WITHIN, RecentQueries};
-use crate::locator::{Locator, LookupRequest, Positions};
-use crate::peers::{Peers, check_clock};
+use crate::locator::{ANSWER_MAX, Locator, LookupRequest, Positions};
+use crate::peers::{ChangesQuery, Peers, check_clock};
 
 /// How often a node asks other members for changes in all its repositories.
 const REFRESH_EVERY: Duration = Duration::from_secs(3600);
@@ -280,8 +280,38 @@ impl NameResolver {
             }
             asked = connected;
             self.ask_about_deletions().await;
+            let dangling = self.peers.dangling.take();
             clock.sleep(DONE_WITHIN).await;
+            for (repository, manifest) in dangling {
+                if let Err(error) = self.delete_dangling_tags(&repository, manifest).await {
+                    tracing::warn!(%repository, %error, "deleting the tags of a deleted manifest failed; they stay listed for now");
+                }
+            }
         }
+    }
+
+    /// Deletes the tags that a deleted manifest still has, once those who could know better have answered.
+    async fn delete_dangling_tags(&self, repository: &RepositoryName, manifest: Digest) -> Result<(), Error> {
+        let authors = self.peers.authors_of_dangling(repository, &manifest)?;
+        if authors.is_empty() {
+            return Ok(());
+        }
+        // A list has no pushes of manifests. The member that set a tag may have pushed this one again.
+        let names = [Reference::Digest(manifest.clone())];
+        let mut is_certain = self.refresh_completely(repository).await
+            && self.read_names(repository, Some(&names)).await.found.silent.is_empty();
+        for author in authors.iter().filter_map(|node| self.peers.discovery.member(node)) {
+            let query = ChangesQuery { names: Some(&names), ..ChangesQuery::default() };
+            is_certain = is_certain
+                && match self.peers.changes_of(&author, repository, query, ANSWER_MAX).await {
+                    Ok(answer) => self.peers.merge(repository, answer.changes).await?,
+                    Err(_) => false,
+                };
+        }
+        if is_certain {
+            return self.peers.delete_dangling(repository, &manifest).await;
+        }
+        self.peers.note_dangling(repository, [manifest].into())
     }
 
     /// Asks what became of the names of this node that other members were about to change.

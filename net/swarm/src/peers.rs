@@ -2,6 +2,7 @@
 
 mod changes;
 mod clocks;
+mod dangling;
 mod departures;
 mod gaps;
 mod lists;
@@ -21,6 +22,7 @@ use dockless_transport::{Discovery, LookupCounters, Member, NodeKey};
 
 pub(crate) use self::changes::{ChangesQuery, MemberChanges};
 pub(crate) use self::clocks::{Clocks, check_clock};
+pub(crate) use self::dangling::DanglingTags;
 pub(crate) use self::departures::{DOUBTED_FOR_MS, Departures, NOTICED_WITHIN};
 pub(crate) use self::gaps::{Gap, ListGaps};
 pub(crate) use self::lists::LISTED_MAX;
@@ -52,6 +54,7 @@ pub(crate) struct Peers {
     pub(crate) registry: InternalRegistry,
     pub(crate) tags: Arc<TagGuard>,
     pub(crate) gaps: ListGaps,
+    pub(crate) dangling: DanglingTags,
     /// Engines of this machine whose images other members may pull, and the registry beside this node.
     pub(crate) engines: Vec<Arc<dyn Source>>,
     pub(crate) departures: Departures,
@@ -75,7 +78,7 @@ impl Peers {
         }
     }
 
-    /// Starts a task that is cancelled when the node leaves the swarm or reconnects, which frees the port.
+    /// Starts a task that is cancelled when the node leaves the swarm or reconnects.
     pub(crate) fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         let (stopping, task) = (self.stopping.clone(), Box::pin(task));
         self.runtime.spawn(name, async move {

@@ -39,7 +39,7 @@ use crate::heartbeats::{HEARTBEAT_EVERY, Heartbeats};
 use crate::jobs::JobOffers;
 use crate::locator::Locator;
 use crate::names::NameResolver;
-use crate::peers::{Clocks, Departures, ListGaps, Liveness, NodeStatuses, Peers, Received};
+use crate::peers::{Clocks, DanglingTags, Departures, ListGaps, Liveness, NodeStatuses, Peers, Received};
 use crate::pieces::Pieces;
 use crate::replication::{ReplicaState, Replication, ReplicationParts};
 use crate::rollout::Reports;
@@ -511,6 +511,7 @@ impl Swarm {
             sharing,
             tags: TagGuard::new(registry.clone(), is_cache)?,
             gaps: ListGaps::default(),
+            dangling: DanglingTags::default(),
             registry,
             engines,
             departures: Departures::new(self.state.load("departed").await),

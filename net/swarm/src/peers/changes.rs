@@ -161,7 +161,13 @@ impl Peers {
         let (count, newest_ms) = (changes.len(), self.newest_plausible_ms());
         changes.retain(|change| change.stamp.time_ms <= newest_ms);
         let is_complete = changes.len() == count;
+        let manifest = |change: &ReceivedChange| match &change.name {
+            Reference::Digest(digest) => Some(digest.clone()),
+            Reference::Tag(_) => change.target.clone(),
+        };
+        let manifests = changes.iter().filter_map(manifest).collect();
         self.tags.merge(repository, changes).await?;
+        self.note_dangling(repository, manifests)?;
         Ok(is_complete)
     }
 
