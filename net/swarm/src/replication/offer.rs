@@ -306,7 +306,7 @@ impl Replication {
         let clock = &self.peers.runtime.clock;
         let until = clock.monotonic() + COPIED_WITHIN;
         while clock.monotonic() < until {
-            let response = self.peers.client.ask(&member.node, request.clone(), limit).await?;
+            let response = self.peers.client.delegate(&member.node, request.clone(), limit).await?;
             let (head, body) = response.ok_or(PeerError::Status(StatusCode::NOT_FOUND))?;
             if head.status() == StatusCode::OK {
                 return Ok(body);

@@ -151,9 +151,8 @@ impl Replication {
             matches!(&change.name, Reference::Tag(tag) if is_object_tag(tag))
                 && change.target.as_ref().is_some_and(|digest| offered.contains(digest))
         });
-        if !self.peers.merge(repository, changes).await? {
-            return Err(ReplicationError::FutureChange);
-        }
+        // The content is copied even if its names must wait, so that it does not depend on one disk meanwhile.
+        let is_merged = self.peers.merge(repository, changes).await?;
         for (tag, image) in &released {
             self.peers.registry.release(repository, tag, image).await?;
         }
@@ -182,6 +181,9 @@ impl Replication {
                 Ok(blob) => receipt.blobs.extend([blob]),
                 Err(error) => receipt.problem = Some(error.to_string()),
             }
+        }
+        if !is_merged {
+            return Err(ReplicationError::FutureChange);
         }
         let view = self.peers.registry.stored().view()?;
         for digest in digests {
