@@ -115,7 +115,9 @@ impl Peers {
     pub(crate) fn forget_departed(&self) {
         let departed = lock(&self.departures.departed);
         self.discovery.forget(|member| {
-            departed.get(&member.node.to_string()).is_some_and(|left_ms| member.session_ms <= *left_ms)
+            // Sessions never go back, so one is in the future after this node's clock was corrected.
+            let connected_ms = member.session_ms.min(member.seen_ms);
+            departed.get(&member.node.to_string()).is_some_and(|left_ms| connected_ms <= *left_ms)
         });
     }
 }
