@@ -53,7 +53,7 @@ use self::successor::Successors;
 use self::tags::TagChecks;
 use self::tracked_source::{Answers, TrackedSource};
 use self::visibility::Visibilities;
-use crate::content::{BlobContent, Manifest};
+use crate::content::{BlobContent, Manifest, Origin};
 use crate::error::Error;
 use crate::local::LocalStorage;
 use crate::names::NameSync;
@@ -136,6 +136,11 @@ impl Mirror {
         let mut sources: Vec<_> = all.iter().filter(|tracked| tracked.is_asked_about(repository)).collect();
         sources.sort_by_key(|tracked| tracked.traits.kind);
         sources.into_iter().map(|tracked| tracked.source.clone()).collect()
+    }
+
+    /// Downloads are shared, so one may come from a source that only another mirror has. Here it is this node's copy.
+    pub(crate) fn origin_of_blob(&self, source: usize) -> Origin {
+        if source < self.sources.load().len() { Origin::Source(source) } else { Origin::Store }
     }
 
     /// Whether a source stands for the other nodes of a swarm.

@@ -109,7 +109,7 @@ impl Reader {
                 let (name, found) =
                     (Reference::Digest(digest.clone()), self.mirror.blob(context, digest).await);
                 let won = self.mirror.unless_unreachable(&context.repository, Some(&name), found).await?;
-                Ok((won.content, Origin::Source(won.source), won.from))
+                Ok((won.content, self.mirror.origin_of_blob(won.source), won.from))
             }
             here => here.map(|(content, origin)| (content, origin, None)),
         }

@@ -161,3 +161,18 @@ fn a_layer_without_a_manifest_is_streamed_and_never_completes_with_wrong_bytes()
     check_nothing_is_left(&machine);
     assert!(!is_stored(&machine, &digest));
 }
+
+#[test]
+fn a_member_reads_a_layer_that_is_arriving_for_a_client() {
+    let bytes = layer(1, SIZE as usize);
+    let ((machine, senders), digest, context) =
+        (machine(&bytes, &[FAST / 10]), Digest::sha256(&bytes), context("app"));
+    let _of_client =
+        machine.run(machine.registry.owner_gate().blob(&context, &digest, ClientInfo::default())).unwrap();
+    let (members, caller) = (machine.registry.for_members(Vec::new()), crate::Caller::anonymous());
+    let (blob, _) =
+        machine.run(members.gate(&caller).blob(&context, &digest, ClientInfo::default())).unwrap();
+    assert!(senders[0].sent.load(Ordering::Relaxed) < SIZE);
+    let first = machine.run(blob.read(0)).unwrap();
+    assert!(!first.is_empty() && bytes.starts_with(&first));
+}
