@@ -8,7 +8,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 pub use dockless_runtime::simulation::free_port;
-use rustix::process::{Pid, Signal};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
 use tempfile::TempDir;
 
 use crate::client::Client;
@@ -266,6 +266,11 @@ impl Process {
         let id =
             i32::try_from(self.child.id()).ok().and_then(Pid::from_raw).expect("a process id is positive");
         rustix::process::kill_process(id, signal).expect("the child can be signalled");
+        if signal == Signal::STOP {
+            // Its other threads go on until the one that got the signal runs, which takes a while on a busy machine.
+            let stopped = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            rustix::process::waitid(WaitId::Pid(id), stopped).expect("the child can be waited for");
+        }
     }
 
     fn kill_now(&mut self) {
