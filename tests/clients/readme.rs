@@ -12,7 +12,7 @@ const IMAGE: &str = "127.0.0.1:5000/you/app:1";
 fn section_run_it() {
     let machine = Machine::new();
     machine.docker().build(&machine.sandbox, IMAGE, 7);
-    machine.run(&fill(&block(README, "Run it"), &[("cargo run --release --", "dockless")]));
+    machine.run(&fill(&block(README, "Run it"), &[("cargo run --", "dockless")]));
     contains_all(&machine.run(&format!("docker push {IMAGE}; dockless ls")), &["Pushed", "you/app  "]);
 }
 
