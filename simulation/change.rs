@@ -10,12 +10,17 @@ use dockless_testkit::{Content, Image, ImageBuilder, Response};
 use serde_json::{Value, json};
 
 use crate::Checked;
-use crate::host::{Caller, Host};
-use crate::plan::{APP, EXPIRING, IMMUTABLE, Setup};
+use crate::front::FRONT;
+use crate::host::{Caller, Host, PORT};
+use crate::plan::{APP, EXPIRING, FrontKind, IMMUTABLE, Setup};
 
 /// The first images are independent of each other, apart from one layer. Then come a referrer and an index.
 pub(crate) const PLAIN_IMAGES: usize = 4;
 pub(crate) const IMAGES: usize = 6;
+pub(crate) const INDEX: usize = 5;
+
+/// The image in the index.
+pub(crate) const PLATFORM: usize = 1;
 
 /// The password of the user who is removed and added again.
 const PASSWORD: &str = "correct horse";
@@ -158,9 +163,14 @@ impl Users {
         !self.tokens.is_empty()
     }
 
+    /// That of the token with this name.
+    pub(crate) fn secret(&self, name: &str) -> Option<&str> {
+        self.tokens.iter().find(|(token, ..)| *token == name).map(|(_, _, secret)| secret.as_str())
+    }
+
     pub(crate) fn caller(&self, name: &str) -> Caller {
-        let login = match self.tokens.iter().find(|(token, ..)| *token == name) {
-            Some((_, _, secret)) => Some((if name == "ci" { "root" } else { name }, secret.as_str())),
+        let login = match self.secret(name) {
+            Some(secret) => Some((if name == "ci" { "root" } else { name }, secret)),
             None => (name == "erin").then_some((name, PASSWORD)),
         };
         Caller::Client(login.map(|(user, secret)| dockless_testkit::client::basic(user, secret)))
@@ -168,7 +178,7 @@ impl Users {
 
     /// The settings of the registry, with an access rule for these users.
     pub(crate) fn settings(&self, has_logins: bool, by_rule: &BTreeSet<String>) -> Value {
-        let Setup { has_retention, has_immutable_tags, has_quota, has_policy, .. } = self.setup;
+        let Setup { has_retention, has_immutable_tags, has_quota, has_policy, front, .. } = self.setup;
         let sections = [
             (true, "# Empty settings are refused.".to_owned()),
             (has_logins, "access.accounts = true".to_owned()),
@@ -181,6 +191,12 @@ impl Users {
             ),
             (has_retention, format!("[[gc.retention]]\nrepositories = '{EXPIRING}'\nkeep_newest = 1")),
             (has_immutable_tags, format!("[[tags.immutable]]\nrepositories = '{IMMUTABLE}'\ntags = 'v*'")),
+            (
+                front == Some(FrontKind::Target),
+                format!(
+                    "[[replication]]\nname = 'out'\nto = 'http://10.0.0.{FRONT}:{PORT}'\nrepositories = ['{APP}']\ndelete = true"
+                ),
+            ),
             (has_quota, "[[storage.quotas]]\nrepositories = 'team/small'\nbytes = '1B'".to_owned()),
             (has_policy, format!("[[trust.policy]]\nrepositories = 'team/signed'\nkeys = [{PUBLIC_KEY:?}]")),
         ];

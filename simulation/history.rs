@@ -9,10 +9,15 @@ use crate::Checked;
 use crate::change::{Change, PLAIN_IMAGES, Right};
 use crate::observation::{Name, Seen, State};
 use crate::plan::{EXPIRING, IMMUTABLE, Kind, Setup, TAGS};
+use crate::reached::{Known, Rare};
 
 pub(crate) struct History {
     setup: Setup,
     registers: BTreeMap<Name, Register>,
+    /// The members that have been broken or restarted since then, and may have missed changes.
+    suspects: BTreeSet<usize>,
+    /// Changes of one step are concurrent.
+    step: usize,
     /// Whether images without a tag may have gone.
     has_collected: bool,
     /// Whether the team may be missing, so that a change of its members makes a new one.
@@ -22,31 +27,43 @@ pub(crate) struct History {
 struct Register {
     /// What all members agreed on.
     agreed: Seen,
-    /// Whether an acknowledged change has replaced it.
-    is_replaced: bool,
+    /// All changes since then.
     writes: Vec<Write>,
-    /// All values since then, which a member that is cut off may still show.
-    past: BTreeSet<Seen>,
 }
 
 struct Write {
-    member: usize,
+    /// `None` if an agent or guest has chosen it.
+    member: Option<usize>,
+    step: usize,
     value: Seen,
     /// If not, it may take effect at any time, or never.
     is_acknowledged: bool,
+    /// Whether a later one has certainly seen it.
+    is_replaced: bool,
+    /// Whether its member has lost its disk, and may have been the only one to know of it.
+    may_be_lost: bool,
 }
 
 impl Register {
-    fn new(agreed: Seen) -> Self {
-        Self { agreed, is_replaced: false, writes: Vec::new(), past: [agreed].into() }
+    /// All values since the agreement, which a member that is cut off may still show.
+    fn past(&self) -> BTreeSet<Seen> {
+        self.writes.iter().map(|write| write.value).chain([self.agreed]).collect()
+    }
+
+    /// The writes that no later one has replaced.
+    fn open(&self) -> impl Iterator<Item = &Write> {
+        self.writes.iter().filter(|write| !write.is_replaced)
     }
 }
 
 impl History {
     pub(crate) fn new(setup: &Setup) -> Self {
+        let (registers, suspects) = Default::default();
         Self {
             setup: setup.clone(),
-            registers: BTreeMap::new(),
+            registers,
+            suspects,
+            step: 0,
             has_collected: false,
             has_removed_team: false,
         }
@@ -54,29 +71,68 @@ impl History {
 
     /// Begins again from a state that all members show.
     pub(crate) fn agree(&mut self, state: &State) {
-        self.registers = state.iter().map(|(name, seen)| (*name, Register::new(*seen))).collect();
+        let register = |agreed: Seen| Register { agreed, writes: Vec::new() };
+        self.registers = state.iter().map(|(name, seen)| (*name, register(*seen))).collect();
+        self.suspects.clear();
+    }
+
+    pub(crate) fn on_step(&mut self) {
+        self.step += 1;
     }
 
     pub(crate) fn on_collection(&mut self) {
         self.has_collected = true;
     }
 
-    fn write(&mut self, name: Name, member: usize, value: Seen, is_acknowledged: bool) {
-        let is_ordered = self.setup.kind == Kind::Cluster;
-        let Some(register) = self.registers.get_mut(&name) else { return };
-        if is_acknowledged {
-            // Members of a swarm may not know of each other's changes.
-            register
-                .writes
-                .retain(|earlier| !earlier.is_acknowledged || !(is_ordered || earlier.member == member));
-            register.is_replaced = true;
-        }
-        register.past.insert(value);
-        register.writes.push(Write { member, value, is_acknowledged });
+    pub(crate) fn suspect(&mut self, members: impl IntoIterator<Item = usize>) {
+        self.suspects.extend(members);
     }
 
-    pub(crate) fn record(&mut self, member: usize, change: Change, response: &Response) {
-        let (is_done, is_refused) = (response.status < 300, (400..500).contains(&response.status));
+    /// See [`Known::UncopiedChangesAreNotShown`].
+    pub(crate) fn on_lost_disk(&mut self, member: usize) {
+        if self.setup.kind == Kind::Cluster || self.suspects.is_empty() {
+            return;
+        }
+        for (name, register) in &mut self.registers {
+            for write in
+                register.writes.iter_mut().filter(|write| write.member.is_none_or(|one| one == member))
+            {
+                write.may_be_lost |= write.value == Seen::Absent || matches!(name, Name::Right(_));
+            }
+        }
+    }
+
+    fn is_healthy(&self, member: Option<usize>) -> bool {
+        member.map_or(self.suspects.is_empty(), |member| !self.suspects.contains(&member))
+    }
+
+    /// Whether a member has certainly seen a write. In a swarm, that needs one member or two healthy ones.
+    fn has_seen(&self, member: Option<usize>, write: &Write) -> bool {
+        let is_in_contact = member.is_some() && member == write.member
+            || self.is_healthy(member) && self.is_healthy(write.member);
+        write.is_acknowledged && write.step < self.step && (self.setup.kind == Kind::Cluster || is_in_contact)
+    }
+
+    fn write(&mut self, name: Name, member: Option<usize>, value: Seen, is_acknowledged: bool) {
+        let Some(mut register) = self.registers.remove(&name) else { return };
+        if let Seen::Image(_) = value {
+            let is_rival =
+                |one: &Write| one.is_acknowledged && one.step < self.step && !self.has_seen(member, one);
+            Rare::TagPushedOnBothSides.note_if(is_acknowledged && register.open().any(is_rival));
+        }
+        for earlier in &mut register.writes {
+            earlier.is_replaced |= is_acknowledged && self.has_seen(member, earlier);
+        }
+        let (step, is_replaced, may_be_lost) = (self.step, false, false);
+        register.writes.push(Write { member, step, value, is_acknowledged, is_replaced, may_be_lost });
+        self.registers.insert(name, register);
+    }
+
+    /// Returns the names that it may have changed.
+    pub(crate) fn record(&mut self, member: Option<usize>, change: Change, response: &Response) -> Vec<Name> {
+        // A cache tries several members, and passes on the last response.
+        let (is_done, is_refused) =
+            (response.status < 300, (400..500).contains(&response.status) && member.is_some());
         let tags = |repository| TAGS.map(|tag| Name::Tag(repository, tag));
         let gone = |names: &[Name], is_sure: bool| {
             Vec::from_iter(names.iter().map(|name| (*name, Seen::Absent, is_sure)))
@@ -95,9 +151,8 @@ impl History {
                     (manifest, Seen::Present, is_done),
                 ];
                 if self.registers[&manifest]
-                    .writes
-                    .iter()
-                    .any(|one| one.value == Seen::Absent && one.member != member)
+                    .open()
+                    .any(|one| one.value == Seen::Absent && !self.has_seen(member, one))
                 {
                     writes.extend(gone(&[Name::Tag(repository, tag)], false));
                 }
@@ -123,12 +178,11 @@ impl History {
             Change::RemoveTeam => gone(&Right::TEAM.map(Name::Right), is_done),
             _ => Vec::new(),
         };
-        writes.into_iter().for_each(|(name, value, is_sure)| self.write(name, member, value, is_sure));
+        writes.iter().for_each(|&(name, value, is_sure)| self.write(name, member, value, is_sure));
         self.has_removed_team |= change == Change::RemoveTeam;
         let team = Right::TEAM.map(Name::Right);
-        let is_of_other = |name| {
-            self.registers.get(name).is_some_and(|one| one.writes.iter().any(|write| write.member != member))
-        };
+        let is_of_other =
+            |name| self.registers.get(name).is_some_and(|one| one.open().any(|write| write.member != member));
         // Of two new teams with one name, only the earlier one counts.
         if self.has_removed_team
             && matches!(change, Change::Right { right: Right::ByTeam(_), .. })
@@ -136,6 +190,7 @@ impl History {
         {
             team.into_iter().for_each(|name| self.write(name, member, Seen::Absent, false));
         }
+        writes.into_iter().map(|(name, ..)| name).collect()
     }
 
     fn may_expire(&self, name: Name) -> bool {
@@ -149,29 +204,52 @@ impl History {
         }
     }
 
+    fn is_immutable(&self, name: Name) -> bool {
+        self.setup.has_immutable_tags
+            && matches!(name, Name::Tag(IMMUTABLE, "v1" | "v2") | Name::Manifest(IMMUTABLE, _))
+    }
+
     fn allowed(&self, name: Name, register: &Register) -> BTreeSet<Seen> {
-        let is_protected = self.setup.has_immutable_tags;
+        let is_changed = register.writes.iter().any(|write| write.is_acknowledged);
+        let latest = register.open().map(|write| write.value).chain((!is_changed).then_some(register.agreed));
         let mut allowed: BTreeSet<_> = match name {
-            Name::Tag(IMMUTABLE, "v1" | "v2") if is_protected && register.agreed != Seen::Absent => {
+            Name::Tag(..) if self.is_immutable(name) && register.agreed != Seen::Absent => {
                 [register.agreed].into()
             }
             // The earlier push keeps the tag, and members restore what others have deleted.
-            Name::Tag(IMMUTABLE, "v1" | "v2") | Name::Manifest(IMMUTABLE, _) if is_protected => {
-                let written = register.past.iter().copied().filter(|value| *value != Seen::Absent);
-                written
-                    .chain(register.writes.iter().map(|one| one.value))
-                    .chain((!register.is_replaced).then_some(register.agreed))
-                    .collect()
+            _ if self.is_immutable(name) => {
+                register.past().into_iter().filter(|value| *value != Seen::Absent).chain(latest).collect()
             }
-            _ => register
-                .writes
-                .iter()
-                .map(|one| one.value)
-                .chain((!register.is_replaced).then_some(register.agreed))
-                .collect(),
+            _ => latest.collect(),
         };
         allowed.extend(self.may_expire(name).then_some(Seen::Absent));
         allowed
+    }
+
+    /// A member of a swarm may keep the manifest of a collected image whose layers it has never pulled.
+    pub(crate) fn drop_leftovers(&self, state: &mut State) {
+        for (name, seen) in
+            state.iter_mut().filter(|_| self.setup.kind == Kind::Swarm && self.setup.has_faults)
+        {
+            if matches!((name, *seen), (Name::Manifest(..), Seen::Incomplete(_))) && self.may_expire(*name) {
+                *seen = Seen::Absent;
+            }
+        }
+    }
+
+    /// Each member of a swarm collects for itself, so an image without a tag counts as present while one has it.
+    pub(crate) fn unite_collectable(&self, one: &mut State, other: &mut State) {
+        for (name, seen) in one.iter_mut().filter(|_| self.setup.kind == Kind::Swarm && self.setup.has_faults)
+        {
+            let Some(second) = other.get_mut(name).filter(|_| matches!(name, Name::Manifest(..))) else {
+                continue;
+            };
+            if self.may_expire(*name)
+                && matches!((*seen, *second), (Seen::Present, Seen::Absent) | (Seen::Absent, Seen::Present))
+            {
+                (*seen, *second) = (Seen::Present, Seen::Present);
+            }
+        }
     }
 
     /// Checks what a member shows after the faults have ended.
@@ -183,6 +261,11 @@ impl History {
                 (_, None) => continue,
             };
             if !allowed.contains(seen) {
+                let register = self.registers.get(name).filter(|register| register.past().contains(seen));
+                if register.is_some_and(|register| register.writes.iter().any(|write| write.may_be_lost)) {
+                    Known::UncopiedChangesAreNotShown.note();
+                    continue;
+                }
                 let broken = match (name, seen) {
                     (_, Seen::Unavailable) => "content stays unavailable",
                     (Name::Right(_), Seen::Present) => "a right has returned",
@@ -196,7 +279,7 @@ impl History {
     }
 
     fn past(&self, name: Name) -> BTreeSet<Seen> {
-        self.registers.get(&name).map_or_else(|| [Seen::Absent].into(), |register| register.past.clone())
+        self.registers.get(&name).map_or_else(|| [Seen::Absent].into(), Register::past)
     }
 
     /// Whether a tag has named some image all the time.
@@ -204,19 +287,40 @@ impl History {
         !self.past(name).contains(&Seen::Absent) && !self.may_expire(name)
     }
 
-    /// Checks a pull during faults.
-    pub(crate) fn check_pull(&self, name: Name, seen: Seen) -> Checked {
-        let past = self.past(name);
-        let is_possible = match seen {
-            Seen::Unavailable => true,
-            Seen::Absent => !self.is_lasting(name),
-            Seen::Incomplete(_) => !self.is_lasting(name) || past.len() > 1,
-            _ => past.contains(&seen),
+    /// The values that a healthy member may show, or a broken one with this number. A healthy member knows all
+    /// acknowledged changes of its cluster, and in a swarm those of the other healthy members.
+    pub(crate) fn readable(&self, member: Option<usize>, name: Name) -> BTreeSet<Seen> {
+        let is_known = |write: &Write| {
+            write.is_acknowledged && (self.setup.kind == Kind::Cluster || self.is_healthy(write.member))
         };
-        if is_possible {
-            Ok(())
-        } else {
-            Err(format!("a pull is wrong: {name:?} is {seen:?}, not one of {past:?}"))
+        let is_strict =
+            member.is_none_or(|member| !self.suspects.contains(&member)) && !self.is_immutable(name);
+        let writes = self.registers.get(&name).map_or(&[][..], |register| &register.writes);
+        let mut values = match writes.iter().rfind(|write| is_known(write)).filter(|_| is_strict) {
+            Some(last) => writes
+                .iter()
+                .filter(|one| !is_known(one) || one.step >= last.step)
+                .map(|one| one.value)
+                .collect(),
+            None => self.past(name),
+        };
+        values.extend(self.may_expire(name).then_some(Seen::Absent));
+        values
+    }
+
+    /// Checks a pull or a permission during faults, at a member or else at a cache.
+    pub(crate) fn check_read(&self, member: Option<usize>, name: Name, seen: Seen) -> Checked {
+        let mut past = self.past(name);
+        past.extend(self.may_expire(name).then_some(Seen::Absent));
+        let readable = if member.is_some() { self.readable(member, name) } else { past.clone() };
+        match seen {
+            Seen::Unavailable => Ok(()),
+            Seen::Incomplete(_) if readable.len() > 1 => Ok(()),
+            _ if readable.contains(&seen) => Ok(()),
+            _ if past.contains(&seen) => {
+                Err(format!("a read is stale: {name:?} is {seen:?}, not one of {readable:?}"))
+            }
+            _ => Err(format!("a read is wrong: {name:?} is {seen:?}, not one of {past:?}")),
         }
     }
 

@@ -11,12 +11,15 @@ use bytes::Bytes;
 use dockless_api::{MemberStream, Peer};
 use dockless_backup::backup::{Origin, destination};
 use dockless_config::{Settings, Sources};
+use dockless_meta::{Ledger, View};
 use dockless_node::embedded::Embedded;
-use dockless_runtime::disk::{remove_tree, write_file_durable};
+use dockless_runtime::disk::{read_file, remove_tree, write_file_durable};
 use dockless_runtime::simulation::{Random, SimDisk, SimEntropy};
-use dockless_runtime::{Disk, Runtime, ShutdownTrigger, shutdown, timeout};
+use dockless_runtime::{Disk, Network as _, Runtime, ShutdownTrigger, shutdown, timeout};
 use dockless_store::DataDirectory;
-use dockless_testkit::Response;
+use dockless_testkit::{Content, Response};
+use futures_util::FutureExt as _;
+use futures_util::future::Shared;
 use http_body_util::{BodyExt as _, Full};
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
@@ -28,11 +31,14 @@ use crate::{Checked, links};
 const DATA: &str = "/data";
 const BACKUP: &str = "/backup";
 
+/// Where other machines reach the registry API.
+pub(crate) const PORT: u16 = 5000;
+
 /// Longer than the 50 s for which a push waits for its replicas.
 const RESPONSE_MAX: Duration = Duration::from_secs(90);
 
 /// The status that stands for a lost or incomplete response.
-pub(crate) const NO_RESPONSE: u16 = 599;
+const NO_RESPONSE: u16 = 599;
 
 /// Who sends a request.
 #[derive(Clone, Debug)]
@@ -62,6 +68,7 @@ struct Node {
     ended: Option<oneshot::Receiver<Checked>>,
     clients: mpsc::Sender<MemberStream>,
     owner: mpsc::Sender<MemberStream>,
+    ledger: Shared<oneshot::Receiver<Arc<dyn Ledger>>>,
 }
 
 impl Host {
@@ -84,6 +91,10 @@ impl Host {
 
     pub(crate) fn name(&self) -> IpAddr {
         self.interface.address
+    }
+
+    pub(crate) fn is_front(&self) -> bool {
+        self.name() == IpAddr::from([10, 0, 0, crate::front::FRONT])
     }
 
     pub(crate) fn set_clock_ahead(&self, milliseconds: i64) {
@@ -130,7 +141,7 @@ impl Host {
         let ((process, runtime), (stop, stopping)) =
             (Process::start(machine, self.name(), self.seed()), shutdown());
         let [(clients, of_clients), (owner, of_owner)] = [(); 2].map(|()| mpsc::channel(64));
-        let links = links::on(self.interface.clone());
+        let (links, (opened, ledger)) = (links::on(self.interface.clone()), oneshot::channel());
         let embedded = Embedded {
             runtime,
             settings: self.settings(),
@@ -138,12 +149,22 @@ impl Host {
             links,
             clients: of_clients,
             owner: of_owner,
+            ledger: opened,
         };
         let (end, ended) = oneshot::channel();
         process.spawn_local(Box::pin(async move {
             let _ = end.send(embedded.run(stopping).await.map_err(|failure| failure.message));
         }));
-        *self.node.borrow_mut() = Some(Node { process, stop, ended: Some(ended), clients, owner });
+        let (listener, queue) =
+            (self.interface.listen(SocketAddr::new(self.name(), PORT)).unwrap(), clients.clone());
+        process.spawn_local(Box::pin(async move {
+            while let Ok((stream, address)) = listener.accept().await {
+                // A full queue closes the connection.
+                let _ = queue.try_send(MemberStream { peer: Peer::Tcp(address), stream });
+            }
+        }));
+        let (ended, ledger) = (Some(ended), ledger.shared());
+        *self.node.borrow_mut() = Some(Node { process, stop, ended, clients, owner, ledger });
         if self.send(&Caller::Owner, "GET", "/healthz", &[], Bytes::new()).await.status == 200 {
             return Ok(());
         }
@@ -196,8 +217,33 @@ impl Host {
     /// Kills the node, and removes the file of a blob.
     pub(crate) fn kill_and_lose(&self, blob: &dockless_oci::Digest) {
         self.kill();
-        let file = dockless_store::blob_path(&Path::new(DATA).join("store"), blob);
-        dockless_runtime::disk::remove_durable(&**self.disk.borrow(), &file).unwrap();
+        dockless_runtime::disk::remove_durable(&**self.disk.borrow(), &file_of(blob)).unwrap();
+    }
+
+    /// Overwrites the file of a blob. Only the scrub notices damage that leaves a verified file's time as it is.
+    pub(crate) fn damage(&self, blob: &Content) {
+        let mut bytes = blob.bytes.to_vec();
+        bytes[500] ^= 1;
+        write_file_durable(&**self.disk.borrow(), &file_of(&blob.digest), &bytes, false).unwrap();
+    }
+
+    pub(crate) fn has_intact(&self, blob: &Content) -> bool {
+        read_file(&**self.disk.borrow(), &file_of(&blob.digest), usize::MAX)
+            .is_ok_and(|bytes| bytes == blob.bytes)
+    }
+
+    /// Its disk has room, and neither hangs nor fails.
+    pub(crate) fn repair_disk(&self) {
+        let disk = self.disk.borrow();
+        disk.set_capacity(u64::MAX);
+        // That operation is past.
+        disk.fail_with(0, dockless_runtime::simulation::Fault::ShortWrite);
+        self.process().iter().for_each(|process| process.set_disk_hung(false));
+    }
+
+    /// The tables of its node, if that runs.
+    pub(crate) fn view(&self) -> Option<View> {
+        self.node.borrow().as_ref()?.ledger.clone().now_or_never()?.ok()?.view().ok()
     }
 
     /// Leaves so many bytes free.
@@ -263,11 +309,7 @@ impl Host {
             })
         };
         let response = timeout(&*self.world.clock, RESPONSE_MAX, exchange).await.ok().flatten();
-        response.unwrap_or(Response {
-            status: NO_RESPONSE,
-            headers: http::HeaderMap::new(),
-            body: Bytes::new(),
-        })
+        response.unwrap_or_else(no_response)
     }
 
     fn connect(&self, caller: &Caller) -> Option<tokio::io::DuplexStream> {
@@ -301,6 +343,14 @@ impl Host {
             Err(format!("{method} {path} fails: {}", shown(&response)))
         }
     }
+}
+
+fn file_of(blob: &dockless_oci::Digest) -> std::path::PathBuf {
+    dockless_store::blob_path(&Path::new(DATA).join("store"), blob)
+}
+
+pub(crate) fn no_response() -> Response {
+    Response { status: NO_RESPONSE, headers: http::HeaderMap::new(), body: Bytes::new() }
 }
 
 /// The status and the beginning of the body.

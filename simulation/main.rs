@@ -2,16 +2,21 @@
 #![cfg(test)]
 
 mod bucket;
+mod census;
 mod change;
 mod comparison;
+mod faults;
+mod front;
 mod group;
 mod history;
 mod host;
 mod links;
 mod network;
 mod observation;
+mod operator;
 mod plan;
 mod process;
+mod reached;
 mod routes;
 mod run;
 mod scenarios;
@@ -19,3 +24,7 @@ mod seeds;
 
 /// The error is a promise that the product has broken.
 type Checked<T = ()> = Result<T, String>;
+
+/// That of the product, which also makes a run faster.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

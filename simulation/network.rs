@@ -21,6 +21,8 @@ const WINDOW_BYTES: usize = 128 << 10;
 /// The attempts to connect, one a second.
 const ATTEMPTS_MAX: usize = 60;
 
+const SLOW_LINK: Duration = Duration::from_millis(400);
+
 type Accepted = (Box<dyn Duplex>, SocketAddr);
 
 /// The network of all machines.
@@ -39,6 +41,8 @@ pub(crate) struct Obstacles {
     pub(crate) firewalls: BTreeSet<(IpAddr, IpAddr)>,
     /// Machines without power.
     pub(crate) off: BTreeSet<IpAddr>,
+    /// Machines whose packets are delayed by [`SLOW_LINK`].
+    pub(crate) slow: BTreeSet<IpAddr>,
 }
 
 struct State {
@@ -113,6 +117,13 @@ impl Wires {
         let mut state = self.state();
         change(&mut state.obstacles);
         state.pipes.values_mut().for_each(Pipe::wake);
+    }
+
+    /// Both ends of each connection of a machine lose it, with the bytes on their way.
+    pub(crate) fn reset_connections(&self, machine: IpAddr) {
+        let mut state = self.state();
+        let ended = state.pipes.extract_if(.., |_, pipe| pipe.from == machine || pipe.to == machine);
+        ended.for_each(|(_, mut pipe)| pipe.wake());
     }
 
     /// Closes the sockets of a machine whose process has ended.
@@ -251,6 +262,8 @@ impl AsyncWrite for Stream {
             return Poll::Pending;
         }
         let count = bytes.len().min(room).min(WINDOW_BYTES / 8);
+        let is_slow = obstacles.slow.contains(&pipe.from) || obstacles.slow.contains(&pipe.to);
+        let latency = if is_slow { latency + SLOW_LINK } else { latency };
         let start = pipe.packets.back().map(|(arrival, _)| *arrival).unwrap_or_default().max(now + latency);
         if count > 0 {
             let arrival = start + Duration::from_secs(count as u64) / *bytes_per_second;

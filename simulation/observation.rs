@@ -8,9 +8,9 @@ use dockless_testkit::Response;
 use serde_json::Value;
 
 use crate::Checked;
-use crate::change::{Change, Right, Users};
+use crate::change::{Change, INDEX, PLATFORM, Right, Users};
 use crate::host::{Host, shown};
-use crate::plan::{Action, Step, TAGS};
+use crate::plan::{Action, FrontKind, HOME, Step, TAGS};
 
 /// Something that has a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,7 +32,7 @@ pub(crate) enum Seen {
     Image(usize),
     /// By the trust policy.
     Refused,
-    /// The manifest of this image came, but a blob is unknown.
+    /// The manifest of this image came, but a blob or its platform is unknown.
     Incomplete(usize),
     /// The member has said that it cannot answer.
     Unavailable,
@@ -45,7 +45,7 @@ pub(crate) type State = BTreeMap<Name, Seen>;
 pub(crate) struct Scope {
     /// The images of each repository.
     pub(crate) images: BTreeMap<&'static str, BTreeSet<usize>>,
-    rights: BTreeSet<Right>,
+    pub(crate) rights: BTreeSet<Right>,
 }
 
 impl Scope {
@@ -53,24 +53,36 @@ impl Scope {
         let mut scope = Self::default();
         for Step(_, action) in steps {
             match *action {
-                Action::Change(change) | Action::Interrupted(change, ..) => match change {
-                    Change::Push { repository, image, .. } | Change::SetTag { repository, image, .. } => {
-                        scope.images.entry(repository).or_default().insert(image);
-                    }
-                    Change::Right { right: Right::ByRule(_), .. } | Change::RemoveRule => {
-                        scope.rights.extend(Right::RULES)
-                    }
-                    Change::Right { right: Right::ByTeam(_), .. } | Change::RemoveTeam => {
-                        scope.rights.extend(Right::TEAM)
-                    }
-                    Change::Right { right, .. } => scope.rights.extend([right]),
-                    _ => {}
-                },
+                Action::Change(change)
+                | Action::Interrupted(change, ..)
+                | Action::Demand(change)
+                | Action::PushAtFront(change)
+                | Action::PushAndLoseDisk(change) => scope.add(change),
+                Action::Together(change, _, _, other) => {
+                    other.into_iter().chain([change]).for_each(|one| scope.add(one))
+                }
+                Action::JoinWithImage(image) => scope.images.entry(HOME).or_default().extend([image]),
                 Action::RequireLogins => scope.rights.extend(Right::ALL),
                 _ => {}
             }
         }
         scope
+    }
+
+    fn add(&mut self, change: Change) {
+        match change {
+            Change::Push { repository, image, .. } | Change::SetTag { repository, image, .. } => {
+                self.images.entry(repository).or_default().insert(image);
+            }
+            Change::Right { right: Right::ByRule(_), .. } | Change::RemoveRule => {
+                self.rights.extend(Right::RULES)
+            }
+            Change::Right { right: Right::ByTeam(_), .. } | Change::RemoveTeam => {
+                self.rights.extend(Right::TEAM)
+            }
+            Change::Right { right, .. } => self.rights.extend([right]),
+            _ => {}
+        }
     }
 }
 
@@ -100,9 +112,27 @@ impl Observer<'_> {
             (200, Some(number)) => number,
             (403, _) => return Ok(Seen::Refused),
             (404, _) => return Ok(Seen::Absent),
-            (503.., _) => return Ok(Seen::Unavailable),
+            // A guest without members asks for a token before it refuses.
+            (401, _)
+                if self.users.setup.front == Some(FrontKind::Guest)
+                    && self.host.is_front()
+                    && !self.users.have_logins() =>
+            {
+                return Ok(Seen::Unavailable);
+            }
+            (503.., _) => {
+                tracing::info!(response = shown(&response), "a pull is refused");
+                return Ok(Seen::Unavailable);
+            }
             _ => return unexpected(&target, &response),
         };
+        if number == INDEX {
+            let target =
+                format!("/v2/{repository}/manifests/{}", self.users.images[PLATFORM].manifest.digest);
+            if self.users.send(self.host, "GET", &target, None).await.status == 404 {
+                return Ok(Seen::Incomplete(number));
+            }
+        }
         for blob in self.users.images[number].blobs().filter(|_| with_blobs) {
             let target = format!("/v2/{repository}/blobs/{}", blob.digest);
             let response = self.users.send(self.host, "GET", &target, None).await;
@@ -137,7 +167,7 @@ impl Observer<'_> {
         self.list(&format!("/v2/{repository}/tags/list"), "tags").await
     }
 
-    async fn right(&self, right: Right) -> Checked<Seen> {
+    pub(crate) async fn right(&self, right: Right) -> Checked<Seen> {
         let nothing = Digest::sha256(b"");
         let (user, method, target) = match right {
             Right::ByRule(user) => (user, "GET", "/v2/vault/app/tags/list".to_owned()),
@@ -164,8 +194,8 @@ impl Observer<'_> {
         }
     }
 
-    /// Lists come first, because a pull makes the member know more.
-    pub(crate) async fn state(&self, scope: &Scope) -> Checked<State> {
+    /// Lists come first, because a pull makes the member know more. Without blobs, an image counts as whole.
+    pub(crate) async fn state(&self, scope: &Scope, with_blobs: bool) -> Checked<State> {
         let (mut state, images) = (State::new(), &self.users.images);
         let has = |list: &Option<Vec<Value>>, holds: &dyn Fn(&Value) -> bool| {
             list.as_ref().map_or(Seen::Unavailable, |list| present_if(list.iter().any(holds)))
@@ -178,7 +208,8 @@ impl Observer<'_> {
                 .await?;
             state.insert(Name::Referrer(repository), has(&referrers, &|_| true));
             for tag in TAGS {
-                let (seen, in_list) = (self.pull(repository, tag).await?, has(&listed, &|one| one == tag));
+                let (seen, in_list) =
+                    (self.pull_if(with_blobs, repository, tag).await?, has(&listed, &|one| one == tag));
                 if in_list != present_if(seen != Seen::Absent) {
                     return Err(format!(
                         "a list differs from a pull: {repository}:{tag} is {in_list:?} and {seen:?}"
@@ -194,7 +225,7 @@ impl Observer<'_> {
                 let is_pulled =
                     TAGS.iter().any(|tag| state[&Name::Tag(repository, tag)] == Seen::Image(number));
                 let seen = match self
-                    .pull_if(!is_pulled, repository, images[number].manifest.digest.as_str())
+                    .pull_if(with_blobs && !is_pulled, repository, images[number].manifest.digest.as_str())
                     .await?
                 {
                     Seen::Image(_) => Seen::Present,

@@ -1,6 +1,8 @@
 //! What a seed means: the settings of a registry, and a list of steps. It never depends on responses, so any part of the
 //! list can be run alone.
 
+mod additions;
+
 use dockless_runtime::simulation::Random;
 
 use crate::change::{Change, IMAGES, PLAIN_IMAGES, Right, Upload};
@@ -8,6 +10,9 @@ use crate::change::{Change, IMAGES, PLAIN_IMAGES, Right, Upload};
 pub(crate) const APP: &str = "team/app";
 pub(crate) const IMMUTABLE: &str = "team/release";
 pub(crate) const EXPIRING: &str = "team/builds";
+
+/// Of a machine before it joins.
+pub(crate) const HOME: &str = "home/lab";
 
 /// Those of the last two refuse pushes or pulls, if their settings are drawn.
 const REPOSITORIES: [&str; 6] = [APP, "other/db", IMMUTABLE, EXPIRING, "team/small", "team/signed"];
@@ -27,6 +32,16 @@ pub(crate) enum Logins {
     Always,
     /// From [`Action::RequireLogins`] on.
     Later,
+}
+
+/// A further node, which is no member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FrontKind {
+    Agent,
+    Guest,
+    Mirror,
+    /// Of a replication rule.
+    Target,
 }
 
 /// What is the same during a run.
@@ -51,6 +66,7 @@ pub(crate) struct Setup {
     pub(crate) has_quota: bool,
     pub(crate) has_policy: bool,
     pub(crate) bytes_per_second: u32,
+    pub(crate) front: Option<FrontKind>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,12 +76,23 @@ pub(crate) enum Fault {
     Pause,
     /// No packet passes between this member and the others.
     Isolate,
+    /// It and this member are one side of a partition.
+    IsolateWith(usize),
     /// Its packets to one other member are lost.
     CutTo(usize),
     /// It accepts no new connections.
     Firewall,
+    SlowLink,
+    /// Its open connections break.
+    Reset,
     FullDisk {
         free: u64,
+    },
+    /// No work on its disk ends.
+    HungDisk,
+    /// One write or sync fails, after so many others.
+    DiskError {
+        after: u64,
     },
     ClockAhead {
         seconds: i64,
@@ -92,7 +119,14 @@ pub(crate) enum Action {
     Change(Change),
     /// The change is interrupted after so many milliseconds, by a fault of that member.
     Interrupted(Change, u64, Fault, usize),
+    /// After so many milliseconds of the change, that member gets another one, or else collects garbage.
+    Together(Change, u64, usize, Option<Change>),
+    /// The healthy members must take this push, and answer.
+    Demand(Change),
     Pull(&'static str, &'static str),
+    PullAtFront(&'static str, &'static str),
+    PushAtFront(Change),
+    FaultAtFront(Fault),
     List(&'static str),
     Fault(Fault),
     Wait {
@@ -108,9 +142,19 @@ pub(crate) enum Action {
     Rotate,
     Merge,
     Join,
+    /// The machine has this image before it joins.
+    JoinWithImage(usize),
     Leave,
-    /// The member loses its disk, is forgotten, and joins again.
-    ReplaceDisk,
+    Exclude,
+    /// So many members in turn lose their disks and join again, each as soon as the group says that one may go.
+    ReplaceDisks {
+        count: usize,
+        is_forgotten_first: bool,
+    },
+    /// The member loses its disk as soon as it has acknowledged the push.
+    PushAndLoseDisk(Change),
+    /// A byte changes in the member's file of a layer, preferably of this image.
+    Damage(usize),
     BackUp,
     /// The member goes back to its last backup.
     Restore,
@@ -255,7 +299,10 @@ const FAULTS: &[Generator] = &[
     |draw| Action::Fault(Fault::ClockAhead { seconds: draw.pick(&[-3_600, -120, 120, 3_600]) }),
     |draw| Action::Wait { seconds: draw.pick(&[5, 40]) },
     |_| Action::Weeks,
-    |draw| draw.pick(&[Action::BackUp, Action::BackUp, Action::Restore, Action::ReplaceDisk]),
+    |draw| {
+        let replace = Action::ReplaceDisks { count: 1, is_forgotten_first: true };
+        draw.pick(&[Action::BackUp, Action::BackUp, Action::Restore, replace])
+    },
 ];
 
 const BUCKET_FAULTS: &[Generator] = &[|draw| {
@@ -286,6 +333,7 @@ impl Setup {
             has_quota: random.one_in(2),
             has_policy: random.one_in(2),
             bytes_per_second: *random.pick(&[100_000, 10_000_000, 100_000_000]),
+            front: None,
         }
     }
 
@@ -306,6 +354,7 @@ impl Setup {
             has_quota: false,
             has_policy: false,
             bytes_per_second: 100_000_000,
+            front: None,
         }
     }
 
@@ -316,6 +365,12 @@ impl Setup {
 
 impl Plan {
     pub(crate) fn draw(seed: u64) -> Self {
+        let (plan, repositories) = Self::draw_basic(seed);
+        plan.with_additions(repositories)
+    }
+
+    /// The plan without its additions, and its repositories.
+    pub(crate) fn draw_basic(seed: u64) -> (Self, Vec<&'static str>) {
         let mut random = Random::new(seed);
         let setup = Setup::draw(&mut random);
         let choice = if setup.has_faults { &REPOSITORIES[1..4] } else { &REPOSITORIES[1..] };
@@ -331,7 +386,7 @@ impl Plan {
         }
         let push: Generator = |draw| Action::Change(draw.push());
         generators.extend(vec![push; 1 + generators.len() / 4]);
-        let mut draw = Draw { random, setup: &setup, repositories };
+        let mut draw = Draw { random, setup: &setup, repositories: repositories.clone() };
         let step = |number: usize| {
             let action = match number {
                 _ if number == STEPS / 2 && setup.logins == Logins::Later => Action::RequireLogins,
@@ -341,6 +396,6 @@ impl Plan {
             Step(draw.member(), action)
         };
         let steps = (0..STEPS).map(step).collect();
-        Self { seed, setup, steps }
+        (Self { seed, setup, steps }, repositories)
     }
 }

@@ -14,6 +14,7 @@ use dockless_runtime::simulation::{Random, ambient};
 use dockless_runtime::{BoxFuture, Clock, Runtime, Spawn};
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
+use tokio::sync::watch;
 
 /// The longest time for work on a disk, so that it can lose a race against the network.
 const BLOCKING_MICROS_MAX: usize = 1_500;
@@ -31,6 +32,7 @@ struct State {
     random: Random,
     /// The tasks that wait for the end of a pause.
     paused: Option<Vec<Waker>>,
+    is_disk_hung: watch::Sender<bool>,
 }
 
 /// A hash of which task has run when.
@@ -74,6 +76,7 @@ impl Process {
                 last_task: 0,
                 random,
                 paused: None,
+                is_disk_hung: watch::Sender::new(false),
             }));
             (process, runtime)
         })
@@ -126,6 +129,11 @@ impl Process {
         self.with(|state| state.paused.take()).flatten().into_iter().flatten().for_each(Waker::wake);
     }
 
+    /// While it hangs, no blocking work begins.
+    pub(crate) fn set_disk_hung(&self, is_hung: bool) {
+        self.with(|state| state.is_disk_hung.clone()).map(|hung| hung.send_replace(is_hung));
+    }
+
     /// Drops all tasks. Their destructors must not be able to write to the disk.
     pub(crate) fn kill(&self) {
         kill(self.number);
@@ -137,11 +145,19 @@ impl Spawn for Process {
         self.spawn_local(task);
     }
 
-    fn spawn_blocking(&self, _: &'static str, work: Box<dyn FnOnce() + Send>) {
-        let draw =
-            |state: &mut State| (state.random.below(BLOCKING_MICROS_MAX) as u64, state.runtime.clone());
-        let Some((micros, runtime)) = self.with(draw) else { return };
-        self.spawn_local(Box::pin(runtime.clock.sleep(Duration::from_micros(micros)).map(|()| work())));
+    fn spawn_blocking(&self, name: &'static str, work: Box<dyn FnOnce() + Send>) {
+        let draw = |state: &mut State| {
+            let time = Duration::from_micros(state.random.below(BLOCKING_MICROS_MAX) as u64);
+            (state.runtime.clock.sleep(time), state.is_disk_hung.subscribe())
+        };
+        let Some((delay, mut is_disk_hung)) = self.with(draw) else { return };
+        self.spawn_local(Box::pin(async move {
+            delay.await;
+            // The kernel knows the free space without the disk.
+            if name == "readiness" || is_disk_hung.wait_for(|is_hung| !is_hung).await.is_ok() {
+                work();
+            }
+        }));
     }
 }
 

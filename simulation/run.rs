@@ -1,26 +1,38 @@
 //! Carries out a plan, and checks the promises.
 
+mod demands;
+mod maintenance;
+
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_runtime::simulation::{SimClock, Simulation};
+use dockless_meta::UnusedCause;
+use dockless_oci::RepositoryName;
+use dockless_oci::manifest::ReferenceKind;
+use dockless_runtime::simulation::Simulation;
+use dockless_testkit::Image;
 use serde_json::{Value, json};
 
 use crate::Checked;
+use crate::census::Census;
 use crate::change::{Change, Users};
 use crate::comparison::SingleNode;
+use crate::front::Front;
 use crate::group::Group;
 use crate::history::History;
 use crate::host::{Host, shown};
 use crate::observation::{Name, Observer, Scope, State, difference};
-use crate::plan::{Action, Kind, Logins, Plan, Step};
+use crate::plan::{Action, Fault, FrontKind, Kind, Logins, Plan, Step};
+use crate::reached::Rare;
 
 /// A member may reuse the answers of others for a second.
 const REUSED_FOR: Duration = Duration::from_millis(1_100);
 
 /// Less than the 30 days after which an absent member must be forgotten.
 const WEEKS_MS: i64 = 21 * 24 * 3_600_000;
+
+/// `gc --now` keeps what a push has used within ten minutes, by a clock that may have been an hour ahead.
+const PUSH_PAUSE_MS: i64 = 71 * 60_000;
 
 /// Runs a scenario on a thread of its own, whose randomness follows from the seed.
 #[expect(clippy::disallowed_methods, reason = "a new thread has used no randomness yet")]
@@ -45,30 +57,52 @@ pub(crate) struct Run {
     history: History,
     /// `None` in a run with faults.
     single: Option<SingleNode>,
-    /// Taken when the weeks pass, which they do once.
-    calendar: Option<Arc<SimClock>>,
+    front: Option<Front>,
+    /// Both happen once in a run.
+    have_weeks_passed: bool,
+    has_joined_with_images: bool,
+    /// The number of steps so far, by which members take turns.
+    turn: usize,
 }
 
 impl Run {
     /// Forms the group of a plan.
     pub(crate) async fn begin(simulation: &Simulation, plan: &Plan) -> Checked<Self> {
         let (Plan { seed, setup, steps }, world) = (plan, simulation.runtime());
-        let (group, users) = (Group::found(&world, setup, *seed, "").await?, Users::new(setup));
+        // By default, a node accepts a manifest whose layers were removed during its push.
+        let removes_beside_push = steps
+            .iter()
+            .any(|step| matches!(step.1, Action::Together(.., Some(Change::RemoveRepository(_)))));
+        let configuration = if removes_beside_push { "manifests.require_blobs = true\n" } else { "" };
+        let (group, users) =
+            (Group::found(simulation, setup, *seed, configuration).await?, Users::new(setup));
         for number in 1..setup.members {
             group.join(number).await?;
         }
         group.host(0).must("POST", "settings", users.settings(false, &BTreeSet::new())).await?;
         let single =
             if setup.has_faults { None } else { Some(SingleNode::start(&world, setup, *seed).await?) };
-        let (history, calendar) = (History::new(setup), Some(simulation.clock()));
-        let mut run = Self { group, users, scope: Scope::of(steps), history, single, calendar };
+        Rare::Cluster.note_if(setup.kind == Kind::Cluster);
+        Rare::FiveVoters.note_if(setup.kind == Kind::Cluster && setup.members == 5);
+        let mut run = Self {
+            front: setup.front.map(|kind| Front::new(&group, kind, *seed)),
+            group,
+            users,
+            scope: Scope::of(steps),
+            history: History::new(setup),
+            single,
+            have_weeks_passed: false,
+            has_joined_with_images: false,
+            turn: 0,
+        };
         if setup.logins == Logins::Always {
             run.require_logins(0).await?;
         }
         if setup.has_faults {
-            let state = run.observer(run.group.host(0)).state(&run.scope).await?;
+            let state = run.observer(run.group.host(0)).state(&run.scope, true).await?;
             run.history.agree(&state);
         }
+        run.connect_front().await?;
         Ok(run)
     }
 
@@ -82,29 +116,74 @@ impl Run {
             users.require_logins(host).await?;
         }
         self.group.world.clock.sleep(REUSED_FOR).await;
-        self.group.settle().await
+        self.group.settle().await?;
+        self.connect_front().await
+    }
+
+    async fn connect_front(&self) -> Checked {
+        let Some(front) = &self.front else { return Ok(()) };
+        front.connect(&self.group, &self.users).await
+    }
+
+    async fn wait(&self, seconds: u64) {
+        self.group.world.clock.sleep(Duration::from_secs(seconds)).await;
+    }
+
+    fn is_any_away(&self) -> bool {
+        self.group.healthy().len() < self.group.numbers().count()
+    }
+
+    fn inflict(&mut self, at: usize, fault: Fault) {
+        self.group.inflict(at, fault);
+        self.note_faults();
+    }
+
+    fn note_faults(&mut self) {
+        self.history.suspect(self.group.faults.borrow().iter().map(|(member, _)| *member));
     }
 
     pub(crate) async fn step(&mut self, Step(at, action): Step) -> Checked {
         tracing::info!(at, ?action, "step");
         let (is_member, is_up) = (self.group.machines[at].is_member.get(), self.group.host(at).is_up());
+        self.turn += 1;
+        self.history.on_step();
         match action {
             Action::Heal => self.heal().await?,
-            Action::Wait { seconds } => self.group.world.clock.sleep(Duration::from_secs(seconds)).await,
-            Action::Weeks => self.calendar.take().iter().for_each(|clock| clock.jump_wall(WEEKS_MS)),
-            Action::Join if !is_member => {
-                self.calm().await?;
-                self.group.join(at).await?;
+            Action::Wait { seconds } => {
+                for (rare, least) in
+                    [(Rare::AwayForMinutes, 600), (Rare::AwayForAnHour, 3_600), (Rare::AwayForADay, 86_400)]
+                {
+                    rare.note_if(seconds > least && self.is_any_away());
+                }
+                // Garbage collection begins an hour after the start.
+                if seconds > 600 {
+                    self.history.on_collection();
+                }
+                self.wait(seconds).await;
             }
+            Action::Weeks if !std::mem::replace(&mut self.have_weeks_passed, true) => {
+                self.group.calendar.jump_wall(WEEKS_MS)
+            }
+            Action::Join if !is_member => self.join(at, None).await?,
+            Action::JoinWithImage(image) if !is_member => self.join(at, Some(image)).await?,
+            Action::PullAtFront(..) | Action::PushAtFront(_) | Action::FaultAtFront(_) => {
+                self.at_front(action).await?
+            }
+            Action::Demand(push) => self.demand_answers(at, push).await?,
             _ if !is_member => {}
-            Action::Fault(fault) => self.group.inflict(at, fault),
+            Action::Fault(fault) => self.inflict(at, fault),
             Action::Restart => {
+                self.history.suspect([at]);
                 let restarted = self.group.host(at).stop().await.and(self.group.host(at).start().await);
                 self.unless_faults(restarted).await?;
             }
-            Action::Leave | Action::ReplaceDisk | Action::BackUp | Action::Restore => {
-                self.maintain(at, action).await?
-            }
+            Action::Leave
+            | Action::Exclude
+            | Action::ReplaceDisks { .. }
+            | Action::PushAndLoseDisk(_)
+            | Action::Damage(_)
+            | Action::BackUp
+            | Action::Restore => self.maintain(at, action).await?,
             _ if is_up => self.request(at, action).await?,
             _ => {}
         }
@@ -122,25 +201,50 @@ impl Run {
         self.group.settle().await
     }
 
-    /// Ends the faults, if there are any.
-    async fn calm(&mut self) -> Checked {
-        if self.single.is_none() { self.heal().await } else { self.group.settle().await }
+    /// Ends the faults, if there are any, without looking at the images.
+    async fn calm(&self) -> Checked {
+        self.group.heal().await
     }
 
-    /// The manual promises nothing for a disk that is lost while it has the only copy, so the others are whole before.
-    async fn maintain(&mut self, at: usize, action: Action) -> Checked {
-        if action == Action::Leave && !self.group.can_spare() {
-            return Ok(());
+    /// In a run with faults, the history begins again after the members have changed.
+    async fn heal_faults(&mut self) -> Checked {
+        if self.single.is_none() {
+            return self.heal().await;
         }
-        self.calm().await?;
+        self.group.settle().await?;
+        self.connect_front().await
+    }
+
+    async fn at_front(&mut self, action: Action) -> Checked {
+        let Some(front) = self.front.as_ref().filter(|front| front.host.is_up()) else { return Ok(()) };
         match action {
-            Action::Leave => self.group.leave(at).await,
-            Action::ReplaceDisk => self.group.replace_disk(at).await,
-            Action::BackUp => self.group.back_up(at).await,
-            _ => {
-                self.group.restore(at).await?;
-                self.heal().await
+            Action::PullAtFront(repository, tag) if front.kind != FrontKind::Target => {
+                let seen = front.pull(&self.users, repository, tag).await?;
+                let checked = match &self.single {
+                    Some(single) => same(&seen, &single.observer().pull(repository, tag).await?),
+                    None => self.history.check_read(None, Name::Tag(repository, tag), seen),
+                };
+                checked.map_err(|error| format!("{error}, at the {:?}", front.kind))
             }
+            Action::PushAtFront(push) if front.is_proxy() => {
+                let response = self.users.change(&front.host, push).await;
+                self.record(None, push, &response).await
+            }
+            Action::FaultAtFront(fault) if self.single.is_none() => {
+                let own = front.host.name();
+                let cuts = self
+                    .group
+                    .machines
+                    .iter()
+                    .flat_map(|one| [(own, one.host.name()), (one.host.name(), own)]);
+                match fault {
+                    Fault::Isolate => self.group.wires.change(|ways| ways.cuts.extend(cuts)),
+                    Fault::PowerCut => front.host.cut_power(),
+                    _ => front.host.kill(),
+                }
+                front.host.start().await
+            }
+            _ => Ok(()),
         }
     }
 
@@ -149,7 +253,7 @@ impl Run {
         match action {
             Action::Change(change) => {
                 let response = self.users.change(host, change).await;
-                self.record(at, change, &response).await
+                self.record(Some(at), change, &response).await
             }
             Action::Interrupted(change, after_ms, fault, victim) => {
                 let interrupt = async {
@@ -158,13 +262,35 @@ impl Run {
                 };
                 let (response, ()) =
                     futures_util::future::join(self.users.change(host, change), interrupt).await;
-                self.record(at, change, &response).await
+                self.note_faults();
+                self.record(Some(at), change, &response).await
+            }
+            Action::Together(change, after_ms, other, rival)
+                if self.group.host(other).is_up() && self.group.machines[other].is_member.get() =>
+            {
+                let second = async {
+                    self.group.world.clock.sleep(Duration::from_millis(after_ms)).await;
+                    match rival {
+                        Some(rival) => self.users.change(self.group.host(other), rival).await,
+                        None => self.group.host(other).admin("POST", "gc", json!({ "now": true })).await,
+                    }
+                };
+                let (first, second) =
+                    futures_util::future::join(self.users.change(host, change), second).await;
+                tracing::info!(first = shown(&first), second = shown(&second), "step");
+                self.history.record(Some(at), change, &first);
+                match rival {
+                    Some(rival) => drop(self.history.record(Some(other), rival, &second)),
+                    None => self.history.on_collection(),
+                }
+                if rival.is_some() { Rare::ConcurrentChanges } else { Rare::CollectionDuringPush }.note();
+                Ok(())
             }
             Action::Pull(repository, tag) => {
-                let seen = self.observer(host).pull(repository, tag).await?;
                 let Some(single) = &self.single else {
-                    return self.history.check_pull(Name::Tag(repository, tag), seen);
+                    return self.read(at, Name::Tag(repository, tag)).await.map(drop);
                 };
+                let seen = self.observer(host).pull(repository, tag).await?;
                 same(&seen, &single.observer().pull(repository, tag).await?)
             }
             Action::List(repository) => {
@@ -176,13 +302,26 @@ impl Run {
             }
             Action::RequireLogins => self.require_logins(at).await,
             Action::Collect => {
+                Rare::CollectionWhileAwayForWeeks.note_if(self.have_weeks_passed && self.is_any_away());
+                Rare::RetentionWithFaults.note_if(
+                    self.single.is_none()
+                        && self.group.setup.has_retention
+                        && self.scope.images.contains_key(crate::plan::EXPIRING),
+                );
                 self.history.on_collection();
-                self.refresh_tags().await?;
-                self.unless_faults(self.collect().await).await
+                // Retention deletes tags, of which other members learn only afterwards.
+                for _ in 0..=usize::from(self.single.is_some() && self.group.setup.has_retention) {
+                    self.refresh_tags().await?;
+                    self.unless_faults(self.collect().await).await?;
+                }
+                self.delete_leftovers().await
             }
             Action::Rotate => {
+                // All members connect anew.
+                self.history.suspect(self.group.numbers());
                 let rotated = self.group.rotate(at).await.then_some(());
-                self.unless_faults(rotated.ok_or("a rotation fails".to_owned())).await
+                self.unless_faults(rotated.ok_or("a rotation fails".to_owned())).await?;
+                if self.single.is_some() { self.connect_front().await } else { Ok(()) }
             }
             // All members have the same accounts, so it must change nothing.
             Action::Merge if self.group.setup.kind == Kind::Swarm => {
@@ -196,15 +335,25 @@ impl Run {
         }
     }
 
-    async fn record(&mut self, at: usize, change: Change, response: &dockless_testkit::Response) -> Checked {
+    /// With faults, a healthy member then shows what the change has touched.
+    async fn record(
+        &mut self,
+        at: Option<usize>,
+        change: Change,
+        response: &dockless_testkit::Response,
+    ) -> Checked {
         tracing::info!(response = shown(response), "step");
-        match &self.single {
-            Some(single) => single.follow(change, response).await,
-            None => {
-                self.history.record(at, change, response);
-                Ok(())
-            }
+        if let Some(single) = &self.single {
+            return single.follow(change, response).await;
         }
+        let (names, healthy) = (self.history.record(at, change, response), self.group.healthy());
+        // A pull copies the image, so most pushes are left without one.
+        if let (Some(name), 0) = (names.first(), self.turn % 3)
+            && !healthy.is_empty()
+        {
+            self.read(healthy[self.turn % healthy.len()], *name).await?;
+        }
+        Ok(())
     }
 
     /// A member without a replica keeps its copy of an image until it has looked for the tag again.
@@ -212,6 +361,36 @@ impl Run {
         for host in self.group.members().filter(|_| self.single.is_some()) {
             for repository in self.scope.images.keys() {
                 self.observer(host).tags(repository).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A member of a swarm that has missed the deletion of a tag keeps its image like any without a tag, as the manual
+    /// says. So that the comparison can go on, the operator deletes such an image once the single node has collected it.
+    async fn delete_leftovers(&self) -> Checked {
+        let Some(single) = self.single.as_ref().filter(|_| self.group.setup.kind == Kind::Swarm) else {
+            return Ok(());
+        };
+        for &repository in self.scope.images.keys() {
+            let name = RepositoryName::parse(repository).unwrap();
+            let is_kept_untagged = |host: &Host, digest| {
+                let unused =
+                    host.view().unwrap().unused_since(ReferenceKind::Manifest, &name, digest).unwrap();
+                unused.is_some_and(|unused| unused.cause != UnusedCause::Released)
+            };
+            // An index or a referrer would keep the others.
+            for (image, Image { manifest, .. }) in self.users.images.iter().enumerate().rev() {
+                let is_collected =
+                    single.host.view().unwrap().manifest_head(&name, &manifest.digest).unwrap().is_none();
+                if let Some(host) =
+                    self.group.members().find(|host| is_collected && is_kept_untagged(host, &manifest.digest))
+                {
+                    self.users
+                        .change(host, Change::DeleteManifest { repository, image, by_rest: false })
+                        .await;
+                    self.collect().await?;
+                }
             }
         }
         Ok(())
@@ -234,27 +413,36 @@ impl Run {
     /// Ends all faults. Then all members must come to one state that the model allows.
     pub(crate) async fn heal(&mut self) -> Checked {
         self.group.heal().await?;
+        let census = Census::take(&self.group, &self.users.images, &self.scope);
         let expected = match &self.single {
-            Some(single) => Some(single.observer().state(&self.scope).await?),
+            Some(single) => Some(single.observer().state(&self.scope, true).await?),
             None => None,
         };
         let agreed = async || {
             let mut first: Option<State> = None;
-            for host in self.group.members() {
+            for (place, host) in self.group.members().enumerate() {
                 let at = |error| format!("{error}, at {}", host.name());
-                let state = self.observer(host).state(&self.scope).await.map_err(at)?;
+                let with_blobs = place == self.turn % self.group.numbers().count();
+                let mut state = self.observer(host).state(&self.scope, with_blobs).await.map_err(at)?;
                 if let Some(difference) = expected.as_ref().and_then(|expected| difference(&state, expected))
                 {
                     return Err(at(format!("the state differs from that of a single node: {difference}")));
                 }
+                self.history.drop_leftovers(&mut state);
                 self.history.check(&state).map_err(at)?;
-                if let Some(difference) = difference(&state, first.get_or_insert_with(|| state.clone())) {
+                let first = first.get_or_insert_with(|| state.clone());
+                self.history.unite_collectable(first, &mut state);
+                if let Some(difference) = difference(&state, first) {
                     return Err(at(format!("the members disagree: {difference}")));
                 }
             }
             Ok(first.unwrap())
         };
         let state = self.group.eventually(agreed).await?;
+        census.check(&state)?;
+        if let Some(front) = &self.front {
+            front.check(&self.group, &self.users, &self.scope, &state).await?;
+        }
         if self.single.is_none() {
             self.history.agree(&state);
         }
@@ -267,6 +455,8 @@ impl Run {
         self.heal().await?;
         tracing::info!("deleting everything");
         self.single = None;
+        self.front.iter().for_each(|front| front.host.kill());
+        self.group.calendar.jump_wall(PUSH_PAUSE_MS);
         self.users.setup.has_immutable_tags = false;
         let first = self.group.members().next().unwrap();
         first

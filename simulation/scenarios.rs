@@ -1,6 +1,10 @@
 //! Situations that need particular steps, or have expectations that the model of the random plans lacks.
 
 mod exclusions;
+mod known;
+mod mirrors;
+mod names;
+mod reconnections;
 mod rules;
 
 use std::time::Duration;
@@ -9,18 +13,16 @@ use bytes::Bytes;
 use dockless_testkit::Response;
 use serde_json::{Value, json};
 
-use crate::change::{Change, Upload, Users};
+use crate::change::{Change, INDEX, PLATFORM, Upload, Users};
 use crate::group::Group;
 use crate::host::{Caller, shown};
 use crate::observation::{Observer, Seen};
 use crate::plan::{APP, Fault, Kind, Setup};
 use crate::run::simulate;
 
-/// The numbers of two images, of a referrer of the first, and of an index of the second.
+/// The numbers of an image, and of its referrer.
 const IMAGE: usize = 0;
-const PLATFORM: usize = 1;
 const REFERRER: usize = 4;
-const INDEX: usize = 5;
 
 struct Scene {
     group: Group,
@@ -29,9 +31,18 @@ struct Scene {
 
 /// Runs `steps` on a group whose members have joined. `configuration` is for all of them.
 fn play(setup: Setup, configuration: &'static str, steps: impl AsyncFnOnce(&Scene) + Send + 'static) {
-    simulate(1, async move |simulation| {
+    play_with_seed(1, setup, configuration, steps);
+}
+
+fn play_with_seed(
+    seed: u64,
+    setup: Setup,
+    configuration: &'static str,
+    steps: impl AsyncFnOnce(&Scene) + Send + 'static,
+) {
+    simulate(seed, async move |simulation| {
         let _logging = crate::seeds::log_to_test(simulation);
-        let group = Group::found(&simulation.runtime(), &setup, 1, configuration).await.unwrap();
+        let group = Group::found(simulation, &setup, seed, configuration).await.unwrap();
         for number in 1..setup.members {
             group.join(number).await.unwrap();
         }

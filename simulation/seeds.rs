@@ -2,14 +2,16 @@
 
 #![expect(clippy::disallowed_methods, clippy::print_stdout, reason = "a test program that starts itself")]
 
+use std::collections::BTreeMap;
 use std::process::Command;
 use std::sync::Mutex;
 
 use dockless_runtime::Clock as _;
 
 use crate::plan::Plan;
+use crate::reached::Rare;
 use crate::run::{carry_out, simulate};
-use crate::{Checked, process};
+use crate::{Checked, process, reached};
 
 const PASSED: &str = "passed: ";
 const FAILED: &str = "failed: ";
@@ -18,6 +20,8 @@ const FAILED: &str = "failed: ";
 #[derive(Clone)]
 struct Case {
     seed: u64,
+    /// Whether the plan has no additions.
+    is_basic: bool,
     /// The numbers of the steps that are run; `None` for all.
     steps: Option<Vec<usize>>,
 }
@@ -28,31 +32,41 @@ fn variable(name: &str) -> Option<String> {
 
 impl Case {
     fn new(seed: u64) -> Self {
-        Self { seed, steps: None }
+        Self { seed, is_basic: false, steps: None }
+    }
+
+    fn basic(seed: u64) -> Self {
+        Self { is_basic: true, ..Self::new(seed) }
     }
 
     fn from_environment() -> Self {
         let steps = variable("STEPS")
             .map(|text| text.split_terminator(',').map(|one| one.parse().unwrap()).collect());
-        Self { seed: variable("SEED").map_or(0, |seed| seed.parse().unwrap()), steps }
+        let seed = variable("SEED").map_or(0, |seed| seed.parse().unwrap());
+        Self { seed, is_basic: variable("BASIC").is_some(), steps }
     }
 
     fn environment(&self) -> Vec<(&'static str, String)> {
         let steps =
             self.steps.as_ref().map(|steps| Vec::from_iter(steps.iter().map(usize::to_string)).join(","));
-        let all = [("DOCKLESS_SEED", Some(self.seed.to_string())), ("DOCKLESS_STEPS", steps)];
+        let basic = self.is_basic.then(|| "1".to_owned());
+        let all = [
+            ("DOCKLESS_SEED", Some(self.seed.to_string())),
+            ("DOCKLESS_BASIC", basic),
+            ("DOCKLESS_STEPS", steps),
+        ];
         all.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
     }
 
     fn plan(&self) -> Plan {
-        let mut plan = Plan::draw(self.seed);
+        let mut plan = if self.is_basic { Plan::draw_basic(self.seed).0 } else { Plan::draw(self.seed) };
         if let Some(steps) = &self.steps {
             plan.steps = steps.iter().map(|number| plan.steps[*number]).collect();
         }
         plan
     }
 
-    /// Returns the trace.
+    /// Returns the trace, and then the names of what it has reached.
     fn run(&self) -> Checked<String> {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command
@@ -70,7 +84,7 @@ impl Case {
     /// Leaves out steps as long as the same promise is broken.
     fn shortened(mut self, mut failure: String) -> (Self, String) {
         let promise = |failure: &str| failure.split(':').next().unwrap_or_default().to_owned();
-        let mut steps = Vec::from_iter(0..Plan::draw(self.seed).steps.len());
+        let mut steps = self.steps.clone().unwrap_or_else(|| Vec::from_iter(0..self.plan().steps.len()));
         for length in [20, 10, 5, 2, 1] {
             for start in (0..steps.len()).step_by(length).rev() {
                 let rest = [&steps[..start], &steps[steps.len().min(start + length)..]].concat();
@@ -94,14 +108,21 @@ impl Case {
     }
 }
 
-/// Runs the seed of the environment in this process. The output of a failure has the log of all nodes.
+/// Runs the seed of the environment in this process. The output of a failure has the log of all nodes, or with
+/// `DOCKLESS_SHORTEN` the shortened plan.
 #[test]
 fn one_seed() {
-    let plan = Case::from_environment().plan();
+    let case = Case::from_environment();
+    if variable("SHORTEN").is_some() {
+        let (case, failure) = case.clone().shortened(case.run().expect_err("the seed passes"));
+        panic!("{}", case.report(&failure));
+    }
+    let plan = case.plan();
     let result = simulate(plan.seed, async move |simulation| {
         let _logging = log_to_test(simulation);
         let result = carry_out(simulation, &plan).await;
-        result.map(|()| format!("{:016x} after {:?}", process::trace(), simulation.clock().monotonic()))
+        let (trace, time) = (process::trace(), simulation.clock().monotonic());
+        result.map(|()| format!("{trace:016x}/{time:?} {}", reached::names().join(" ")))
     });
     match result {
         Ok(trace) => println!("{PASSED}{trace}"),
@@ -133,50 +154,77 @@ impl tracing_subscriber::fmt::time::FormatTime for Time {
     }
 }
 
-/// Fails with all seeds that do, and the shortened plan of the first.
-fn run_all(seeds: impl Iterator<Item = u64> + Send, threads: usize) {
-    let (seeds, failures) = (Mutex::new(seeds), Mutex::new(Vec::new()));
-    let next = || seeds.lock().unwrap().next();
+/// Fails with all cases that do, and the shortened plan of the first. Returns how many runs have reached each state.
+fn run_all(cases: impl Iterator<Item = Case> + Send, threads: usize) -> BTreeMap<String, usize> {
+    let counts = Mutex::new(BTreeMap::from_iter(Rare::ALL.map(|rare| (format!("{rare:?}"), 0))));
+    let (cases, failures) = (Mutex::new(cases), Mutex::new(Vec::new()));
+    let stops_at_once = variable("FIRST_FAILURE").is_some();
+    let next =
+        || cases.lock().unwrap().next().filter(|_| !stops_at_once || failures.lock().unwrap().is_empty());
     let work = || {
-        while let Some(seed) = next() {
-            if let Err(failure) = Case::new(seed).run() {
-                println!("seed {seed}: {failure:.600}");
-                failures.lock().unwrap().push((seed, failure));
+        while let Some(case) = next() {
+            match case.run() {
+                Ok(passed) => {
+                    let mut counts = counts.lock().unwrap();
+                    passed
+                        .split_whitespace()
+                        .skip(1)
+                        .for_each(|name| *counts.entry(name.to_owned()).or_default() += 1);
+                }
+                Err(failure) => {
+                    println!("seed {}: {failure:.600}", case.seed);
+                    failures.lock().unwrap().push((case, failure));
+                }
             }
         }
     };
     std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
-    if let Some((seed, failure)) = failures.into_inner().unwrap().into_iter().min() {
-        let (case, failure) = Case::new(seed).shortened(failure);
+    let (counts, failures) = (counts.into_inner().unwrap(), failures.into_inner().unwrap());
+    println!("runs that have reached a state:");
+    counts.iter().for_each(|(name, count)| println!("{count:7}  {name}"));
+    if let Some((case, failure)) = failures.into_iter().min_by_key(|(case, _)| case.seed) {
+        let (case, failure) = if stops_at_once { (case, failure) } else { case.shortened(failure) };
         panic!("{}", case.report(&failure));
     }
+    counts
+}
+
+fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 #[test]
 fn the_first_seeds_keep_the_promises() {
-    run_all(1..9, 1);
+    run_all((1..9).map(Case::new), 1);
+}
+
+/// A generator whose steps are always left out would make the seeds pass for nothing.
+#[test]
+fn two_hundred_seeds_keep_the_promises_and_reach_the_rare_states() {
+    let mut counts = run_all((9..201).map(Case::new), cores());
+    counts.retain(|name, count| *count == 0 && *name != format!("{:?}", Rare::AwayForADay));
+    assert!(counts.is_empty(), "no run has reached {:?}", counts.keys());
 }
 
 /// They remove, tag and prune at members without a replica, turn logins on late, and give a cache a retention rule.
 #[test]
 fn seeds_that_found_faults_keep_the_promises() {
-    run_all([36, 44, 88, 168, 197].into_iter(), 1);
+    run_all([36, 44, 88, 168, 197].into_iter().map(Case::basic), 1);
 }
 
 /// Two members edit one access rule, or rotate the secret, while they are cut off from each other.
 #[test]
 fn seeds_with_concurrent_administrators_keep_the_promises() {
-    run_all([35, 37, 256, 599].into_iter(), 1);
+    run_all([35, 37, 256, 599].into_iter().map(Case::basic), 1);
 }
 
-/// `DOCKLESS_SEEDS=FIRST..END` chooses others.
+/// `DOCKLESS_SEEDS=FIRST..END` chooses others. With `DOCKLESS_FIRST_FAILURE`, it ends at one.
 #[test]
 #[ignore = "long"]
 fn many_seeds_keep_the_promises() {
-    let seeds = variable("SEEDS").unwrap_or_else(|| "1..501".to_owned());
+    let seeds = variable("SEEDS").unwrap_or_else(|| "201..701".to_owned());
     let (first, end) = seeds.split_once("..").expect("DOCKLESS_SEEDS is FIRST..END");
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    run_all(first.parse().unwrap()..end.parse().unwrap(), threads);
+    run_all((first.parse().unwrap()..end.parse().unwrap()).map(Case::new), cores());
 }
 
 #[test]

@@ -44,7 +44,7 @@ impl Scene {
     }
 
     /// Accounts, with which everybody may push and pull.
-    async fn turn_accounts_on(&self) {
+    pub(super) async fn turn_accounts_on(&self) {
         let rule =
             "users = ['anonymous']\nrepositories = '**'\nactions = ['pull', 'push', 'delete', 'catalog']";
         self.apply(0, &format!("access.accounts = true\n[[access.rules]]\n{rule}")).await;

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use dockless_api::{BoundListener, ListenerSocket, MemberStream};
 use dockless_config::Settings;
 use dockless_config::failure::Failure;
+use dockless_meta::Ledger;
 use dockless_runtime::{Runtime, Shutdown};
 use dockless_transport::links::StartLinks;
 use futures_util::future::LocalBoxFuture;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::listening::Listening;
 use super::server::{self, Api};
@@ -29,6 +30,8 @@ pub struct Embedded {
     pub clients: mpsc::Receiver<MemberStream>,
     /// The connections of its owner, as on the admin socket.
     pub owner: mpsc::Receiver<MemberStream>,
+    /// Gets its ledger once that is open, to see what it stores without believing its responses.
+    pub ledger: oneshot::Sender<Arc<dyn Ledger>>,
 }
 
 impl Embedded {
@@ -40,6 +43,8 @@ impl Embedded {
         Box::pin(async move {
             let context = Context::open(self.runtime, &self.settings, &self.data).await?;
             let (services, members) = Services::open(&context, &[]).await?;
+            // The program need not want it.
+            let _ = self.ledger.send(services.live.ledger.clone());
             services.swarm.use_links(self.links);
             cluster::join(&context.runtime, &self.settings, &services.cluster, &services.live).await?;
             let api = Api::open(&context, &services, &Listening::default()).await?;
@@ -59,6 +64,9 @@ impl Embedded {
             drain.trigger();
             // An error means that the task is gone, and with it the connections.
             let _ = served.await;
+            if let Some(agent) = &services.agent {
+                agent.save().await;
+            }
             services.registry.stop().await.map_err(failed("cannot stop the registry cleanly"))
         })
     }

@@ -1,0 +1,94 @@
+//! Counts replicas in the tables and files of the members, without a request to them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dockless_meta::View;
+use dockless_oci::{RepositoryName, Tag};
+use dockless_testkit::Image;
+
+use crate::Checked;
+use crate::group::Group;
+use crate::observation::{Name, Scope, Seen, State};
+use crate::plan::{Kind, TAGS};
+
+/// What the storage members that run had at one moment.
+pub(crate) struct Census {
+    stores: BTreeMap<usize, Store>,
+    /// The replicas that each image should have.
+    pub(crate) wanted: usize,
+}
+
+#[derive(Default)]
+struct Store {
+    /// The image of each tag.
+    tags: BTreeMap<Name, usize>,
+    /// The images of which it has the manifest and all blobs, by repository.
+    whole: BTreeSet<(&'static str, usize)>,
+}
+
+impl Store {
+    fn read(view: &View, files: &[String], images: &[Image], scope: &Scope) -> Self {
+        let mut store = Self::default();
+        for &repository in scope.images.keys() {
+            let name = RepositoryName::parse(repository).unwrap();
+            for tag in TAGS {
+                let digest = view.tag(&name, &Tag::parse(tag).unwrap()).unwrap();
+                let image = images.iter().position(|image| Some(&image.manifest.digest) == digest.as_ref());
+                store.tags.extend(image.map(|image| (Name::Tag(repository, tag), image)));
+            }
+            for (number, image) in images.iter().enumerate() {
+                let is_whole = view.manifest_head(&name, &image.manifest.digest).unwrap().is_some()
+                    && image.blobs().all(|blob| {
+                        view.blob(&name, &blob.digest).unwrap().is_some()
+                            && files.iter().any(|file| file.contains(blob.digest.hex()))
+                    });
+                store.whole.extend(is_whole.then_some((repository, number)));
+            }
+        }
+        store
+    }
+}
+
+impl Census {
+    pub(crate) fn take(group: &Group, images: &[Image], scope: &Scope) -> Self {
+        let storage = Vec::from_iter(group.numbers().filter(|number| !group.setup.is_cache(*number)));
+        let read = |number: &usize| {
+            let host = group.host(*number);
+            let files = group.bucket.as_ref().map_or_else(|| host.blobs(), crate::bucket::Bucket::blobs);
+            Some((*number, Store::read(&host.view()?, &files, images, scope)))
+        };
+        let wanted = if group.setup.kind == Kind::Swarm { group.setup.copies } else { storage.len() };
+        Self { stores: storage.iter().filter_map(read).collect(), wanted }
+    }
+
+    /// The members that have a whole image.
+    pub(crate) fn holders(&self, repository: &'static str, image: usize) -> impl Iterator<Item = usize> {
+        self.stores
+            .iter()
+            .filter(move |(_, store)| store.whole.contains(&(repository, image)))
+            .map(|(number, _)| *number)
+    }
+
+    /// Those of them on which the tag names it.
+    pub(crate) fn replicas(&self, repository: &'static str, tag: &'static str, image: usize) -> Vec<usize> {
+        let is_named =
+            |number: &usize| self.stores[number].tags.get(&Name::Tag(repository, tag)) == Some(&image);
+        self.holders(repository, image).filter(is_named).collect()
+    }
+
+    /// Checks that the images with tags in `state` had their replicas.
+    pub(crate) fn check(&self, state: &State) -> Checked {
+        for (name, seen) in state {
+            if let (Name::Tag(repository, tag), Seen::Image(image)) = (*name, *seen) {
+                let replicas = self.replicas(repository, tag, image);
+                if replicas.len() < self.wanted {
+                    return Err(format!(
+                        "the status hides missing replicas: {name:?} is {seen:?} on {replicas:?}, not on {} members",
+                        self.wanted
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,197 @@
+//! Adds sequences of steps to a plan that would hardly ever be drawn one by one, and a node in front of the group.
+//!
+//! They come from a random stream of their own, so a change here leaves the basic plan of each seed as it is.
+
+use dockless_runtime::simulation::Random;
+
+use super::{APP, Action, Draw, Fault, FrontKind, Kind, Plan, Step, TAGS};
+use crate::change::{Change, Upload};
+
+/// Longer than `swarm.absent_after` and the pause of a push; than the hour of background collection; than `gc.grace`.
+const MINUTES: u64 = 11 * 60;
+const HOUR: u64 = 70 * 60;
+const DAY: u64 = 25 * 3_600;
+
+/// A simulated day takes as long as a hundred other runs.
+const DAY_ONE_IN: usize = 100;
+const HOUR_ONE_IN: usize = 10;
+
+type Sequence = fn(&mut Draw<'_>) -> Vec<Step>;
+
+impl Draw<'_> {
+    /// Two different members.
+    fn pair(&mut self) -> (usize, usize) {
+        let one = self.random.below(self.setup.members);
+        (one, (one + 1 + self.random.below(self.setup.members - 1)) % self.setup.members)
+    }
+
+    /// No setting refuses it.
+    fn push_to(&mut self, tag: &'static str) -> Change {
+        Change::Push {
+            repository: APP,
+            tag,
+            image: self.image(),
+            upload: self.pick(&[Upload::Whole, Upload::Chunks]),
+        }
+    }
+
+    fn plain_push(&mut self) -> Change {
+        let tag = self.pick(&TAGS);
+        self.push_to(tag)
+    }
+
+    /// Something that takes away what this push brings.
+    fn removal(&mut self, push: Change) -> Change {
+        let Change::Push { repository, tag, image, .. } = push else { unreachable!("{push:?} is no push") };
+        let by_rest = self.flag();
+        self.pick(&[
+            Change::DeleteTag { repository, tag, by_rest },
+            Change::DeleteManifest { repository, image, by_rest },
+            Change::RemoveRepository(repository),
+        ])
+    }
+
+    fn absence(&mut self) -> Fault {
+        self.pick(&[Fault::Kill, Fault::PowerCut, Fault::Pause, Fault::Isolate])
+    }
+
+    fn any_fault(&mut self, other: usize) -> Fault {
+        let (absence, after) = (self.absence(), self.random.below(30) as u64);
+        self.pick(&[
+            absence,
+            absence,
+            Fault::IsolateWith(other),
+            Fault::Firewall,
+            Fault::SlowLink,
+            Fault::Reset,
+            Fault::HungDisk,
+            Fault::DiskError { after },
+            Fault::FullDisk { free: 0 },
+        ])
+    }
+}
+
+const WITH_FAULTS: &[Sequence] = &[
+    |draw| {
+        let ((one, other), tag) = (draw.pair(), draw.pick(&TAGS));
+        let [first, second] = [(); 2].map(|()| Action::Change(draw.push_to(tag)));
+        vec![Step(one, Action::Fault(Fault::Isolate)), Step(one, first), Step(other, second)]
+    },
+    |draw| {
+        let ((away, other), push) = (draw.pair(), draw.plain_push());
+        vec![
+            Step(away, Action::Change(push)),
+            Step(away, Action::Heal),
+            Step(away, Action::Fault(draw.absence())),
+            Step(other, Action::Change(draw.removal(push))),
+            Step(other, Action::Weeks),
+            Step(other, Action::Collect),
+        ]
+    },
+    |draw| {
+        let ((one, other), push) = (draw.pair(), draw.plain_push());
+        let later = [draw.removal(push), draw.plain_push()];
+        vec![
+            Step(one, Action::Change(push)),
+            Step(one, Action::BackUp),
+            Step(other, Action::Change(draw.pick(&later))),
+            Step(one, Action::Restore),
+        ]
+    },
+    |draw| {
+        let ((away, other), push) = (draw.pair(), draw.plain_push());
+        let seconds = match draw.random.below(DAY_ONE_IN) {
+            // The heartbeats of a cluster would make it minutes.
+            0 if draw.setup.kind == Kind::Swarm => DAY,
+            number if number % HOUR_ONE_IN == 1 => HOUR,
+            _ => MINUTES,
+        };
+        vec![
+            Step(away, Action::Change(push)),
+            Step(away, Action::Fault(draw.absence())),
+            Step(other, Action::Wait { seconds }),
+            Step(other, Action::Demand(draw.plain_push())),
+        ]
+    },
+    |draw| {
+        let ((broken, other), push) = (draw.pair(), draw.plain_push());
+        vec![
+            Step(broken, Action::Change(push)),
+            Step(broken, Action::Heal),
+            Step(broken, Action::Fault(draw.any_fault(other))),
+            Step(other, Action::Demand(draw.plain_push())),
+        ]
+    },
+    |draw| {
+        let (broken, other) = draw.pair();
+        vec![
+            Step(broken, Action::Fault(draw.any_fault(other))),
+            Step(other, Action::Demand(draw.plain_push())),
+        ]
+    },
+    |draw| {
+        let ((one, other), tag) = (draw.pair(), draw.pick(&TAGS));
+        let (push, delay_ms, other) =
+            (draw.push_to(tag), draw.random.below(40) as u64, draw.pick(&[one, other]));
+        let rivals = [draw.push_to(tag), draw.removal(push)];
+        vec![Step(one, Action::Together(push, delay_ms, other, Some(draw.pick(&rivals))))]
+    },
+    // The layers of a deleted image are due for collection while a push relies on them.
+    |draw| {
+        let ((one, other), push) = (draw.pair(), draw.plain_push());
+        let (delay_ms, other) = (draw.random.below(40) as u64, draw.pick(&[one, other]));
+        vec![
+            Step(one, Action::Change(push)),
+            Step(one, Action::Change(draw.removal(push))),
+            Step(one, Action::Weeks),
+            Step(one, Action::Together(push, delay_ms, other, None)),
+        ]
+    },
+    |draw| vec![Step(draw.member(), Action::PushAndLoseDisk(draw.plain_push()))],
+    |draw| {
+        let (one, count) = (draw.pair().0, 1 + draw.random.below(3));
+        let replace = Action::ReplaceDisks { count, is_forgotten_first: draw.flag() };
+        vec![Step(one, Action::Change(draw.plain_push())), Step(one, replace)]
+    },
+    |draw| {
+        let one = draw.pair().0;
+        vec![Step(one, Action::Change(draw.plain_push())), Step(one, Action::Damage(draw.image()))]
+    },
+    |draw| vec![Step(draw.pair().0, Action::Exclude)],
+    |draw| vec![Step(draw.setup.members, Action::JoinWithImage(draw.image()))],
+];
+
+const AT_FRONT: &[Sequence] = &[
+    |draw| {
+        let tag = draw.pick(&TAGS);
+        vec![Step(draw.pair().0, Action::Change(draw.push_to(tag))), Step(0, Action::PullAtFront(APP, tag))]
+    },
+    |draw| vec![Step(0, Action::PullAtFront(draw.repository(), draw.pick(&TAGS)))],
+    |draw| vec![Step(0, Action::PushAtFront(draw.plain_push()))],
+    |draw| vec![Step(0, Action::FaultAtFront(draw.pick(&[Fault::Kill, Fault::PowerCut, Fault::Isolate])))],
+];
+
+impl Plan {
+    pub(super) fn with_additions(mut self, repositories: Vec<&'static str>) -> Self {
+        let (mut random, setup) = (Random::new(!self.seed), &mut self.setup);
+        if setup.kind == Kind::Cluster && random.one_in(5) {
+            setup.members = 5;
+        }
+        let cache = if setup.kind == Kind::Cluster { FrontKind::Agent } else { FrontKind::Guest };
+        let front = *random.pick(&[cache, cache, FrontKind::Mirror, FrontKind::Target]);
+        setup.front = random.one_in(3).then_some(front);
+        let counts = [
+            (WITH_FAULTS, if setup.has_faults { 1 + random.below(3) } else { 0 }),
+            (AT_FRONT, if setup.front.is_some() { 6 } else { 0 }),
+        ];
+        let mut draw = Draw { random, setup, repositories };
+        let mut parts = Vec::from_iter(self.steps.iter().map(|step| vec![*step]));
+        for (sequences, count) in counts {
+            for _ in 0..count {
+                let steps = draw.pick(sequences)(&mut draw);
+                parts.insert(draw.random.below(parts.len() + 1), steps);
+            }
+        }
+        Self { steps: parts.concat(), ..self }
+    }
+}

@@ -1,0 +1,101 @@
+//! Counts what runs have reached: states that few seeds draw, and the known faults of the product.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
+/// A state that a plan may draw and still miss, because a step is left out when it is not possible.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rare {
+    Cluster,
+    FiveVoters,
+    Agent,
+    Guest,
+    Mirror,
+    Rule,
+    TagPushedOnBothSides,
+    RetentionWithFaults,
+    LaterJoin,
+    JoinWithImages,
+    Restore,
+    Exclusion,
+    CollectionWhileAwayForWeeks,
+    ConcurrentChanges,
+    CollectionDuringPush,
+    AwayForMinutes,
+    AwayForAnHour,
+    AwayForADay,
+    DiskLostAfterPush,
+    DisksReplacedInTurn,
+    SilentDeath,
+    HungDisk,
+    DiskError,
+    DamagedFile,
+    AnswersBesideFaults,
+    TooFewReplicasReported,
+}
+
+impl Rare {
+    pub(crate) const ALL: [Self; 26] = [
+        Self::Cluster,
+        Self::FiveVoters,
+        Self::Agent,
+        Self::Guest,
+        Self::Mirror,
+        Self::Rule,
+        Self::TagPushedOnBothSides,
+        Self::RetentionWithFaults,
+        Self::LaterJoin,
+        Self::JoinWithImages,
+        Self::Restore,
+        Self::Exclusion,
+        Self::CollectionWhileAwayForWeeks,
+        Self::ConcurrentChanges,
+        Self::CollectionDuringPush,
+        Self::AwayForMinutes,
+        Self::AwayForAnHour,
+        Self::AwayForADay,
+        Self::DiskLostAfterPush,
+        Self::DisksReplacedInTurn,
+        Self::SilentDeath,
+        Self::HungDisk,
+        Self::DiskError,
+        Self::DamagedFile,
+        Self::AnswersBesideFaults,
+        Self::TooFewReplicasReported,
+    ];
+
+    pub(crate) fn note_if(self, is_reached: bool) {
+        REACHED.with_borrow_mut(|reached| reached.extend(is_reached.then(|| format!("{self:?}"))));
+    }
+
+    pub(crate) fn note(self) {
+        self.note_if(true);
+    }
+}
+
+/// A fault of the product that is not fixed yet. A run that meets it goes on. `scenarios/known.rs` shows each of them,
+/// and fails once it is fixed: then remove it here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Known {
+    /// The status of a swarm does not count deletions and changes of accounts that only one member has.
+    UncopiedChangesAreNotShown,
+    /// What a member took while it was cut off and its clock was ahead reaches the others only when that time has come.
+    ChangeFromTheFuture,
+    /// A member whose disk takes no writes stays ready, serves old tags, and holds up the pushes that wait for it.
+    HungDiskIsNotNoticed,
+}
+
+impl Known {
+    pub(crate) fn note(self) {
+        REACHED.with_borrow_mut(|reached| reached.insert(format!("known:{self:?}")));
+    }
+}
+
+thread_local! {
+    static REACHED: RefCell<BTreeSet<String>> = const { RefCell::new(BTreeSet::new()) };
+}
+
+/// The names of what this thread's run has reached.
+pub(crate) fn names() -> Vec<String> {
+    Vec::from_iter(REACHED.take())
+}

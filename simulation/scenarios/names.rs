@@ -1,0 +1,108 @@
+//! Tags and manifests that were changed by members that did not know of each other's changes.
+
+use serde_json::{Value, json};
+
+use super::{APP, Change, IMAGE, Scene, play, swarm};
+
+impl Scene {
+    async fn delete_image(&self, at: usize) {
+        let delete = Change::DeleteManifest { repository: APP, image: IMAGE, by_rest: false };
+        self.users.change(self.group.host(at), delete).await.expect(202);
+        self.wait(1).await;
+    }
+
+    /// Both members have `v1`, and cannot reach each other.
+    async fn push_and_part(&self) {
+        self.push(0, APP, "v1", IMAGE).await;
+        self.group.settle().await.unwrap();
+        self.group.partition(&[]);
+    }
+
+    async fn tag_image(&self, at: usize) {
+        let tag = Change::SetTag { repository: APP, tag: "v2", image: IMAGE };
+        self.users.change(self.group.host(at), tag).await.expect(200);
+        self.wait(1).await;
+    }
+}
+
+#[test]
+fn the_deletion_of_a_manifest_takes_a_tag_that_its_member_did_not_know() {
+    play(swarm(2, 2), "", async |scene| {
+        scene.push(0, APP, "other", super::PLATFORM).await;
+        scene.push_and_part().await;
+        scene.tag_image(0).await;
+        scene.delete_image(1).await;
+        scene.group.heal().await.unwrap();
+        scene.wait(10).await;
+        for member in 0..2 {
+            assert_eq!(
+                scene.get(member, &format!("/v2/{APP}/tags/list")).await.json()["tags"],
+                json!(["other"])
+            );
+        }
+    });
+}
+
+#[test]
+fn a_tag_that_is_set_after_an_unknown_deletion_keeps_its_image() {
+    play(swarm(2, 2), "", async |scene| {
+        scene.push_and_part().await;
+        scene.delete_image(1).await;
+        scene.tag_image(0).await;
+        scene.group.heal().await.unwrap();
+        scene.wait(10).await;
+        for member in 0..2 {
+            scene.pull(member, "v2", IMAGE).await;
+            assert_eq!(
+                scene.get(member, &format!("/v2/{APP}/tags/list")).await.json()["tags"],
+                json!(["v2"])
+            );
+        }
+    });
+}
+
+#[test]
+fn an_image_that_was_deleted_and_pushed_again_outlasts_turning_logins_on() {
+    play(swarm(2, 1), "", async |scene| {
+        scene.push(1, APP, "v1", IMAGE).await;
+        scene.admin(1, "DELETE", &format!("repositories?name={APP}"), Value::Null).await;
+        scene.push(0, APP, "v2", IMAGE).await;
+        scene.turn_accounts_on().await;
+        scene.pull(1, "v2", IMAGE).await;
+    });
+}
+
+#[test]
+fn a_new_tag_of_an_image_that_was_pushed_again_stays_although_its_deletion_is_dated_later() {
+    play(swarm(3, 1), "", async |scene| {
+        scene.group.host(0).set_clock_ahead(120_000);
+        scene.push(0, APP, "v1", IMAGE).await;
+        scene.push(0, APP, "other", super::PLATFORM).await;
+        scene.pull(2, "v1", IMAGE).await;
+        scene.delete_image(0).await;
+        scene.push(1, APP, "v2", IMAGE).await;
+        for _ in 0..2 {
+            assert_eq!(
+                scene.get(2, &format!("/v2/{APP}/tags/list")).await.json()["tags"],
+                json!(["other", "v2"])
+            );
+            scene.wait(10).await;
+        }
+        scene.pull(2, "v2", IMAGE).await;
+    });
+}
+
+#[test]
+fn a_manifest_left_by_a_collected_image_gets_no_tag() {
+    play(swarm(2, 1), "", async |scene| {
+        scene.push(0, APP, "v1", IMAGE).await;
+        scene.admin(0, "DELETE", &format!("repositories/{APP}/tags/v1"), Value::Null).await;
+        let digest = &scene.users.images[IMAGE].manifest.digest;
+        scene.get(1, &format!("/v2/{APP}/manifests/{digest}")).await.expect(200);
+        scene.group.calendar.jump_wall(3_600_000);
+        scene.admin(0, "POST", "gc", json!({ "now": true })).await;
+        assert!(scene.group.host(0).blobs().is_empty());
+        let tag = Change::SetTag { repository: APP, tag: "v2", image: IMAGE };
+        scene.users.change(scene.group.host(1), tag).await.expect(404);
+    });
+}
