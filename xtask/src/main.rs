@@ -46,6 +46,7 @@ const USAGE: &str = "usage: cargo xtask <command>
   test --long [AREA [TEST]...]
                     faults: many seeds and kills, large swarms; discovery: lookups among many nodes;
                     simulation: many seeds of whole swarms and clusters in one process;
+                    planted [NAME]...: the seeds find each fault of simulation/planted/; edits the working tree;
                     upgrades [COMMIT]...: rolling upgrades under load, from b0a1575a, 19208d8d or c11e55f;
                     docs: rustdoc finds no broken link;
                     volumes: databases on volumes under faults; needs root;

@@ -5,6 +5,7 @@ pub(crate) mod long;
 pub(crate) mod node_packages;
 pub(crate) mod packages;
 mod panics;
+mod planted;
 mod releases;
 mod runner;
 mod short;

@@ -23,7 +23,7 @@ const SHARED_ACCOUNTS: &str = "with_shared_accounts";
 const LOOKUPS: &str = "simulation::lookups_succeed_";
 
 /// The test of the area `simulation`.
-const SEEDS: &str = "seeds::many_seeds_";
+pub(super) const SEEDS: &str = "seeds::many_seeds_";
 
 /// The test that `cargo xtask verify` runs, because it needs cargo-deny.
 const DENY: &str = "deny_rejects";
@@ -58,11 +58,15 @@ const AREAS: [(&str, Area); 10] = [
 
 /// `cargo xtask test --long [AREA [TEST]...]`.
 pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
+    // It changes the working tree, so it runs only by its name.
+    if let ["planted", names @ ..] = words {
+        return super::planted::run(root, names);
+    }
     let chosen: Vec<_> =
         AREAS.iter().filter(|(name, _)| words.first().is_none_or(|word| word == name)).collect();
     if chosen.is_empty() {
         let known = AREAS.map(|(name, _)| name).join(", ");
-        return Err(format!("unknown area {:?}; there are {known}", words[0]));
+        return Err(format!("unknown area {:?}; there are {known} and planted", words[0]));
     }
     build::product(root, &[], Warnings::Allow)?;
     let mut runner = Runner::new(root, &Workspace::read(root)?);
