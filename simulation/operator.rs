@@ -98,8 +98,25 @@ impl Group {
             Kind::Swarm => ("swarm/forget", json!({ "member": id })),
             Kind::Cluster => ("cluster/remove", json!({ "node": id, "force": false })),
         };
-        self.eventually(async || self.other_than(number).must("POST", path, body.clone()).await.map(drop))
-            .await
+        self.eventually(async || {
+            let host = self.listing(number, id).await?;
+            host.must("POST", path, body.clone()).await.map(drop)
+        })
+        .await
+    }
+
+    /// Another member whose status shows this one. A member of a swarm knows only those that it has met.
+    async fn listing(&self, number: usize, id: &Value) -> Checked<&Host> {
+        if self.setup.kind == Kind::Cluster {
+            return Ok(self.other_than(number));
+        }
+        for host in self.members().filter(|host| host.name() != self.host(number).name()) {
+            let status = host.must("GET", "swarm", Value::Null).await?;
+            if status["members"].as_array().into_iter().flatten().any(|one| one["id"] == *id) {
+                return Ok(host);
+            }
+        }
+        Err(format!("a lost member cannot be forgotten: no status shows {id}"))
     }
 
     /// Destroys the disk of a member at once. Then the machine joins with an empty one, after or before its old id is
