@@ -4,7 +4,7 @@
 
 use dockless_runtime::simulation::Random;
 
-use super::{APP, Action, Draw, Fault, FrontKind, Kind, Plan, Step, TAGS};
+use super::{APP, Action, Draw, Fault, FrontKind, Kind, Logins, Plan, Step, TAGS};
 use crate::change::{Change, Upload};
 
 /// Longer than `swarm.absent_after` and the pause of a push; than the hour of background collection; than `gc.grace`.
@@ -191,6 +191,12 @@ impl Plan {
                 let steps = draw.pick(sequences)(&mut draw);
                 parts.insert(draw.random.below(parts.len() + 1), steps);
             }
+        }
+        // Only such a swarm takes a machine with images, so the sequences above seldom get there.
+        let takes_images = draw.setup.kind == Kind::Swarm && draw.setup.logins == Logins::Never;
+        if takes_images && draw.setup.has_faults && draw.random.one_in(3) {
+            let join = Step(draw.setup.members, Action::JoinWithImage(draw.image()));
+            parts.insert(draw.random.below(parts.len() + 1), vec![join]);
         }
         Self { steps: parts.concat(), ..self }
     }
