@@ -138,7 +138,7 @@ impl Mirror {
         sources.into_iter().map(|tracked| tracked.source.clone()).collect()
     }
 
-    /// Downloads are shared, so one may come from a source that only another mirror has. Here it is this node's copy.
+    /// Mirrors share downloads, so `source` may be an index of another mirror. Such a blob counts as stored here.
     pub(crate) fn origin_of_blob(&self, source: usize) -> Origin {
         if source < self.sources.load().len() { Origin::Source(source) } else { Origin::Store }
     }

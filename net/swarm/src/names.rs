@@ -290,7 +290,7 @@ impl NameResolver {
         }
     }
 
-    /// Deletes the tags that a deleted manifest still has, once those who could know better have answered.
+    /// Deletes the tags that a deleted manifest still has, once the replica holders and the authors of the tags have answered.
     async fn delete_dangling_tags(&self, repository: &RepositoryName, manifest: Digest) -> Result<(), Error> {
         let authors = self.peers.authors_of_dangling(repository, &manifest)?;
         if authors.is_empty() {

@@ -13,7 +13,7 @@ use crate::lock;
 /// The number of manifests that wait to be checked. Further ones are noted again by the hourly refresh.
 const NOTED_MAX: usize = 10_000;
 
-/// Deleted manifests that had such tags after a merge.
+/// Deleted manifests that had dangling tags after a merge.
 #[derive(Default)]
 pub(crate) struct DanglingTags(Mutex<BTreeSet<(RepositoryName, Digest)>>);
 
@@ -24,7 +24,7 @@ impl DanglingTags {
 }
 
 impl Peers {
-    /// Notes those of some manifests that have dangling tags. Mostly the deletions of the tags are just on their way.
+    /// Queues the manifests that have dangling tags for a later check. Usually the tombstones of the tags arrive first.
     pub(crate) fn note_dangling(
         &self,
         repository: &RepositoryName,
@@ -42,7 +42,7 @@ impl Peers {
         Ok(())
     }
 
-    /// The members that have set them.
+    /// The members that set the dangling tags of a manifest.
     pub(crate) fn authors_of_dangling(
         &self,
         repository: &RepositoryName,
@@ -52,8 +52,8 @@ impl Peers {
         Ok(tags.into_iter().map(|tag| tag.stamp.node).collect())
     }
 
-    /// Deletes them, as the deletion of the manifest would have. Each tombstone overrides only the change that it
-    /// follows, so no later push of the tag is lost.
+    /// Deletes the dangling tags of a manifest. Each tombstone overrides only the change that it follows,
+    /// so no later push of the tag is lost.
     pub(crate) async fn delete_dangling(
         &self,
         repository: &RepositoryName,
