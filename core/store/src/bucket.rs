@@ -174,7 +174,7 @@ impl BucketStore {
                     inside.remove(&object.location).await?;
                 }
                 if !settings.leaving {
-                    inside.try_out().await?;
+                    inside.try_out(node).await?;
                 }
                 inside.check_owner().await
             };
@@ -204,7 +204,7 @@ impl BucketStore {
             let prepared = async {
                 probe.list(Some(&store.inside.deleted())).try_next().await.map_err(failed)?;
                 if !settings.leaving {
-                    store.inside.try_out().await?;
+                    store.inside.try_out(node).await?;
                 }
                 match shared.start(settings.leaving).await {
                     // The node must start, to make room. It keeps the id that it has.
@@ -490,8 +490,9 @@ impl Inside {
 
     /// Writes and removes a blob. So a missing right is known at the start, and so is a bucket that `disk` has, too: a blob
     /// that is moved there would be deleted after it was copied onto itself.
-    async fn try_out(&self) -> Result<(), StoreError> {
-        let bytes = Bytes::from(hex_id(&*self.runtime.entropy, 16));
+    async fn try_out(&self, node: &str) -> Result<(), StoreError> {
+        // The same at each start, which so removes what a failed one has left.
+        let bytes = Bytes::from(format!("a test of the bucket by {node}"));
         let digest = Digest::sha256(&bytes);
         let place = self.blob(&digest);
         self.put(&place, bytes).await?;

@@ -160,9 +160,9 @@ async fn a_bucket_that_two_sections_describe_is_refused() {
             BucketStore::over(Runtime::real(), scene.disk.clone(), scene.bucket.clone(), "node", true);
         BucketStore::over(Runtime::real(), before, bucket.clone(), prefix, false)
     };
-    assert_eq!(over(&scene.bucket, "other").inside.try_out().await, Ok(()));
-    assert_eq!(over(&Arc::new(InMemory::new()), "node").inside.try_out().await, Ok(()));
-    let refused = over(&scene.bucket, "node").inside.try_out().await.unwrap_err();
+    assert_eq!(over(&scene.bucket, "other").inside.try_out("a").await, Ok(()));
+    assert_eq!(over(&Arc::new(InMemory::new()), "node").inside.try_out("a").await, Ok(()));
+    let refused = over(&scene.bucket, "node").inside.try_out("a").await.unwrap_err();
     assert!(refused.to_string().contains("same place"));
     assert!(scene.bucket.list(None).try_collect::<Vec<_>>().await.unwrap().is_empty());
 }
