@@ -437,10 +437,13 @@ impl GarbageCollector {
         digests: &[Digest],
         is_due: impl Fn(&OrphanBlob) -> bool,
     ) -> Result<(u64, u64), Error> {
+        // Without a quorum, the link of an upload may be in the log, and take effect later.
+        let may_be_linked = matches!(self.local.writable(), Err(Error::Unavailable(_)));
         let view = self.local.view()?;
         let mut loose = Vec::new();
         for digest in digests {
-            if view.orphan(digest)?.is_some_and(|entry| is_due(&entry)) {
+            if view.orphan(digest)?.is_some_and(|entry| is_due(&entry) && !(entry.expected && may_be_linked))
+            {
                 loose.push(digest.clone());
             }
         }
