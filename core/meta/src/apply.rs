@@ -8,6 +8,7 @@ mod counts;
 pub(crate) mod load;
 mod manifest;
 pub(crate) mod object;
+mod restamp;
 mod shared_blob;
 mod tag;
 #[cfg(test)]
@@ -60,6 +61,7 @@ pub fn apply(
         Command::ForgetBlob { digest } => blob::forget(tables, digest),
         Command::SetMember { member } => change::set_member(tables, member.as_ref()),
         Command::MergeChanges { changes } => change::merge(tables, changes, time_ms),
+        Command::Restamp { names } => restamp::restamp(tables, names),
         Command::CopyManifest(put) => manifest::copy(tables, put, time_ms),
         Command::ForgetDeletions { before_ms } => change::forget(tables, *before_ms),
         Command::RemoveUnused { repository, digest, kind, since_ms } => {

@@ -46,7 +46,7 @@ pub struct NodeIdError;
 /// When and by which node a name was changed. The later stamp wins; at the same time, the one with the greater node id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stamp {
-    /// Milliseconds since 1970; 0 for names from before the node joined a swarm.
+    /// Milliseconds since 1970; 0 if the time is unknown.
     pub time_ms: u64,
     /// The node that made the change.
     pub node: NodeId,
@@ -83,6 +83,31 @@ impl NameChange {
         )
         .into_bytes()
     }
+}
+
+/// A new stamp for the newest change of a name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restamp {
+    /// The repository.
+    pub repository: RepositoryName,
+    /// The tag, or the digest of the manifest.
+    pub name: Reference,
+    /// The time of the stored change, if there is one. With another, the name has changed meanwhile and is skipped.
+    pub from_ms: Option<u64>,
+    /// What becomes of it.
+    pub to: NewStamp,
+}
+
+/// What a [`Restamp`] does. Times are milliseconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NewStamp {
+    /// The change is removed, and with it a tag whose manifest this node does not have.
+    Forgotten,
+    /// The node has had the name since this time, and brings it into a swarm. It counts as a change of the member that
+    /// the node is at any later time.
+    Brought(u64),
+    /// The change had a time in the future, and becomes one of this member at this time.
+    Corrected(u64),
 }
 
 /// A node as a member of a swarm.

@@ -6,7 +6,7 @@ use dockless_oci::manifest::{ManifestFacts, ReferenceKind};
 use dockless_oci::name::{RepositoryName, Tag};
 
 use crate::account::AccountChange;
-use crate::change::{Member, NameChange};
+use crate::change::{Member, NameChange, Restamp};
 use crate::shared_blob::SharedChange;
 
 /// The maximum number of tags in one [`PutManifest`]; build tools push about ten at once.
@@ -93,6 +93,11 @@ pub enum Command {
     MergeChanges {
         /// At most [`CHANGES_MAX`](crate::CHANGES_MAX).
         changes: Vec<NameChange>,
+    },
+    /// Replace the stamps of changes, also by earlier ones.
+    Restamp {
+        /// At most [`CHANGES_MAX`](crate::CHANGES_MAX).
+        names: Vec<Restamp>,
     },
     /// Store a copy of a manifest of another node, unless it is known to be deleted. This does not count as a change of
     /// a name.

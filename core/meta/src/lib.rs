@@ -33,7 +33,9 @@ pub use account::{ACCOUNT_BYTES_MAX, ACCOUNT_CHANGES_MAX, AccountChange};
 pub use answer::{
     Keeper, ManifestHead, ManifestRecord, ObjectEntry, OrphanBlob, Totals, Unused, UnusedCause, Usage,
 };
-pub use change::{CHANGES_MAX, Member, NameChange, NodeId, NodeIdError, SIGNATURE_BYTES, Stamp};
+pub use change::{
+    CHANGES_MAX, Member, NameChange, NewStamp, NodeId, NodeIdError, Restamp, SIGNATURE_BYTES, Stamp,
+};
 pub use command::{Command, Entry, PutManifest, Rejection, TagCondition};
 pub use cursor::WebhookCursor;
 pub use error::LedgerError;

@@ -13,6 +13,7 @@ pub mod v3;
 pub mod v4;
 pub mod v5;
 pub mod v6;
+pub mod v7;
 
 pub use field::RecordError;
 
@@ -28,7 +29,8 @@ pub const ENTRY_BYTES_MAX: usize = 9 << 20;
 /// included.
 #[must_use]
 pub fn encode(time_ms: u64, command: &Command) -> Vec<u8> {
-    v6::encode(time_ms, command)
+    v7::encode(time_ms, command)
+        .or_else(|| v6::encode(time_ms, command))
         .or_else(|| v5::encode(time_ms, command))
         .or_else(|| v4::encode(time_ms, command))
         .or_else(|| v3::encode(time_ms, command))
@@ -49,6 +51,7 @@ pub fn decode(index: u64, bytes: &[u8]) -> Result<Entry, RecordError> {
         v4::VERSION => v4::decode(rest),
         v5::VERSION => v5::decode(rest),
         v6::VERSION => v6::decode(rest),
+        v7::VERSION => v7::decode(rest),
         version => Err(RecordError::Version(version)),
     }?;
     Ok(Entry { index, time_ms, command })
@@ -62,6 +65,9 @@ pub fn check_limits(command: &Command) -> Result<(), Rejection> {
     let put = match command {
         Command::PutManifest(put) | Command::CopyManifest(put) => put,
         Command::MergeChanges { changes } if changes.len() > CHANGES_MAX => {
+            return Err(Rejection::TooLarge { limit: "1,000 changes at once" });
+        }
+        Command::Restamp { names } if names.len() > CHANGES_MAX => {
             return Err(Rejection::TooLarge { limit: "1,000 changes at once" });
         }
         Command::NotePulls { manifests } if manifests.len() > PULLS_MAX => {

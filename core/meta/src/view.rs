@@ -677,6 +677,29 @@ impl View {
         Ok((changes, end.map(|end| key::name(&end[prefix.len()..])).transpose()?))
     }
 
+    /// Whether the newest change of a name is one that this node has [brought](crate::NewStamp::Brought).
+    ///
+    /// # Errors
+    /// See [`View`].
+    pub fn is_brought(&self, repository: &RepositoryName, name: &Reference) -> Result<bool, LedgerError> {
+        let value = self.tables.get(Table::Changes, &key::of_name(repository, name))?;
+        let row = value.map(|value| ChangeRow::decode(&value)).transpose().map_err(TableError::from)?;
+        Ok(row.is_some_and(|row| row.stamp.node == change::ALONE))
+    }
+
+    /// The first repository after `after` that has a change, even if that is all that is left of it.
+    ///
+    /// # Errors
+    /// See [`View`].
+    pub fn next_changed_repository(
+        &self,
+        after: Option<&RepositoryName>,
+    ) -> Result<Option<RepositoryName>, LedgerError> {
+        let from = after.and_then(|after| key::after_prefix(&key::of_repository(after))).unwrap_or_default();
+        let first = self.tables.range(Table::Changes, &from, None, 1)?.pop();
+        Ok(first.map(|row| key::split_repository(&row.key).map(|(repository, _)| repository)).transpose()?)
+    }
+
     /// The changes of all repositories that are wanted. Reads all changes. `is_wanted` also gets the time at which each
     /// came from another member, by this node's clock, if that is known.
     ///
@@ -689,7 +712,7 @@ impl View {
         let mut found = Vec::new();
         rows::each(&*self.tables, Table::Changes, &[], None, &mut |row| {
             let (repository, name) = key::split_repository(&row.key)?;
-            let row = ChangeRow::decode(&row.value)?;
+            let row = change::decode(&*self.tables, &row.value)?;
             let (arrived_ms, change) = (row.arrived_ms, named(&repository, key::name(name)?, row));
             found.extend(is_wanted(&change, arrived_ms).then_some(change));
             Ok(ControlFlow::Continue(()))

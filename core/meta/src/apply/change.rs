@@ -8,7 +8,7 @@ use dockless_oci::name::{RepositoryName, Tag};
 use super::counts::Counts;
 use super::{Outcome, manifest, tag, unused};
 use crate::answer::UnusedCause;
-use crate::change::{Member, NameChange, Stamp};
+use crate::change::{Member, NameChange, NodeId, Stamp};
 use crate::command::Command;
 use crate::event::Event;
 use crate::rows::change::{self as row, ChangeRow};
@@ -17,6 +17,9 @@ use crate::tables::{Row, Table, TableError, TableRead, TableWrite};
 
 /// The number of changes that one `ForgetDeletions` looks at, which takes some milliseconds.
 const LOOKED_AT_MAX: usize = 1_000;
+
+/// Stands for this node in the rows of names that it has brought into its swarm. It is no valid key.
+pub(crate) const ALONE: NodeId = NodeId([0; 32]);
 
 /// The node that stamps its changes; `None` outside a swarm.
 pub(crate) fn member(tables: &dyn TableRead) -> Result<Option<Member>, TableError> {
@@ -93,7 +96,7 @@ pub(super) fn merge(
         let mut counts = Counts::default();
         match (name, target) {
             (Reference::Tag(tag), Some(digest)) => {
-                // Changes from before the node joined a swarm have no time.
+                // The time 0 is an unknown one.
                 let since = Some(stamp.time_ms).filter(|time_ms| *time_ms > 0);
                 events.extend(tag::point(tables, &mut counts, repository, tag, digest, since, time_ms)?);
             }
@@ -189,8 +192,7 @@ pub(super) fn is_deleted(
     Ok(change.is_some_and(|change| change.target.is_none()))
 }
 
-/// When a name was last changed; `None` if it is unknown. The time is 0 for changes from before the node joined a
-/// swarm.
+/// When a name was last changed; `None` if it is unknown. The time is 0 for a name without a row.
 fn newest(
     tables: &dyn TableRead,
     repository: &RepositoryName,
@@ -216,7 +218,18 @@ pub(crate) fn find(
     name: &Reference,
 ) -> Result<Option<ChangeRow>, TableError> {
     let value = tables.get(Table::Changes, &key::of_name(repository, name))?;
-    Ok(value.map(|value| ChangeRow::decode(&value)).transpose()?)
+    value.map(|value| decode(tables, &value)).transpose()
+}
+
+/// Reads a row. A name that this node has brought becomes a change of the member that it is now.
+pub(crate) fn decode(tables: &dyn TableRead, value: &[u8]) -> Result<ChangeRow, TableError> {
+    let mut row = ChangeRow::decode(value)?;
+    if row.stamp.node == ALONE
+        && let Some(member) = member(tables)?
+    {
+        (row.stamp.node, row.accounts) = (member.node, member.accounts);
+    }
+    Ok(row)
 }
 
 /// Stores a change.
@@ -229,7 +242,7 @@ pub(crate) fn put(
     tables.put(Table::Changes, &key::of_name(repository, name), &row.encode())
 }
 
-/// What a tag points to and since when. The time is 0 if it was set before the node joined a swarm.
+/// What a tag points to and since when. The time is 0 if it has no row.
 pub(crate) fn of_tag(
     tables: &dyn TableRead,
     repository: &RepositoryName,

@@ -282,3 +282,19 @@ fn the_format_of_shared_bucket_records_has_not_changed() {
         assert_eq!(decode(9, &written).map(|entry| entry.command), Ok(command));
     }
 }
+
+#[test]
+fn the_format_of_restamp_records_has_not_changed() {
+    use crate::change::{NewStamp, Restamp};
+    let name = Reference::parse("v").unwrap();
+    let one = |from_ms, to| Restamp { repository: repository("a"), name: name.clone(), from_ms, to };
+    let names = vec![
+        one(Some(1), NewStamp::Forgotten),
+        one(None, NewStamp::Brought(2)),
+        one(Some(4), NewStamp::Corrected(3)),
+    ];
+    let command = Command::Restamp { names };
+    let written = encode(300, &command);
+    assert_eq!(hex(&written), "0701ac0203N01010000N000102N01040203".replace('N', "0161000176"));
+    assert_eq!(decode(9, &written).map(|entry| entry.command), Ok(command));
+}

@@ -77,6 +77,7 @@ pub(super) fn encode(time_ms: u64, command: &Command) -> Vec<u8> {
         // These have records of later versions.
         Command::SetMember { .. }
         | Command::MergeChanges { .. }
+        | Command::Restamp { .. }
         | Command::CopyManifest(_)
         | Command::ForgetDeletions { .. }
         | Command::RemoveUnused { .. }
@@ -103,6 +104,7 @@ const fn kind(command: &Command) -> u8 {
         Command::ForgetBlob { .. } => FORGET_BLOB,
         Command::SetMember { .. }
         | Command::MergeChanges { .. }
+        | Command::Restamp { .. }
         | Command::CopyManifest(_)
         | Command::ForgetDeletions { .. }
         | Command::RemoveUnused { .. }

@@ -70,16 +70,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(u64, Command), RecordError> {
 fn write_change(writer: &mut FieldWriter, change: &NameChange) {
     let NameChange { repository, name, target, stamp, accounts, signature } = change;
     writer.text(repository.as_str());
-    match name {
-        Reference::Tag(tag) => {
-            writer.byte(TAG);
-            writer.text(tag.as_str());
-        }
-        Reference::Digest(digest) => {
-            writer.byte(DIGEST);
-            writer.digest(digest);
-        }
-    }
+    write_name(writer, name);
     let row = ChangeRow {
         target: target.clone(),
         stamp: *stamp,
@@ -92,11 +83,28 @@ fn write_change(writer: &mut FieldWriter, change: &NameChange) {
 
 fn read_change(reader: &mut FieldReader<'_>) -> Result<NameChange, RecordError> {
     let repository = reader.repository()?;
-    let name = match reader.byte()? {
-        TAG => Reference::Tag(reader.tag()?),
-        DIGEST => Reference::Digest(reader.digest()?),
-        _ => return Err(RecordError::Invalid("name")),
-    };
+    let name = read_name(reader)?;
     let ChangeRow { target, stamp, accounts, signature, .. } = ChangeRow::read(reader)?;
     Ok(NameChange { repository, name, target, stamp, accounts, signature })
+}
+
+pub(super) fn write_name(writer: &mut FieldWriter, name: &Reference) {
+    match name {
+        Reference::Tag(tag) => {
+            writer.byte(TAG);
+            writer.text(tag.as_str());
+        }
+        Reference::Digest(digest) => {
+            writer.byte(DIGEST);
+            writer.digest(digest);
+        }
+    }
+}
+
+pub(super) fn read_name(reader: &mut FieldReader<'_>) -> Result<Reference, RecordError> {
+    match reader.byte()? {
+        TAG => Ok(Reference::Tag(reader.tag()?)),
+        DIGEST => Ok(Reference::Digest(reader.digest()?)),
+        _ => Err(RecordError::Invalid("name")),
+    }
 }

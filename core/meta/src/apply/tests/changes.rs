@@ -210,3 +210,30 @@ fn a_tag_that_arrives_after_its_deletion_releases_its_image() {
     assert_eq!(cause(20), UnusedCause::Released);
     assert_eq!(cause(40), UnusedCause::Pushed, "it was pushed again after the deletion");
 }
+
+#[test]
+fn a_restamp_skips_a_name_that_has_changed_meanwhile() {
+    use crate::change::{NewStamp, Restamp};
+    let (mut node, name) = (Node::member(US), Reference::Tag(tag("v1")));
+    let target = Some(digest("elsewhere"));
+    let stamp = Stamp { time_ms: 900, node: OTHER };
+    let change = NameChange {
+        repository: repository("a"),
+        name: name.clone(),
+        target,
+        stamp,
+        accounts: true,
+        signature: None,
+    };
+    node.submit(0, Command::MergeChanges { changes: vec![change] }).unwrap();
+    let mut restamp = |from_ms, to| {
+        let names =
+            vec![Restamp { repository: repository("a"), name: name.clone(), from_ms: Some(from_ms), to }];
+        node.submit(0, Command::Restamp { names }).unwrap();
+        (node.changes().pop().map(|one| (one.stamp, one.accounts)), node.tag("v1").is_some())
+    };
+    assert_eq!(restamp(899, NewStamp::Forgotten), (Some((stamp, true)), true));
+    assert_eq!(restamp(900, NewStamp::Corrected(5)), (Some((Stamp { time_ms: 5, node: US }, true)), true));
+    assert_eq!(restamp(5, NewStamp::Brought(7)), (Some((Stamp { time_ms: 7, node: US }, false)), true));
+    assert_eq!(restamp(7, NewStamp::Forgotten), (None, false), "its manifest is not here");
+}

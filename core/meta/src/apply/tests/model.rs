@@ -48,6 +48,7 @@ impl Model {
             }
             Command::SetMember { .. }
             | Command::MergeChanges { .. }
+            | Command::Restamp { .. }
             | Command::CopyManifest(_)
             | Command::ForgetDeletions { .. } => unreachable!("the model is that of a node alone"),
             Command::RemoveUnused { .. }
