@@ -111,6 +111,7 @@ pub use replica::Replicas;
 pub use replica::copies::Lifetime;
 pub use replica::immutable::conflicts::TagConflict;
 pub use replica::immutable::{Attestation, ReceivedChange, TagGuard};
+pub use replica::joining::JoinPreparation;
 pub use replica::links::BlobLink;
 pub use replica::withdrawal::{WITHDRAWN_PREFIX, Withdrawal};
 pub use retention::RetentionRules;

@@ -2,13 +2,14 @@
 
 pub(crate) mod copies;
 pub(crate) mod immutable;
+pub(crate) mod joining;
 pub(crate) mod links;
 pub(crate) mod withdrawal;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
-use dockless_meta::{CHANGES_MAX, Command, Member, NameChange, Stamp, UnusedCause, View};
+use dockless_meta::{CHANGES_MAX, Command, Member, NameChange, Restamp, Stamp, UnusedCause, View};
 use dockless_oci::manifest::{ManifestFacts, ReferenceKind};
 use dockless_oci::{Digest, ImageWalk, Reference, RepositoryName, Tag};
 use dockless_runtime::BoxFuture;
@@ -186,6 +187,16 @@ impl InternalRegistry {
                 self.local.submit(Command::MergeChanges { changes: changes.to_vec() }).await??;
             }
             self.replicas.unlink_deleted(&newer).await
+        })
+    }
+
+    /// Replaces the stamps of changes.
+    pub fn restamp(&self, names: Vec<Restamp>) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            for names in names.chunks(CHANGES_MAX) {
+                self.local.submit(Command::Restamp { names: names.to_vec() }).await??;
+            }
+            Ok(())
         })
     }
 

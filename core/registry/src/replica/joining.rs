@@ -1,0 +1,148 @@
+//! Prepares the names of a node for a swarm. Stamps and tombstones of another swarm must not act there, and what the
+//! node did alone has none.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dockless_meta::{ImageParts, LedgerError, NameChange, NewStamp, Restamp, View};
+use dockless_oci::manifest::ReferenceKind;
+use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_runtime::BoxFuture;
+
+use crate::error::Error;
+use crate::internal::InternalRegistry;
+use crate::page::scan;
+
+/// Runs before a node joins a swarm. The node must not be connected meanwhile.
+pub struct JoinPreparation<'a> {
+    /// The registry of the node.
+    pub registry: &'a InternalRegistry,
+    /// Whether it returns to the swarm whose changes it has.
+    pub is_return: bool,
+}
+
+/// The new stamps of one repository.
+struct Plan<'a> {
+    view: &'a View,
+    repository: &'a RepositoryName,
+    is_return: bool,
+    now_ms: u64,
+    known: BTreeMap<Reference, NameChange>,
+    stamps: BTreeMap<Reference, NewStamp>,
+}
+
+impl JoinPreparation<'_> {
+    /// Gives each tag the time of its push, and leaves the node without a membership. It can be repeated after an
+    /// interruption.
+    pub fn run(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.registry.set_member(None).await?;
+            let (runtime, registry, is_return) =
+                (&self.registry.local.runtime, self.registry.clone(), self.is_return);
+            let names = runtime.blocking("stamps of the tags", move || plan(&registry, is_return)).await??;
+            self.registry.restamp(names).await
+        })
+    }
+}
+
+fn plan(registry: &InternalRegistry, is_return: bool) -> Result<Vec<Restamp>, Error> {
+    let (view, now_ms) = (&registry.local.view()?, registry.local.runtime.clock.unix_ms());
+    let mut changes = BTreeMap::<_, BTreeMap<_, _>>::new();
+    for change in view.find_changes(|_, _| true)? {
+        changes.entry(change.repository.clone()).or_default().insert(change.name.clone(), change);
+    }
+    let stored = scan(|after: Option<&RepositoryName>, limit| {
+        view.repositories(after.map(RepositoryName::as_str), limit)
+    });
+    let mut repositories: BTreeSet<_> = stored.collect::<Result<_, _>>()?;
+    repositories.extend(changes.keys().cloned());
+    let mut names = Vec::new();
+    for repository in &repositories {
+        let known = changes.remove(repository).unwrap_or_default();
+        let mut plan = Plan { view, repository, is_return, now_ms, known, stamps: BTreeMap::new() };
+        plan.forget_outdated()?;
+        if !registry.is_mirrored(repository) {
+            plan.date_tags()?;
+        }
+        names.extend(plan.stamps.into_iter().map(|(name, to)| Restamp {
+            repository: repository.clone(),
+            from_ms: plan.known.get(&name).map(|known| known.stamp.time_ms),
+            name,
+            to,
+        }));
+    }
+    Ok(names)
+}
+
+impl Plan<'_> {
+    /// Forgets all changes of another swarm, and of the same one those that the node has undone alone.
+    fn forget_outdated(&mut self) -> Result<(), LedgerError> {
+        for (name, known) in &self.known {
+            let stamp = match name {
+                _ if !self.is_return => Some(NewStamp::Forgotten),
+                Reference::Tag(tag) => {
+                    (self.view.tag(self.repository, tag)? != known.target).then_some(NewStamp::Forgotten)
+                }
+                Reference::Digest(digest) => (known.target.is_none() && self.has(digest)?)
+                    .then_some(NewStamp::Brought(known.stamp.time_ms + 1)),
+            };
+            self.stamps.extend(stamp.map(|stamp| (name.clone(), stamp)));
+        }
+        Ok(())
+    }
+
+    fn date_tags(&mut self) -> Result<(), LedgerError> {
+        let (view, repository) = (self.view, self.repository);
+        for (since_ms, tag) in view.tag_times(repository)? {
+            let Some(image) = view.tag(repository, &tag)? else { continue };
+            let name = Reference::Tag(tag);
+            let current = self.known.get(&name);
+            let current = current
+                .filter(|known| known.target.as_ref() == Some(&image) && since_ms <= known.stamp.time_ms);
+            if self.is_return && current.is_some() {
+                continue;
+            }
+            // A part of another member's image keeps the time 0, so that it replaces no whole one.
+            let is_copy = current.is_some_and(|known| known.signature.is_some());
+            if !self.has(&image)? || is_copy && !self.has_all_of(&image)? {
+                self.stamps.insert(name, NewStamp::Forgotten);
+                continue;
+            }
+            let time_ms = since_ms.min(self.now_ms);
+            self.stamps.insert(name, NewStamp::Brought(time_ms));
+            if self.is_return {
+                self.date_manifests(&image, time_ms)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Tells the manifests that were pushed between two memberships from copies, which have no change either.
+    fn date_manifests(&mut self, image: &Digest, time_ms: u64) -> Result<(), LedgerError> {
+        let Self { view, repository, known, stamps, .. } = self;
+        // Manifests beyond the limit of a walk count as copies.
+        let _ = view.walk_image(repository, image, ImageParts::EntriesAndReferrers, |digest, facts| {
+            let name = Reference::Digest(digest);
+            let after_ms = known.get(&name).map_or(0, |known| known.stamp.time_ms + 1);
+            stamps.extend(facts.map(|_| (name, NewStamp::Brought(time_ms.max(after_ms)))));
+            Ok::<_, LedgerError>(())
+        })?;
+        Ok(())
+    }
+
+    fn has(&self, manifest: &Digest) -> Result<bool, LedgerError> {
+        Ok(self.view.manifest_head(self.repository, manifest)?.is_some())
+    }
+
+    fn has_all_of(&self, image: &Digest) -> Result<bool, LedgerError> {
+        let mut has_all = true;
+        let walked = self.view.walk_image(self.repository, image, ImageParts::Entries, |_, facts| {
+            has_all &= facts.is_some();
+            let references = facts.unwrap_or_default().references;
+            for blob in references.iter().filter(|one| one.kind == ReferenceKind::Blob && !one.foreign) {
+                has_all &= self.view.blob(self.repository, &blob.digest)?.is_some();
+            }
+            Ok::<_, LedgerError>(())
+        })?;
+        Ok(has_all && walked.is_ok())
+    }
+}
