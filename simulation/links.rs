@@ -276,6 +276,7 @@ impl Links for SimulatedLinks {
         let node = self.node.clone();
         match command {
             Command::Provide(_) | Command::Withdraw(_) | Command::Find(..) => {}
+            Command::Disconnect(member) => node.connections().entry(member).or_default().1.notify_waiters(),
             Command::Closest(_, found) => {
                 let members = node.table.members().into_iter();
                 drop(found.send(members.filter(|one| one.connected).map(|one| one.node).collect()));

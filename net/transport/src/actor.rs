@@ -358,6 +358,8 @@ impl Actor {
                 let find = Find { found, named: HashSet::new() };
                 self.finds.insert(kademlia.get_providers(key.into()), find);
             }
+            // An error means that it has ended already.
+            Command::Disconnect(node) => drop(self.swarm.disconnect_peer_id(peer_of(&node))),
             Command::Reach(contact, done) => self.reach(&contact, done),
             Command::Closest(key, found) => {
                 self.closest.insert(kademlia.get_closest_peers(key), found);
@@ -456,6 +458,12 @@ impl Actor {
             }
             SwarmEvent::OutgoingConnectionError { peer_id, error, .. } => {
                 tracing::debug!(?peer_id, %error, "a member cannot be reached");
+                // A machine with a new disk has a new key, and may know no other member.
+                if let DialError::WrongPeerId { obtained, address } = &error
+                    && node_of(obtained).is_some_and(|node| !self.shared.members().contains_key(&node))
+                {
+                    self.dial(obtained, socket_address(address).into_iter().map(multiaddr).collect());
+                }
                 if let Some(peer) = peer_id {
                     self.not_reached(&peer);
                 }

@@ -269,6 +269,11 @@ impl Discovery {
         self.shared.changed.subscribe()
     }
 
+    /// Ends a connection that carries nothing any more, so that a new one is made.
+    pub async fn disconnect(&self, node: NodeId) {
+        self.links.command(Command::Disconnect(node)).await;
+    }
+
     /// Announces that this node has a key. This is valid for 24 hours.
     pub async fn provide(&self, key: &[u8]) {
         self.links.command(Command::Provide(key.to_vec())).await;

@@ -56,6 +56,8 @@ pub enum Command {
     Find(Vec<u8>, mpsc::Sender<NodeId>),
     /// Send members that are close to a key.
     Closest(Vec<u8>, oneshot::Sender<Vec<NodeId>>),
+    /// End the connection to a member, which no longer carries anything.
+    Disconnect(NodeId),
     /// Connect to a member, and drop the sender when it has described itself or cannot be reached.
     Reach(Contact, oneshot::Sender<()>),
 }
