@@ -9,10 +9,7 @@ use crate::host::Caller;
 use crate::network::Obstacles;
 use crate::plan::{BucketFault, Fault};
 use crate::process::Process;
-use crate::reached::{Known, Rare};
-
-/// Members take changes whose time is at most this far ahead.
-const AHEAD_MAX_MS: u64 = 5 * 60_000;
+use crate::reached::Rare;
 
 impl Group {
     pub(crate) fn inflict(&self, number: usize, fault: Fault) {
@@ -96,20 +93,7 @@ impl Group {
         for host in self.members() {
             self.restart_if_failed(host).await?;
         }
-        self.await_future_changes();
         Ok(())
-    }
-
-    /// Sets all clocks forward to the latest change, if that is too far ahead to be taken.
-    fn await_future_changes(&self) {
-        let views = self.members().filter_map(crate::host::Host::view);
-        let changes = views.flat_map(|view| view.find_changes(|_, _| true).unwrap());
-        let now_ms = self.world.clock.unix_ms();
-        let ahead_ms = changes.map(|change| change.stamp.time_ms.saturating_sub(now_ms)).max().unwrap_or(0);
-        if ahead_ms > AHEAD_MAX_MS {
-            Known::ChangeFromTheFuture.note();
-            self.calendar.jump_wall(ahead_ms.cast_signed());
-        }
     }
 
     /// Does what a service manager does with a node that has ended or fails its health check.

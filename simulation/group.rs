@@ -19,6 +19,8 @@ const RECOVERY_MAX: Duration = Duration::from_secs(180);
 
 pub(crate) struct Group {
     pub(crate) setup: Setup,
+    /// `swarm.acknowledge`, if it is set.
+    pub(crate) acknowledge: Option<usize>,
     pub(crate) world: Runtime,
     /// Sets the time of day of all machines.
     pub(crate) calendar: Arc<SimClock>,
@@ -45,11 +47,14 @@ impl Group {
     ) -> Checked<Self> {
         let (world, calendar) = (&simulation.runtime(), simulation.clock());
         let wires = Wires::new(world.clock.clone(), seed, setup.bytes_per_second);
+        // In half of the runs, one copy is the default, which waits a little for a second.
+        let acknowledge = Some(setup.acknowledge)
+            .filter(|copies| setup.kind == Kind::Swarm && (*copies > 1 || seed.is_multiple_of(2)));
         let machine = |number: usize| {
             let host = Host::new(world, &wires, number as u8, seed);
             let mut text = format!("swarm.copies = {}\n", setup.copies);
-            if setup.kind == Kind::Swarm {
-                text += &format!("swarm.acknowledge = {}\n", setup.acknowledge);
+            if let Some(copies) = acknowledge {
+                text += &format!("swarm.acknowledge = {copies}\n");
             }
             // The node takes the connections of a simulation for TLS, and would send a mirror there to log in.
             if setup.front == Some(FrontKind::Mirror) {
@@ -72,6 +77,7 @@ impl Group {
         let bucket = setup.has_bucket.then(|| Bucket::start(world, &wires, seed));
         let group = Self {
             setup: setup.clone(),
+            acknowledge,
             world: world.clone(),
             calendar,
             machines,
@@ -142,9 +148,7 @@ impl Group {
                 };
                 let is_settled = match self.setup.kind {
                     Kind::Swarm => {
-                        status["too_few_copies"] == 0
-                            && status["copies_away"] == 0
-                            && status["catching_up"] != true
+                        status["copied"] == true && status["catching_up"] != true && status["uncompared"] == 0
                     }
                     Kind::Cluster => status["writable"] == true && members.iter().all(is_complete),
                 };

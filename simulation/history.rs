@@ -9,11 +9,13 @@ use crate::Checked;
 use crate::change::{Change, PLAIN_IMAGES, Right};
 use crate::observation::{Name, Seen, State};
 use crate::plan::{EXPIRING, IMMUTABLE, Kind, Setup, TAGS};
-use crate::reached::{Known, Rare};
+use crate::reached::Rare;
 
 pub(crate) struct History {
     setup: Setup,
     registers: BTreeMap<Name, Register>,
+    /// All values that the names have had, also before the last agreement.
+    earlier: BTreeSet<(Name, Seen)>,
     /// The members that have been broken or restarted since then, and may have missed changes.
     suspects: BTreeSet<usize>,
     /// Changes of one step are concurrent.
@@ -40,8 +42,6 @@ struct Write {
     is_acknowledged: bool,
     /// Whether a later one has certainly seen it.
     is_replaced: bool,
-    /// Whether its member has lost its disk, and may have been the only one to know of it.
-    may_be_lost: bool,
 }
 
 impl Register {
@@ -62,6 +62,7 @@ impl History {
         Self {
             setup: setup.clone(),
             registers,
+            earlier: BTreeSet::new(),
             suspects,
             step: 0,
             has_collected: false,
@@ -88,20 +89,6 @@ impl History {
         self.suspects.extend(members);
     }
 
-    /// See [`Known::UncopiedChangesAreNotShown`].
-    pub(crate) fn on_lost_disk(&mut self, member: usize) {
-        if self.setup.kind == Kind::Cluster || self.suspects.is_empty() {
-            return;
-        }
-        for (name, register) in &mut self.registers {
-            for write in
-                register.writes.iter_mut().filter(|write| write.member.is_none_or(|one| one == member))
-            {
-                write.may_be_lost |= write.value == Seen::Absent || matches!(name, Name::Right(_));
-            }
-        }
-    }
-
     fn is_healthy(&self, member: Option<usize>) -> bool {
         member.map_or(self.suspects.is_empty(), |member| !self.suspects.contains(&member))
     }
@@ -123,8 +110,8 @@ impl History {
         for earlier in &mut register.writes {
             earlier.is_replaced |= is_acknowledged && self.has_seen(member, earlier);
         }
-        let (step, is_replaced, may_be_lost) = (self.step, false, false);
-        register.writes.push(Write { member, step, value, is_acknowledged, is_replaced, may_be_lost });
+        register.writes.push(Write { member, step: self.step, value, is_acknowledged, is_replaced: false });
+        self.earlier.insert((name, value));
         self.registers.insert(name, register);
     }
 
@@ -261,11 +248,6 @@ impl History {
                 (_, None) => continue,
             };
             if !allowed.contains(seen) {
-                let register = self.registers.get(name).filter(|register| register.past().contains(seen));
-                if register.is_some_and(|register| register.writes.iter().any(|write| write.may_be_lost)) {
-                    Known::UncopiedChangesAreNotShown.note();
-                    continue;
-                }
                 let broken = match (name, seen) {
                     (_, Seen::Unavailable) => "content stays unavailable",
                     (Name::Right(_), Seen::Present) => "a right has returned",
@@ -315,6 +297,7 @@ impl History {
         let readable = if member.is_some() { self.readable(member, name) } else { past.clone() };
         match seen {
             Seen::Unavailable => Ok(()),
+            Seen::Previous(image) if self.earlier.contains(&(name, Seen::Image(image))) => Ok(()),
             Seen::Incomplete(_) if readable.len() > 1 => Ok(()),
             _ if readable.contains(&seen) => Ok(()),
             _ if past.contains(&seen) => {

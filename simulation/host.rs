@@ -37,6 +37,9 @@ pub(crate) const PORT: u16 = 5000;
 /// Longer than the 50 s for which a push waits for its replicas.
 const RESPONSE_MAX: Duration = Duration::from_secs(90);
 
+/// What the service of systemd gives a node to stop.
+const STOP_MAX: Duration = Duration::from_secs(180);
+
 /// The status that stands for a lost or incomplete response.
 const NO_RESPONSE: u16 = 599;
 
@@ -181,7 +184,7 @@ impl Host {
             node.ended.take()
         });
         let Some(ended) = ended else { return Ok(()) };
-        let ended = timeout(&*self.world.clock, RESPONSE_MAX, ended).await;
+        let ended = timeout(&*self.world.clock, STOP_MAX, ended).await;
         self.kill();
         match ended {
             Ok(Ok(Ok(()))) => Ok(()),

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{
     AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader,
 };
+use tokio::sync::Notify;
 
 use crate::network::Interface;
 
@@ -64,8 +65,8 @@ struct Node {
     settings: Settings,
     id: NodeId,
     table: MemberTable,
-    /// The number of connections to each member.
-    connections: Mutex<BTreeMap<NodeId, usize>>,
+    /// The number of connections to each member, and what ends them.
+    connections: Mutex<BTreeMap<NodeId, (usize, Arc<Notify>)>>,
     stopping: Shutdown,
 }
 
@@ -103,7 +104,7 @@ impl Node {
         });
     }
 
-    fn connections(&self) -> MutexGuard<'_, BTreeMap<NodeId, usize>> {
+    fn connections(&self) -> MutexGuard<'_, BTreeMap<NodeId, (usize, Arc<Notify>)>> {
         self.connections.lock().unwrap()
     }
 
@@ -159,13 +160,14 @@ impl Node {
         let mut stream: PeerStream = Box::new(stream);
         let hello: Hello = receive(&mut stream).await?;
         let node = hello.node.parse().unwrap();
-        let report = |former| (self.id.to_string(), self.settings.note.response(former));
+        let report = |former| Some((self.id.to_string(), self.settings.note.response(&node, former)?));
         if hello.secret != fingerprint(&self.settings.secret) {
             let former = self.settings.former.iter().find(|one| fingerprint(&one.secret) == hello.secret);
             return match former
-                .filter(|one| hello.purpose == Purpose::Successor && one.members.contains(&node))
+                .filter(|_| hello.purpose == Purpose::Successor)
+                .and_then(|one| report(Some(one)))
             {
-                Some(former) => send(&mut stream, &report(Some(former))).await,
+                Some(report) => send(&mut stream, &report).await,
                 None => Ok(()),
             };
         }
@@ -180,7 +182,7 @@ impl Node {
                 address: Some(hello.address),
                 stream,
             })),
-            Purpose::Successor => send(&mut stream, &report(None)).await?,
+            Purpose::Successor => send(&mut stream, &report(None).unwrap()).await?,
         }
         Ok(())
     }
@@ -210,13 +212,14 @@ impl Node {
     /// Keeps a connection. Its pings name the other members, as Kademlia would.
     fn keep(self: &Arc<Self>, hello: &Hello, stream: PeerStream) {
         let (this, node): (_, NodeId) = (self.clone(), hello.node.parse().unwrap());
-        *self.connections().entry(node).or_default() += 1;
+        let end = self.connections().entry(node).or_default().1.clone();
+        self.connections().entry(node).or_default().0 += 1;
         self.table.on_connection(node, hello.address, &hello.description);
         let pinging: BoxFuture<'static, ()> = Box::pin(async move {
             let (mut input, mut output) = tokio::io::split(stream);
-            let _ended: io::Result<((), ())> =
-                try_join(this.ping(&mut output), this.listen(node, &mut input)).await;
-            let left = *this.connections().entry(node).and_modify(|count| *count -= 1).or_default();
+            let pings = try_join(this.ping(&mut output), this.listen(node, &mut input));
+            select(Box::pin(end.notified()), Box::pin(pings)).await;
+            let left = this.connections().entry(node).and_modify(|(count, _)| *count -= 1).or_default().0;
             if left == 0 {
                 this.table.on_state(node, false);
             }

@@ -30,6 +30,8 @@ pub(crate) enum Seen {
     Present,
     /// The image was pulled whole.
     Image(usize),
+    /// This image was pulled whole, with the warning that the member with the newest one is away.
+    Previous(usize),
     /// By the trust policy.
     Refused,
     /// The manifest of this image came, but a blob or its platform is unknown.
@@ -126,6 +128,7 @@ impl Observer<'_> {
             }
             _ => return unexpected(&target, &response),
         };
+        let is_previous = response.header("warning").is_some_and(|text| text.contains("the previous one"));
         if number == INDEX {
             let target =
                 format!("/v2/{repository}/manifests/{}", self.users.images[PLATFORM].manifest.digest);
@@ -147,7 +150,7 @@ impl Observer<'_> {
                 _ => return unexpected(&target, &response),
             }
         }
-        Ok(Seen::Image(number))
+        Ok(if is_previous { Seen::Previous(number) } else { Seen::Image(number) })
     }
 
     /// The `field` of a list; `None` if the member has said that it may be incomplete.

@@ -17,6 +17,15 @@ const BOOT_TAKES: Duration = Duration::from_millis(300);
 /// How long the members may take to drop an excluded machine.
 const EXCLUDED_AFTER: Duration = Duration::from_secs(5);
 
+async fn is_ready(host: &Host) -> Checked {
+    let ready = host.send(&Caller::Owner, "GET", "/readyz", &[], Bytes::new()).await;
+    if ready.status == 200 {
+        Ok(())
+    } else {
+        Err(format!("no machine may ever go: {} has {}", host.name(), shown(&ready)))
+    }
+}
+
 impl Group {
     fn other_than(&self, number: usize) -> &Host {
         self.members().find(|host| host.name() != self.host(number).name()).unwrap()
@@ -28,26 +37,35 @@ impl Group {
         Ok(own.map(|own| own["id"].clone()).unwrap_or_else(|| status["id"].take()))
     }
 
-    /// Whether a member shows what the manual asks for before a machine is switched off.
+    /// Whether a member shows that nothing lacks replicas.
     pub(crate) async fn shows_safety(&self, host: &Host) -> Checked {
         let (is_safe, shown) = match self.setup.kind {
             Kind::Swarm => {
                 let status = host.must("GET", "swarm", Value::Null).await?;
-                (status["too_few_copies"] == 0 && status["copies_away"] == 0, status.to_string())
+                (status["copied"] == true, status.to_string())
             }
-            Kind::Cluster => {
-                let ready = host.send(&Caller::Owner, "GET", "/readyz", &[], Bytes::new()).await;
-                (ready.status == 200, shown(&ready))
-            }
+            Kind::Cluster => return is_ready(host).await,
         };
         if is_safe { Ok(()) } else { Err(format!("no machine may ever go: {} has {shown}", host.name())) }
     }
 
-    /// Returns as soon as all members show that.
-    pub(crate) async fn await_safety(&self) -> Checked {
+    /// Returns as soon as the product says that the machine of a member may be switched off.
+    pub(crate) async fn await_safety(&self, number: usize) -> Checked {
+        if self.setup.kind == Kind::Cluster {
+            return self.await_readiness().await;
+        }
+        self.eventually(async || match self.host(number).must("GET", "swarm/safety", Value::Null).await? {
+            safety if safety["safe"] == true => Ok(()),
+            safety => Err(format!("no machine may ever go: {number} has {safety}")),
+        })
+        .await
+    }
+
+    /// Returns as soon as all members are ready.
+    pub(crate) async fn await_readiness(&self) -> Checked {
         self.eventually(async || {
             for host in self.members() {
-                self.shows_safety(host).await?;
+                is_ready(host).await?;
             }
             Ok(())
         })
@@ -119,20 +137,15 @@ impl Group {
         Err(format!("a lost member cannot be forgotten: no status shows {id}"))
     }
 
-    /// Destroys the disk of a member at once. Then the machine joins with an empty one, after or before its old id is
-    /// forgotten.
+    /// Destroys the disk of a member at once. Then the machine joins with an empty one, which replaces the member
+    /// at its address unless that was forgotten first.
     pub(crate) async fn replace_disk(&self, number: usize, is_forgotten_first: bool) -> Checked {
         let id = self.id(number).await?;
         self.destroy(number);
         if is_forgotten_first {
             self.forget(number, &id).await?;
         }
-        self.eventually(async || self.begin_join(number).await).await?;
-        // In a cluster, the new member replaces the one at its address.
-        if !is_forgotten_first && self.setup.kind == Kind::Swarm {
-            self.forget(number, &id).await?;
-        }
-        Ok(())
+        self.eventually(async || self.begin_join(number).await).await
     }
 
     /// The machine goes on running, with all that it has.

@@ -77,10 +77,6 @@ impl Rare {
 /// and fails once it is fixed: then remove it here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Known {
-    /// The status of a swarm does not count deletions and changes of accounts that only one member has.
-    UncopiedChangesAreNotShown,
-    /// What a member took while it was cut off and its clock was ahead reaches the others only when that time has come.
-    ChangeFromTheFuture,
     /// A member whose disk takes no writes stays ready, serves old tags, and holds up the pushes that wait for it.
     HungDiskIsNotNoticed,
 }

@@ -62,7 +62,7 @@ fn cluster_node(configuration: &str) -> Machine {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_metric_of_the_dashboard_and_the_alerts_moves() {
-    let (unmoved, [first, second]) = (Unmoved::new(), swarm_of(77, &[]).await);
+    let (unmoved, [mut first, second]) = (Unmoved::new(), swarm_of(77, &[]).await);
     assert!(unmoved.0.lock().unwrap().len() > 20);
     let [image, removed, damaged] =
         [1, 2, 3].map(|seed| ImageBuilder::new(seed).layers(1, UNCACHED_BYTES).build());
@@ -76,6 +76,7 @@ async fn every_metric_of_the_dashboard_and_the_alerts_moves() {
     open.writable().await.unwrap();
     open.try_write(b"PUT /v2/app/manifests/1 HTTP/1.1\r\nhost: localhost\r\ncontent-length: 9\r\n\r\n")
         .unwrap();
+    first.kill();
     for start in ["dockless_swarm_", "dockless_http_connections", "dockless_http_requests"] {
         unmoved.wait_for(start, &reader).await;
     }
@@ -88,7 +89,7 @@ async fn every_metric_of_the_dashboard_and_the_alerts_moves() {
     let public = Process::start_in(plain.stop().1, &options);
     unmoved.wait_for("dockless_certificate_", &public.client()).await;
 
-    let upstream = format!("[[upstream]]\naddress = 'docker.io=http://{}'\n", first.process().address());
+    let upstream = format!("[[upstream]]\naddress = 'docker.io=http://{}'\n", second.process().address());
     let node =
         cluster_node(&format!("access.htpasswd = 'users'\naccess.administrators = ['you']\n{upstream}"));
     let (client, data) = (node.client().with_basic("you", "secret"), node.data());

@@ -44,22 +44,24 @@ impl Run {
             Action::Leave => {
                 self.calm().await?;
                 self.group.leave(at).await?;
-                self.history.on_lost_disk(at);
             }
             Action::ReplaceDisks { count, is_forgotten_first } => {
                 Rare::DisksReplacedInTurn.note_if(count > 1);
                 let members = Vec::from_iter(self.group.numbers());
-                for number in members.iter().cycle().skip_while(|number| **number != at).take(count) {
-                    self.group.await_safety().await?;
+                let in_turn = members.iter().cycle().skip_while(|number| **number != at).take(count);
+                for (replaced, number) in in_turn.enumerate() {
+                    if replaced > 0 && self.turn.is_multiple_of(2) {
+                        self.group.await_readiness().await?;
+                    } else {
+                        self.group.await_safety(*number).await?;
+                    }
                     self.group.replace_disk(*number, is_forgotten_first).await?;
-                    self.history.on_lost_disk(*number);
                 }
             }
             Action::Restore => {
                 Rare::Restore.note();
-                self.group.await_safety().await?;
+                self.group.await_safety(at).await?;
                 self.group.restore(at).await?;
-                self.history.on_lost_disk(at);
             }
             Action::PushAndLoseDisk(push) => self.push_and_lose_disk(at, push).await?,
             Action::Exclude => self.exclude(at).await?,
@@ -75,12 +77,10 @@ impl Run {
         let response = self.users.change(self.group.host(at), push).await;
         self.history.record(Some(at), push, &response);
         let setup = &self.group.setup;
-        if response.status == 201
-            && (setup.kind == Kind::Cluster || setup.acknowledge > 1 || setup.is_cache(at))
-        {
+        let waits = setup.kind == Kind::Cluster || self.group.acknowledge != Some(1) || setup.is_cache(at);
+        if response.status == 201 && waits && response.header("warning").is_none() {
             Rare::DiskLostAfterPush.note();
             self.group.replace_disk(at, true).await?;
-            self.history.on_lost_disk(at);
         }
         Ok(())
     }
@@ -90,7 +90,6 @@ impl Run {
         Rare::Exclusion.note();
         self.calm().await?;
         self.group.exclude(at).await?;
-        self.history.on_lost_disk(at);
         let push = Change::Push { repository: APP, tag: "stolen", image: 0, upload: Upload::Whole };
         self.users.change(self.group.host(at), push).await;
         self.wait(20).await;

@@ -209,6 +209,44 @@ fn an_excluded_machine_cannot_exclude_the_member_that_has_excluded_it() {
 }
 
 #[test]
+fn the_revenge_of_an_excluded_machine_does_not_spread_through_a_returning_member() {
+    play(swarm(4, 3), "", async |scene| {
+        scene.turn_accounts_on().await;
+        scene.push(0, APP, "v1", IMAGE).await;
+        scene.add_user(0, "alice").await;
+        let (first, last) = (scene.id(0).await, scene.id(3).await);
+        scene.stop(2).await;
+        scene.group.partition(&[&[0, 1], &[2, 3]]);
+        scene.exclude(0, last).await;
+        scene.exclude(3, first).await;
+        scene.start(2).await;
+        scene.wait(15).await;
+        scene.group.partition(&[&[0, 1, 2, 3]]);
+        scene.wait(120).await;
+        scene.are_one_swarm(&[0, 1, 2]).await;
+        for member in 0..3 {
+            scene.pull(member, "v1", IMAGE).await;
+        }
+        assert_eq!(scene.user_names(&[0, 1, 2]).await, ["alice"]);
+        assert_ne!(scene.secret(3).await, scene.secret(0).await);
+    });
+}
+
+#[test]
+fn an_excluded_machine_is_named_and_says_that_it_is_excluded() {
+    play(swarm(3, 2), "", async |scene| {
+        let id = scene.id(2).await;
+        let short = json!({ "without": [id.as_str().unwrap()[..2]] });
+        scene.group.host(0).admin("POST", "swarm/rotate", short).await.expect(400);
+        let eight = json!({ "without": [id.as_str().unwrap()[..8]] });
+        assert_eq!(scene.admin(0, "POST", "swarm/rotate", eight).await["excluded"][0]["id"], id);
+        scene.reports(2, "\"excluded\":true").await;
+        assert!(scene.readiness(2).await.unwrap_err().contains("excluded"));
+        assert_eq!(scene.readiness(1).await, Ok(()));
+    });
+}
+
+#[test]
 fn an_excluded_machine_that_is_given_the_token_returns_under_a_new_id() {
     play(swarm(3, 2), "", async |scene| {
         let old = scene.id(2).await;

@@ -426,9 +426,11 @@ async fn pushes_before_the_first_contact_never_reach_a_swarm_with_logins() {
     for tag in ["1", "latest"] {
         new.client().push_image("alice/app", Some(tag), &foreign).await;
     }
-    new.process().problems().show("members", "warning", "has not reached").await;
+    new.process().problems().show("copies", "pulls", "has not learned its share").await;
+    assert!(new.ok("status").to_string().contains("has not reached"));
     first.start();
     new.answers("/v2/", 401).await;
+    new.answers("/readyz", 200).await;
     new.process().problems().show("swarm", "warning", "withdrawn.local/alice/app").await;
     for member in [&first, &new] {
         member.knows(1).await;

@@ -1,12 +1,16 @@
 //! `dockless swarm`: nodes that serve each other's images.
 
 mod accounts;
+pub(crate) mod safe;
 mod top;
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use dockless_rest::nodes::{self, Forgotten, JoinToken, Left, Provider, Providers, SwarmMember, SwarmStatus};
+use dockless_oci::RepositoryName;
+use dockless_rest::nodes::{
+    self, Forgotten, JoinToken, Left, Membership, Provider, Providers, Rotated, SwarmMember, SwarmStatus,
+};
 use dockless_rest::operations as op;
 use dockless_runtime::Runtime;
 use serde::Serialize;
@@ -46,6 +50,8 @@ enum Action {
     Join(Join),
     /// Show the members and the under-replicated repositories
     Status(Plain),
+    /// Say whether this machine may be switched off, or wait until it may
+    Safe(safe::Safe),
     /// Print the command with which other nodes join
     Token(Token),
     /// Replace the secret: all members learn the new one, except those that you name
@@ -81,7 +87,7 @@ struct Token {
 
 #[derive(Args)]
 struct Rotate {
-    /// A member to exclude, by its name or a prefix of its id; may be given several times
+    /// A member to exclude, by its name or at least eight digits of its id; may be given several times
     #[arg(long, value_name = "NODE")]
     without: Vec<String>,
     #[command(flatten)]
@@ -99,7 +105,7 @@ struct Leave {
 
 #[derive(Args)]
 struct Forget {
-    /// The member, by its name or a prefix of its id
+    /// The member, by its name or at least eight digits of its id
     #[arg(value_name = "NODE")]
     member: String,
     #[command(flatten)]
@@ -120,6 +126,7 @@ impl Swarm {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         match &self.action {
             Action::Top(top) => top.run().await,
+            Action::Safe(safe) => safe.run().await,
             Action::Merge(merge) => merge.run().await,
             Action::Resolve(resolve) => resolve.run().await,
             Action::Join(join) => join.run_for_swarm().await,
@@ -133,7 +140,15 @@ impl Swarm {
             }
             Action::Rotate(Rotate { without, node }) => {
                 let body = nodes::Rotate { without: without.clone() };
-                print_command(node, &node.connect().await?.tell(op::RotateSwarm::at(), &body).await?)
+                let answer: Received<Rotated> =
+                    node.connect().await?.tell(op::RotateSwarm::at(), &body).await?;
+                if node.json {
+                    return output::json(&answer);
+                }
+                for member in &answer.excluded {
+                    output::note(format!("excluded {} {:.8}", member.name, member.id).trim());
+                }
+                print_command(node, &JoinToken { token: answer.token.clone() })
             }
             Action::Status(Plain { node }) => {
                 let answer: Received<SwarmStatus> = node.connect().await?.ask(op::ShowSwarm::at()).await?;
@@ -142,7 +157,7 @@ impl Swarm {
             Action::Leave(Leave { force, node }) => {
                 let body = nodes::Leave { force: *force };
                 let answer: Received<Left> = node.connect().await?.tell(op::LeaveSwarm::at(), &body).await?;
-                let warning = unshared(answer.unshared);
+                let warning = unshared(answer.unshared) + &volumes(&answer.volumes);
                 print(node, &answer, &format!("left the swarm; the images of this node stay here\n{warning}"))
             }
             Action::Forget(Forget { member, node }) => {
@@ -205,17 +220,20 @@ pub(super) async fn join(node: &NodeArgs, mut client: AdminClient, token: &str) 
     print(node, &answer, &status(&answer))
 }
 
-/// The state of the swarm, once the node has reached another member and has its accounts.
+/// The state of the swarm, once the node has reached another member, has its accounts, and has compared its tags.
 async fn wait_for_member(client: &mut AdminClient) -> Result<Option<Received<SwarmStatus>>, Failure> {
     let clock = Runtime::real().clock;
-    let until = clock.monotonic() + JOIN_MAX;
-    let mut reached = None;
+    let (mut until, mut reached, mut uncompared) = (clock.monotonic() + JOIN_MAX, None, usize::MAX);
     while clock.monotonic() < until {
         let answer: Received<SwarmStatus> = client.ask(op::ShowSwarm::at()).await?;
         let is_reached = |member: &SwarmMember| member.connected || member.idle;
         if let Some(swarm) = answer.membership.as_ref().filter(|swarm| swarm.members.iter().any(is_reached)) {
-            if !swarm.catching_up {
+            if !swarm.catching_up && swarm.uncompared == 0 {
                 return Ok(Some(answer));
+            }
+            if swarm.uncompared > 0 && std::mem::replace(&mut uncompared, swarm.uncompared) > swarm.uncompared
+            {
+                until = clock.monotonic() + JOIN_MAX;
             }
             reached = Some(answer);
         }
@@ -249,6 +267,7 @@ fn status(answer: &SwarmStatus) -> String {
         text.push_str(&members(swarm.members.iter().cloned().map(Provider::Member)));
     }
     text.push_str(&accounts::status(swarm));
+    text.push_str(&joining(swarm));
     if !swarm.repositories.is_empty() {
         text.push_str(&format!(
             "\n{} repositories have fewer than {} replicas:\n",
@@ -262,6 +281,9 @@ fn status(answer: &SwarmStatus) -> String {
     if let count @ 1.. = swarm.copies_away {
         text.push_str(&format!("\n{count} repositories rely on replicas on members that are away\n"));
     }
+    if swarm.copied && swarm.too_few_copies > 0 && !swarm.members.is_empty() {
+        text.push_str("\neach storage member has them; further replicas need further members\n");
+    }
     if !swarm.tag_conflicts.is_empty() {
         text.push_str("\nimmutable tags that another member has changed:\n");
     }
@@ -272,6 +294,40 @@ fn status(answer: &SwarmStatus) -> String {
         }
     }
     text + &unshared(swarm.unshared)
+}
+
+/// What the last join or an exclusion means for the node; empty if there is nothing to say.
+fn joining(swarm: &Membership) -> String {
+    let mut text = String::new();
+    if swarm.excluded {
+        text.push_str("\nthe other members have excluded this machine\n");
+    }
+    if swarm.filling && !swarm.members.is_empty() {
+        text.push_str("\nthis node is ready once it has its share of the replicas\n");
+    }
+    if swarm.uncompared > 0 {
+        let count = safe::repositories(swarm.uncompared);
+        text.push_str(&format!(
+            "\nnot yet compared with the swarm: {count}; `dockless swarm status` will name changed tags\n"
+        ));
+    }
+    if swarm.replaced > 0 {
+        text.push_str(&format!("\nthe join has changed {}:\n", output::count(swarm.replaced as u64, "tag")));
+        swarm.replaced_tags.iter().for_each(|one| text.push_str(&format!("  {one}\n")));
+    }
+    if swarm.replaced > swarm.replaced_tags.len() {
+        text.push_str("  the log of the node names the rest\n");
+    }
+    text
+}
+
+/// A warning about the volumes of a node; empty if there are none.
+fn volumes(repositories: &[RepositoryName]) -> String {
+    if repositories.is_empty() {
+        return String::new();
+    }
+    let names = Vec::from_iter(repositories.iter().map(RepositoryName::as_str)).join(", ");
+    format!("\nthese volumes stay on this machine, and other members have only their snapshots: {names}\n")
 }
 
 /// A warning about repositories that are never replicated; empty if there are none.

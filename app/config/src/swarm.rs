@@ -55,8 +55,9 @@ pub struct Swarm {
     /// The number of replicas of each pushed repository; 1 stores it only where it was pushed.
     pub copies: usize,
     /// How many nodes must have a push before it is acknowledged. Without them, the push fails with 503 after 50
-    /// seconds, or after ten minutes while a member is still copying.
-    pub(crate) acknowledge: usize,
+    /// seconds, or after ten minutes while a member is still copying. If it is not set, a push waits up to ten seconds
+    /// for a second copy, and then succeeds with a warning.
+    pub(crate) acknowledge: Option<usize>,
     /// How long a node may be unreachable before its replicas are recreated on other nodes.
     pub(crate) absent_after: Period,
     /// How long a node caches a repository for which it is not a replica, after the last pull or push on this node.
@@ -132,7 +133,7 @@ impl Default for Swarm {
             mdns: true,
             role: Role::default(),
             copies: 3,
-            acknowledge: 1,
+            acknowledge: None,
             absent_after: Period(Duration::from_secs(600)),
             surplus_after: Period(Duration::from_secs(7 * 24 * 3600)),
             spread_above: Size(32 << 30),
@@ -171,7 +172,7 @@ impl Swarm {
         if !(1..=COPIES_MAX).contains(&self.copies) {
             return contradiction(format!("`swarm.copies` is between 1 and {COPIES_MAX}"));
         }
-        if !(1..=self.copies).contains(&self.acknowledge) {
+        if self.acknowledge.is_some_and(|count| !(1..=self.copies).contains(&count)) {
             return contradiction("`swarm.acknowledge` is between 1 and `swarm.copies`".to_owned());
         }
         if self.upload_limit.is_some_and(|limit| limit.0 < UPLOAD_LIMIT_MIN) {

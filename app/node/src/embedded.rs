@@ -13,7 +13,8 @@ use futures_util::future::LocalBoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
 use super::listening::Listening;
-use super::server::{self, Api};
+use super::server::Api;
+use super::serving::Serving;
 use super::{Context, Services, cluster, failed};
 
 /// What such a node gets from its program.
@@ -48,22 +49,20 @@ impl Embedded {
             services.swarm.use_links(self.links);
             cluster::join(&context.runtime, &self.settings, &services.cluster, &services.live).await?;
             let api = Api::open(&context, &services, &Listening::default()).await?;
-            let listeners =
-                [(self.owner, true), (self.clients, false), (members, false)].map(|(streams, admin)| {
-                    BoundListener {
-                        socket: ListenerSocket::Members(streams),
-                        admin,
-                        plain: true,
-                        tls: false,
-                        objects: None,
-                    }
-                });
-            let (drain, served) = server::serve(&context.runtime, &api.handler, listeners.into());
+            let listener = |streams, admin| BoundListener {
+                socket: ListenerSocket::Members(streams),
+                admin,
+                plain: true,
+                tls: false,
+                objects: None,
+            };
+            let (clients, own) =
+                (listener(self.clients, false), [listener(self.owner, true), listener(members, false)]);
+            let serving = Serving::start(&context.runtime, &api.handler, vec![clients], own.into());
             services.start_background_work(&context);
             stop.requested().await;
-            drain.trigger();
-            // An error means that the task is gone, and with it the connections.
-            let _ = served.await;
+            serving.stop(&services.swarm).await;
+            serving.ended().await;
             if let Some(agent) = &services.agent {
                 agent.save().await;
             }

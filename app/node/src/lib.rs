@@ -33,6 +33,7 @@ mod protection;
 pub mod release;
 pub mod restore;
 mod server;
+mod serving;
 mod settings;
 pub mod signals;
 mod stateful_set;
@@ -83,6 +84,8 @@ const NOT_RELOADED: ProblemKind = ProblemKind::warning(
     "the previous one stays in use, and the node may not start again",
     "correct the file, and send SIGHUP",
 );
+
+pub use dockless_swarm::{DETACH_FILE, LEFT_BEHIND_FILE};
 
 /// Loads the configuration from the same sources as at the start.
 pub type LoadSettings<'a> = &'a dyn Fn() -> Result<Settings, Failure>;
@@ -152,7 +155,7 @@ async fn run_until_stopped(mut start: Start<'_>) -> Result<Ended, Failure> {
     if let Some(work) = start.before_serving {
         work(runtime, settings, data).await;
     }
-    let (server, served) = Server::start(&context, &services, sockets, members).await?;
+    let server = Server::start(&context, &services, sockets, members).await?;
     catch_up.on_swarm_started();
     server.listening.announce(data, start.json, start.print_line);
 
@@ -166,8 +169,7 @@ async fn run_until_stopped(mut start: Start<'_>) -> Result<Ended, Failure> {
         tokio::select! {
             biased;
             () = ready.then(|()| std::future::pending()) => {}
-            // An error means that the task is gone, and with it the sockets.
-            _ = served => {}
+            () = server.serving.ended() => {}
         }
         services.stop(&context, &server, stateful_set.as_deref()).await
     };
@@ -177,7 +179,7 @@ async fn run_until_stopped(mut start: Start<'_>) -> Result<Ended, Failure> {
         &start.notifier,
         &mut signals,
         &context.restart,
-        server.drain(&context),
+        server.drain(&context, &services),
         Box::pin(end),
         reload,
     )

@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use dockless_api::{
     AuditLog, BoundListener, Handler, HandlerParts, ListenerSocket, MemberStream, NodeFacts, ObjectApi,
@@ -11,17 +10,16 @@ use dockless_api::{
 use dockless_config::Settings;
 use dockless_config::failure::Failure;
 use dockless_fuse::Daemon;
-use dockless_runtime::{Runtime, ShutdownTrigger, shutdown};
+use dockless_runtime::Runtime;
 use tokio::net::UnixListener;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 use super::activation::PassedSocket;
 use super::address::Address;
 use super::bind::{self, Bound};
 use super::listening::Listening;
+use super::serving::Serving;
 use super::{Context, Services, admin_socket, audit, mounts, namespaces, objects, swarm, volume_service};
-
-const PROBLEMS_CHECKED_EVERY: Duration = Duration::from_secs(5);
 
 /// The bound sockets. Connections wait in the kernel until the server starts.
 pub(super) struct Sockets {
@@ -42,18 +40,19 @@ impl Sockets {
         Ok(Self { admin, admin_path, clients, objects: objects::bind(runtime, settings).await? })
     }
 
+    /// The listeners for clients, and those for the owner and the members.
     fn into_listeners(
         self,
         members: mpsc::Receiver<MemberStream>,
         objects: &Arc<dyn ObjectApi>,
         settings: &Settings,
-    ) -> Vec<BoundListener> {
+    ) -> (Vec<BoundListener>, Vec<BoundListener>) {
         let own = |socket, admin| BoundListener { socket, admin, plain: admin, tls: false, objects: None };
-        [own(ListenerSocket::Unix(self.admin), true), own(ListenerSocket::Members(members), false)]
-            .into_iter()
-            .chain(self.clients.into_iter().map(|bound| listener(bound, None, settings)))
-            .chain(self.objects.into_iter().map(|bound| listener(bound, Some(objects), settings)))
-            .collect()
+        let clients = self.clients.into_iter().map(|bound| listener(bound, None, settings));
+        let of_objects = self.objects.into_iter().map(|bound| listener(bound, Some(objects), settings));
+        let own =
+            vec![own(ListenerSocket::Unix(self.admin), true), own(ListenerSocket::Members(members), false)];
+        (clients.chain(of_objects).collect(), own)
     }
 }
 
@@ -132,7 +131,7 @@ pub(super) struct Server {
     pub(super) listening: Listening,
     /// Weak, so that the parts of the handler are dropped when the server ends.
     handler: Weak<Handler>,
-    stop: ShutdownTrigger,
+    pub(super) serving: Serving,
     admin_path: PathBuf,
     volumes: volume_service::Running,
     audit: Option<AuditLog>,
@@ -140,13 +139,13 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Joins the swarm and starts to serve. The receiver completes when the last connection has ended.
+    /// Joins the swarm and starts to serve.
     pub(super) async fn start(
         context: &Context<'_>,
         services: &Services,
         sockets: Sockets,
         members: mpsc::Receiver<MemberStream>,
-    ) -> Result<(Self, oneshot::Receiver<()>), Failure> {
+    ) -> Result<Self, Failure> {
         let Context { runtime, settings, data, .. } = context;
         let Services { access, registry, .. } = services;
         let listening = Listening::new(&sockets.clients, &sockets.objects, settings).await;
@@ -156,13 +155,14 @@ impl Server {
         let volumes = volume_service::start(context, services.volumes.clone(), registry, &daemon).await?;
         handler.add_volumes(volumes.service.clone(), settings.volumes.dockyard.clone());
         let admin_path = sockets.admin_path.clone();
-        let (stop, served) = serve(runtime, &handler, sockets.into_listeners(members, &objects, settings));
+        let (clients, own) = sockets.into_listeners(members, &objects, settings);
+        let serving = Serving::start(runtime, &handler, clients, own);
         let handler = Arc::downgrade(&handler);
-        Ok((Self { listening, handler, stop, admin_path, volumes, audit, daemon }, served))
+        Ok(Self { listening, handler, serving, admin_path, volumes, audit, daemon })
     }
 
     /// Waits for the holder of its mounts, fails `/readyz` for `http.stop_delay`, then closes the sockets and drains the connections.
-    pub(super) async fn drain(&self, context: &Context<'_>) {
+    pub(super) async fn drain(&self, context: &Context<'_>, services: &Services) {
         self.daemon.prepare_to_stop().await;
         let delay = context.settings.http.stop_delay.0;
         if !delay.is_zero() {
@@ -171,7 +171,7 @@ impl Server {
             }
             context.runtime.clock.sleep(delay).await;
         }
-        self.stop.trigger();
+        self.serving.stop(&services.swarm).await;
     }
 
     /// Syncs the volumes and the audit log, after the last request.
@@ -186,33 +186,6 @@ impl Server {
     pub(super) fn remove_sockets(&self, runtime: &Runtime) {
         self.listening.remove_sockets(runtime, &self.admin_path);
     }
-}
-
-/// Keeps the list of problems current until the server ends.
-async fn check_problems(runtime: Runtime, handler: Weak<Handler>) {
-    loop {
-        runtime.clock.sleep(PROBLEMS_CHECKED_EVERY).await;
-        let Some(handler) = handler.upgrade() else { return };
-        handler.check_problems().await;
-    }
-}
-
-/// Starts to accept connections. Returns the trigger of the shutdown, and a receiver that completes after it.
-pub(super) fn serve(
-    runtime: &Runtime,
-    handler: &Arc<Handler>,
-    listeners: Vec<BoundListener>,
-) -> (ShutdownTrigger, oneshot::Receiver<()>) {
-    runtime.spawn("check for problems", check_problems(runtime.clone(), Arc::downgrade(handler)));
-    let (stop, stopping) = shutdown();
-    let (over, served) = oneshot::channel();
-    let serving = dockless_api::serve(handler.clone(), listeners, stopping);
-    runtime.spawn("serve", async move {
-        serving.await;
-        // The receiver is gone when a second signal stops the node at once.
-        let _ = over.send(());
-    });
-    (stop, served)
 }
 
 /// A configured socket with the protocols that it accepts.

@@ -25,6 +25,7 @@ pub(crate) mod listing;
 mod objects;
 mod referrers;
 pub(crate) mod repository;
+pub(crate) mod stand_in;
 pub(crate) mod summaries;
 pub(crate) mod tag_order;
 mod tags;

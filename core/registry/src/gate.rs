@@ -41,6 +41,8 @@ pub struct Gate<'a> {
     /// The permission that reading needs.
     permission: Action,
     purpose: Purpose,
+    /// The manifest that a tag gives instead of its own.
+    stand_in: Option<&'a Digest>,
 }
 
 /// The name of the source that had a manifest; `None` for this node.
@@ -89,7 +91,7 @@ impl Registry {
     /// The gate for a caller's pulls.
     #[must_use]
     pub fn gate<'a>(&'a self, caller: &'a Caller) -> Gate<'a> {
-        Gate { registry: self, caller, permission: Action::Pull, purpose: Purpose::Pull }
+        Gate { registry: self, caller, permission: Action::Pull, purpose: Purpose::Pull, stand_in: None }
     }
 
     /// The gate for the node's owner, who has every permission. The trust policy applies all the same.
@@ -124,6 +126,12 @@ impl<'a> Gate<'a> {
         self.with_purpose(Purpose::ReadBack(parts))
     }
 
+    /// For a pull of a tag that has a [`StandIn`](crate::StandIn). The trust policy checks that image under the tag.
+    #[must_use]
+    pub fn with_stand_in(self, stand_in: Option<&'a Digest>) -> Self {
+        Self { stand_in, ..self }
+    }
+
     fn with_purpose(self, purpose: Purpose) -> Self {
         if self.is_for_member() { self } else { Self { purpose, ..self } }
     }
@@ -147,7 +155,9 @@ impl<'a> Gate<'a> {
         Box::pin(async move {
             self.require(&context.repository, self.permission)?;
             let (registry, began) = (self.registry, self.registry.local.runtime.clock.monotonic());
-            let (manifest, origin) = registry.mirror.find_manifest(context, reference).await?;
+            let stand_in = self.stand_in.cloned().map(Reference::Digest);
+            let (manifest, origin) =
+                registry.mirror.find_manifest(context, stand_in.as_ref().unwrap_or(reference)).await?;
             let warning = self.admit_for_client(context, reference, &manifest.digest, &client).await?;
             if self.is_use_by(&client) {
                 registry.reader.note_pull(context, reference, &manifest, origin, &client).await;
@@ -172,7 +182,8 @@ impl<'a> Gate<'a> {
             if ![Action::Push, Action::Delete].into_iter().any(|change| self.caller.may(repository, change)) {
                 self.require(repository, Action::Pull)?;
             }
-            let found = registry.mirror.find_head(context, reference).await;
+            let stand_in = self.stand_in.cloned().map(Reference::Digest);
+            let found = registry.mirror.find_head(context, stand_in.as_ref().unwrap_or(reference)).await;
             let head = registry.mirror.unless_unreachable(repository, Some(reference), found).await?;
             self.admit_for_client(context, reference, &head.digest, client).await?;
             // An engine that has the image already pulls it with one HEAD request.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dockless_meta::{LedgerError, NodeId};
 use dockless_oci::manifest::ReferenceKind;
-use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::async_trait;
 
 use crate::error::Error;
@@ -22,6 +22,24 @@ pub enum Freshness {
     Stale,
     /// Only for all names of a repository: another node has more of them, which are still arriving.
     Partial,
+}
+
+/// How safe an acknowledged change is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Copies {
+    /// As many nodes have it as the settings ask for.
+    Enough,
+    /// No other member has confirmed it yet.
+    OnlyHere,
+}
+
+/// The newest image of a tag, which a member that is away may be the only one to have.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AwaitedImage {
+    /// The tag has moved to it.
+    Tagged(Digest),
+    /// The member has only announced a push.
+    Announced,
 }
 
 /// A list to which other members of a swarm contribute.
@@ -151,12 +169,24 @@ pub trait Names: Send + Sync {
     async fn before_change(&self, repository: &RepositoryName, names: &[Reference])
     -> Result<(), NamesError>;
 
-    /// Announces that this node changed names or received content. Returns when the required number of nodes have
+    /// Announces that this node has set names or received content. Returns when the required number of nodes have
     /// replicas.
     ///
     /// # Errors
     /// Too few nodes confirmed a replica in time.
-    async fn changed(&self, repository: &RepositoryName) -> Result<(), NamesError>;
+    async fn pushed(&self, repository: &RepositoryName) -> Result<Copies, NamesError>;
+
+    /// Like [`Names::pushed`], for a deletion.
+    ///
+    /// # Errors
+    /// As there.
+    async fn deleted(&self, repository: &RepositoryName) -> Result<(), NamesError>;
+
+    /// `None` unless the latest push of a tag was to a member that does not answer.
+    fn awaited_image(&self, repository: &RepositoryName, tag: &Tag) -> Option<AwaitedImage>;
+
+    /// Whether the blobs of a repository are spread, so that a replica lacks some on purpose.
+    fn is_spread(&self, repository: &RepositoryName) -> bool;
 
     /// Confirms that a tag or digest that was not found does not exist; without a name, that the lists of the
     /// repository are complete.
@@ -257,14 +287,15 @@ impl NameSync {
     }
 
     /// Tells other nodes of a change, and waits until enough of them have confirmed a replica.
-    pub(crate) async fn replicated(&self, repository: &RepositoryName) -> Result<(), Error> {
-        let Some(others) = &self.0 else { return Ok(()) };
-        others.changed(repository).await.map_err(Error::from)
+    pub(crate) async fn replicated(&self, repository: &RepositoryName) -> Result<Copies, Error> {
+        let Some(others) = &self.0 else { return Ok(Copies::Enough) };
+        others.pushed(repository).await.map_err(Error::from)
     }
 
     /// Tells other nodes of a deletion. Too few replicas are no error, because a client cannot repeat it.
     pub(crate) async fn deleted(&self, repository: &RepositoryName) {
-        if let Err(error) = self.replicated(repository).await {
+        let Some(others) = &self.0 else { return };
+        if let Err(error) = others.deleted(repository).await {
             tracing::warn!(%repository, %error, "replicating a deletion failed; some members may serve the content until it reaches them");
         }
     }

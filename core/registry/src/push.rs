@@ -17,6 +17,7 @@ use crate::error::Error;
 use crate::gc::GarbageCollector;
 use crate::local::LocalStorage;
 use crate::mirror::Mirror;
+use crate::names::Copies;
 use crate::policy::TrustPolicy;
 use crate::quota::Quotas;
 use crate::reader::Reader;
@@ -65,6 +66,8 @@ pub struct PutDone {
     /// The number of referenced blobs and manifests that are missing in the repository. Until they are pushed, pulls of
     /// the image fail.
     pub missing: usize,
+    /// Whether other members of a swarm have it too.
+    pub copies: Copies,
 }
 
 /// A parsed manifest with its digest.
@@ -200,8 +203,8 @@ impl Pusher {
             self.local.statistics.push(Content::Tag);
         }
         self.local.statistics.push(Content::Manifest);
-        self.mirror.names.replicated(repository).await?;
-        Ok(PutDone { digest, tags, subject, missing })
+        let copies = self.mirror.names.replicated(repository).await?;
+        Ok(PutDone { digest, tags, subject, missing, copies })
     }
 
     pub(crate) async fn commit(&self, put: PutManifest) -> Result<(), Error> {
@@ -359,7 +362,7 @@ impl Pusher {
                 return Err(Error::ManifestUnknown);
             }
             if self.is_immutably_tagged(repository, tag, digest) {
-                return self.mirror.names.replicated(repository).await;
+                return self.mirror.names.replicated(repository).await.map(drop);
             }
             let immutable = self.local.settings().is_immutable(repository, tag);
             let repeated = self.local.repeated_tags(repository, digest, std::slice::from_ref(tag))?;
@@ -381,7 +384,7 @@ impl Pusher {
             self.replicas.renew_push(repository, digest).await?;
             self.local.outlast_expiry(repository, digest, repeated).await?;
             self.local.statistics.push(Content::Tag);
-            self.mirror.names.replicated(repository).await
+            self.mirror.names.replicated(repository).await.map(drop)
         })
     }
 }

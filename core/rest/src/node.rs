@@ -170,6 +170,9 @@ pub struct QuotaStatus {
     pub bytes: u64,
     /// The bytes in use; with `each`, those of the fullest.
     pub used: u64,
+    /// Whether these are only the bytes on this member of a swarm, while other members may have more.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub only_this_node: bool,
 }
 
 /// The progress of a scrub.

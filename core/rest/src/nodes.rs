@@ -149,9 +149,94 @@ pub struct Membership {
     pub copies_away: usize,
     /// The first hundred under-replicated repositories.
     pub repositories: Vec<ReplicaCount>,
+    /// Whether all that it shares, including deletions and accounts, has its replicas on members that answer now: `copies`
+    /// of them, or one on each storage member if there are fewer.
+    #[serde(default)]
+    pub copied: bool,
+    /// Whether it is a new member that has yet to get its share of the replicas.
+    #[serde(default)]
+    pub filling: bool,
+    /// Whether the other members have excluded it.
+    #[serde(default)]
+    pub excluded: bool,
+    /// The number of repositories that it has brought, and not yet compared with those of the swarm.
+    #[serde(default)]
+    pub uncompared: usize,
+    /// The number of tags that its join has changed, for a week.
+    #[serde(default)]
+    pub replaced: usize,
+    /// The first thousand of them.
+    #[serde(default)]
+    pub replaced_tags: Vec<ReplacedTag>,
     /// The latest hundred immutable tags that another member has changed within 30 days.
     #[serde(default)]
     pub tag_conflicts: Vec<ContestedTag>,
+}
+
+/// A tag that a node and its new swarm had for different images.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ReplacedTag {
+    /// The repository.
+    pub repository: RepositoryName,
+    /// The tag.
+    pub tag: String,
+    /// The image that has the tag now.
+    pub image: Digest,
+    /// The one that has lost it; null if the swarm had deleted the tag.
+    pub before: Option<Digest>,
+    /// Whether `image` is that of the node.
+    pub is_brought: bool,
+}
+
+impl std::fmt::Display for ReplacedTag {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { repository, tag, before, is_brought, .. } = self;
+        let (winner, loser) =
+            if *is_brought { ("this node", "the swarm") } else { ("the swarm", "this node") };
+        write!(f, "{repository}:{tag} is now the image of {winner}; {loser} had ")?;
+        match before {
+            Some(before) => write!(f, "{repository}@{before}"),
+            None => f.write_str("deleted the tag"),
+        }
+    }
+}
+
+/// Whether the machine of a member may be switched off.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SwarmSafety {
+    /// Whether members that answer now have all that it shares, with all replicas but its own.
+    pub safe: bool,
+    /// The number of repositories that lack replicas on them.
+    pub waiting: usize,
+    /// The first hundred, each with its replicas on other members.
+    pub repositories: Vec<ReplicaCount>,
+    /// Whether enough of them have its accounts and settings.
+    pub accounts_copied: bool,
+    /// The number of repositories that never get a replica, because they are private or `swarm.copies` is 1.
+    pub unreplicated: usize,
+    /// The number of those that `swarm.share` leaves out. They stay on the machine, and do not count.
+    pub unshared: usize,
+    /// The repositories of its volumes. These stay on the machine too.
+    pub volumes: Vec<RepositoryName>,
+}
+
+/// The new token of a swarm.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Rotated {
+    /// The secret, with addresses of members.
+    pub token: String,
+    /// The members that do not get it.
+    #[serde(default)]
+    pub excluded: Vec<ExcludedMember>,
+}
+
+/// A member that was excluded.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ExcludedMember {
+    /// Its id.
+    pub id: String,
+    /// Its name; empty if the node has not met it.
+    pub name: String,
 }
 
 /// An immutable tag that was pushed twice, or that a member without the rule has deleted.
@@ -195,7 +280,7 @@ pub struct SwarmMember {
     pub protocol: Option<u32>,
     /// Where it listens.
     pub addresses: Vec<String>,
-    /// Whether there is a connection to it.
+    /// Whether there is a connection on which it answers.
     pub connected: bool,
     /// Whether it counts as running, although there is no connection.
     #[serde(default)]
@@ -224,6 +309,9 @@ pub struct ReplicaCount {
 pub struct SwarmRepositories {
     /// Sorted by name.
     pub repositories: Vec<RepositoryName>,
+    /// Those of them of which this node has no whole replica.
+    #[serde(default)]
+    pub elsewhere: Vec<RepositoryName>,
 }
 
 /// The large layers that the node exchanges with other members now.
@@ -288,6 +376,9 @@ pub struct Left {
     /// The number of its repositories that were never replicated.
     #[serde(default)]
     pub unshared: usize,
+    /// The repositories of its volumes, which stay on its machine.
+    #[serde(default)]
+    pub volumes: Vec<RepositoryName>,
 }
 
 /// An account that is disabled because another one had its name first.
@@ -353,7 +444,7 @@ pub struct MergedMember {
 /// A request to remove a lost member from all member lists.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Forget {
-    /// Its name, or a prefix of its id.
+    /// Its name, or at least eight digits of its id.
     pub member: String,
 }
 
@@ -368,6 +459,6 @@ pub struct Forgotten {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Rotate {
-    /// Members that do not get the new one, by name or a prefix of the id.
+    /// Members that do not get the new one, by name or by at least eight digits of the id.
     pub without: Vec<String>,
 }

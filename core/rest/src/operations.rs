@@ -226,6 +226,10 @@ operations! {
     ShowSwarm() = Get "/swarm", State;
         NoBody => nodes::SwarmStatus;
 
+    /// Show whether the machine of a member of a swarm may be switched off
+    ShowSwarmSafety() = Get "/swarm/safety", State;
+        NoBody => nodes::SwarmSafety;
+
     /// List the large layers that the node exchanges with other members now
     ListTransfers() = Get "/swarm/transfers", State;
         NoBody => nodes::Transfers;
@@ -415,7 +419,7 @@ operations! {
 
     /// Replace the secret of the swarm
     RotateSwarm() = Post "/swarm/rotate", Operator;
-        nodes::Rotate => nodes::JoinToken;
+        nodes::Rotate => nodes::Rotated;
 
     /// Forget a member that is gone
     ForgetMember() = Post "/swarm/forget", Operator;

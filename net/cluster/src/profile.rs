@@ -30,7 +30,7 @@ impl Versions {
     /// This release.
     pub(crate) const OWN: Self = Self {
         messages: 6,
-        records: record::v6::VERSION,
+        records: record::v7::VERSION,
         settings: dockless_rest::settings::LEVEL,
         volumes: 1,
     };

@@ -191,6 +191,11 @@ impl MemberClient {
         });
     }
 
+    /// Closes the idle connections to a member that is silent. A new one may work where they do not.
+    pub(crate) fn close_idle(&self, node: &NodeId) {
+        self.idle().remove(node);
+    }
+
     fn take_idle(&self, node: &NodeId) -> Option<SendRequest<Full<Bytes>>> {
         self.idle().get_mut(node)?.pop().map(|(_, sender)| sender)
     }

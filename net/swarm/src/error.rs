@@ -32,12 +32,27 @@ pub(crate) enum ReplicationError {
     Reported(String),
 }
 
+impl ReplicationError {
+    /// Whether the member takes no replica of the repository, however long it is tried.
+    pub(crate) fn is_refusal(&self) -> bool {
+        matches!(
+            self,
+            Self::NotEligible
+                | Self::PartsUnsupported
+                | Self::Peer(PeerError::Status(http::StatusCode::FORBIDDEN))
+        )
+    }
+}
+
 /// Why a node that leaves its swarm has not handed over its replicas.
 #[derive(Debug, thiserror::Error)]
 pub enum HandOverError {
     /// The ledger cannot be read.
     #[error(transparent)]
     Registry(#[from] Error),
+    /// The accounts may have changes that only this node has.
+    #[error("no other storage member has confirmed the accounts and settings of this node")]
+    Accounts,
     /// Some repositories exist only on this node.
     #[error(
         "{count} repositories have no confirmed replica on another member, for instance {} ({problem})",

@@ -1,17 +1,20 @@
 //! Heartbeats between members. They spread which members have left, compare the shared accounts, and reveal machines
 //! that were cloned with their key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_runtime::Lru;
 use dockless_transport::Member;
 use futures_util::future::join_all;
+use http::{Method, Request};
+use http_body_util::Full;
 
 use crate::accounts::SharedAccounts;
-use crate::client::{PeerError, post};
+use crate::client::{PeerError, post, request};
 use crate::peers::Peers;
 use crate::wire::{Heartbeat, HeartbeatReply};
 use crate::{compat, lock};
@@ -122,6 +125,8 @@ impl Heartbeats {
             departed,
             status,
             rows_differ: differ == Some(true),
+            instance: Some(self.peers.discovery.instance()),
+            now_ms: Some(self.peers.runtime.clock.unix_ms()),
         }
     }
 
@@ -134,13 +139,6 @@ impl Heartbeats {
     /// Sends a heartbeat to the witnesses, to one more member in turn, and to those of unknown status. Returns whether
     /// this node is a clone.
     pub(crate) async fn heartbeat(&self, round: usize) -> bool {
-        let request = |echo| {
-            let (instance, departed) = (self.peers.discovery.instance(), self.peers.departures.checksum());
-            post(
-                "/peer/v1/heartbeat",
-                &Heartbeat { instance, echo, departed, rows: self.accounts.store.checksum() },
-            )
-        };
         let members = self.heartbeat_receivers();
         let nodes = members.iter().map(|member| member.node);
         let witnesses = self.peers.discovery.closest_of(&self.peers.discovery.id().0, nodes, WITNESSES);
@@ -155,38 +153,89 @@ impl Heartbeats {
         let first = (round * UNCERTAIN_MAX).checked_rem(uncertain.len()).unwrap_or(0);
         uncertain.rotate_left(first);
         chosen.extend(uncertain.into_iter().take(UNCERTAIN_MAX));
-        let witnesses = &witnesses;
-        let sending =
-            members.iter().filter(|member| chosen.contains(&member.node)).map(|member| async move {
-                let request = request(self.echoes.get(&member.instance).unwrap_or(0));
-                let answer = if witnesses.contains(&member.node) {
-                    self.peers.client.ask(&member.node, request, HEARTBEAT_EVERY).await
-                } else {
-                    self.peers.client.ask_over_libp2p(&member.node, request, HEARTBEAT_EVERY).await
-                };
-                match answer {
-                    Err(PeerError::Timeout(_)) => self.peers.statuses.note_silence(member.node),
-                    _ => self.peers.statuses.note_heard(&member.node),
-                }
-                let reply: HeartbeatReply = serde_json::from_slice(&answer.ok()??.1).ok()?;
-                self.echoes.insert(member.instance, reply.sequence);
-                self.peers.statuses.note(member, reply.status);
-                if member.shares_accounts {
-                    self.accounts.note_comparison(member.node, reply.rows_differ);
-                }
-                Some(reply)
-            });
+        let sending = members.iter().filter(|member| chosen.contains(&member.node));
+        let sending = sending.map(|member| self.send(member, witnesses.contains(&member.node)));
         self.peers.client.close_unused();
         let mut replies = join_all(sending).await;
         // If all machines are clones of one, there is no witness.
         for stream in self.peers.discovery.connect_to_own_key().await {
-            if let Ok(Some((_, body))) = self.peers.client.ask_over(stream, request(0), HEARTBEAT_EVERY).await
+            if let Ok(Some((_, body))) =
+                self.peers.client.ask_over(stream, self.request(0), HEARTBEAT_EVERY).await
             {
                 replies.push(serde_json::from_slice(&body).ok());
             }
         }
         replies.iter().flatten().for_each(|reply| self.peers.merge_departures(&reply.departed));
         replies.iter().flatten().any(|reply| reply.is_clone)
+    }
+
+    /// Sends a heartbeat to those of some members that are not known to be silent. Returns the ones that have answered,
+    /// each with whether it has the accounts and settings of this node, if both share them.
+    pub(crate) async fn call(&self, nodes: BTreeSet<NodeId>) -> BTreeMap<NodeId, bool> {
+        let call = |member: Member| async move {
+            if member.protocol > 0 && !compat::takes_heartbeats(&member) {
+                return Some((member.node, false));
+            }
+            let reply = self.send(&member, true).await?;
+            // After a restart its disk may be another one, and the connection may not have shown that yet.
+            let known = self.peers.member(&member.node).instance;
+            reply
+                .instance
+                .is_none_or(|instance| instance == known)
+                .then_some((member.node, !reply.rows_differ))
+        };
+        let members =
+            nodes.iter().map(|node| self.peers.member(node)).filter(|member| self.peers.answers(member));
+        join_all(members.map(call)).await.into_iter().flatten().collect()
+    }
+
+    fn request(&self, echo: u64) -> Request<Full<Bytes>> {
+        let (instance, departed) = (self.peers.discovery.instance(), self.peers.departures.checksum());
+        post(
+            "/peer/v1/heartbeat",
+            &Heartbeat { instance, echo, departed, rows: self.accounts.store.checksum() },
+        )
+    }
+
+    /// `is_direct`: whether it is worth a connection of its own.
+    async fn send(&self, member: &Member, is_direct: bool) -> Option<HeartbeatReply> {
+        let (Peers { client, statuses, .. }, node) = (&*self.peers, member.node);
+        let (heartbeat, was_silent) =
+            (self.request(self.echoes.get(&member.instance).unwrap_or(0)), !self.peers.answers(member));
+        let answer = if is_direct || was_silent {
+            client.ask(&node, heartbeat, HEARTBEAT_EVERY).await
+        } else {
+            client.ask_over_libp2p(&node, heartbeat, HEARTBEAT_EVERY).await
+        };
+        if let Err(PeerError::Timeout(_) | PeerError::Connect(_)) = answer {
+            statuses.note_silence(node);
+            client.close_idle(&node);
+            return None;
+        }
+        statuses.note_heard(&node);
+        let reply: HeartbeatReply = serde_json::from_slice(&answer.ok()??.1).ok()?;
+        self.peers.heard(&node);
+        self.echoes.insert(member.instance, reply.sequence);
+        statuses.note(member, reply.status);
+        reply.now_ms.inspect(|now_ms| self.peers.note_clock(node, *now_ms));
+        if member.shares_accounts {
+            self.accounts.note_comparison(node, reply.rows_differ);
+        }
+        if was_silent {
+            self.peers.spawn("check a connection", replace_if_dead(self.peers.clone(), node));
+        }
+        Some(reply)
+    }
+}
+
+/// Ends the libp2p connection to a member that answers only on new ones, as after a NAT has forgotten it. Its pings would
+/// take a minute to notice.
+async fn replace_if_dead(peers: Arc<Peers>, node: NodeId) {
+    let probe = || request(Method::HEAD, "/peer/v1/probe", Bytes::new());
+    if let Err(PeerError::Timeout(_)) = peers.client.ask_over_libp2p(&node, probe(), HEARTBEAT_EVERY).await
+        && peers.client.ask(&node, probe(), HEARTBEAT_EVERY / 3).await.is_ok()
+    {
+        peers.discovery.disconnect(node).await;
     }
 }
 

@@ -10,6 +10,7 @@
 //! | modules | purpose |
 //! |---|---|
 //! | `swarm`, `source`, `requests`, `status`, `uploads`, `uses`, `jobs` | joining and leaving; the interfaces for the registry, members and the owner |
+//! | `safety` | whether everything is copied, and whether a new member has its share |
 //! | `downloader`, `pieces` | content from other members |
 //! | `replication` | replicas on other members and on this node |
 //! | `names` | current tags and manifests, and whether content is absent |
@@ -28,6 +29,7 @@ pub mod fuzz;
 mod guest;
 mod heartbeats;
 mod jobs;
+mod join_state;
 mod ledger;
 mod locator;
 mod message;
@@ -39,6 +41,7 @@ mod replication;
 mod requests;
 mod rollout;
 mod rotation;
+mod safety;
 mod sessions;
 mod settings;
 mod sharing;
@@ -57,7 +60,7 @@ pub use guest::{Guest, Host};
 pub use message::{Request, Response};
 pub use settings::{Private, Role, Settings};
 pub use source::SwarmSource;
-pub use swarm::{Forecast, MergeError, Swarm, SwarmError};
+pub use swarm::{DETACH_FILE, Forecast, LEFT_BEHIND_FILE, MergeError, Swarm, SwarmError};
 
 /// Locks state that is valid after each step, even after a panic.
 fn lock<T>(state: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

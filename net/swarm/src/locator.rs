@@ -18,6 +18,7 @@ use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
 use dockless_overlay::Directory;
 use dockless_runtime::Lru;
+use dockless_transport::Member;
 
 use self::claims::Claims;
 use self::holders::Located;
@@ -44,6 +45,9 @@ pub(crate) trait LocalReplicas: Send + Sync {
 
     /// Whether the blobs of a repository are spread over more members than `swarm.copies`.
     fn is_spread(&self, repository: &RepositoryName) -> bool;
+
+    /// Whether a new member has come since this one was lost, and may be its replacement.
+    fn is_replaced(&self, member: &Member) -> bool;
 
     /// Whether this node is handing over its replicas.
     fn is_leaving(&self) -> bool;

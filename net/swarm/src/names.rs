@@ -7,6 +7,7 @@
 //! what is left of a repository that is being deleted.
 
 mod absence;
+mod comparison;
 mod completeness;
 mod deletions;
 mod inventory;
@@ -52,6 +53,14 @@ struct NameLookup {
 }
 
 impl NameLookup {
+    /// Whether every member that may have changed a name has answered.
+    fn is_complete(&self) -> bool {
+        self.freshness == Freshness::Current
+            && self.found.silent.is_empty()
+            && !self.found.lacks_holder
+            && !self.coverage.holders_away
+    }
+
     fn partial(self) -> Self {
         Self { freshness: Freshness::Partial, is_reusable: false, ..self }
     }
@@ -113,11 +122,7 @@ impl NameResolver {
 
     /// See [`dockless_registry::Names::refresh_completely`].
     pub(crate) async fn refresh_completely(&self, repository: &RepositoryName) -> bool {
-        let NameLookup { freshness, coverage, found, .. } = self.read_names(repository, None).await;
-        freshness == Freshness::Current
-            && found.silent.is_empty()
-            && !found.lacks_holder
-            && !coverage.holders_away
+        self.read_names(repository, None).await.is_complete()
     }
 
     /// See [`dockless_registry::Names::before_change`].

@@ -1,5 +1,6 @@
 //! This node among the members of its swarm: its identity, its connections and what it knows of each member.
 
+mod brought;
 mod changes;
 mod clocks;
 mod dangling;
@@ -8,6 +9,7 @@ mod gaps;
 mod lists;
 mod liveness;
 mod ownership;
+mod stamps;
 mod status;
 
 use std::sync::Arc;
@@ -27,9 +29,11 @@ pub(crate) use self::departures::{DOUBTED_FOR_MS, Departures, NOTICED_WITHIN};
 pub(crate) use self::gaps::{Gap, ListGaps};
 pub(crate) use self::lists::LISTED_MAX;
 pub(crate) use self::liveness::{Asked, GONE_AFTER, Liveness, SILENT_AFTER};
+pub(crate) use self::stamps::Stamps;
 pub(crate) use self::status::{JOINED_WITHIN, NodeStatuses};
 use crate::client::MemberClient;
 use crate::guest::Guest;
+use crate::join_state::JoinState;
 use crate::settings::Role;
 use crate::sharing::Sharing;
 
@@ -59,6 +63,8 @@ pub(crate) struct Peers {
     pub(crate) engines: Vec<Arc<dyn Source>>,
     pub(crate) departures: Departures,
     pub(crate) clocks: Clocks,
+    pub(crate) stamps: Stamps,
+    pub(crate) join: Arc<JoinState>,
     pub(crate) statuses: NodeStatuses,
     pub(crate) liveness: Liveness,
     pub(crate) received: Received,
@@ -115,6 +121,11 @@ impl Peers {
     /// The number of storage members that this node reaches.
     pub(crate) fn storage_members(&self) -> usize {
         self.discovery.select(|member| (member.is_reachable() && !member.is_cache).then_some(())).len()
+    }
+
+    /// The number of storage members, including this node and those that are lost and not forgotten.
+    pub(crate) fn known_storage_members(&self) -> usize {
+        self.discovery.select(|member| (!member.is_cache).then_some(())).len() + usize::from(!self.is_cache())
     }
 
     /// Counts bytes that were received from a member.

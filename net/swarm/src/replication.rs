@@ -4,6 +4,8 @@
 //! them, and they [`receive`] it. A replica counts only once the [`tracker`] has its confirmation. Acknowledgements,
 //! the status, leaving and the eviction of surplus replicas ([`release`]) all rely on these confirmations.
 
+mod acknowledge;
+mod census;
 mod expiries;
 mod offer;
 mod receive;
@@ -22,12 +24,13 @@ use dockless_meta::{EventFollower, View};
 use dockless_oci::RepositoryName;
 use dockless_overlay::Purpose;
 use dockless_overlay::spread::Parts;
-use dockless_registry::{Error, NamesError};
+use dockless_registry::Error;
 use dockless_runtime::metric::Counter;
 use dockless_runtime::{Backoff, timeout};
 use dockless_transport::Member;
 use tokio::sync::Notify;
 
+pub(crate) use self::census::UnderReplicated;
 pub(crate) use self::expiries::Expiries;
 pub(crate) use self::state::ReplicaState;
 pub(crate) use self::summary::Differences;
@@ -55,11 +58,6 @@ const PASSED_ON_AFTER: Duration = Duration::from_secs(1);
 
 /// How often a replica holder confirms everything again, because files can get lost.
 const CONFIRMED_EVERY: Duration = Duration::from_secs(6 * 3600);
-
-/// How long a push waits for `swarm.acknowledge` replicas, and how long if a member is still copying. Many proxies give
-/// up after a minute, and would hide the reason.
-const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(50);
-const ACKNOWLEDGED_WHILE_COPYING: Duration = Duration::from_secs(600);
 
 /// How often saving the expiries and the spread repositories is retried, and how long changes are collected for one
 /// write.
@@ -92,14 +90,6 @@ pub(crate) struct ReplicationParts {
     pub(crate) files: State,
     pub(crate) is_pure_cache: bool,
     pub(crate) offered: Counter,
-}
-
-/// A repository with too few replicas on connected members.
-pub(crate) struct UnderReplicated {
-    pub(crate) repository: RepositoryName,
-    /// Including those on members that are away for less than `swarm.absent_after`.
-    pub(crate) copies: usize,
-    pub(crate) problem: Option<String>,
 }
 
 impl Replication {
@@ -193,83 +183,49 @@ impl Replication {
         }
     }
 
-    /// Replicates a change that a client made here. Returns when `swarm.acknowledge` nodes have it.
-    pub(crate) async fn acknowledge(self: &Arc<Self>, repository: &RepositoryName) -> Result<(), NamesError> {
-        let required = self.peers.sharing.settings.acknowledge;
-        if required > 1 && self.peers.sharing.is_withheld_as_private(repository) {
-            return Err(NamesError::PrivateNotReplicated { required, repository: repository.clone() });
+    /// Plans the replicas with a new member, and without those that are away.
+    pub(crate) fn refill(&self, newcomer: &Member) -> Result<(), Error> {
+        self.track_changes(true)?;
+        let mut absent = self.locator.present();
+        absent.retain(|_, member| !member.is_reachable());
+        {
+            let mut replaced = lock(&self.state.replaced);
+            replaced.retain(|node, _| self.peers.discovery.member(node).is_some());
+            replaced.extend(absent.values().map(|member| (member.node, member.session_ms)));
         }
-        if !self.needs_replicas(repository) {
-            return Ok(());
-        }
-        let index = self.peers.registry.stored().view()?.index();
-        lock(&self.state.tracker).note_change(repository, index, Duration::ZERO);
-        self.state.progress.send_replace(());
-        // The replica of a node that is leaving is not enough, and that of a cache does not count.
-        let own = usize::from(!self.peers.is_cache());
-        let wanted = self.peers.sharing.settings.acknowledge.max(own + usize::from(self.state.is_leaving()));
-        if wanted == own {
-            return Ok(());
-        }
-        let clock = &*self.peers.runtime.clock;
-        let (begun, mut progress) = (clock.monotonic(), self.state.progress.subscribe());
-        loop {
-            let members = self.locator.present();
-            let (copies, copying_at, problem) = {
-                let mut tracker = lock(&self.state.tracker);
-                let tracked = tracker.repositories.entry(repository.clone()).or_default();
-                let others = tracked.fewest_replicas(&members, index, Member::is_reachable);
-                // A cache owes nothing if the request has changed nothing.
-                (if tracked.is_exempt { wanted } else { own + others }, tracked.copying_at, tracked.problem())
-            };
-            if copies >= wanted {
-                return Ok(());
-            }
-            let until = copying_at.unwrap_or(begun).max(begun) + ACKNOWLEDGED_WITHIN;
-            if clock.monotonic() > until.min(begun + ACKNOWLEDGED_WHILE_COPYING) {
-                let problem = problem.unwrap_or_else(|| "too few members respond".to_owned());
-                return Err(NamesError::TooFewReplicas { confirmed: copies, required: wanted, problem });
-            }
-            self.replicate(repository, &members);
-            if self.peers.until_stopped(timeout(clock, RETRY_MIN, progress.changed())).await.is_none() {
-                return Err(NamesError::Reconnecting);
-            }
-        }
+        let moved = Vec::from_iter(absent.values().chain([newcomer]).map(|one| (one.node, one.position)));
+        lock(&self.state.tracker).begin_refill(&moved, self.peers.runtime.clock.monotonic() + CHECK_EVERY);
+        Ok(())
     }
 
-    /// The repositories of this node with fewer than `swarm.copies` confirmed replicas on connected members.
-    pub(crate) fn under_replicated(&self) -> Result<Vec<UnderReplicated>, Error> {
-        self.track_changes(true)?;
-        let (members, view) = (self.locator.present(), self.peers.registry.stored().view()?);
-        let mut missing = Vec::new();
-        for (repository, tracked) in &lock(&self.state.tracker).repositories {
-            let is_receiving = !self.state.senders(repository).is_empty();
-            let short = tracked.shares().into_iter().filter_map(|share| {
-                let confirmed = tracked.confirmed(&members, tracked.changed, share);
-                let (whole, partial): (Vec<_>, Vec<_>) =
-                    confirmed.partition(|(_, confirmation)| confirmation.incomplete.is_empty());
-                // A node that is no replica holder may have pulled only some layers.
-                let is_whole_here = partial.is_empty()
-                    && match tracked.own_parts {
-                        Some(parts) => parts.contains(share) && !is_receiving,
-                        None => whole.is_empty() || tracked.is_holder && !is_receiving,
-                    };
-                let own = usize::from(is_whole_here && !self.peers.is_cache());
-                let reachable = own + whole.iter().filter(|(member, _)| member.is_reachable()).count();
-                let image = partial.first().and_then(|(_, confirmation)| confirmation.incomplete.first());
-                (reachable < self.peers.sharing.settings.copies).then_some((own + whole.len(), image))
-            });
-            if let Some((copies, image)) = short.min_by_key(|(copies, _)| *copies)
-                && !tracked.is_exempt
-                && self.needs_replicas(repository)
-                && view.usage(repository)?.manifests > 0
-            {
-                let problem =
-                    image.map(|image| format!("layers of {image} are missing")).or_else(|| tracked.problem());
-                missing.push(UnderReplicated { repository: repository.clone(), copies, problem });
-            }
+    /// The number of repositories for which [`Replication::refill`] has not ended.
+    pub(crate) fn refilling(&self) -> usize {
+        let tracker = lock(&self.state.tracker);
+        tracker
+            .repositories
+            .values()
+            .filter(|tracked| tracked.refill_to.is_some() && !tracked.is_exempt)
+            .count()
+    }
+
+    /// For how long no other member has offered anything.
+    pub(crate) fn without_offers_for(&self) -> Duration {
+        let is_receiving = lock(&self.state.jobs).values().any(|job| job.finished_at.is_none());
+        let since = self.peers.runtime.clock.monotonic().saturating_sub(*lock(&self.state.offered_at));
+        if is_receiving { Duration::ZERO } else { since }
+    }
+
+    pub(crate) fn repository_count(&self) -> usize {
+        lock(&self.state.tracker).repositories.len()
+    }
+
+    /// Checks repositories now, without the delays that let other offers go first.
+    pub(crate) fn hurry<'a>(&self, repositories: impl Iterator<Item = &'a RepositoryName>) {
+        let mut tracker = lock(&self.state.tracker);
+        for repository in repositories {
+            tracker.schedule(repository, Duration::ZERO);
         }
-        Ok(missing)
+        self.state.progress.send_replace(());
     }
 
     fn needs_replicas(&self, repository: &RepositoryName) -> bool {
@@ -289,6 +245,9 @@ impl Replication {
         for repository in restored.iter().filter(|name| self.needs_replicas(name)) {
             tracker.note_change(repository, view.index(), Duration::ZERO);
         }
+        for repository in self.peers.stamps.take_restamped().iter().filter(|name| self.needs_replicas(name)) {
+            tracker.note_restamp(repository, view.index());
+        }
         while let Some(mut follower) = tracker.events.filter(|follower| !follower.is_at_end(&view)) {
             let Ok(events) = follower.next_events(&view)? else {
                 tracker.events = None;
@@ -297,7 +256,8 @@ impl Replication {
             for (index, event) in &events {
                 let Some(repository) = changed_repository(&view, event)? else { continue };
                 self.locator.note_change(repository);
-                if self.needs_replicas(repository) && view.usage(repository)?.manifests > 0 {
+                let usage = view.usage(repository)?;
+                if self.needs_replicas(repository) && (usage.manifests > 0 || usage.tags == 0) {
                     tracker.note_change(repository, *index, at);
                 }
             }
@@ -310,6 +270,17 @@ impl Replication {
                 if tracker.events.is_none() || !tracker.repositories.contains_key(repository) {
                     tracker.note_change(repository, view.index(), at);
                 }
+            }
+            let mut changed = view.next_changed_repository(None)?;
+            while let Some(repository) = changed {
+                if (tracker.events.is_none() || !tracker.repositories.contains_key(&repository))
+                    && self.needs_replicas(&repository)
+                    && view.usage(&repository)?.manifests == 0
+                    && self.keeps_deletions(&view, &repository)?
+                {
+                    tracker.note_change(&repository, view.index(), at);
+                }
+                changed = view.next_changed_repository(Some(&repository))?;
             }
             tracker.events = Some(EventFollower::after(view.index()));
         }
@@ -416,7 +387,7 @@ impl Replication {
                     offers.push((
                         member.clone(),
                         tracked.own_parts.map(|_| parts),
-                        replica.confirmation.clone(),
+                        replica.confirmation.clone().filter(|earlier| earlier.index >= tracked.restamped),
                     ));
                 } else {
                     next = next.min(due);
@@ -459,6 +430,7 @@ impl Replication {
                     Replica {
                         failures: replica.failures.saturating_add(1),
                         retry_at: now + wait,
+                        is_refused: error.is_refusal(),
                         problem: Some(format!("{}: {error}", label(&member))),
                         ..Replica::default()
                     }

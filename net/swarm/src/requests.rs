@@ -33,9 +33,9 @@ impl Swarm {
                 if self.running().is_some_and(|running| is_overdue(&running.peers, node, &rotation)) {
                     return Response::json(&false);
                 }
-                let swarm = self.clone();
+                let (swarm, sender) = (self.clone(), *node);
                 self.runtime.spawn("new secret of the swarm", async move {
-                if let Err(error) = swarm.follow(rotation, ROTATION_DELAY).await {
+                if let Err(error) = swarm.follow(sender, rotation, ROTATION_DELAY).await {
                     tracing::warn!(%error, "switching to the new secret of the swarm failed; check `dockless swarm status`, and join with the current token");
                 }
             });
@@ -106,6 +106,7 @@ impl Running {
         match request.path.as_str() {
             "changes" if reading => match readable {
                 Some(repository) => {
+                    Box::pin(self.names.compare_before_answering(&repository)).await;
                     let buckets = request.get("buckets").and_then(Differences::parse);
                     let is_wanted =
                         |name: &Reference| buckets.as_ref().is_none_or(|buckets| buckets.contains(name));
@@ -157,6 +158,7 @@ impl Running {
                 Ok(name) if self.peers.sharing.has(member, &name)? => Ok(Response::json(&true)),
                 _ => Ok(Response::unknown()),
             },
+            "share" if reading => Ok(self.safety.on_share_request(member, request)),
             "progress" if reading => self.answer_progress(member, request),
             "repositories" if reading => self.shared_repositories(member, request).await,
             "copies" if request.method == Method::POST => {

@@ -47,8 +47,9 @@ pub struct Settings {
     pub zone: String,
     /// The number of nodes that keep each pushed repository.
     pub copies: usize,
-    /// The number of nodes that must have the content before a push is acknowledged.
-    pub acknowledge: usize,
+    /// The number of nodes that must have the content before a push is acknowledged. `None`: one, but a push waits
+    /// some seconds for a second copy.
+    pub acknowledge: Option<usize>,
     /// The time after which a disconnected member is replaced as a replica holder of replicas.
     pub absent_after: Duration,
     /// How long a node keeps an unused replica after enough other members have the repository.
@@ -71,6 +72,11 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// The number of copies without which a change fails.
+    pub(crate) fn required_copies(&self) -> usize {
+        self.acknowledge.unwrap_or(1)
+    }
+
     /// Whether the changes of a node count although it needs no logins.
     pub(crate) fn is_writer(&self, node: &NodeId) -> bool {
         let id = node.to_string();

@@ -105,6 +105,11 @@ impl Sharing {
         self.repositories_here(|name| !self.is_shared(name) && !self.registry.is_mirrored(name))
     }
 
+    /// The repositories that are no cache of an upstream registry.
+    pub(crate) fn pushed_here(&self) -> Result<Vec<RepositoryName>, Error> {
+        self.repositories_here(|name| !self.registry.is_mirrored(name))
+    }
+
     fn repositories_here(
         &self,
         is_wanted: impl Fn(&RepositoryName) -> bool,
@@ -139,7 +144,7 @@ impl Sharing {
     }
 
     /// Whether a repository may leave this node at all.
-    fn is_offered(&self, repository: &RepositoryName) -> bool {
+    pub(crate) fn is_offered(&self, repository: &RepositoryName) -> bool {
         let name = repository.as_str();
         !name.starts_with(WITHDRAWN_PREFIX) && self.settings.share.iter().any(|pattern| pattern.matches(name))
     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use dockless_runtime::Runtime;
-use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
+use dockless_runtime::disk::{create_dir_durable, read_file, remove_durable, write_file_durable};
 use dockless_transport::{Former, Member, NodeKey};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -174,7 +174,12 @@ impl State {
         let former = replaced.filter(|former| former.until_ms > now_ms).filter_map(|former| {
             let token: Token = former.token.parse().ok()?;
             let members = former.members.iter().filter_map(|member| member.parse().ok()).collect();
-            Some(Former { secret: token.secret, members, successor: successor.to_string() })
+            Some(Former {
+                secret: token.secret,
+                members,
+                excluded: Vec::new(),
+                successor: successor.to_string(),
+            })
         });
         Ok(former.filter(|former| former.secret != successor.secret).collect())
     }
@@ -200,14 +205,21 @@ impl State {
     pub(crate) async fn forget(&self) -> io::Result<()> {
         self.expire_former().await?;
         for name in ["token", "members", "former", "departed", "spread"] {
-            let (disk, path) = (self.runtime.disk.clone(), self.directory.join(name));
-            let removed = self.runtime.blocking("forget a swarm", move || disk.remove(&path)).await;
-            match removed.map_err(io::Error::other)? {
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
+            self.remove(name).await?;
         }
         Ok(())
+    }
+
+    pub(crate) async fn exists(&self, name: &str) -> io::Result<bool> {
+        Ok(self.read(name).await?.is_some())
+    }
+
+    /// Deletes a file durably, if it exists.
+    pub(crate) async fn remove(&self, name: &str) -> io::Result<()> {
+        let (disk, path) = (self.runtime.disk.clone(), self.directory.join(name));
+        let removed =
+            self.runtime.blocking("remove the state of a swarm", move || remove_durable(&*disk, &path));
+        removed.await.map_err(io::Error::other)?
     }
 
     /// Whether this node is a cache and has never been a storage member of its swarm, so that it has no replicas.

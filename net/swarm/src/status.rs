@@ -16,6 +16,7 @@ use http::StatusCode;
 
 use crate::message::Response;
 use crate::peers::LISTED_MAX;
+use crate::replication::UnderReplicated;
 use crate::swarm::{MergeError, Running, Swarm, SwarmError};
 
 /// The maximum number of under-replicated repositories in a status.
@@ -26,6 +27,9 @@ const RECONNECTED_WITHIN: std::time::Duration = std::time::Duration::from_secs(1
 
 /// The maximum number of conflicts of immutable tags in a status.
 const CONFLICTS_MAX: usize = 100;
+
+/// How long the status names the tags that a join has changed.
+const REPLACED_SHOWN_FOR_MS: u64 = 7 * 24 * 3_600_000;
 
 /// Why a request failed.
 enum Refused {
@@ -75,19 +79,22 @@ impl Swarm {
 
     async fn try_administer(&self, route: &Route, body: &[u8]) -> Result<Option<Response>, Refused> {
         Ok(Some(match route.operation {
-            Operation::ShowSwarm => Response::json(&self.status()?),
+            Operation::ShowSwarm => Response::json(&self.status().await?),
+            Operation::ShowSwarmSafety => Response::json(&self.safety().await?),
             Operation::ShowSwarmToken => Response::json(&JoinToken { token: self.token()?.to_string() }),
             Operation::CreateSwarm => Response::json(&JoinToken { token: self.create().await?.to_string() }),
             Operation::JoinSwarm => {
                 let JoinToken { token } = read::<op::JoinSwarm>(body)?;
                 self.join(token.parse()?).await?;
-                Response::json(&self.status()?)
+                Response::json(&self.status().await?)
             }
             Operation::LeaveSwarm => {
                 let Leave { force } = read::<op::LeaveSwarm>(body)?;
-                let unshared = self.running().ok_or(SwarmError::Alone)?.peers.sharing.unshared_here()?.len();
+                let running = self.running().ok_or(SwarmError::Alone)?;
+                let (unshared, volumes) = (running.peers.sharing.unshared_here()?.len(), running.volumes());
+                drop(running);
                 self.leave(force).await?;
-                Response::json(&Left { left: true, unshared })
+                Response::json(&Left { left: true, unshared, volumes })
             }
             Operation::ForgetMember => {
                 let Forget { member } = read::<op::ForgetMember>(body)?;
@@ -95,7 +102,7 @@ impl Swarm {
             }
             Operation::RotateSwarm => {
                 let Rotate { without } = read::<op::RotateSwarm>(body)?;
-                Response::json(&JoinToken { token: self.rotate(&without).await?.to_string() })
+                Response::json(&self.rotate(&without).await?)
             }
             Operation::MergeSwarm => {
                 let Merge { plan } = read::<op::MergeSwarm>(body)?;
@@ -148,7 +155,8 @@ impl Swarm {
                 }
                 names.sort_unstable();
                 names.dedup();
-                Response::json(&SwarmRepositories { repositories: names })
+                let elsewhere = names.iter().filter(|name| !running.has_whole(name)).cloned().collect();
+                Response::json(&SwarmRepositories { repositories: names, elsewhere })
             }
             Operation::LocateInSwarm => {
                 let running = self.running().ok_or(SwarmError::Alone)?;
@@ -165,14 +173,19 @@ impl Swarm {
     }
 
     /// The state of this node, the known members, and the under-replicated repositories.
-    fn status(&self) -> Result<SwarmStatus, SwarmError> {
+    async fn status(&self) -> Result<SwarmStatus, SwarmError> {
         let Some(running) = self.running() else {
             return Ok(SwarmStatus { joined: false, membership: None });
         };
         let (peers, own) = (&running.peers, running.peers.own_status(None));
         let settings = &peers.sharing.settings;
-        let (too_few, away): (Vec<_>, Vec<_>) =
-            running.replication.under_replicated()?.into_iter().partition(|one| one.copies < settings.copies);
+        let census = running.safety.measure().await?;
+        // A deleted repository is not listed for as long as the swarm is too small.
+        let wanted = |one: &UnderReplicated| if one.is_deletion { census.wanted } else { settings.copies };
+        let short = census.short.iter().filter(|one| one.replicas.answering < wanted(one));
+        let (too_few, away): (Vec<_>, Vec<_>) = short.partition(|one| one.replicas.whole < wanted(one));
+        let join = self.join.record().clone();
+        let is_join_recent = self.runtime.clock.unix_ms() < join.joined_ms + REPLACED_SHOWN_FOR_MS;
         let too_few_copies = too_few.len();
         let listed = too_few.into_iter().take(TOO_FEW_MAX);
         let membership = Membership {
@@ -194,9 +207,13 @@ impl Swarm {
             too_few_copies,
             unshared: peers.sharing.unshared_here()?.len(),
             copies_away: away.len(),
-            repositories: listed
-                .map(|one| ReplicaCount { name: one.repository, copies: one.copies, problem: one.problem })
-                .collect(),
+            repositories: listed.map(replica_count).collect(),
+            copied: census.is_copied(),
+            filling: self.is_filling(),
+            excluded: running.secrets.excluded_by().is_some(),
+            uncompared: running.names.uncompared(),
+            replaced: if is_join_recent { join.replaced_count } else { 0 },
+            replaced_tags: if is_join_recent { join.replaced } else { Vec::new() },
             tag_conflicts: peers
                 .registry
                 .replicas()
@@ -213,6 +230,11 @@ impl Swarm {
 /// An unreadable body must not count as an empty one: `rotate` would then exclude nobody.
 fn read<O: Typed>(body: &[u8]) -> Result<O::Body, Refused> {
     serde_json::from_slice(if body.is_empty() { b"{}" } else { body }).map_err(Refused::Body)
+}
+
+fn replica_count(one: &UnderReplicated) -> ReplicaCount {
+    let problem = one.problem.clone().or_else(|| one.is_deletion.then(|| "a deletion".to_owned()));
+    ReplicaCount { name: one.repository.clone(), copies: one.replicas.whole, problem }
 }
 
 fn name_conflict(conflict: dockless_registry::access::merge::NameConflict) -> NameConflict {
@@ -248,7 +270,25 @@ fn member(member: &Member) -> SwarmMember {
 
 impl Running {
     fn known_members(&self) -> Vec<SwarmMember> {
-        self.peers.discovery.members().iter().map(member).collect()
+        let shown =
+            |one: &Member| SwarmMember { connected: one.connected && self.peers.answers(one), ..member(one) };
+        self.peers.discovery.members().iter().map(shown).collect()
+    }
+
+    /// Whether this node has all of a repository that needs a backup.
+    fn has_whole(&self, repository: &RepositoryName) -> bool {
+        let (peers, replicas) = (&self.peers, self.locator.replicas());
+        let is_stored = peers
+            .registry
+            .stored()
+            .view()
+            .is_ok_and(|view| view.usage(repository).is_ok_and(|usage| usage.manifests > 0));
+        let is_holder = match peers.sharing.settings.copies {
+            1 => self.locator.has_replica(repository),
+            _ => replicas.role_in(repository).is_holder && !replicas.is_spread(repository),
+        };
+        peers.registry.is_mirrored(repository)
+            || is_stored && (is_holder || !peers.sharing.is_shared(repository))
     }
 
     /// The members that have a manifest or blob with this digest, including this node.

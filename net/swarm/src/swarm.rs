@@ -3,11 +3,13 @@
 mod accounts;
 mod effects;
 mod guests;
+mod joining;
 mod merge;
 mod names;
 mod problems;
 mod rotation;
 mod rules;
+mod stopping;
 mod withdrawal;
 
 use std::io;
@@ -18,7 +20,7 @@ use std::time::Duration;
 
 use dockless_meta::{LedgerError, Member as Identity, NodeId};
 use dockless_registry::{Access, InternalRegistry, Source, TagGuard};
-use dockless_runtime::metric::Counter;
+use dockless_runtime::metric::{Counter, Gauge};
 use dockless_runtime::{BoxFuture, MetricRegistry, Runtime, ShutdownTrigger, shutdown, timeout};
 use dockless_transport::links::StartLinks;
 use dockless_transport::{
@@ -29,7 +31,9 @@ use tokio::sync::{Notify, mpsc, watch};
 use self::accounts::Announced;
 
 pub use self::effects::Forecast;
+pub use self::joining::DETACH_FILE;
 pub use self::merge::MergeError;
+pub use self::stopping::LEFT_BEHIND_FILE;
 use crate::accounts::{SharedAccounts, Store};
 use crate::client::{MemberClient, Sent};
 use crate::downloader::Downloader;
@@ -37,13 +41,17 @@ use crate::error::HandOverError;
 use crate::guest::Guest;
 use crate::heartbeats::{HEARTBEAT_EVERY, Heartbeats};
 use crate::jobs::JobOffers;
+use crate::join_state::JoinState;
 use crate::locator::Locator;
 use crate::names::NameResolver;
-use crate::peers::{Clocks, DanglingTags, Departures, ListGaps, Liveness, NodeStatuses, Peers, Received};
+use crate::peers::{
+    Clocks, DanglingTags, Departures, ListGaps, Liveness, NodeStatuses, Peers, Received, Stamps,
+};
 use crate::pieces::Pieces;
 use crate::replication::{ReplicaState, Replication, ReplicationParts};
 use crate::rollout::Reports;
 use crate::rotation::{self as secrets, ExpiringStream, SecretWatch};
+use crate::safety::{Newcomers, Safety, Share};
 use crate::settings::{Role, Settings};
 use crate::sharing::Sharing;
 use crate::state::State;
@@ -56,6 +64,9 @@ const PORT_FREE_WITHIN: Duration = Duration::from_secs(30);
 
 /// Several members often connect at the same time, and their addresses follow a moment later.
 const SETTLED_WITHIN: Duration = Duration::from_secs(1);
+
+/// The digits of an id that the status shows. Fewer could be the name of another machine, such as `db`.
+const ID_DIGITS_MIN: usize = 8;
 
 /// How often the list of members is saved.
 const REMEMBER_EVERY: Duration = Duration::from_secs(30);
@@ -90,7 +101,9 @@ pub enum SwarmError {
     #[error("{0}")]
     Registry(#[from] dockless_registry::Error),
     /// No member has this name.
-    #[error("no member is called `{0}`: `dockless swarm status` shows their names and ids")]
+    #[error(
+        "no member is called `{0}`: use a name or all eight digits of an id that `dockless swarm status` shows"
+    )]
     NoSuchMember(String),
     /// The member to forget is connected.
     #[error(
@@ -122,6 +135,12 @@ pub struct Swarm {
     /// Whether the node has shared accounts under another secret, which may be one of the same swarm.
     is_unconfirmed: AtomicBool,
     state: State,
+    pub(crate) join: Arc<JoinState>,
+    /// The fingerprint of the token in the configuration.
+    configured: Mutex<Option<String>>,
+    /// What a new member knows about its share.
+    share: Mutex<Share>,
+    under_replicated: Gauge,
     received: Received,
     sent: Sent,
     offered: Counter,
@@ -154,6 +173,8 @@ pub struct Swarm {
     failed_reconnection: Mutex<Option<(Token, String)>>,
     /// Notified whenever the node has connected to its swarm, or has failed to.
     connected: Notify,
+    /// Notified whenever it has connected, for another task.
+    entered: Notify,
     forecast: OnceLock<Weak<dyn Forecast>>,
 }
 
@@ -170,8 +191,8 @@ enum Entry {
 pub(crate) struct Running {
     token: Token,
     pub(crate) peers: Arc<Peers>,
-    secrets: Arc<SecretWatch>,
-    pub(crate) heartbeats: Heartbeats,
+    pub(crate) secrets: Arc<SecretWatch>,
+    pub(crate) heartbeats: Arc<Heartbeats>,
     pub(crate) jobs: Arc<JobOffers>,
     pub(crate) locator: Arc<Locator>,
     pub(crate) names: Arc<NameResolver>,
@@ -179,6 +200,7 @@ pub(crate) struct Running {
     pub(crate) pieces: Arc<Pieces>,
     pub(crate) downloader: Arc<Downloader>,
     pub(crate) reports: Arc<Reports>,
+    pub(crate) safety: Arc<Safety>,
 }
 
 impl Running {
@@ -228,8 +250,19 @@ impl Swarm {
             "Requests to other members for these lookups",
             lookups.requests.clone(),
         );
+        let under_replicated = Gauge::default();
+        metrics.register(
+            "swarm_under_replicated_repositories",
+            "Repositories of this node that lack replicas on members that answer",
+            under_replicated.clone(),
+        );
+        let state = State::new(runtime.clone(), directory);
         Arc::new(Self {
-            state: State::new(runtime.clone(), directory),
+            join: Arc::new(JoinState::new(state.clone())),
+            configured: Mutex::default(),
+            share: Mutex::new(Share::Unknown),
+            under_replicated,
+            state,
             accounts: SharedAccounts::new(Store::new(
                 runtime.clone(),
                 access.clone(),
@@ -260,6 +293,7 @@ impl Swarm {
             rotations: Arc::default(),
             failed_reconnection: Mutex::default(),
             connected: Notify::new(),
+            entered: Notify::new(),
             forecast: OnceLock::new(),
         })
     }
@@ -288,9 +322,14 @@ impl Swarm {
             }
             self.runtime.spawn("new secret of the swarm", self.clone().watch_secret());
             self.runtime.spawn("heartbeats", self.clone().send_heartbeats());
+            self.runtime.spawn("share of a new member", self.clone().await_share());
             self.start_accounts();
             let _changing = self.changing.lock().await;
-            let token = match token {
+            if self.state.exists(LEFT_BEHIND_FILE).await? {
+                // It would pass for the result of this run. A disk that refuses must not keep the node from starting.
+                let _ = self.state.remove(LEFT_BEHIND_FILE).await;
+            }
+            let token = match self.unless_left(token).await? {
                 // The configuration may still have a secret that was replaced since.
                 Some(token) if self.state.is_replaced(&token).await? => {
                     let current = self.state.token().await?;
@@ -375,19 +414,23 @@ impl Swarm {
         let _leaving = if force || running.peers.is_only_member() {
             None
         } else {
-            Some(running.replication.hand_over().await?)
+            Some(running.replication.hand_over(&running.heartbeats).await?)
         };
         running.hand_over_uses().await;
         if self.shares_accounts()
             && let Some(exchange) = self.exchange()
+            && !exchange.hand_over().await
+            && !force
         {
-            exchange.hand_over().await;
+            return Err(HandOverError::Accounts.into());
         }
+        self.note_leaving(&running).await?;
         running.heartbeats.announce_departure().await;
         self.leave_accounts().await?;
         self.state.forget().await?;
         self.is_member.store(false, Ordering::SeqCst);
         self.stop();
+        self.under_replicated.set(0);
         running.peers.registry.set_member(None).await?;
         Ok(())
     }
@@ -395,22 +438,14 @@ impl Swarm {
     /// Removes a member that is gone for good from the lists of all members. Returns its id.
     ///
     /// # Errors
-    /// [`SwarmError`], unless the name or id prefix matches exactly one member, which is disconnected.
+    /// [`SwarmError`], unless the name or id matches exactly one member, which does not answer.
     pub async fn forget(&self, name: &str) -> Result<NodeId, SwarmError> {
         let running = self.running().ok_or(SwarmError::Alone)?;
-        let mut named = running.peers.discovery.members();
-        named.retain(|member| is_named(member, name));
-        let node = match named.as_slice() {
-            [] => return Err(SwarmError::NoSuchMember(name.to_owned())),
-            [member]
-                if member.connected
-                    || member.idle && running.peers.discovery.reach(&member.node).await.is_some() =>
-            {
-                return Err(SwarmError::Connected(name.to_owned()));
-            }
-            [member] => member.node,
-            _ => return Err(SwarmError::Ambiguous(name.to_owned())),
-        };
+        let node = find_member(&running.peers.discovery.members(), name)?.node;
+        if !running.heartbeats.call([node].into()).await.is_empty() {
+            return Err(SwarmError::Connected(name.to_owned()));
+        }
+        running.peers.discovery.disconnect(node).await;
         running.peers.registry.retention().note_lost_uses().await?;
         running.peers.note_departure(node);
         running.save_members(&self.state).await?;
@@ -455,9 +490,13 @@ impl Swarm {
         let mut remembered = self.state.members().await;
         let was_member = !remembered.is_empty() || registry.stored().view()?.member()?.is_some();
         self.enter_accounts(&token, &entry, was_member).await?;
+        self.prepare_join(&token, &entry, &registry, &remembered).await?;
         self.take_back_from_excluded(&registry).await?;
         let generation = self.generation_of(&token).await;
         remembered.retain(|member| !generation.excludes(&member.node));
+        let mut former = self.state.former(self.runtime.clock.unix_ms(), &token).await?;
+        let excluded = Vec::from_iter(generation.excluded.keys().filter_map(|id| id.parse().ok()));
+        former.iter_mut().for_each(|former| former.excluded.clone_from(&excluded));
         let generation = Arc::new(Mutex::new(generation));
         let is_confirmed = watch::Sender::new(entry != Entry::Returner || remembered.is_empty());
         let announced = self.to_announce();
@@ -470,9 +509,10 @@ impl Swarm {
             access: self.access.clone(),
             registry: registry.for_clients(),
         };
+        self.list_brought(&sharing)?;
         let settings = dockless_transport::Settings {
             secret: token.secret.clone(),
-            former: self.state.former(self.runtime.clock.unix_ms(), &token).await?,
+            former,
             note: secrets::note(self.runtime.clock.clone(), generation.clone()),
             key: key.clone(),
             listen: self.settings.listen.clone(),
@@ -516,12 +556,15 @@ impl Swarm {
             engines,
             departures: Departures::new(self.state.load("departed").await),
             clocks: Clocks::default(),
+            stamps: Stamps::default(),
+            join: self.join.clone(),
             statuses: NodeStatuses::new(self.rules_hash.clone()),
             liveness: Liveness::default(),
             received: self.received.clone(),
             lookups: self.lookups.clone(),
         });
-        let secrets = SecretWatch { peers, state: self.state.clone(), token, generation, is_confirmed };
+        let (state, excluded_by) = (self.state.clone(), Mutex::default());
+        let secrets = SecretWatch { peers, state, token, generation, is_confirmed, excluded_by };
         let running = Arc::new(self.start_parts(secrets, is_pure_cache).await);
         self.pass_on_guests(&mut incoming);
         let (connections, runtime) = (self.connections.clone(), self.runtime.clone());
@@ -556,6 +599,7 @@ impl Swarm {
         *lock(&self.failed_reconnection) = None;
         self.accounts.wake.notify_one();
         self.connected.notify_one();
+        self.entered.notify_one();
         Ok(())
     }
 
@@ -584,7 +628,21 @@ impl Swarm {
         peers.spawn("missed changes", names.clone().keep_names_current());
         peers.spawn("old deletions", forget_old_deletions(peers.clone()));
         peers.spawn("provider records", compat::provider_records::announce(peers.clone()));
-        let heartbeats = Heartbeats::new(peers.clone(), self.accounts.clone());
+        let heartbeats = Arc::new(Heartbeats::new(peers.clone(), self.accounts.clone()));
+        let safety = Arc::new(Safety {
+            peers: peers.clone(),
+            heartbeats: heartbeats.clone(),
+            locator: locator.clone(),
+            replication: replication.clone(),
+            newcomers: Newcomers::default(),
+            missing: Mutex::default(),
+            metric: self.under_replicated.clone(),
+        });
+        if !self.settings.is_agent {
+            peers.spawn("count of replicas", safety.clone().keep_counting());
+            peers.spawn("timestamps in the future", peers.clone().keep_correcting_stamps());
+            peers.spawn("brought repositories", names.clone().compare_brought());
+        }
         let jobs = JobOffers::start(peers.clone());
         let reports = Reports::new(peers.clone());
         Running {
@@ -599,6 +657,7 @@ impl Swarm {
             pieces,
             downloader,
             reports,
+            safety,
         }
     }
 
@@ -673,9 +732,17 @@ impl Swarm {
     }
 }
 
-/// Whether a text is the name of a member or the beginning of its id.
-fn is_named(member: &Member, text: &str) -> bool {
-    !text.is_empty() && (member.node.to_string().starts_with(text) || member.name == text)
+/// The one member with this name, or else with an id that begins with this text.
+fn find_member<'a>(members: &'a [Member], text: &str) -> Result<&'a Member, SwarmError> {
+    let mut named = Vec::from_iter(members.iter().filter(|member| !text.is_empty() && member.name == text));
+    if named.is_empty() && text.len() >= ID_DIGITS_MIN {
+        named.extend(members.iter().filter(|member| member.node.to_string().starts_with(text)));
+    }
+    match named[..] {
+        [] => Err(SwarmError::NoSuchMember(text.to_owned())),
+        [member] => Ok(member),
+        _ => Err(SwarmError::Ambiguous(text.to_owned())),
+    }
 }
 
 /// Saves the list of members while the node is in the swarm, and deletes old records of deletions and old pieces.

@@ -280,6 +280,11 @@ pub(crate) struct HeartbeatReply {
     /// Whether both nodes share the accounts and settings, and their checksums differ.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) rows_differ: bool,
+    /// The start of the responding node, and its clock in milliseconds since 1970. Earlier releases send neither.
+    #[serde(default)]
+    pub(crate) instance: Option<u64>,
+    #[serde(default)]
+    pub(crate) now_ms: Option<u64>,
 }
 
 /// The body of `POST /peer/v1/copies` in protocol 1: asks for a copy of this repository from the sender.

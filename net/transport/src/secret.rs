@@ -11,6 +11,9 @@ pub const SECRET_BYTES: usize = 32;
 /// Separates these keys from any others that the same secret might be used for.
 const SALT: &[u8] = b"dockless swarm v1";
 
+/// What an excluded machine gets in place of the new token. Earlier releases ignore it.
+const EXCLUDED: &str = "excluded";
+
 /// The secret that all members of a swarm share. Everybody who has it can join.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(pub [u8; SECRET_BYTES]);
@@ -49,6 +52,8 @@ pub struct Former {
     pub secret: Secret,
     /// The members at that time, except those that were excluded.
     pub members: Vec<NodeId>,
+    /// The machines that are told that they are excluded.
+    pub excluded: Vec<NodeId>,
     /// The current token, which these members get.
     pub successor: String,
 }
@@ -70,10 +75,17 @@ impl Default for SecretNote {
 }
 
 impl SecretNote {
-    /// The response to a question about a secret: the note, and on a second line the token that has replaced it.
+    /// The response to a node that asks about the current or a `former` secret: the note, and on a second line the
+    /// token that has replaced it. `None` if the node is told nothing.
     #[must_use]
-    pub fn response(&self, former: Option<&Former>) -> String {
-        format!("{}\n{}", self.0(), former.map_or("", |former| &former.successor))
+    pub fn response(&self, node: &NodeId, former: Option<&Former>) -> Option<String> {
+        match former {
+            None => Some(format!("{}\n", self.0())),
+            Some(former) if former.members.contains(node) => {
+                Some(format!("{}\n{}", self.0(), former.successor))
+            }
+            Some(former) => former.excluded.contains(node).then(|| format!("\n{EXCLUDED}")),
+        }
     }
 }
 
@@ -88,6 +100,14 @@ pub struct SecretReport {
     pub note: String,
     /// Its token; empty if it still has the secret.
     pub successor: String,
+}
+
+impl SecretReport {
+    /// Whether the member says that this node is excluded.
+    #[must_use]
+    pub fn is_exclusion(&self) -> bool {
+        self.successor == EXCLUDED
+    }
 }
 
 #[cfg(test)]

@@ -174,7 +174,12 @@ async fn a_restarted_member_is_found_without_the_bootstrap_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_learn_a_new_secret_unless_excluded() {
     let members = vec![NodeKey::from_seed([2; 32]).id()];
-    let former = Former { secret: Secret([7; 32]), members, successor: "the new token".to_owned() };
+    let former = Former {
+        secret: Secret([7; 32]),
+        members,
+        excluded: Vec::new(),
+        successor: "the new token".to_owned(),
+    };
     let now = Settings { former: vec![former], ..settings(1, 8, &[]) };
     let (_a, _) = start(&now).await;
     for (number, expected) in [(2, Some("the new token".to_owned())), (3, None)] {

@@ -171,17 +171,18 @@ impl Secure {
     }
 }
 
-/// Answers a question about the current secret or a `former` one, unless the member was excluded. The connection cannot
+/// Answers a question about the current secret or a `former` one. The connection cannot
 /// be used for anything else, so this returns the error that ends it.
 async fn tell_successor<S>(mut stream: TlsStream<S>, former: Option<&Former>, note: &SecretNote) -> io::Error
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let node = node_behind(stream.get_ref().1.peer_certificates());
-    if former.is_none_or(|former| node.is_some_and(|node| former.members.contains(&node))) {
-        let takes_note = stream.get_ref().1.alpn_protocol() == Some(NOTE_PROTOCOL);
-        let text =
-            former.filter(|_| !takes_note).map_or_else(|| note.response(former), |one| one.successor.clone());
+    let text = match former.filter(|_| stream.get_ref().1.alpn_protocol() != Some(NOTE_PROTOCOL)) {
+        Some(former) => node.filter(|node| former.members.contains(node)).map(|_| former.successor.clone()),
+        None => node.and_then(|node| note.response(&node, former)),
+    };
+    if let Some(text) = text {
         let told = async {
             stream.write_all(text.as_bytes()).await?;
             stream.shutdown().await

@@ -149,6 +149,7 @@ pub fn answer<'a>(
             | O::AddToken
             | O::SetPublic => accounts::change(node, call, route).await,
             O::ShowSwarm
+            | O::ShowSwarmSafety
             | O::ListTransfers
             | O::CreateSwarm
             | O::JoinSwarm

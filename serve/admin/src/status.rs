@@ -47,6 +47,7 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
         each: quota.each,
         bytes: quota.bytes,
         used,
+        only_this_node: node.registry.contents().is_distributed(),
     };
     let quotas = quotas?.into_iter().map(quota).collect();
     json::<op::ShowStatus>(&Status {

@@ -116,7 +116,10 @@ async fn run(handler: Arc<Handler>, listeners: Vec<BoundListener>, shutdown: Shu
     let clients = Permits::new(connections_max);
     let admin = Permits::new(ADMIN_CONNECTIONS_MAX);
     let server = Arc::new(http::Server::new(handler.clone(), shutdown.clone(), forced));
-    if let Some(tls) = &handler.tls {
+    // The listeners for the owner and for members may be served apart, and need no certificate.
+    let is_for_clients =
+        |one: &BoundListener| !one.admin && !matches!(one.socket, ListenerSocket::Members(_));
+    if let Some(tls) = handler.tls.as_ref().filter(|_| listeners.iter().any(is_for_clients)) {
         let (tls, shutdown) = (tls.clone(), shutdown.clone());
         handler.runtime.spawn("certificate renewal", async move { tls.keep_fresh(shutdown).await });
     }

@@ -10,8 +10,8 @@ use dockless_oci::reference::ReferenceError;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName, Tag};
 use dockless_registry::access::Action;
 use dockless_registry::{
-    DELETED_HEADER, Error, Freshness, PUSHED_HEADER, PutDone, PutRequest, RequestContext, STORED_HEADER,
-    TAGS_PER_PUT_MAX, WITH_EARLIER,
+    Copies, DELETED_HEADER, Error, Freshness, PUSHED_HEADER, PutDone, PutRequest, RequestContext,
+    STORED_HEADER, StandIn, TAGS_PER_PUT_MAX, WITH_EARLIER,
 };
 use dockless_runtime::BoxFuture;
 use http::{HeaderValue, Method, Response, StatusCode, header};
@@ -31,7 +31,7 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
         // No such tag can exist. The conformance suite 1.1.1 asks for `.INVALID_MANIFEST_NAME` and expects `404`.
         Err(ReferenceError::Tag(_)) => return Err(Error::ManifestUnknown.into()),
     };
-    let (registry, gate, wanted) = (call.registry, call.gate_for_tools(), &reference);
+    let (gate, wanted) = (call.gate_for_tools(), &reference);
     if *call.method == Method::HEAD {
         if let Reference::Digest(digest) = &reference
             && call.caller.may(repository, Action::Push)
@@ -43,11 +43,13 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
         }
         let read = |context: RequestContext| -> BoxFuture<'_, _> {
             Box::pin(async move {
-                let freshness = registry.reader().refresh(&context.repository, wanted).await?;
-                Ok((gate.manifest_head(&context, wanted, &call.client()).await?, freshness))
+                let (currency, client) = (Currency::of(call, &context, wanted).await?, call.client());
+                let head =
+                    gate.with_stand_in(currency.image()).manifest_head(&context, wanted, &client).await?;
+                Ok((head, currency))
             })
         };
-        let (head, freshness) = match meant::read(call, repository, Some(wanted), read).await {
+        let (head, currency) = match meant::read(call, repository, Some(wanted), read).await {
             Err(error)
                 if error.status == StatusCode::SERVICE_UNAVAILABLE
                     && precedes_push(call, repository, wanted) =>
@@ -62,16 +64,18 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
         let mut response = reply::empty(StatusCode::OK);
         reply::set(response.headers_mut(), header::CONTENT_TYPE, &head.media_type);
         response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(head.size));
-        return Ok(warned(with_headers(call, response, &reference, &head.digest), freshness));
+        return Ok(currency.warned(with_headers(call, response, &reference, &head.digest)));
     }
     let read = |context: RequestContext| -> BoxFuture<'_, _> {
         Box::pin(async move {
-            let freshness = registry.reader().refresh(&context.repository, wanted).await?;
-            Ok((gate.manifest(&context, wanted, call.client()).await?, freshness))
+            let currency = Currency::of(call, &context, wanted).await?;
+            let found =
+                gate.with_stand_in(currency.image()).manifest(&context, wanted, call.client()).await?;
+            Ok((found, currency))
         })
     };
     let found = meant::read(call, repository, Some(wanted), read).await;
-    let ((manifest, delivery), freshness) =
+    let ((manifest, delivery), currency) =
         found.map_err(|error| call.challenge_to_read_back(repository, error))?;
     if let Some(response) = conditions::not_modified(call, &manifest.digest) {
         return Ok(with_headers(call, response, &reference, &manifest.digest));
@@ -82,7 +86,44 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
         reply::set(response.headers_mut(), header::WARNING, &format!("299 - \"{text}\""));
     }
     response.body_mut().track(delivery);
-    Ok(warned(with_headers(call, response, &reference, &manifest.digest), freshness))
+    Ok(currency.warned(with_headers(call, response, &reference, &manifest.digest)))
+}
+
+/// Whether a pull gets the newest image of its tag.
+struct Currency {
+    freshness: Freshness,
+    stand_in: Option<StandIn>,
+}
+
+impl Currency {
+    async fn of(call: &Call<'_>, context: &RequestContext, wanted: &Reference) -> Result<Self, Error> {
+        let (registry, repository) = (call.registry, &context.repository);
+        let freshness = registry.reader().refresh(repository, wanted).await?;
+        let agent = call.header(header::USER_AGENT);
+        let stand_in = match registry.contents().stand_in(repository, wanted, agent) {
+            Some(search) => search.await?,
+            None => None,
+        };
+        Ok(Self { freshness, stand_in })
+    }
+
+    fn image(&self) -> Option<&Digest> {
+        self.stand_in.as_ref()?.image.as_ref()
+    }
+
+    fn warned(&self, mut response: Response<ResponseBody>) -> Response<ResponseBody> {
+        let text = match &self.stand_in {
+            Some(StandIn { image: Some(_) }) => {
+                "110 - \"only a member that is away has the newest image of this tag: this is the previous one\""
+            }
+            Some(StandIn { image: None }) if self.freshness == Freshness::Current => {
+                "110 - \"a member that is away may have a newer image for this tag\""
+            }
+            _ => return warned(response, self.freshness),
+        };
+        response.headers_mut().append(header::WARNING, HeaderValue::from_static(text));
+        response
+    }
 }
 
 /// A copier's `HEAD` at its target. An image that only an engine or another registry has must still be copied.
@@ -223,6 +264,11 @@ pub(super) async fn put(call: &mut Call<'_>, repository: &RepositoryName, refere
         let text =
             format!("299 - \"{} of its references are not in {repository}: push them too\"", done.missing);
         reply::set(response.headers_mut(), header::WARNING, &text);
+    }
+    if done.copies == Copies::OnlyHere {
+        let text = "299 - \"no other member of the swarm has this image yet: keep the node running until \
+                    `dockless swarm safe` succeeds\"";
+        response.headers_mut().append(header::WARNING, HeaderValue::from_static(text));
     }
     Ok(response)
 }

@@ -37,6 +37,12 @@ impl Holders {
         }
     }
 
+    /// Whether the node is in a swarm with other members that may store what it does not.
+    pub(crate) fn exist(&self) -> bool {
+        let workers = self.jobs.workers();
+        workers.topology == Topology::Swarm && workers.others.iter().any(|one| one.rank != Rank::Cache)
+    }
+
     /// The ids of the reachable members of a swarm that are no caches.
     pub(crate) fn storage_members(&self) -> Vec<String> {
         let workers = self.jobs.workers();

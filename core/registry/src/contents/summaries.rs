@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dockless_oci::{Digest, RepositoryName};
+use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_runtime::{BoxFuture, async_trait};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -51,9 +51,22 @@ pub(super) enum Question {
     Size,
     Images(Vec<Digest>),
     Search(String),
+    /// A tag, and its newest image.
+    StandIn(Tag, Digest),
 }
 
 impl Contents {
+    /// Whether other members of a swarm may store repositories of which this node has no replica.
+    #[must_use]
+    pub fn is_distributed(&self) -> bool {
+        self.holders.exist()
+    }
+
+    /// Whether other members keep a repository, and this node has at most the images that were pulled here.
+    pub fn is_kept_elsewhere<'a>(&'a self, repository: &'a RepositoryName) -> BoxFuture<'a, bool> {
+        Box::pin(async move { !self.holders.of(repository).await.is_empty() })
+    }
+
     /// The size of the largest replica of a repository.
     pub fn size<'a>(
         &'a self,
@@ -144,6 +157,9 @@ impl JobHandler for Contents {
         let answer = match serde_json::from_value(request.body) {
             Ok(Question::Search(text)) => {
                 self.search_for(member.to_owned(), text).await.map(|found| json!(found))
+            }
+            Ok(Question::StandIn(tag, newest)) => {
+                self.candidate(&request.repository, &tag, &newest).map(|candidate| json!(candidate))
             }
             Ok(Question::Size) => self.size_here(&request.repository).map(|size| json!(size)),
             Ok(Question::Images(images)) if images.len() <= IMAGES_AT_ONCE => {

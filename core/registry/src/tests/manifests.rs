@@ -18,7 +18,13 @@ fn a_manifest_is_returned_unchanged_by_tag_and_digest() {
             let done = machine.put("a", "v1", &bytes).unwrap();
             assert_eq!(
                 done,
-                PutDone { digest: Digest::sha256(&bytes), tags: vec![tag("v1")], subject: None, missing: 1 }
+                PutDone {
+                    digest: Digest::sha256(&bytes),
+                    tags: vec![tag("v1")],
+                    subject: None,
+                    missing: 1,
+                    copies: Copies::Enough
+                }
             );
             for reference in ["v1", done.digest.as_str()] {
                 assert_eq!(machine.manifest("a", reference).unwrap(), bytes);

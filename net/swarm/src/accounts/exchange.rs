@@ -126,7 +126,7 @@ impl Exchange {
 
     /// Announces a change until as many members have it as a push needs.
     pub(crate) async fn acknowledge(&self, keys: &BTreeSet<String>) -> Result<(), LedgerError> {
-        let (clock, required) = (&self.peers.runtime.clock, self.peers.sharing.settings.acknowledge);
+        let (clock, required) = (&self.peers.runtime.clock, self.peers.sharing.settings.required_copies());
         let (until, own) = (clock.monotonic() + ACKNOWLEDGED_WITHIN, usize::from(!self.peers.is_cache()));
         let mut holders = BTreeSet::new();
         loop {
@@ -237,14 +237,19 @@ impl Exchange {
         self.ask::<Receipt>(node, NOTICE_PATH, &notice, PAGE_WITHIN).await.map(drop)
     }
 
-    /// Lets a storage member fetch what only this node may have, before it leaves.
-    pub(crate) async fn hand_over(&self) {
+    /// Lets a storage member fetch what only this node may have, before it leaves. Returns false if there are some that
+    /// share the accounts, and none has.
+    pub(crate) async fn hand_over(&self) -> bool {
+        let is_sharer = |one: &Member| one.shares_accounts && !one.is_cache;
         let members = self.peers.connected();
-        for member in members.iter().filter(|one| one.shares_accounts && !one.is_cache).take(HANDED_TO_MAX) {
+        for member in
+            members.iter().filter(|one| is_sharer(one) && self.peers.answers(one)).take(HANDED_TO_MAX)
+        {
             if self.hand_to(&member.node).await.is_ok() {
-                return;
+                return true;
             }
         }
+        self.peers.discovery.select(|one| is_sharer(one).then_some(())).is_empty()
     }
 
     /// Compares the records with those of a member, and fetches what differs. The member does the same. Returns the

@@ -104,14 +104,7 @@ impl Locator {
         if role.is_holder && has_images {
             return Some(Claim::Replica);
         }
-        let is_authored = || {
-            let search = || self.has_own_changes(repository).unwrap_or(true);
-            self.claims.authored.get(repository).unwrap_or_else(|| {
-                let found = search();
-                self.claims.authored.get_or_insert_with(repository, 0, || found)
-            })
-        };
-        if !role.is_handed_over && is_authored() {
+        if !role.is_handed_over && self.is_author(repository) {
             return Some(Claim::Original);
         }
         if has_images && role.has_parts {
@@ -120,6 +113,14 @@ impl Locator {
         // Without replication, any holder may be the heir of a member that has left.
         let is_alone = self.peers.sharing.settings.copies == 1 && !self.peers.is_cache();
         of_engine.max(has_images.then_some(if is_alone { Claim::Replica } else { Claim::Copy }))
+    }
+
+    /// Whether a client has changed a repository on this node.
+    pub(crate) fn is_author(&self, repository: &RepositoryName) -> bool {
+        self.claims.authored.get(repository).unwrap_or_else(|| {
+            let found = self.has_own_changes(repository).unwrap_or(true);
+            self.claims.authored.get_or_insert_with(repository, 0, || found)
+        })
     }
 
     /// Whether this node keeps a repository as a replica holder or as its writer, and has not just pulled or deleted.

@@ -30,17 +30,22 @@ pub(crate) struct Placement {
 pub(crate) type Members = BTreeMap<NodeId, Member>;
 
 impl Locator {
-    /// Members whose replicas count: the storage members that are reachable, or were until recently.
+    /// Members whose replicas are not made again: the storage members that answer, or did until recently. One that has
+    /// gone silent is shown as disconnected.
     pub(crate) fn present(&self) -> Members {
-        let now_ms = self.peers.runtime.clock.unix_ms();
+        let (now_ms, silent) = (self.peers.runtime.clock.unix_ms(), self.peers.statuses.silent());
         let absent_after =
             if self.replicas.is_leaving() { 0 } else { self.peers.sharing.settings.absent_after.as_millis() };
-        let present = self.peers.discovery.select(|member| {
-            let is_there =
-                member.is_reachable() || u128::from(now_ms.saturating_sub(member.seen_ms)) < absent_after;
-            (is_there && !member.is_cache).then(|| (member.node, member.clone()))
+        let mut members = self.peers.discovery.select(|member| (!member.is_cache).then(|| member.clone()));
+        members.retain_mut(|member| {
+            if silent.contains(&member.node) {
+                (member.connected, member.idle) = (false, false);
+            }
+            member.is_reachable()
+                || u128::from(now_ms.saturating_sub(member.seen_ms)) < absent_after
+                    && !self.replicas.is_replaced(member)
         });
-        present.into_iter().collect()
+        members.into_iter().map(|member| (member.node, member)).collect()
     }
 
     /// Ranks this node and the members that may read a repository.

@@ -90,7 +90,7 @@ impl NameResolver {
     /// Whether this node is a replica holder, and has not received the new tag that a member announced last.
     fn awaits_tag_of(&self, node: NodeId, repository: &RepositoryName) -> bool {
         // A push that waits for a replica was not acknowledged if no other member has its tag.
-        if self.peers.sharing.settings.acknowledge > 1 {
+        if self.peers.sharing.settings.required_copies() > 1 {
             return false;
         }
         let Some(tag) = self.evidence.last_tags.get(&(repository.clone(), node)) else { return false };

@@ -166,7 +166,10 @@ impl Peers {
             Reference::Tag(_) => change.target.clone(),
         };
         let manifests = changes.iter().filter_map(manifest).collect();
+        self.stamps.note(changes.iter().map(|change| change.stamp.time_ms).max().unwrap_or(0));
+        let rivals = self.protect_brought(repository, &changes).await?;
         self.tags.merge(repository, changes).await?;
+        self.note_replaced(repository, rivals)?;
         self.note_dangling(repository, manifests)?;
         Ok(is_complete)
     }

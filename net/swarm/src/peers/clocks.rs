@@ -18,6 +18,9 @@ const BEHIND_MAX_MS: u64 = 24 * 3_600_000;
 /// The largest lead that is believed: a century covers a machine that starts in 1970.
 const LEAD_MAX_MS: u64 = 36_500 * BEHIND_MAX_MS;
 
+/// The beginning of 2020. Machines without a battery start with an earlier time, on which they may well agree.
+const NEVER_SET_BEFORE_MS: u64 = 1_577_836_800_000;
+
 /// For each member, its clock minus the monotonic clock of this node, in milliseconds.
 #[derive(Default)]
 pub(crate) struct Clocks(Mutex<HashMap<NodeId, u64>>);
@@ -31,13 +34,24 @@ impl Peers {
 
     /// The latest timestamp that is accepted, by the clock of this node or the median of all, whichever is later.
     pub(crate) fn newest_plausible_ms(&self) -> u64 {
-        let (own_ms, elapsed_ms) = (self.runtime.clock.unix_ms(), self.monotonic_ms());
-        let mut offsets = lock(&self.clocks.0);
-        offsets.retain(|node, _| self.member(node).connected);
-        let mut clocks: Vec<u64> =
-            offsets.values().map(|offset| offset + elapsed_ms).chain([own_ms]).collect();
+        let (own_ms, mut clocks) = (self.runtime.clock.unix_ms(), self.other_clocks());
+        clocks.push(own_ms);
         clocks.sort_unstable();
         own_ms.max(clocks[clocks.len() / 2]) + AHEAD_MAX_MS
+    }
+
+    /// The latest timestamp that any connected member would accept; `None` unless one confirms the clock of this node.
+    pub(super) fn confirmed_limit_ms(&self) -> Option<u64> {
+        let (own_ms, others) = (self.runtime.clock.unix_ms(), self.other_clocks());
+        let is_confirmed =
+            own_ms > NEVER_SET_BEFORE_MS && others.iter().any(|other| other.abs_diff(own_ms) < AHEAD_MAX_MS);
+        is_confirmed.then(|| others.into_iter().fold(own_ms, u64::max) + AHEAD_MAX_MS)
+    }
+
+    fn other_clocks(&self) -> Vec<u64> {
+        let (elapsed_ms, mut offsets) = (self.monotonic_ms(), lock(&self.clocks.0));
+        offsets.retain(|node, _| self.member(node).connected);
+        offsets.values().map(|offset| offset + elapsed_ms).collect()
     }
 
     fn monotonic_ms(&self) -> u64 {

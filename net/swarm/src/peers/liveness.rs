@@ -136,6 +136,12 @@ impl Peers {
         lock(&self.contact(node)).heard(self.runtime.clock.monotonic());
     }
 
+    /// For how long nothing has arrived from a member.
+    pub(crate) fn quiet_for(&self, node: &NodeId) -> Duration {
+        let heard_at = lock(&self.contact(node)).heard_at;
+        heard_at.map_or(Duration::MAX, |at| self.runtime.clock.monotonic().saturating_sub(at))
+    }
+
     /// For how long a member has not answered its probes.
     pub(crate) fn silence(&self, node: &NodeId) -> Duration {
         lock(&self.contact(node)).silence(self.runtime.clock.monotonic())

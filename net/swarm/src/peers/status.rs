@@ -91,6 +91,11 @@ impl NodeStatuses {
 }
 
 impl Peers {
+    /// Whether a member is reachable, and has not gone silent. A machine without power stays connected for a minute.
+    pub(crate) fn answers(&self, member: &Member) -> bool {
+        member.is_reachable() && !lock(&self.statuses.silent).contains(&member.node)
+    }
+
     /// Updates the status of this node.
     pub(crate) fn update_status(&self) {
         let has_others = !self.discovery.select(|member| member.is_reachable().then_some(())).is_empty();

@@ -87,6 +87,7 @@ impl Replication {
             return refusal();
         }
         let clock = &*self.peers.runtime.clock;
+        *lock(&self.state.offered_at) = clock.monotonic();
         let mut response = {
             let mut jobs = lock(&self.state.jobs);
             jobs.retain(|_, job| job.finished_at.is_none_or(|at| clock.monotonic() < at + WAIT));

@@ -15,6 +15,7 @@ use super::Replication;
 use super::state::ReplicaState;
 use super::tracker::Replica;
 use crate::error::{HandOverError, ReplicationError};
+use crate::heartbeats::Heartbeats;
 use crate::ledger::blobs_of;
 use crate::locator::{LocalReplicas as _, LookupRequest, Placement};
 use crate::lock;
@@ -193,7 +194,7 @@ impl Replication {
 
     /// Copies everything to the members that are replica holders without this node. Fails unless at least one of them
     /// has confirmed each repository.
-    pub(crate) async fn hand_over(&self) -> Result<Leaving<'_>, HandOverError> {
+    pub(crate) async fn hand_over(&self, heartbeats: &Heartbeats) -> Result<Leaving<'_>, HandOverError> {
         self.state.leaving.store(true, Ordering::SeqCst);
         let leaving = Leaving(&self.state);
         self.track_changes(true)?;
@@ -211,13 +212,19 @@ impl Replication {
         loop {
             clock.sleep(POLL_EVERY).await;
             self.track_changes(false)?;
-            let members = self.locator.present();
-            let tracker = lock(&self.state.tracker);
-            if clock.monotonic() < until && tracker.repositories.values().any(|tracked| !tracked.is_settled) {
+            if clock.monotonic() < until
+                && lock(&self.state.tracker).repositories.values().any(|one| !one.is_settled)
+            {
                 continue;
             }
+            let answered = heartbeats.call(self.state.partners().into_keys().collect()).await;
+            let members = self.locator.present();
+            let tracker = lock(&self.state.tracker);
             let unconfirmed = tracker.repositories.iter().filter(|(_, tracked)| {
-                !tracked.is_exempt && tracked.fewest_replicas(&members, tracked.changed, |_| true) == 0
+                !tracked.is_exempt
+                    && tracked
+                        .fewest_replicas(&members, tracked.changed, |one| answered.contains_key(&one.node))
+                        == 0
             });
             let unconfirmed: Vec<_> = unconfirmed.collect();
             let Some((_, first)) = unconfirmed.first() else { return Ok(leaving) };

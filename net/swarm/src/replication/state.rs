@@ -8,6 +8,7 @@ use std::time::Duration;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_overlay::spread::Parts;
+use dockless_transport::Member;
 use tokio::sync::watch;
 
 use super::spread::Spread;
@@ -25,6 +26,10 @@ pub(crate) struct ReplicaState {
     pub(super) progress: watch::Sender<()>,
     /// The requests of other members that are in progress.
     pub(super) jobs: Mutex<HashMap<JobKey, Job>>,
+    /// When the last one arrived.
+    pub(super) offered_at: Mutex<Duration>,
+    /// The sessions of the members that were away when a new one came.
+    pub(super) replaced: Mutex<BTreeMap<NodeId, u64>>,
     pub(super) leaving: AtomicBool,
     /// The repository whose surplus replica is being evicted, and the parts if its manifests stay.
     releasing: Mutex<Option<(RepositoryName, Option<Parts>)>>,
@@ -129,6 +134,10 @@ impl LocalReplicas for ReplicaState {
 
     fn is_spread(&self, repository: &RepositoryName) -> bool {
         lock(&self.spread).contains(repository)
+    }
+
+    fn is_replaced(&self, member: &Member) -> bool {
+        lock(&self.replaced).get(&member.node) == Some(&member.session_ms)
     }
 
     fn is_leaving(&self) -> bool {

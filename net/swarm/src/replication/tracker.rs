@@ -16,6 +16,9 @@ use crate::locator::{Members, Placement};
 /// After this many failures in a row, such as a full disk, the next member gets a replica as well.
 const FAILURES_MAX: u32 = 2;
 
+/// After this many, which take two minutes, a new member no longer waits for the replica.
+const REFILL_FAILURES_MAX: u32 = 8;
+
 /// The number of running offers from which only those for waiting pushes are started.
 const AT_ONCE: usize = 12;
 
@@ -36,6 +39,12 @@ pub(super) struct Tracker {
 pub(super) struct Tracked {
     /// The ledger index of its last change.
     pub(super) changed: u64,
+    /// That of the last change without an event, which only a full comparison finds.
+    pub(super) restamped: u64,
+    /// That of the last push that gave up waiting for a second copy.
+    pub(super) overdue: Option<u64>,
+    /// That up to which all replica holders must confirm before a new member is ready.
+    pub(super) refill_to: Option<u64>,
     pub(super) due: Option<Duration>,
     pub(super) replicas: BTreeMap<NodeId, Replica>,
     pub(super) is_holder: bool,
@@ -63,6 +72,7 @@ pub(super) struct Replica {
     pub(super) confirmation: Option<Confirmation>,
     pub(super) is_active: bool,
     pub(super) failures: u32,
+    pub(super) is_refused: bool,
     pub(super) retry_at: Duration,
     pub(super) problem: Option<String>,
 }
@@ -123,8 +133,15 @@ impl Tracker {
         (tracked.is_settled, tracked.is_handed_over, tracked.is_exempt) = (false, false, false);
     }
 
-    /// Checks the repositories whose replica holders may change with some members.
-    pub(super) fn schedule_affected(&mut self, moved: &[(NodeId, Position)], at: Duration) {
+    pub(super) fn note_restamp(&mut self, repository: &RepositoryName, index: u64) {
+        self.note_change(repository, index, Duration::ZERO);
+        let tracked = self.schedule(repository, Duration::ZERO);
+        tracked.restamped = index;
+        tracked.replicas.values_mut().for_each(|replica| replica.retry_at = Duration::ZERO);
+    }
+
+    /// The repositories whose replica holders may change with some members.
+    fn affected(&self, moved: &[(NodeId, Position)]) -> Vec<RepositoryName> {
         let is_affected = |tracked: &Tracked| {
             moved.iter().any(|(node, position)| {
                 tracked.reach.is_none_or(|(key, horizon)| key.distance(*position) <= horizon)
@@ -134,8 +151,23 @@ impl Tracker {
         };
         let affected =
             self.repositories.iter().filter(|(_, tracked)| !tracked.is_exempt && is_affected(tracked));
-        for repository in affected.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+        affected.map(|(name, _)| name.clone()).collect()
+    }
+
+    pub(super) fn schedule_affected(&mut self, moved: &[(NodeId, Position)], at: Duration) {
+        for repository in self.affected(moved) {
             self.schedule(&repository, at).is_settled = false;
+        }
+    }
+
+    /// Like [`Tracker::schedule_affected`], for a new member that waits for the result. Earlier failures no longer count.
+    pub(super) fn begin_refill(&mut self, moved: &[(NodeId, Position)], at: Duration) {
+        for repository in self.affected(moved) {
+            let tracked = self.schedule(&repository, at);
+            (tracked.is_settled, tracked.refill_to) = (false, Some(tracked.changed));
+            for replica in tracked.replicas.values_mut() {
+                (replica.failures, replica.is_refused, replica.retry_at) = (0, false, Duration::ZERO);
+            }
         }
     }
 
@@ -210,6 +242,7 @@ impl Tracked {
         let shares = std::iter::once(whole).chain(placement.parts.iter().map(|(part, nodes)| (*part, nodes)));
         let (mut wanted, mut own, mut moving) = (BTreeMap::<_, Parts>::new(), Parts::NONE, Parts::NONE);
         let (mut is_full, mut is_waiting, mut is_within) = (true, false, true);
+        let mut is_refilled = true;
         for (share, ranking) in shares {
             let plan = placement::plan(ranking, copies, |node| {
                 let Some(member) = members.get(node) else { return CopyState::Own };
@@ -218,6 +251,10 @@ impl Tracked {
                 if confirmation.is_some_and(|confirmation| confirmation.covers(member, self.changed)) {
                     return CopyState::Proven;
                 }
+                is_refilled &= !member.is_reachable()
+                    || replica.is_refused
+                    || replica.failures >= REFILL_FAILURES_MAX
+                    || confirmation.zip(self.refill_to).is_some_and(|(one, index)| one.covers(member, index));
                 if !member.is_reachable() || replica.failures >= FAILURES_MAX {
                     return CopyState::Unavailable;
                 }
@@ -247,6 +284,7 @@ impl Tracked {
                 }
             }
         }
+        self.refill_to.take_if(|_| is_refilled);
         self.is_handed_over = is_full && !self.is_holder && !is_waiting;
         (self.is_settled, self.writer) = (!is_waiting, placement.writer);
         self.reach = (is_full && is_within).then_some((key, placement.ranking.horizon));

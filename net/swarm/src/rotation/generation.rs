@@ -1,6 +1,6 @@
 //! The order of the secrets of a swarm, and the members that they exclude. It has no I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dockless_meta::NodeId;
 use dockless_transport::Secret;
@@ -16,6 +16,10 @@ pub(crate) struct Generation {
     pub(crate) issued_ms: u64,
     /// The ids of all members that were ever excluded, each with the time. None of them has the secret.
     pub(crate) excluded: BTreeMap<String, u64>,
+    /// For each of them, the member that has excluded it, and those that have passed that on.
+    pub(crate) sources: BTreeMap<String, BTreeSet<String>>,
+    /// Those in whose exclusion this node has taken part. What another node says here never counts.
+    pub(crate) witnessed: BTreeSet<String>,
 }
 
 /// How the secret of another member is related to that of this node.
@@ -60,8 +64,31 @@ impl Generation {
         self.excluded.iter().filter(|(id, _)| !other.excluded.contains_key(*id))
     }
 
+    /// What a member has `told`, without the exclusions that come from a machine that was excluded before. A member that
+    /// has reached only that machine could otherwise carry its revenge into the swarm. The machine can lie about the
+    /// time, which a witness of its exclusion therefore ignores.
+    pub(crate) fn vetted(&self, mut told: Self, teller: &NodeId) -> Self {
+        for (id, at_ms) in Vec::from_iter(told.beyond(self).map(|(id, at_ms)| (id.clone(), *at_ms))) {
+            let mut sources = told.sources.remove(&id).unwrap_or_default();
+            let was_excluded = |source: &String| {
+                self.witnessed.contains(source)
+                    || self.excluded.get(source).is_some_and(|since_ms| *since_ms < at_ms)
+            };
+            if sources.iter().any(was_excluded) {
+                told.excluded.remove(&id);
+            } else {
+                sources.insert(teller.to_string());
+                told.sources.insert(id, sources);
+            }
+        }
+        told
+    }
+
     fn merge(&self, other: &Self) -> Self {
-        let mut excluded = self.excluded.clone();
+        let (mut excluded, mut sources) = (self.excluded.clone(), self.sources.clone());
+        sources.extend(
+            other.beyond(self).filter_map(|(id, _)| Some((id.clone(), other.sources.get(id)?.clone()))),
+        );
         for (id, at_ms) in &other.excluded {
             excluded
                 .entry(id.clone())
@@ -72,6 +99,8 @@ impl Generation {
             number: self.number.max(other.number),
             issued_ms: self.issued_ms.max(other.issued_ms),
             excluded,
+            sources,
+            witnessed: self.witnessed.clone(),
         }
     }
 
@@ -111,6 +140,7 @@ mod tests {
             number,
             issued_ms: 0,
             excluded: excluded.iter().map(|id| ((*id).to_owned(), 1)).collect(),
+            ..Generation::default()
         }
     }
 
@@ -133,6 +163,18 @@ mod tests {
     fn secrets_that_exclude_different_members_are_both_replaced() {
         let renew = Some(Step::Renew(generation(3, &["x", "y"])));
         assert_eq!(steps(&generation(1, &["x"]), &generation(2, &["y"])), [renew.clone(), renew]);
+    }
+
+    #[test]
+    fn a_witness_ignores_even_a_backdated_exclusion_by_the_excluded_machine() {
+        let revenge = Generation {
+            sources: [("a".to_owned(), ["x".to_owned()].into())].into(),
+            ..generation(1, &["a"])
+        };
+        let (own, teller) = (generation(1, &["x"]), NodeId([1; 32]));
+        assert_eq!(own.vetted(revenge.clone(), &teller).excluded, revenge.excluded);
+        let witness = Generation { witnessed: ["x".to_owned()].into(), ..own };
+        assert!(witness.vetted(revenge, &teller).excluded.is_empty());
     }
 
     #[test]

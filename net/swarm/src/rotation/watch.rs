@@ -72,11 +72,19 @@ pub(crate) struct SecretWatch {
     pub(crate) generation: Arc<Mutex<Generation>>,
     /// False from the start of the node until the members had the time to answer. It exchanges nothing meanwhile.
     pub(crate) is_confirmed: watch::Sender<bool>,
+    /// The member that has last said that this node is excluded.
+    pub(crate) excluded_by: Mutex<Option<NodeId>>,
 }
 
 impl SecretWatch {
     pub(crate) fn generation(&self) -> Generation {
         lock(&self.generation).clone()
+    }
+
+    /// The member that says that this node is excluded, unless another one is still in a swarm with it.
+    pub(crate) fn excluded_by(&self) -> Option<Member> {
+        let member = self.peers.member(&(*lock(&self.excluded_by))?);
+        self.peers.discovery.select(|one| one.connected.then_some(())).is_empty().then_some(member)
     }
 
     /// Asks again and again, and soon whenever other members are lost.
@@ -140,15 +148,21 @@ impl SecretWatch {
     /// others are, so the members that the fewest reports exclude come first.
     async fn choose(&self, reports: Vec<(SecretReport, u64)>) -> io::Result<Option<News>> {
         let own = self.generation();
+        let exclusion =
+            reports.iter().find(|(report, _)| report.is_exclusion() && !own.excludes(&report.node));
+        if let Some((report, _)) = exclusion {
+            *lock(&self.excluded_by) = Some(report.node);
+        }
         let read = |(report, at_ms): (SecretReport, u64)| {
             let old_release =
                 Note { now_ms: at_ms, generation: Generation { issued_ms: at_ms, ..own.clone() } };
-            let note = match serde_json::from_str(&report.note) {
+            let mut note: Note = match serde_json::from_str(&report.note) {
                 Ok(note) => note,
                 // It does not say what it excludes, so only the successor of this node's own secret is safe.
                 Err(_) if report.is_about_current => old_release,
                 Err(_) => return None,
             };
+            note.generation = own.vetted(note.generation, &report.node);
             (!own.excludes(&report.node)).then_some((report, note, at_ms))
         };
         let mut reports: Vec<(SecretReport, Note, u64)> = reports.into_iter().filter_map(read).collect();

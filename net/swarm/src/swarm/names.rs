@@ -4,11 +4,38 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_oci::manifest::ReferenceKind;
-use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_registry::{BlobLink, Freshness, ListOf, Names, NamesError};
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_registry::{AwaitedImage, BlobLink, Copies, Freshness, ListOf, Names, NamesError};
 use dockless_runtime::async_trait;
 
 use super::Swarm;
+
+impl Swarm {
+    async fn on_change(&self, repository: &RepositoryName, is_push: bool) -> Result<Copies, NamesError> {
+        let required = self.settings.required_copies();
+        let Some(running) = self.running() else {
+            return match (self.is_reconnecting(), required > 1) {
+                (true, true) => Err(NamesError::Reconnecting),
+                (false, true) if !self.is_in_cluster() => Err(NamesError::NoSwarm(required)),
+                (true, false) if self.settings.acknowledge.is_none() && self.settings.copies > 1 => {
+                    Ok(Copies::OnlyHere)
+                }
+                _ => Ok(Copies::Enough),
+            };
+        };
+        let clock = &running.peers.runtime.clock;
+        running.peers.stamps.note(clock.unix_ms());
+        running.locator.note_own_change(repository);
+        running.peers.tags.observe_rules().await;
+        running.names.announce_deletions(repository).await;
+        let leased_until = running.locator.leased_until(repository);
+        let acknowledged = running.replication.acknowledge(repository, is_push).await;
+        if let Some(until) = leased_until {
+            clock.sleep(until.saturating_sub(clock.monotonic())).await;
+        }
+        acknowledged
+    }
+}
 
 #[async_trait]
 impl Names for Swarm {
@@ -42,26 +69,20 @@ impl Names for Swarm {
         running.names.before_change(repository, names).await
     }
 
-    async fn changed(&self, repository: &RepositoryName) -> Result<(), NamesError> {
-        match self.running() {
-            Some(running) => {
-                running.locator.note_own_change(repository);
-                running.peers.tags.observe_rules().await;
-                running.names.announce_deletions(repository).await;
-                let (clock, leased_until) =
-                    (&running.peers.runtime.clock, running.locator.leased_until(repository));
-                let acknowledged = running.replication.acknowledge(repository).await;
-                if let Some(until) = leased_until {
-                    clock.sleep(until.saturating_sub(clock.monotonic())).await;
-                }
-                acknowledged
-            }
-            None if self.is_reconnecting() && self.settings.acknowledge > 1 => Err(NamesError::Reconnecting),
-            None if self.settings.acknowledge > 1 && !self.is_in_cluster() => {
-                Err(NamesError::NoSwarm(self.settings.acknowledge))
-            }
-            None => Ok(()),
-        }
+    async fn pushed(&self, repository: &RepositoryName) -> Result<Copies, NamesError> {
+        self.on_change(repository, true).await
+    }
+
+    async fn deleted(&self, repository: &RepositoryName) -> Result<(), NamesError> {
+        self.on_change(repository, false).await.map(drop)
+    }
+
+    fn awaited_image(&self, repository: &RepositoryName, tag: &Tag) -> Option<AwaitedImage> {
+        self.running()?.locator.awaited_image(repository, tag)
+    }
+
+    fn is_spread(&self, repository: &RepositoryName) -> bool {
+        self.running().is_some_and(|running| running.locator.replicas().is_spread(repository))
     }
 
     async fn confirm_absent(

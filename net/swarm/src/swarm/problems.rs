@@ -6,6 +6,7 @@ use dockless_runtime::{Impact, Problem, ProblemKind};
 use super::Swarm;
 use crate::lock;
 use crate::peers::label;
+use crate::safety::Share;
 
 /// The most members that a problem names.
 const NAMED_MAX: usize = 10;
@@ -31,6 +32,28 @@ const LOST: ProblemKind = ProblemKind::warning(
     "start them again, or run `dockless swarm forget` for those that are gone for good",
 );
 
+const UNDER_REPLICATED: ProblemKind = ProblemKind::warning(
+    "copies",
+    "repositories lack replicas on members that answer",
+    "the loss of a further machine may lose them",
+    "switch no member off, and see `dockless swarm status`",
+);
+
+const FILLING: ProblemKind = ProblemKind {
+    code: "copies",
+    impact: Impact::Pulls,
+    summary: None,
+    effect: "no other member may be switched off yet",
+    remedy: "wait, or start the other members; see `dockless swarm status`",
+};
+
+const EXCLUDED: ProblemKind = ProblemKind {
+    summary: Some("this machine is excluded from its swarm"),
+    effect: "it serves old images and accounts, and its pushes reach nobody",
+    remedy: "run `dockless swarm leave --force`, and join with the current token if it may return",
+    ..REFUSES_CLIENTS
+};
+
 const UNREACHED: ProblemKind = ProblemKind::warning(
     "members",
     "this node has not reached its swarm yet",
@@ -51,9 +74,37 @@ impl Swarm {
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems = Vec::from_iter(self.accounts_problem().map(|why| REFUSES_CLIENTS.with(why)));
         problems.extend(lock(&self.failed_reconnection).as_ref().map(|(_, why)| DISCONNECTED.with(why)));
+        match *lock(&self.share) {
+            _ if !self.is_filling() => {}
+            Share::Arriving(count) => {
+                problems.push(
+                    FILLING.with(format_args!("this new member waits for replicas of {count} repositories")),
+                );
+            }
+            Share::Unknown => {
+                problems.push(FILLING.with("this new member has not learned its share of the replicas yet"))
+            }
+            Share::Complete | Share::Unreached => {}
+        }
         let Some(running) = self.running().filter(|_| !self.settings.is_agent) else { return problems };
         let peers = &running.peers;
-        let lost = peers.lost_members();
+        if let Some(member) = running.secrets.excluded_by() {
+            problems.push(EXCLUDED.with(format_args!("{} says so", label(&member))));
+            return problems;
+        }
+        let shortage = running.safety.lasting_shortage();
+        problems.extend(
+            shortage.map(|(count, first)| UNDER_REPLICATED.with(format_args!("{count}, such as {first}"))),
+        );
+        let mut lost = peers.lost_members();
+        lost.extend(
+            peers
+                .statuses
+                .silent()
+                .into_iter()
+                .filter(|node| peers.member(node).connected)
+                .map(|node| (node, 0)),
+        );
         if !lost.is_empty() {
             let names: Vec<_> =
                 lost.iter().take(NAMED_MAX).map(|(node, _)| label(&peers.member(node))).collect();

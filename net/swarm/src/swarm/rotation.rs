@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use dockless_meta::{NameChange, NodeId};
 use dockless_registry::{InternalRegistry, WITHDRAWN_PREFIX, Withdrawal};
+use dockless_rest::nodes::{ExcludedMember, Rotated};
 use dockless_transport::{SECRET_BYTES, Secret};
 use serde::{Deserialize, Serialize};
 
 use super::accounts::fingerprint;
-use super::{Running, Swarm, SwarmError, is_named};
+use super::{Running, Swarm, SwarmError, find_member};
 use crate::rotation::{Generation, LateExclusion, News, Step, spread_rotation, trusted_members};
 use crate::wire::{Gossip, Rotation};
 use crate::{Token, lock};
@@ -41,26 +42,25 @@ impl Swarm {
     ///
     /// # Errors
     /// [`SwarmError`].
-    pub async fn rotate(&self, without: &[String]) -> Result<Token, SwarmError> {
+    pub async fn rotate(&self, without: &[String]) -> Result<Rotated, SwarmError> {
         let _changing = self.changing.lock().await;
         let running = self.running().ok_or(SwarmError::Alone)?;
-        let (known, mut excluded) = (running.peers.discovery.members(), Vec::new());
+        let (known, own, mut excluded) =
+            (running.peers.discovery.members(), running.peers.discovery.id(), Vec::new());
         for text in without {
-            let mut named: Vec<_> =
-                known.iter().filter(|one| is_named(one, text)).map(|one| one.node).collect();
             // In a large swarm this node may not know the member.
-            named.extend(text.parse::<NodeId>().ok().filter(|node| *node != running.peers.discovery.id()));
-            if named.is_empty() {
-                return Err(SwarmError::NoSuchMember(text.clone()));
-            }
-            excluded.extend(named.iter().map(ToString::to_string));
+            let member = match text.parse::<NodeId>().ok().filter(|node| *node != own) {
+                Some(node) => running.peers.member(&node),
+                None => find_member(&known, text)?.clone(),
+            };
+            excluded.push(ExcludedMember { id: member.node.to_string(), name: member.name });
         }
         if !excluded.is_empty() {
             running.peers.registry.retention().note_lost_uses().await?;
         }
         let gossip = Gossip {
             age_ms: 0,
-            without: excluded,
+            without: excluded.iter().map(|member| member.id.clone()).collect(),
             told: Vec::new(),
             replaces_keys: self.shares_accounts(),
             replaces: Some(fingerprint(&running.token)),
@@ -68,9 +68,9 @@ impl Swarm {
         };
         let token = self.new_token(&running);
         let rotation = Rotation { token: token.to_string(), members: Vec::new(), gossip: Some(gossip) };
-        self.pass_on(running, token, rotation).await?;
+        self.pass_on(running, own, token, rotation).await?;
         self.replace_exposed_keys().await?;
-        self.token()
+        Ok(Rotated { token: self.token()?.to_string(), excluded })
     }
 
     fn new_token(&self, running: &Running) -> Token {
@@ -83,7 +83,12 @@ impl Swarm {
     }
 
     /// Passes on the new secret that a member has sent after `delay`, and switches to it.
-    pub(crate) async fn follow(&self, rotation: Rotation, delay: Duration) -> Result<(), SwarmError> {
+    pub(crate) async fn follow(
+        &self,
+        sender: NodeId,
+        rotation: Rotation,
+        delay: Duration,
+    ) -> Result<(), SwarmError> {
         let token: Token = rotation.token.parse()?;
         let told = rotation.gossip.as_ref().and_then(|gossip| gossip.replaces.clone());
         let replaced = told.or_else(|| Some(fingerprint(&self.running()?.token)));
@@ -97,7 +102,7 @@ impl Swarm {
         // Under the lock, or the node could fetch the secret meanwhile and never learn who was shut out.
         self.runtime.clock.sleep(delay).await;
         let replaces_keys = rotation.gossip.as_ref().is_some_and(|gossip| !gossip.replaces_keys);
-        self.pass_on(running, token, rotation).await?;
+        self.pass_on(running, sender, token, rotation).await?;
         if replaces_keys {
             self.replace_exposed_keys().await?;
         }
@@ -108,6 +113,7 @@ impl Swarm {
     async fn pass_on(
         &self,
         running: Arc<Running>,
+        sender: NodeId,
         token: Token,
         rotation: Rotation,
     ) -> Result<(), SwarmError> {
@@ -116,9 +122,12 @@ impl Swarm {
             let issued_ms =
                 self.runtime.clock.unix_ms().saturating_sub(gossip.map_or(0, |gossip| gossip.age_ms));
             let excluded = gossip.iter().flat_map(|gossip| &gossip.without).map(|id| (id.clone(), issued_ms));
-            Generation { number: 0, issued_ms, excluded: excluded.collect() }
+            Generation { number: 0, issued_ms, excluded: excluded.collect(), ..Generation::default() }
         });
-        let generation = running.secrets.generation().successor(&told);
+        let own = running.secrets.generation();
+        let mut generation = own.successor(&own.vetted(told, &sender));
+        let named = gossip.iter().flat_map(|gossip| &gossip.without);
+        generation.witnessed.extend(named.filter(|id| generation.excluded.contains_key(*id)).cloned());
         let members = spread_rotation(&running.peers, rotation, &generation).await;
         self.switch(running, token, members, generation).await
     }

@@ -336,7 +336,10 @@ fn every_described_operation_answers_as_described() {
             let body = schema.map(|schema| body(schema.rsplit('/').next().unwrap(), &repository).to_string());
             let answer = node.send(&line, &headers[..1], body.unwrap_or_default());
             // These nodes are not in a swarm and do not use TLS.
-            if matches!(path.as_str(), "/swarm" | "/swarm/transfers" | "/cluster" | "/trust") {
+            if matches!(
+                path.as_str(),
+                "/swarm" | "/swarm/transfers" | "/swarm/safety" | "/cluster" | "/trust"
+            ) {
                 answer.expect_error(404, "UNSUPPORTED");
                 continue;
             }

@@ -1,0 +1,100 @@
+//! Compares the repositories that this node has brought with those of its swarm, so that the join can name each tag that
+//! changes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_oci::RepositoryName;
+use dockless_registry::Freshness;
+use dockless_runtime::{Backoff, timeout};
+use futures_util::stream::{self, StreamExt as _};
+
+use super::NameResolver;
+use crate::join_state::Uncompared;
+use crate::peers::JOINED_WITHIN;
+
+const AT_ONCE: usize = 8;
+
+/// The pauses between two rounds.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(60));
+
+/// How long the lookup of another member waits for a comparison.
+const COMPARED_WITHIN: Duration = Duration::from_millis(400);
+
+/// The number of unshared repositories whose names are saved.
+const SAVED_MAX: usize = 10_000;
+
+impl NameResolver {
+    /// Runs until all are compared. One that this node does not share is compared when it does.
+    pub(crate) async fn compare_brought(self: Arc<Self>) {
+        let (peers, join, mut backoff) = (&self.peers, &self.peers.join, RETRY);
+        let (clock, mut met_at) = (&*peers.runtime.clock, None);
+        while join.record().uncompared != Uncompared::Nothing {
+            let mut membership = peers.discovery.changes();
+            if peers.connected().iter().any(|member| member.is_ready()) {
+                let met_at = *met_at.get_or_insert(clock.monotonic());
+                // A new member knows only some of the others, so its first lookups end no protection.
+                let is_final = clock.monotonic() >= met_at + JOINED_WITHIN;
+                self.compare_all(is_final).await;
+                if !is_final {
+                    backoff = RETRY;
+                    clock.sleep(JOINED_WITHIN / 20).await;
+                }
+            }
+            // A change or the time limit both start the next round.
+            let _ = timeout(clock, backoff.next_delay(&*peers.runtime.entropy), membership.changed()).await;
+        }
+    }
+
+    async fn compare_all(&self, is_final: bool) {
+        let (join, sharing) = (&self.peers.join, &self.peers.sharing);
+        let is_due = |(name, was_asked): &(&RepositoryName, &bool)| {
+            (is_final || !**was_asked) && sharing.is_shared(name)
+        };
+        let due = Vec::from_iter(join.brought().iter().filter(is_due).map(|(name, _)| name.clone()));
+        let before = join.record().replaced_count;
+        let compare = |repository: RepositoryName| async move {
+            if self.compare(&repository).await && is_final {
+                join.brought().remove(&repository);
+            }
+        };
+        stream::iter(due).for_each_concurrent(AT_ONCE, compare).await;
+        let left = Vec::from_iter(join.brought().keys().cloned());
+        let left = match left.len() {
+            0 => Uncompared::Nothing,
+            ..=SAVED_MAX if is_final => Uncompared::Only(left),
+            _ => Uncompared::All,
+        };
+        let is_changed = std::mem::replace(&mut join.record().uncompared, left.clone()) != left;
+        if (is_changed || join.record().replaced_count != before)
+            && let Err(error) = join.save().await
+        {
+            tracing::debug!(%error, "saving the state of the join failed; the next start compares again");
+        }
+    }
+
+    /// Returns whether all members that may have names of a repository have answered.
+    async fn compare(&self, repository: &RepositoryName) -> bool {
+        let lookup = self.read_names(repository, None).await;
+        if lookup.freshness == Freshness::Current
+            && let Some(was_asked) = self.peers.join.brought().get_mut(repository)
+        {
+            *was_asked = true;
+        }
+        lookup.is_complete()
+    }
+
+    /// A member that takes this node's tag first would hide that the swarm had another image.
+    pub(crate) async fn compare_before_answering(&self, repository: &RepositoryName) {
+        if self.peers.join.brought().get(repository) == Some(&false) {
+            // The member may be waiting for this node in the same way.
+            let _ = timeout(&*self.peers.runtime.clock, COMPARED_WITHIN, self.compare(repository)).await;
+        }
+    }
+
+    /// The number of shared repositories about which no member has been asked.
+    pub(crate) fn uncompared(&self) -> usize {
+        let brought = self.peers.join.brought();
+        brought.iter().filter(|(name, was_asked)| !**was_asked && self.peers.sharing.is_shared(name)).count()
+    }
+}

@@ -1,0 +1,91 @@
+//! The names that this node has brought into its swarm. No earlier deletion in the swarm was about them.
+
+use dockless_meta::{NameChange, NewStamp, Restamp, View};
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_registry::{Error, ReceivedChange};
+use dockless_rest::nodes::ReplacedTag;
+
+use super::Peers;
+
+/// A tag for which this node has brought one image, while the swarm had another or had deleted it.
+pub(super) struct Rivals {
+    tag: Tag,
+    own: Digest,
+    of_swarm: Option<Digest>,
+}
+
+impl Peers {
+    /// Before changes are merged, makes the brought names outlast their deletions. Returns the contested tags.
+    pub(super) async fn protect_brought(
+        &self,
+        repository: &RepositoryName,
+        changes: &[ReceivedChange],
+    ) -> Result<Vec<Rivals>, Error> {
+        let Some(was_asked) = self.join.brought().get(repository).copied() else { return Ok(Vec::new()) };
+        let (view, joined_ms) = (self.registry.stored().view()?, self.join.record().joined_ms);
+        let (mut rivals, mut kept) = (Vec::new(), Vec::new());
+        for change in changes.iter().filter(|change| !was_asked || change.stamp.time_ms < joined_ms) {
+            let own = view.change(repository, &change.name)?;
+            if change.stamp.node == self.discovery.id() || !self.has_brought(&view, change, own.as_ref())? {
+                continue;
+            }
+            let own_ms = own.as_ref().map(|own| own.stamp.time_ms);
+            if change.target.is_none() && own_ms <= Some(change.stamp.time_ms) {
+                if self.has_seen_brought(change, own_ms) {
+                    continue;
+                }
+                let (repository, name) = (repository.clone(), change.name.clone());
+                let to = NewStamp::Brought(change.stamp.time_ms + 1);
+                kept.push(Restamp { repository, name, from_ms: own_ms, to });
+            }
+            if let (Reference::Tag(tag), Some(own)) = (&change.name, own.and_then(|own| own.target))
+                && change.target.as_ref() != Some(&own)
+            {
+                rivals.push(Rivals { tag: tag.clone(), own, of_swarm: change.target.clone() });
+            }
+        }
+        drop(view);
+        // Of several deletions of a name, the latest counts.
+        kept.sort_by_key(|one| {
+            std::cmp::Reverse(if let NewStamp::Brought(time_ms) = one.to { time_ms } else { 0 })
+        });
+        self.restamp(kept).await?;
+        Ok(rivals)
+    }
+
+    fn has_brought(&self, view: &View, change: &NameChange, own: Option<&NameChange>) -> Result<bool, Error> {
+        Ok(match (&change.name, own) {
+            (Reference::Digest(digest), None) => {
+                !self.join.record().is_return && view.manifest_head(&change.repository, digest)?.is_some()
+            }
+            (name, _) => view.is_brought(&change.repository, name)?,
+        })
+    }
+
+    /// Whether a deletion was about this node's name after all: it follows that name's change directly, or its author was
+    /// in one swarm with this node when the name was there. The secret of that swarm may have changed since.
+    fn has_seen_brought(&self, deletion: &NameChange, own_ms: Option<u64>) -> bool {
+        let record = self.join.record();
+        own_ms.is_some_and(|own_ms| own_ms + 1 == deletion.stamp.time_ms)
+            || own_ms < Some(record.left_ms)
+                && record.former_members.contains(&deletion.stamp.node.to_string())
+    }
+
+    /// After the merge, records which of the rivals has kept each tag.
+    pub(super) fn note_replaced(
+        &self,
+        repository: &RepositoryName,
+        rivals: Vec<Rivals>,
+    ) -> Result<(), Error> {
+        for Rivals { tag, own, of_swarm } in rivals {
+            let Some(image) = self.registry.stored().view()?.tag(repository, &tag)? else { continue };
+            let (is_brought, tag) = (image == own, tag.to_string());
+            let before = if is_brought { of_swarm } else { Some(own) };
+            let replaced = ReplacedTag { repository: repository.clone(), tag, image, before, is_brought };
+            if self.join.note_replaced(replaced.clone()) {
+                tracing::warn!("{replaced}");
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,114 @@
+//! Lets a change that a client made wait for its replicas.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_oci::RepositoryName;
+use dockless_registry::{Copies, NamesError};
+use dockless_runtime::timeout;
+use dockless_transport::Member;
+
+use super::{RETRY_MIN, Replication};
+use crate::locator::LocalReplicas as _;
+use crate::lock;
+
+/// How long a push waits for `swarm.acknowledge` replicas, and how long if a member is still copying. Many proxies give
+/// up after a minute, and would hide the reason.
+const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(50);
+const ACKNOWLEDGED_WHILE_COPYING: Duration = Duration::from_secs(600);
+
+/// How long a push waits for a second copy without that key. Clients give up after 30 seconds.
+const SECOND_COPY_WITHIN: Duration = Duration::from_secs(10);
+
+impl Replication {
+    /// Replicates a change that a client made here. Returns when `swarm.acknowledge` nodes have it.
+    pub(crate) async fn acknowledge(
+        self: &Arc<Self>,
+        repository: &RepositoryName,
+        is_push: bool,
+    ) -> Result<Copies, NamesError> {
+        let settings = &self.peers.sharing.settings;
+        let required = settings.required_copies();
+        if required > 1 && self.peers.sharing.is_withheld_as_private(repository) {
+            return Err(NamesError::PrivateNotReplicated { required, repository: repository.clone() });
+        }
+        if !self.needs_replicas(repository) {
+            return Ok(Copies::Enough);
+        }
+        let index = self.peers.registry.stored().view()?.index();
+        lock(&self.state.tracker).note_change(repository, index, Duration::ZERO);
+        self.state.progress.send_replace(());
+        // The replica of a node that is leaving is not enough, and that of a cache does not count.
+        let own = usize::from(!self.peers.is_cache());
+        let wanted = required.max(own + usize::from(self.state.is_leaving()));
+        if wanted > own {
+            self.require_copies(repository, index, own, wanted).await?;
+        } else if is_push && settings.acknowledge.is_none() && self.peers.known_storage_members() > 1 {
+            let copies = self.peers.until_stopped(self.await_second_copy(repository, index)).await;
+            return Ok(copies.unwrap_or(Copies::OnlyHere));
+        }
+        Ok(Copies::Enough)
+    }
+
+    async fn require_copies(
+        self: &Arc<Self>,
+        repository: &RepositoryName,
+        index: u64,
+        own: usize,
+        wanted: usize,
+    ) -> Result<(), NamesError> {
+        let clock = &*self.peers.runtime.clock;
+        let (begun, mut progress) = (clock.monotonic(), self.state.progress.subscribe());
+        loop {
+            let members = self.locator.present();
+            let (copies, copying_at, problem) = {
+                let mut tracker = lock(&self.state.tracker);
+                let tracked = tracker.repositories.entry(repository.clone()).or_default();
+                let others = tracked.fewest_replicas(&members, index, Member::is_reachable);
+                // A cache owes nothing if the request has changed nothing.
+                (if tracked.is_exempt { wanted } else { own + others }, tracked.copying_at, tracked.problem())
+            };
+            if copies >= wanted {
+                return Ok(());
+            }
+            let until = copying_at.unwrap_or(begun).max(begun) + ACKNOWLEDGED_WITHIN;
+            if clock.monotonic() > until.min(begun + ACKNOWLEDGED_WHILE_COPYING) {
+                let problem = problem.unwrap_or_else(|| "too few members respond".to_owned());
+                return Err(NamesError::TooFewReplicas { confirmed: copies, required: wanted, problem });
+            }
+            self.replicate(repository, &members);
+            if self.peers.until_stopped(timeout(clock, RETRY_MIN, progress.changed())).await.is_none() {
+                return Err(NamesError::Reconnecting);
+            }
+        }
+    }
+
+    /// Waits for one other member, as long as one may confirm the change soon.
+    async fn await_second_copy(self: &Arc<Self>, repository: &RepositoryName, index: u64) -> Copies {
+        let clock = &*self.peers.runtime.clock;
+        let (until, mut progress) = (clock.monotonic() + SECOND_COPY_WITHIN, self.state.progress.subscribe());
+        loop {
+            let members = self.locator.present();
+            {
+                let mut tracker = lock(&self.state.tracker);
+                let tracked = tracker.repositories.entry(repository.clone()).or_default();
+                let is_copied = |index| tracked.fewest_replicas(&members, index, Member::is_reachable) > 0;
+                if is_copied(index) {
+                    return Copies::Enough;
+                }
+                // Each manifest of an image would wait again behind the same slow copy.
+                let is_behind = tracked.overdue.is_some_and(|earlier| !is_copied(earlier));
+                if is_behind || tracked.is_settled || !members.values().any(Member::is_reachable) {
+                    return Copies::OnlyHere;
+                }
+                if clock.monotonic() >= until {
+                    tracked.overdue = Some(index);
+                    return Copies::OnlyHere;
+                }
+            }
+            self.replicate(repository, &members);
+            // Progress or the time limit both start the next round.
+            let _ = timeout(clock, RETRY_MIN, progress.changed()).await;
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Counts the replicas of what this node has.
+
+use std::collections::BTreeSet;
+
+use dockless_meta::{NodeId, View};
+use dockless_oci::RepositoryName;
+use dockless_overlay::spread::Parts;
+use dockless_registry::Error;
+use dockless_transport::Member;
+
+use super::Replication;
+use super::tracker::Tracked;
+use crate::locator::{LocalReplicas as _, Members};
+use crate::lock;
+
+/// The number of names that are searched for a deletion, in a repository of which this node has no manifest.
+const SEARCHED_MAX: usize = 1_000;
+
+/// A repository with fewer than `swarm.copies` whole replicas on members that answer.
+pub(crate) struct UnderReplicated {
+    pub(crate) repository: RepositoryName,
+    pub(crate) replicas: Replicas,
+    /// Whether this node has only deletions of it.
+    pub(crate) is_deletion: bool,
+    /// Whether a member that answers is expected to confirm it.
+    pub(crate) is_copying: bool,
+    pub(crate) problem: Option<String>,
+}
+
+/// The confirmed replicas of a repository, or of its part with the fewest.
+#[derive(Clone, Copy)]
+pub(crate) struct Replicas {
+    /// The whole ones, including those on members that are away for less than `swarm.absent_after`.
+    pub(crate) whole: usize,
+    /// The whole ones on this node and on members that answer.
+    pub(crate) answering: usize,
+    /// The other members that have all that this node has, and how many of them answer. They lack what it lacks.
+    pub(crate) others: usize,
+    pub(crate) others_answering: usize,
+}
+
+impl Replicas {
+    fn fewest(self, other: Self) -> Self {
+        Self {
+            whole: self.whole.min(other.whole),
+            answering: self.answering.min(other.answering),
+            others: self.others.min(other.others),
+            others_answering: self.others_answering.min(other.others_answering),
+        }
+    }
+}
+
+impl Replication {
+    /// The repositories with too few replicas. With `answered`, only these other members count as answering, and the
+    /// ledger is searched for repositories that have become shared.
+    pub(crate) fn under_replicated(
+        &self,
+        answered: Option<&BTreeSet<NodeId>>,
+    ) -> Result<Vec<UnderReplicated>, Error> {
+        self.track_changes(answered.is_some())?;
+        let (members, view) = (self.locator.present(), self.peers.registry.stored().view()?);
+        let answers = |one: &Member| one.is_reachable() && answered.is_none_or(|all| all.contains(&one.node));
+        let (has_receiver, mut missing) = (members.values().any(answers), Vec::new());
+        for (repository, tracked) in &lock(&self.state.tracker).repositories {
+            let count = |share| self.count(repository, tracked, share, &members, answers);
+            let Some(replicas) = tracked.shares().into_iter().map(count).reduce(Replicas::fewest) else {
+                continue;
+            };
+            if replicas.answering >= self.peers.sharing.settings.copies
+                || tracked.is_exempt
+                || !self.needs_replicas(repository)
+            {
+                continue;
+            }
+            let is_deletion = view.usage(repository)?.manifests == 0;
+            if is_deletion && !self.keeps_deletions(&view, repository)? {
+                continue;
+            }
+            let mut confirmed = tracked.confirmed(&members, tracked.changed, Parts::NONE);
+            let image = confirmed.find_map(|(_, confirmation)| confirmation.incomplete.first());
+            missing.push(UnderReplicated {
+                repository: repository.clone(),
+                replicas,
+                is_deletion,
+                is_copying: has_receiver && !tracked.is_settled,
+                problem: image
+                    .map(|image| format!("layers of {image} are missing"))
+                    .or_else(|| tracked.problem()),
+            });
+        }
+        Ok(missing)
+    }
+
+    fn count(
+        &self,
+        repository: &RepositoryName,
+        tracked: &Tracked,
+        share: Parts,
+        members: &Members,
+        answers: impl Fn(&Member) -> bool,
+    ) -> Replicas {
+        let confirmed = Vec::from_iter(tracked.confirmed(members, tracked.changed, share));
+        let whole = || confirmed.iter().filter(|(_, confirmation)| confirmation.incomplete.is_empty());
+        let is_complete = || self.state.senders(repository).is_empty();
+        // A node that is no replica holder may have pulled only some layers.
+        let is_whole_here = whole().count() == confirmed.len()
+            && match tracked.own_parts {
+                Some(parts) => parts.contains(share) && is_complete(),
+                None => confirmed.is_empty() || tracked.is_holder && is_complete(),
+            };
+        let own = usize::from(is_whole_here && !self.peers.is_cache());
+        Replicas {
+            whole: own + whole().count(),
+            answering: own + whole().filter(|(member, _)| answers(member)).count(),
+            others: confirmed.len(),
+            others_answering: confirmed.iter().filter(|(member, _)| answers(member)).count(),
+        }
+    }
+
+    /// Whether a repository without a manifest here has deletions that need replicas. Its images would return from an
+    /// absent member without them. A node that has only listed the tags of a repository keeps none.
+    pub(super) fn keeps_deletions(&self, view: &View, repository: &RepositoryName) -> Result<bool, Error> {
+        if view.usage(repository)?.tags > 0 && !self.locator.is_author(repository) {
+            return Ok(false);
+        }
+        let (changes, next) = view.changes(repository, None, SEARCHED_MAX)?;
+        Ok(next.is_some() || changes.iter().any(|change| change.target.is_none()))
+    }
+}

@@ -1,0 +1,193 @@
+//! The one measure of a swarm: whether everything is copied to members that answer now.
+//!
+//! The status, the problems, the metric, leaving and stopping read it here. A new member's readiness follows from the
+//! same confirmations (`share`).
+
+mod share;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dockless_meta::NodeId;
+use dockless_oci::RepositoryName;
+use dockless_registry::Error;
+use dockless_runtime::metric::Gauge;
+use dockless_transport::Member;
+
+pub(crate) use self::share::{Newcomers, Share};
+use crate::heartbeats::Heartbeats;
+use crate::locator::Locator;
+use crate::lock;
+use crate::peers::{Peers, label};
+use crate::replication::{Replication, UnderReplicated};
+
+/// The time between two counts, for each ten thousand repositories.
+const COUNTED_EVERY: Duration = Duration::from_secs(4);
+const COUNTED_AT_ONCE: usize = 10_000;
+
+/// The number of quiet members with replicas that get a heartbeat before a count.
+const QUIET_MAX: usize = 4;
+
+/// A machine without power may count as connected for this long.
+const LOSS_NOTICED_WITHIN_MS: u64 = 60_000;
+
+/// How long a stopping node waits for members to copy what only it has. Service managers must allow for it.
+const HANDED_OVER_WITHIN: Duration = Duration::from_secs(120);
+const POLL_EVERY: Duration = Duration::from_millis(100);
+const LOGGED_EVERY: Duration = Duration::from_secs(5);
+
+/// Counts the replicas of what this node has.
+pub(crate) struct Safety {
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) heartbeats: Arc<Heartbeats>,
+    pub(crate) locator: Arc<Locator>,
+    pub(crate) replication: Arc<Replication>,
+    pub(crate) newcomers: Newcomers,
+    pub(crate) missing: Mutex<Missing>,
+    /// The number of [`Missing::lasting`].
+    pub(crate) metric: Gauge,
+}
+
+/// The repositories that lack replicas. Each push does for a moment, so only the lasting ones are a problem.
+#[derive(Default)]
+pub(crate) struct Missing {
+    at_last_count: BTreeSet<RepositoryName>,
+    /// Those that did at the count before, too.
+    lasting: BTreeSet<RepositoryName>,
+}
+
+/// The result of a count.
+pub(crate) struct Census {
+    /// `swarm.copies`, or the number of storage members if that is lower.
+    pub(crate) wanted: usize,
+    /// The repositories with fewer than `swarm.copies` replicas.
+    pub(crate) short: Vec<UnderReplicated>,
+    /// Whether too few members have the accounts and settings of this node.
+    pub(crate) lacks_accounts: bool,
+}
+
+impl Census {
+    /// The repositories with fewer replicas than the swarm can have.
+    pub(crate) fn missing(&self) -> impl Iterator<Item = &UnderReplicated> {
+        self.short.iter().filter(|one| one.replicas.answering < self.wanted)
+    }
+
+    pub(crate) fn is_copied(&self) -> bool {
+        self.missing().next().is_none() && !self.lacks_accounts
+    }
+
+    /// The repositories that would lose more than one of their wanted replicas with this node, or the last one.
+    pub(crate) fn relying_on_this_node(&self) -> impl Iterator<Item = &UnderReplicated> {
+        self.short.iter().filter(|one| one.replicas.others_answering < self.wanted.saturating_sub(1).max(1))
+    }
+}
+
+impl Safety {
+    /// Counts after the members have answered a heartbeat, so that the result may decide about a machine.
+    pub(crate) async fn measure(&self) -> Result<Census, Error> {
+        let (own, wanted) = (usize::from(!self.peers.is_cache()), self.wanted());
+        let is_sharer =
+            |one: &Member| self.peers.sharing.shares_accounts && one.shares_accounts && !one.is_cache;
+        let mut called = self.partners();
+        let sharers =
+            self.peers.connected().into_iter().filter(|one| is_sharer(one) && self.peers.answers(one));
+        called.extend(sharers.take(wanted).map(|one| one.node));
+        let answers = self.heartbeats.call(called).await;
+        let with_accounts =
+            answers.iter().filter(|(node, has_same)| **has_same && is_sharer(&self.peers.member(node)));
+        let known_sharers = self.peers.discovery.select(|one| is_sharer(one).then_some(())).len();
+        let census = Census {
+            wanted,
+            lacks_accounts: with_accounts.count() < known_sharers.min(wanted.saturating_sub(own).max(1)),
+            short: self.replication.under_replicated(Some(&answers.into_keys().collect()))?,
+        };
+        let now = BTreeSet::from_iter(census.missing().map(|one| &one.repository));
+        let mut missing = lock(&self.missing);
+        missing.at_last_count.retain(|name| now.contains(name));
+        missing.lasting.retain(|name| now.contains(name));
+        self.metric.set(missing.lasting.len() as i64);
+        Ok(census)
+    }
+
+    /// The number of repositories that have lacked replicas for some seconds, and the first of them.
+    pub(crate) fn lasting_shortage(&self) -> Option<(usize, RepositoryName)> {
+        let lasting = &lock(&self.missing).lasting;
+        Some((lasting.len(), lasting.first()?.clone()))
+    }
+
+    fn wanted(&self) -> usize {
+        self.peers.known_storage_members().clamp(1, self.peers.sharing.settings.copies.max(1))
+    }
+
+    /// The members that hold or get replicas of this node's repositories.
+    fn partners(&self) -> BTreeSet<NodeId> {
+        self.locator.replicas().partners().into_keys().collect()
+    }
+
+    /// Counts regularly, until the node leaves the swarm.
+    pub(crate) async fn keep_counting(self: Arc<Self>) {
+        loop {
+            let rounds = 1 + self.replication.repository_count() / COUNTED_AT_ONCE;
+            self.peers.runtime.clock.sleep(COUNTED_EVERY * rounds as u32).await;
+            let mut quiet =
+                Vec::from_iter(self.partners().into_iter().map(|node| (self.peers.quiet_for(&node), node)));
+            quiet.retain(|(time, node)| *time > COUNTED_EVERY && self.peers.member(node).connected);
+            quiet.sort_unstable();
+            self.heartbeats
+                .call(quiet.into_iter().rev().take(QUIET_MAX).map(|(_, node)| node).collect())
+                .await;
+            self.forget_replaced().await;
+            // The ledger reports its own failure.
+            let Ok(short) = self.replication.under_replicated(None) else { continue };
+            let census = Census { wanted: self.wanted(), short, lacks_accounts: false };
+            let now = BTreeSet::from_iter(census.missing().map(|one| one.repository.clone()));
+            let mut missing = lock(&self.missing);
+            *missing = Missing { lasting: &now & &missing.at_last_count, at_last_count: now };
+            self.metric.set(missing.lasting.len() as i64);
+        }
+    }
+
+    /// Forgets the members whose machines answer under a new id, as after the loss of their disks.
+    async fn forget_replaced(&self) {
+        let lost = self.peers.discovery.select(|one| (!one.is_reachable()).then(|| one.clone()));
+        for old in lost.iter().filter(|old| !old.name.is_empty()) {
+            let is_successor = |new: &Member| {
+                new.connected
+                    && new.name == old.name
+                    && old.addresses.first().is_some_and(|address| new.addresses.contains(address))
+                    && new.met_ms > old.met_ms
+                    && new.met_ms + LOSS_NOTICED_WITHIN_MS >= old.seen_ms
+            };
+            if !self.peers.discovery.select(|new| is_successor(new).then_some(())).is_empty()
+                && self.peers.registry.retention().note_lost_uses().await.is_ok()
+            {
+                tracing::info!(member = %label(old), "a new member has the name and address of a lost one, which is forgotten");
+                self.peers.note_departure(old.node);
+            }
+        }
+    }
+
+    /// Waits while members copy what only this node has. Returns the repositories that no other member has confirmed.
+    pub(crate) async fn hand_over(&self) -> Result<Vec<RepositoryName>, Error> {
+        let clock = &self.peers.runtime.clock;
+        let (until, mut log_at) =
+            (clock.monotonic() + HANDED_OVER_WITHIN, clock.monotonic() + LOGGED_EVERY / 5);
+        loop {
+            let mut left = self.replication.under_replicated(None)?;
+            left.retain(|one| one.replicas.others == 0);
+            let now = clock.monotonic();
+            if now > until || !left.iter().any(|one| one.is_copying) {
+                return Ok(left.into_iter().map(|one| one.repository).collect());
+            }
+            self.replication.hurry(left.iter().map(|one| &one.repository));
+            if now > log_at {
+                log_at = now + LOGGED_EVERY;
+                let (repositories, first, seconds_left) =
+                    (left.len(), &left[0].repository, until.saturating_sub(now).as_secs());
+                tracing::info!(repositories, %first, seconds_left, "stopping: other members are copying what only this node has");
+            }
+            clock.sleep(POLL_EVERY).await;
+        }
+    }
+}

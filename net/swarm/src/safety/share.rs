@@ -1,0 +1,142 @@
+//! Whether a new storage member has its share. It cannot know what it lacks, so it asks the others what they still copy.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use dockless_meta::NodeId;
+use dockless_overlay::ASKED_MAX;
+use dockless_runtime::Lru;
+use dockless_transport::Member;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+
+use super::Safety;
+use crate::heartbeats::HEARTBEAT_EVERY;
+use crate::message::{Request, Response};
+use crate::peers::JOINED_WITHIN;
+
+/// The number of new members that are remembered.
+const NEWCOMERS_MAX: usize = 256;
+
+/// A member of an earlier release counts as done when nothing has been offered for this long.
+const OFFERS_ENDED_AFTER: Duration = Duration::from_secs(5);
+
+/// The sessions of the members that have asked, each with whether the replicas were planned again for it.
+pub(crate) struct Newcomers(Lru<(NodeId, u64), Arc<AtomicBool>>);
+
+impl Default for Newcomers {
+    fn default() -> Self {
+        Self(Lru::new(NEWCOMERS_MAX))
+    }
+}
+
+/// The response to `GET /peer/v1/share`.
+#[derive(Serialize, Deserialize)]
+struct Progress {
+    /// The repositories that the responding member still copies; `None` until it knows.
+    pending: Option<usize>,
+    /// The storage members that answer it, including the one that asks.
+    members: usize,
+}
+
+/// What a new member knows about its share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Share {
+    Complete,
+    /// The largest number of repositories that one member still copies.
+    Arriving(usize),
+    /// Not all members have told.
+    Unknown,
+    /// No member answers.
+    Unreached,
+}
+
+impl Safety {
+    /// Handles `GET /peer/v1/share`. A new member may replace one that is away, so the replicas of those that do not
+    /// answer now are made again at once.
+    pub(crate) fn on_share_request(self: &Arc<Self>, member: Option<&Member>, request: &Request) -> Response {
+        let instance = request.get("instance").and_then(|text| text.parse().ok());
+        // Its permissions and its role are those of its current description.
+        let member = member.filter(|member| member.is_ready() && Some(member.instance) == instance);
+        let is_planned = member.is_some_and(|member| {
+            let mut is_new = false;
+            let is_planned =
+                self.newcomers.0.get_or_insert_with(&(member.node, member.session_ms), 0, || {
+                    is_new = true;
+                    Arc::default()
+                });
+            if is_new {
+                self.peers.spawn(
+                    "replicas for a new member",
+                    self.clone().plan_for(member.clone(), is_planned.clone()),
+                );
+            }
+            is_planned.load(Ordering::SeqCst)
+        });
+        let members =
+            self.peers.connected().into_iter().filter(|one| !one.is_cache && self.peers.answers(one));
+        Response::json(&Progress {
+            pending: is_planned.then(|| self.replication.refilling()),
+            members: members.count(),
+        })
+    }
+
+    async fn plan_for(self: Arc<Self>, newcomer: Member, is_planned: Arc<AtomicBool>) {
+        self.heartbeats.call(self.partners()).await;
+        self.forget_replaced().await;
+        while self.replication.refill(&newcomer).is_err() {
+            self.peers.runtime.clock.sleep(HEARTBEAT_EVERY).await;
+        }
+        is_planned.store(true, Ordering::SeqCst);
+    }
+
+    /// Asks the connected members.
+    pub(crate) async fn ask_for_share(&self) -> Share {
+        let mut members = self.peers.connected();
+        members.retain(|member| member.connected && self.peers.answers(member));
+        let Some(met_ms) = members.iter().map(|member| member.session_ms).min() else {
+            return Share::Unreached;
+        };
+        let (clock, path) = (
+            &self.peers.runtime.clock,
+            format!("/peer/v1/share?instance={}", self.peers.discovery.instance()),
+        );
+        let ask = |member: &Member| {
+            let (node, path) = (member.node, &path);
+            async move { self.peers.client.json::<Progress>(&node, path, HEARTBEAT_EVERY).await }
+        };
+        let has_settled = clock.unix_ms() > met_ms + JOINED_WITHIN.as_millis() as u64;
+        let (mut pending, mut expected, mut is_known) = (0, 0, true);
+        for answer in join_all(members.iter().map(ask)).await {
+            match answer {
+                Ok(Some(Progress { pending: Some(count), members })) => {
+                    (pending, expected) = (pending.max(count), expected.max(members));
+                }
+                Ok(None) => {
+                    is_known &= has_settled && self.replication.without_offers_for() > OFFERS_ENDED_AFTER
+                }
+                Ok(Some(_)) | Err(_) => is_known = false,
+            }
+        }
+        if pending > 0 {
+            return Share::Arriving(pending);
+        }
+        // Members that this node never reaches, or whose accounts it cannot get, must not keep it unready for ever.
+        if is_known && (has_settled || self.has_met_all(&members, expected).await) {
+            Share::Complete
+        } else {
+            Share::Unknown
+        }
+    }
+
+    /// Whether this node knows as many storage members as the others, and has their accounts, on which its share depends.
+    async fn has_met_all(&self, members: &[Member], expected: usize) -> bool {
+        let sharers = members.iter().filter(|one| self.peers.sharing.shares_accounts && one.shares_accounts);
+        let sharers = BTreeSet::from_iter(sharers.map(|one| one.node));
+        members.iter().filter(|one| !one.is_cache).count() >= expected.min(ASKED_MAX)
+            && self.heartbeats.call(sharers.clone()).await.into_values().filter(|has_same| *has_same).count()
+                == sharers.len()
+    }
+}

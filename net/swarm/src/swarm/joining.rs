@@ -1,0 +1,210 @@
+//! What a node does when it enters another swarm than that of its last start, and how it stays out of one that it has
+//! left.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_registry::{InternalRegistry, JoinPreparation};
+use dockless_runtime::Backoff;
+use dockless_transport::Member;
+
+use super::accounts::fingerprint;
+use super::{Entry, Running, Swarm, SwarmError};
+use crate::join_state::{JoinRecord, Uncompared};
+use crate::safety::Share;
+use crate::settings::Role;
+use crate::{Token, lock};
+
+/// A file of this name in the directory of the swarm makes a restored node start outside the swarm of its original.
+pub const DETACH_FILE: &str = "detach";
+
+/// The pauses between two questions about the share.
+const ASK_AGAIN: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
+
+/// How long a node whose token names no member looks for others, before it takes itself for the first.
+const FIRST_AFTER: Duration = Duration::from_secs(15);
+
+impl Swarm {
+    /// Prepares the ledger, unless it has the changes of this swarm already.
+    pub(super) async fn prepare_join(
+        &self,
+        token: &Token,
+        entry: &Entry,
+        registry: &InternalRegistry,
+        remembered: &[Member],
+    ) -> Result<(), SwarmError> {
+        if self.settings.is_agent {
+            return Ok(());
+        }
+        let (before, secret) = (self.join.record().clone(), fingerprint(token));
+        let is_member = registry.stored().view()?.member()?.is_some();
+        let is_same = self.has_changes_of(token, &before.secret, is_member).await?;
+        if is_member && is_same {
+            self.join.record().secret.clone_from(&secret);
+            if before.secret != secret {
+                // A node with a full disk must start. The replaced secrets tell the same.
+                let _ = self.join.save().await;
+            }
+        } else {
+            // An earlier attempt may have prepared the ledger for this swarm, and reached nobody.
+            let is_return = is_same && (before.is_return || before.uncompared == Uncompared::Nothing);
+            if is_member {
+                self.note_former_members(remembered);
+            }
+            JoinPreparation { registry, is_return }.run().await?;
+            let JoinRecord { left_ms, former_members, .. } = self.join.record().clone();
+            let is_joiner = *entry != Entry::Founder;
+            let has_images = !registry.stored().view()?.repositories(None, 1)?.is_empty();
+            *self.join.record() = JoinRecord {
+                secret,
+                joined_ms: self.runtime.clock.unix_ms(),
+                is_return,
+                left_ms,
+                former_members,
+                is_filling: is_joiner,
+                uncompared: if is_joiner && has_images { Uncompared::All } else { Uncompared::Nothing },
+                ..JoinRecord::default()
+            };
+            self.join.brought().clear();
+            *lock(&self.share) = Share::Unknown;
+            self.join.save().await?;
+        }
+        Ok(())
+    }
+
+    /// Lists the brought repositories after a join or a restart.
+    pub(super) fn list_brought(&self, sharing: &crate::sharing::Sharing) -> Result<(), SwarmError> {
+        if self.join.brought().is_empty() {
+            let uncompared = self.join.record().uncompared.clone();
+            let names = match uncompared {
+                Uncompared::Nothing => Vec::new(),
+                Uncompared::All => sharing.pushed_here()?,
+                Uncompared::Only(names) => names,
+            };
+            self.join.brought().extend(names.into_iter().map(|name| (name, false)));
+        }
+        Ok(())
+    }
+
+    /// Whether the swarm of a token is that with the `recorded` fingerprint.
+    async fn has_changes_of(
+        &self,
+        token: &Token,
+        recorded: &str,
+        is_member: bool,
+    ) -> Result<bool, SwarmError> {
+        if recorded.is_empty() {
+            let stored = self.state.token().await.ok().flatten();
+            return Ok(is_member && stored.is_none_or(|stored| stored.secret == token.secret));
+        }
+        let replaced = self.state.former(0, token).await?.into_iter();
+        let mut secrets = replaced.map(|former| former.secret).chain([token.secret.clone()]);
+        Ok(secrets.any(|secret| fingerprint(&Token::new(secret, Vec::new())) == recorded))
+    }
+
+    fn note_former_members(&self, members: &[Member]) {
+        if !members.is_empty() {
+            let mut record = self.join.record();
+            record.left_ms = self.runtime.clock.unix_ms();
+            record.former_members = members.iter().map(|member| member.node.to_string()).collect();
+        }
+    }
+
+    /// Records that the node leaves, so that its configured token does not make it join again.
+    pub(super) async fn note_leaving(&self, running: &Running) -> Result<(), SwarmError> {
+        self.note_former_members(&running.peers.discovery.members());
+        let before = std::mem::replace(&mut self.join.record().ignored_token, lock(&self.configured).clone());
+        if let Err(error) = self.join.save().await {
+            self.join.record().ignored_token = before;
+            return Err(error.into());
+        }
+        Ok(())
+    }
+
+    /// The configured token, unless the node has left its swarm, or was restored outside of it.
+    pub(super) async fn unless_left(&self, token: Option<Token>) -> Result<Option<Token>, SwarmError> {
+        self.join.load().await;
+        let configured = token.as_ref().map(fingerprint);
+        lock(&self.configured).clone_from(&configured);
+        if self.state.exists(DETACH_FILE).await? {
+            self.detach(configured.clone()).await?;
+        }
+        let ignored = self.join.record().ignored_token.clone();
+        if ignored.is_some() && ignored == configured {
+            tracing::warn!(
+                "this node has left the swarm of its configured token, and stays outside: remove the token, or run `dockless join`"
+            );
+            return Ok(None);
+        }
+        if ignored.is_some() {
+            self.join.record().ignored_token = None;
+            // After a failure, the next start does it.
+            let _ = self.join.save().await;
+        }
+        Ok(token)
+    }
+
+    /// Makes a restored member a single node with a key of its own. It can be repeated after an interruption.
+    async fn detach(&self, configured: Option<String>) -> Result<(), SwarmError> {
+        *self.join.record() = JoinRecord { ignored_token: configured, ..JoinRecord::default() };
+        self.join.save().await?;
+        self.leave_accounts().await?;
+        self.state.forget().await?;
+        self.state.replace_key().await?;
+        if let Some((registry, _)) = self.registry.get() {
+            JoinPreparation { registry, is_return: false }.run().await?;
+        }
+        tracing::info!("this node was restored outside the swarm of its backup");
+        Ok(self.state.remove(DETACH_FILE).await?)
+    }
+
+    /// Whether this is a new storage member that has yet to get its share.
+    pub(crate) fn is_filling(&self) -> bool {
+        self.settings.role == Role::Storage && self.is_reconnecting() && self.join.record().is_filling
+    }
+
+    /// Finds out when a new member has its share, for as long as the process runs.
+    pub(super) async fn await_share(self: Arc<Self>) {
+        let mut backoff = ASK_AGAIN;
+        loop {
+            let Some(running) = self.running().filter(|_| self.is_filling()) else {
+                self.entered.notified().await;
+                backoff = ASK_AGAIN;
+                continue;
+            };
+            let share = running.peers.until_stopped(Box::pin(self.share(&running))).await;
+            drop(running);
+            match share {
+                Some(Share::Complete) if self.is_caught_up() => {
+                    self.join.record().is_filling = false;
+                    // After a failure, the next start asks again.
+                    let _ = self.join.save().await;
+                }
+                // The first member of a swarm stays ready while it asks the second.
+                Some(Share::Complete | Share::Unknown) | None => {}
+                Some(share) => *lock(&self.share) = share,
+            }
+            self.runtime.clock.sleep(backoff.next_delay(&*self.runtime.entropy)).await;
+        }
+    }
+
+    /// [`Share::Unreached`] only if this node may be the first member.
+    async fn share(&self, running: &Running) -> Share {
+        let share = running.safety.ask_for_share().await;
+        if share != Share::Unreached {
+            return share;
+        }
+        let peers = &running.peers;
+        // A token with addresses was printed by a member.
+        if !running.token.addresses.is_empty() || !peers.discovery.members().is_empty() {
+            return Share::Unknown;
+        }
+        let has_images = peers.sharing.pushed_here().is_ok_and(|names| !names.is_empty());
+        let has_searched = peers.joined_at.is_none_or(|at| self.runtime.clock.monotonic() > at + FIRST_AFTER);
+        match peers.is_only_member() {
+            true if has_images => Share::Complete,
+            false if !has_searched => Share::Unknown,
+            _ => Share::Unreached,
+        }
+    }
+}

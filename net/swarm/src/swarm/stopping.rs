@@ -1,0 +1,85 @@
+//! Whether the machine of a member may be switched off, and what a member does before it stops.
+
+use dockless_oci::RepositoryName;
+use dockless_rest::nodes::{ReplicaCount, SwarmSafety};
+
+use super::{Running, Swarm, SwarmError};
+use crate::replication::UnderReplicated;
+
+/// The file in the directory of the swarm that lists, as JSON, the repositories that no other member had confirmed when
+/// the node last stopped.
+pub const LEFT_BEHIND_FILE: &str = "left-behind";
+
+/// The number of repositories that a response or that file names.
+const NAMED_MAX: usize = 100;
+
+impl Swarm {
+    /// Whether the node is a member that may have the only copy of something.
+    #[must_use]
+    pub fn may_hand_over(&self) -> bool {
+        !self.settings.is_agent && self.running().is_some()
+    }
+
+    /// Waits while other members copy what only this node has, for two minutes at most. They must be able to reach it.
+    pub async fn hand_over(&self) {
+        let Some(running) = self.running().filter(|_| self.may_hand_over()) else { return };
+        if running.peers.is_only_member() {
+            return;
+        }
+        let mut left = match running.peers.until_stopped(running.safety.hand_over()).await {
+            Some(Ok(left)) if left.is_empty() => return,
+            Some(Ok(left)) => left,
+            Some(Err(error)) => {
+                return tracing::warn!(%error, "cannot tell whether other members have all images");
+            }
+            None => {
+                return tracing::warn!("the node reconnected, so other members may lack some of its images");
+            }
+        };
+        let count = left.len();
+        tracing::warn!(count, first = %left[0], "no other member has confirmed these repositories as they are here; start this node again to copy them");
+        left.truncate(NAMED_MAX);
+        // The log has it too.
+        let _ = self.state.save(LEFT_BEHIND_FILE, &(count, left)).await;
+    }
+
+    pub(crate) async fn safety(&self) -> Result<SwarmSafety, SwarmError> {
+        let running = self.running().ok_or(SwarmError::Alone)?;
+        let (census, sharing) = (running.safety.measure().await?, &running.peers.sharing);
+        let waiting = Vec::from_iter(census.relying_on_this_node());
+        let is_unreplicated = |name: &RepositoryName| {
+            sharing.is_withheld_as_private(name)
+                || self.settings.copies == 1 && !running.peers.is_cache() && running.locator.has_replica(name)
+        };
+        let (unreplicated, unshared): (Vec<_>, Vec<_>) = sharing
+            .pushed_here()?
+            .into_iter()
+            .filter(|name| !sharing.is_shared(name) || is_unreplicated(name))
+            .partition(|name| sharing.is_offered(name));
+        Ok(SwarmSafety {
+            safe: waiting.is_empty() && !census.lacks_accounts && unreplicated.is_empty(),
+            waiting: waiting.len(),
+            repositories: waiting.into_iter().take(NAMED_MAX).map(on_other_members).collect(),
+            accounts_copied: !census.lacks_accounts,
+            unreplicated: unreplicated.len(),
+            unshared: unshared.len(),
+            volumes: running.volumes(),
+        })
+    }
+}
+
+fn on_other_members(one: &UnderReplicated) -> ReplicaCount {
+    ReplicaCount {
+        name: one.repository.clone(),
+        copies: one.replicas.others_answering,
+        problem: one.problem.clone(),
+    }
+}
+
+impl Running {
+    /// The volumes of this node by their repositories. A swarm replicates only their snapshots.
+    pub(crate) fn volumes(&self) -> Vec<RepositoryName> {
+        let volumes = self.peers.registry.volumes().map(|volumes| volumes.sizes()).unwrap_or_default();
+        volumes.into_iter().map(|volume| volume.repository).collect()
+    }
+}
