@@ -5,6 +5,8 @@ services:
     image: dockless
     pull_policy: never
     restart: unless-stopped
+    # A member of a swarm waits up to two minutes while others copy what only it has.
+    stop_grace_period: 3m
     ports:
       # This machine only. Without the address, everybody who reaches the port can pull and push: set users below first.
       - "127.0.0.1:5000:5000"

@@ -1,9 +1,13 @@
 //! `dockless stop`: ends a node of this machine.
 
+use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
 use dockless_config::failure::Failure;
+use dockless_node::LEFT_BEHIND_FILE;
+use dockless_rest::operations as op;
+use dockless_runtime::disk::read_file;
 use dockless_runtime::{Runtime, timeout};
 use dockless_store::DataDirectory;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
@@ -12,10 +16,19 @@ use tokio::net::UnixStream;
 
 use super::NodeArgs;
 use super::admin_client::AdminClient;
+use super::progress::Progress;
+use super::swarm::safe;
 use crate::output;
 
-/// How long a node may take, if `--wait` does not say it: running requests may go on for 30 seconds by default.
-const WAIT_SECONDS: u64 = 60;
+/// How long a node may take, if `--wait` does not say it: 30 seconds for running requests by default, and two minutes to
+/// hand over.
+const WAIT_SECONDS: u64 = 180;
+
+/// How often a member of a swarm is asked what it still hands over.
+const ASK_EVERY: Duration = Duration::from_secs(1);
+
+/// The maximum size of the list of what it has left behind.
+const LIST_BYTES_MAX: usize = 1 << 20;
 
 /// How often it is looked whether the node has ended.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -23,7 +36,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// `dockless stop`.
 #[derive(Args)]
 #[command(after_help = "\
-Running pushes and pulls get `http.drain_timeout` to finish. If a service manager
+Running pushes and pulls get `http.drain_timeout` to finish. A member of a swarm
+then waits up to two minutes while others copy what only it has. If a service manager
 such as systemd runs the node, stop the service instead: it may restart the node.")]
 pub(crate) struct Stop {
     /// How many seconds to wait for the node to exit
@@ -37,6 +51,11 @@ pub(crate) struct Stop {
 #[derive(Serialize)]
 struct Answer {
     stopped: bool,
+    /// The number of repositories that no other member of its swarm has confirmed, and the first hundred.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    uncopied: Option<usize>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    repositories: Vec<String>,
 }
 
 impl Stop {
@@ -70,12 +89,50 @@ impl Stop {
                 runtime.clock.sleep(LOOK_EVERY).await;
             }
         };
+        let ended = async {
+            tokio::select! {
+                () = ended => {}
+                () = Box::pin(show_hand_over(&runtime, &data)) => {}
+            }
+        };
         if timeout(&*runtime.clock, Duration::from_secs(self.wait), ended).await.is_err() {
             return Err(Failure::failed(format!("the node still runs after {} seconds", self.wait)).hint(
                 "transfers may go on; `--wait` waits longer, and a second `dockless stop` ends it at once",
             ));
         }
-        if self.node.json { output::json(&Answer { stopped: true }) } else { output::line("stopped") }
+        let list = read_file(&*runtime.disk, &data.join("swarm").join(LEFT_BEHIND_FILE), LIST_BYTES_MAX).ok();
+        let list = list.and_then(|list| serde_json::from_slice::<(usize, Vec<String>)>(&list).ok());
+        let (uncopied, repositories) =
+            list.map_or_else(Default::default, |(count, names)| (Some(count), names));
+        if self.node.json {
+            return output::json(&Answer { stopped: true, uncopied, repositories });
+        }
+        if let Some(count) = uncopied {
+            output::note(&format!(
+                "no other member has confirmed {}: {}\nstart this node again while another member runs, and keep its disk until then",
+                safe::repositories(count),
+                repositories.join(", ")
+            ));
+        }
+        output::line("stopped")
+    }
+}
+
+/// Shows what a member of a swarm still hands over. It never returns.
+async fn show_hand_over(runtime: &Runtime, data: &Path) {
+    let progress = Progress::of_text();
+    loop {
+        runtime.clock.sleep(ASK_EVERY).await;
+        let Ok(mut client) = AdminClient::connect(data).await else { continue };
+        let Ok(Some(safety)) = client.ask_optional(op::ShowSwarmSafety::at()).await else { continue };
+        let only_here = Vec::from_iter(safety.repositories.iter().filter(|one| one.copies == 0));
+        if let Some(first) = only_here.first() {
+            progress.begin(format!(
+                "other members are copying {}, such as {}",
+                safe::repositories(only_here.len()),
+                first.name
+            ));
+        }
     }
 }
 
