@@ -8,19 +8,24 @@ use clap::Args;
 use dockless_backup::backup::{Copied, LeftOut, Origin, destination};
 use dockless_config::failure::Failure;
 use dockless_config::units::Period;
-use dockless_node::restore;
+use dockless_node::{DETACH_FILE, restore};
 use dockless_registry::BACKUP_JOB;
 use dockless_registry::gc::uses::mark_uses_unknown;
+use dockless_rest::nodes::SwarmRepositories;
 use dockless_rest::operations as op;
 use dockless_rest::storage::{BackupSnapshot, BackupVolumes, MissingBlobs};
-use dockless_runtime::disk::{RealDisk, remove_tree, rename_durable};
+use dockless_runtime::disk::{RealDisk, create_dir_durable, remove_tree, rename_durable, write_file_durable};
 use dockless_runtime::{Disk, Runtime};
 use dockless_store::{DataDirectory, StoreError};
 
 use super::NodeArgs;
 use super::admin_client::AdminClient;
 use super::progress::Progress;
+use super::swarm::safe;
 use crate::output;
+
+/// The repositories that a note names.
+const NAMED_MAX: usize = 5;
 
 /// `dockless backup DIR`.
 #[derive(Args)]
@@ -53,6 +58,9 @@ The target must hold no data yet: give a new data directory with --data, and
 start a node there afterwards. Each blob or volume that the backup lacks is named,
 the rest is restored, and the command exits with 1.
 
+The backup of a member of a swarm replaces that member: it joins the swarm again,
+and follows its deletions. To get deleted images back, add --outside-swarm.
+
 --from-bucket needs no backup: it takes the metadata that the registry has saved
 into the bucket of the configuration. It first waits 15 seconds for nodes that
 still run on that prefix, and refuses if one answers.
@@ -72,6 +80,9 @@ pub(crate) struct Restore {
     /// Restore the last complete state, if later backups skipped damaged blobs or volumes
     #[arg(long)]
     previous: bool,
+    /// Make a single node of the backup of a swarm member, which never meets that swarm
+    #[arg(long, conflicts_with = "from_bucket")]
+    outside_swarm: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -128,6 +139,25 @@ fn note_bucket(origin: &mut Origin, missing: Option<MissingBlobs>) {
     origin.left_out.extend(error.map(|error| LeftOut { item: "the bucket".to_owned(), error }));
 }
 
+/// What the backup of a member lacks of its swarm; `None` if nothing, or outside a swarm.
+async fn lacking_of_swarm(client: &mut AdminClient) -> Option<String> {
+    let members = client.ask_optional(op::ListSwarmMembers::at()).await.ok()??.members?;
+    if members.is_empty() {
+        return None;
+    }
+    let lacking = match client.ask::<_, SwarmRepositories>(op::ListSwarmRepositories::at()).await {
+        Ok(SwarmRepositories { elsewhere, .. }) => {
+            let names = Vec::from_iter(elsewhere.iter().take(NAMED_MAX).map(|name| name.as_str()));
+            names.first()?;
+            format!("lacks {}, such as {}", safe::repositories(elsewhere.len()), names.join(", "))
+        }
+        Err(failure) => format!("may lack repositories ({})", failure.message),
+    };
+    Some(format!(
+        "this is a backup of one member, and {lacking}; `dockless export --all` saves the images of the whole swarm"
+    ))
+}
+
 impl Backup {
     /// Copies a running node.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
@@ -152,6 +182,10 @@ impl Backup {
         let done = origin.map_err(Failure::from).and_then(|origin| self.copy(origin, volumes.as_ref()));
         // After an error, the node removes it.
         let _left_behind = volumes.map(|volumes| remove_tree(disk, &volumes.directory));
+        // The node closes a connection that was idle during a long copy.
+        if let Ok(mut client) = AdminClient::connect(&data).await {
+            lacking_of_swarm(&mut client).await.inspect(|text| output::note(text));
+        }
         done
     }
 
@@ -182,6 +216,19 @@ impl Restore {
         let to = self.open_target()?;
         let data = to.path().to_owned();
         let blobs = origin.blobs(&RealDisk, &data)?;
+        let is_member =
+            ["token", "members"].iter().any(|name| RealDisk.stat(&from.join("swarm").join(name)).is_ok());
+        if self.outside_swarm {
+            // First, so that not even an interrupted restore joins the swarm.
+            create_dir_durable(&RealDisk, &to.swarm()).map_err(not_written(&data))?;
+            write_file_durable(&RealDisk, &to.swarm().join(DETACH_FILE), b"", true)
+                .map_err(not_written(&data))?;
+        } else if is_member {
+            output::note(
+                "this is the backup of a member of a swarm: the node joins that swarm again, and follows its deletions; to get \
+                 deleted images back, restore it into another directory with --outside-swarm",
+            );
+        }
         let progress = Progress::of(blobs.bytes().map_err(not_written(&data))?);
         let copied = origin.copy(&(Arc::new(RealDisk) as Arc<dyn Disk>), &blobs, &to, false, move |bytes| {
             progress.add(bytes)
