@@ -88,7 +88,8 @@ fn shown(status: &node::Status, trust: Option<&Trust>) -> String {
     for quota in &status.quotas {
         let (used, limit) = (output::size(quota.used), output::size(quota.bytes));
         let each = if quota.each { " by the fullest" } else { "" };
-        lines.push(("quota", format!("{used} of {limit} used{each} of {}", quota.repositories)));
+        let place = if quota.only_this_node { ", on this member of the swarm" } else { "" };
+        lines.push(("quota", format!("{used} of {limit} used{each} of {}{place}", quota.repositories)));
     }
     lines.extend(status.jobs.iter().map(|job| ("job", job.to_string())));
     lines.extend(status.scrub.damaged.iter().map(|digest| ("damaged", format!("{digest}: push it again"))));

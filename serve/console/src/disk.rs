@@ -130,7 +130,7 @@ async fn node(visit: &Visit<'_>) -> Result<Markup, ApiError> {
         h2 { "Data directory" }
         @if let Some(usage) = usage { (files(&usage)) }
         @else { p { "Its files are being counted. Load the page again in a moment." } }
-        (used(&quotas?))
+        (used(&quotas?, registry.contents().is_distributed()))
         h2 { "Will be freed" }
         @if let Some(space) = space { (freed(&space)) }
         @else { p { "This is being calculated. Load the page again in a moment." } }
@@ -175,10 +175,11 @@ fn freed(space: &Space) -> Markup {
     }
 }
 
-fn used(quotas: &[QuotaUse]) -> Markup {
+fn used(quotas: &[QuotaUse], is_distributed: bool) -> Markup {
     html! {
         @if !quotas.is_empty() {
             h2 { "Quotas" }
+            @if is_distributed { p { "These are the bytes on this node. Each member of the swarm checks its own against the quota." } }
             table {
                 thead { tr {
                     th scope="col" { "Repositories" } th scope="col" class="number" { "Used" }

@@ -76,6 +76,12 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
             @if !is_blank { (filters.form(visit)) }
         }
         (gap)
+        @if (filters.list.category.is_some() || filters.severity.is_some()) && call.registry.contents().is_distributed() {
+            p class="note" role="status" {
+                "The filters by kind and vulnerabilities search only this node. Other members of the swarm may have more "
+                "repositories that match."
+            }
+        }
         @if is_blank { (blank(visit)) }
         @else if !rows.is_empty() { (table(visit, &rows)) }
         @else if next.is_none() {

@@ -68,7 +68,11 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     visit.permit(op::PlanCollection::at().with("repository", &name)).await?;
     let after = call.query.get("after").filter(|after| !after.is_empty());
     let after = after.map(|text| text.parse().map_err(|error| ApiError::digest(text, error))).transpose()?;
-    let planned = call.registry.collector().plan(&name, after.as_ref(), MANIFESTS_MAX).await?;
+    let is_elsewhere = call.registry.contents().is_kept_elsewhere(&name).await;
+    let planned = match call.registry.collector().plan(&name, after.as_ref(), MANIFESTS_MAX).await {
+        Err(dockless_registry::Error::NameUnknown) if is_elsewhere => Vec::new(),
+        planned => planned?,
+    };
     let next = planned.last().filter(|_| planned.len() == MANIFESTS_MAX).map(|last| last.digest.to_string());
     let looked_at = planned.len() as u64;
     let mut going: Vec<_> = planned.into_iter().filter(|planned| planned.goes_at_ms.is_some()).collect();
@@ -88,9 +92,15 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
         p { a href=(repository_path(&name)) { "The repository" } }
         (rule(call.registry.retention().rule_of(&name).as_ref()))
         h2 { "Deleted by itself" }
-        @if going.is_empty() {
+        @if is_elsewhere {
+            p class="note" role="status" {
+                "This list is incomplete: other members of the swarm keep this repository, and this node has only what was "
+                "pulled here. Open this page on a member that " code { "dockless swarm lookup " (name) } " names."
+            }
+        }
+        @if going.is_empty() && !is_elsewhere {
             p { "Nothing, as things are. " (count(looked_at, "manifest")) @if looked_at == 1 { " stays." } @else { " stay." } }
-        } @else {
+        } @else if !going.is_empty() {
             table {
                 caption { (going.len()) " of " (count(looked_at, "manifest")) ", unless they are used again" }
                 thead { tr {
