@@ -72,6 +72,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses {{ $value | humanize }} logins per second"
 
+      - alert: DocklessSwarmUnderReplicated
+        expr: dockless_swarm_under_replicated_repositories > 0
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} repositories of {{ $labels.instance }} lack replicas"
+          description: "Switch no member off. `dockless swarm status` names them and the cause."
+
       - alert: DocklessClusterNotWritable
         expr: dockless_cluster_writable == 0
         for: 1m
