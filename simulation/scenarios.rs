@@ -1,11 +1,13 @@
 //! Situations that need particular steps, or have expectations that the model of the random plans lacks.
 
 mod exclusions;
+mod joins;
 mod known;
 mod mirrors;
 mod names;
 mod reconnections;
 mod rules;
+mod safety;
 
 use std::time::Duration;
 
