@@ -120,6 +120,11 @@ impl Front {
     /// Checks that it comes to serve the state of a group without faults.
     pub(crate) async fn check(&self, group: &Group, users: &Users, scope: &Scope, state: &State) -> Checked {
         self.connect(group, users).await?;
+        let settings = group.members().next().unwrap().must("GET", "settings", Value::Null).await?;
+        // An undo has taken the rule back.
+        if self.kind == FrontKind::Target && settings["settings"]["replication"].is_null() {
+            return Ok(());
+        }
         group.world.clock.sleep(STALE_AFTER).await;
         let is_meant = |repository: &&&str| self.kind != FrontKind::Target || **repository == APP;
         let began = group.world.clock.monotonic();

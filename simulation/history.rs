@@ -22,6 +22,8 @@ pub(crate) struct History {
     step: usize,
     /// Whether images without a tag may have gone.
     has_collected: bool,
+    /// The images whose tags were deleted. They are garbage, of which a swarm makes no new replicas.
+    released: BTreeSet<Name>,
     /// Whether the team may be missing, so that a change of its members makes a new one.
     has_removed_team: bool,
 }
@@ -66,6 +68,7 @@ impl History {
             suspects,
             step: 0,
             has_collected: false,
+            released: BTreeSet::new(),
             has_removed_team: false,
         }
     }
@@ -165,7 +168,14 @@ impl History {
             Change::RemoveTeam => gone(&Right::TEAM.map(Name::Right), is_done),
             _ => Vec::new(),
         };
-        writes.iter().for_each(|&(name, value, is_sure)| self.write(name, member, value, is_sure));
+        for &(name, value, is_sure) in &writes {
+            if let (Name::Tag(repository, _), Change::DeleteTag { .. } | Change::Prune(_)) = (name, change) {
+                let images = (0..PLAIN_IMAGES).filter(|image| self.past(name).contains(&Seen::Image(*image)));
+                let images = Vec::from_iter(images.map(|image| Name::Manifest(repository, image)));
+                self.released.extend(images);
+            }
+            self.write(name, member, value, is_sure);
+        }
         self.has_removed_team |= change == Change::RemoveTeam;
         let team = Right::TEAM.map(Name::Right);
         let is_of_other =
@@ -186,7 +196,9 @@ impl History {
                 repository == EXPIRING && self.setup.has_retention && self.has_collected
             }
             // The pulls by tag show that those with a tag stay.
-            Name::Manifest(..) => self.has_collected,
+            Name::Manifest(..) => {
+                self.has_collected || self.setup.kind == Kind::Swarm && self.released.contains(&name)
+            }
             _ => false,
         }
     }

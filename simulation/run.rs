@@ -300,7 +300,12 @@ impl Run {
                 };
                 same(&listed, &single.observer().tags(repository).await?)
             }
-            Action::RequireLogins => self.require_logins(at).await,
+            Action::RequireLogins => {
+                self.require_logins(at).await?;
+                // The permission for a manifest covers its layers for a minute.
+                self.wait(if self.front.as_ref().is_some_and(Front::is_proxy) { 60 } else { 0 }).await;
+                Ok(())
+            }
             Action::Collect => {
                 Rare::CollectionWhileAwayForWeeks.note_if(self.have_weeks_passed && self.is_any_away());
                 Rare::RetentionWithFaults.note_if(
