@@ -8,6 +8,7 @@ mod beside;
 mod console;
 mod convergence;
 mod immutable;
+mod lifetime;
 mod lists;
 mod malicious_member;
 mod replicas;

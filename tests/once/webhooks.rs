@@ -117,6 +117,25 @@ async fn a_webhook_of_one_member_gets_the_changes_of_the_whole_swarm() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletions_at_a_member_without_a_replica_are_events() {
+    let (receiver, hook) = Receiver::start().await;
+    let hook = format!("[swarm]\ncopies = 1\n{hook}");
+    let group = Group::start(Kind::Swarm, &[&hook, &hook]).await;
+    let (holder, other) = (group.node(0).client(), group.node(1));
+    for seed in 0..3 {
+        holder.push_image("team/app", Some(&format!("v{seed}")), &image(seed)).await;
+    }
+    receiver.until("push v2").await;
+    other.client().delete("/v2/team/app/manifests/v0").send().await.expect(202);
+    receiver.until("delete v0").await;
+    let manifest = format!("/v2/team/app/manifests/{}", image(1).manifest.digest);
+    other.client().delete(&manifest).send().await.expect(202);
+    receiver.until("delete -").await;
+    on(&other.data(), &["rm", "--yes", "team/app"]).expect(0);
+    receiver.until("delete v2").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_webhook_of_a_follower_gets_the_changes_of_the_whole_cluster() {
     let (receiver, hook) = Receiver::start().await;
     each_change_is_one_event(&Group::start(Kind::Cluster, &["", &hook, &hook]).await, &receiver).await;

@@ -43,10 +43,48 @@ fn swarm() {
     lan.run(&console(PAGE, "Start and join"));
     assert_eq!(b.image_id(IMAGE), a.image_id(IMAGE));
     contains_all(&lan.run(&console(PAGE, "Look around")), &["192.168.77.1", "192.168.77.2", "you/app"]);
+    contains_all(&lan.run(&console(PAGE, "Switch a machine off")), &["may be switched off"]);
     lan.run(&console(PAGE, "Remove a member"));
     contains_all(&a.run("dockless swarm status"), &["no swarm"]);
     a.stop();
     c.run(PULL);
+}
+
+#[test]
+fn backups_of_a_swarm() {
+    const PAGE: &str = "docs/guides/backup.md";
+    let lan = Lan::new(&["a", "b"]);
+    let [a, b] = ["a", "b"].map(|name| lan.machine(name));
+    for machine in [a, b] {
+        machine.serve_with("swarm.copies = 1");
+    }
+    lan.run("a$ dockless swarm create\nb$ dockless join dls1-…");
+    a.run("mount -t tmpfs tmpfs /media; mount -t tmpfs tmpfs /srv");
+    push(a);
+    Layout::new(b.sandbox.path("other")).runnable("v1", Flavour::Oci, 2);
+    b.run("skopeo copy --dest-tls-verify=false oci:other:v1 docker://127.0.0.1:5000/you/other:1");
+    contains_all(&a.run(&block(PAGE, "Back up a swarm")), &["lacks 1 repository, such as you/other"]);
+
+    b.run("dockless rm --yes you/app");
+    a.shell(PULL).fails();
+    let [restore, copy] = &blocks(PAGE, "Undo a deletion in a swarm", "sh")[..] else {
+        panic!("not two blocks")
+    };
+    let (restore, serve) = restore.trim().split_once('\n').unwrap();
+    a.run(restore);
+    let rescue = a.start("rescue", serve.trim_end_matches('&'), "dockless healthcheck --data /srv/rescue");
+    a.run(copy);
+    drop(rescue);
+    b.run(PULL);
+
+    for machine in [a, b] {
+        machine.stop();
+        machine.run("rm -r node");
+    }
+    a.run(&block(PAGE, "Rebuild a swarm"));
+    b.run("dockless serve\ndockless join dls1-…");
+    b.run(PULL);
+    b.run(&PULL.replace("you/app", "you/other"));
 }
 
 #[test]
