@@ -59,6 +59,8 @@ mod scans;
 #[cfg(test)]
 mod schema1;
 #[cfg(test)]
+mod secrets;
+#[cfg(test)]
 mod settings;
 #[cfg(test)]
 mod signing;

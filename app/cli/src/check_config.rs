@@ -135,7 +135,7 @@ async fn show_running(data: &Path, has_file: bool) -> Result<Option<StoredSettin
                 let title = "Rules with which the running node was started; give `--config FILE` to see all of its file:";
                 commented(title, &Vec::from_iter(stored.file.lines()))?;
             }
-            match Vec::from_iter(stored.text.lines().skip(1)).as_slice() {
+            match Vec::from_iter(config::without_secret_urls(&stored.text).lines().skip(1)).as_slice() {
                 [] => {}
                 lines => commented("From the ledger (`dockless settings`); these apply too:", lines)?,
             }

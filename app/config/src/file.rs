@@ -20,7 +20,7 @@ pub(super) const FILE_BYTES_MAX: usize = 1 << 20;
 pub(super) fn parse(path: &Path, text: &str) -> Result<Table, ConfigError> {
     let invalid = |error: toml::de::Error| ConfigError::File {
         path: path.to_owned(),
-        message: error.to_string().trim_end().to_owned(),
+        message: without_line(text, &error),
     };
     let spanned = DeTable::parse(text).map_err(invalid)?;
     if let Some((key, offset)) = unknown(spanned.get_ref(), "", &keys::keys()) {
@@ -29,6 +29,17 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Table, ConfigError> {
     // The file is parsed as settings by itself first, so that type errors name the line.
     toml::from_str::<Settings>(text).map_err(invalid)?;
     text.parse().map_err(invalid)
+}
+
+/// The place and the cause of an error. The parser would also quote the line, which may have a secret.
+fn without_line(text: &str, error: &toml::de::Error) -> String {
+    let cause = error.message().trim_end();
+    let Some(before) = error.span().and_then(|span| text.get(..span.start)) else { return cause.to_owned() };
+    let (line, start) = (before.matches('\n').count() + 1, before.rsplit('\n').next().unwrap_or_default());
+    let is_key = |key: &&str| keys::keys().iter().any(|known| known.name.ends_with(*key)) && !key.is_empty();
+    let key = start.split_once('=').map(|(key, _)| key.trim()).filter(is_key);
+    let key = key.map(|key| format!(", in `{key}`")).unwrap_or_default();
+    format!("line {line}, column {}{key}: {cause}", start.chars().count() + 1)
 }
 
 /// The first key in `table` that is not in `known`, and its position.

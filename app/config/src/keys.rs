@@ -220,18 +220,49 @@ mod tests {
         }
     }
 
+    /// Appends the secrets in `schema`, each with whether it has a twin.
+    fn collect(prefix: &str, schema: &Value, secrets: &mut Vec<(String, bool)>) {
+        for (name, property) in properties(schema) {
+            if property["writeOnly"] == true {
+                let has_twin = schema["properties"].get(format!("{name}_file")).is_some();
+                secrets.push((format!("{prefix}{name}"), has_twin));
+            }
+            collect(&format!("{prefix}{name}."), property.get("items").unwrap_or(property), secrets);
+        }
+    }
+
     #[test]
-    fn every_secret_has_a_file_twin() {
-        /// Appends the secrets in `schema`, each with whether it has a twin.
-        fn collect(prefix: &str, schema: &Value, secrets: &mut Vec<(String, bool)>) {
-            for (name, property) in properties(schema) {
-                if property["writeOnly"] == true {
-                    let has_twin = schema["properties"].get(format!("{name}_file")).is_some();
-                    secrets.push((format!("{prefix}{name}"), has_twin));
-                }
-                collect(&format!("{prefix}{name}."), property.get("items").unwrap_or(property), secrets);
+    fn no_secret_is_printed_however_it_is_mistyped() {
+        const MARK: &str = "7391824650";
+        let (mut secrets, known) = (vec![("webhook.url".to_owned(), false)], keys());
+        collect("", &schema(), &mut secrets);
+        for (key, _) in secrets {
+            let (section, name) = key.rsplit_once('.').unwrap();
+            let is_list = known.iter().any(|key| key.name == section && key.kind == Kind::Tables);
+            let head = match (section, name) {
+                ("upstream", _) => "[[upstream]]\naddress = 'hub.example'".to_owned(),
+                ("webhook", "authorization") => "[[webhook]]\nurl = 'http://a'".to_owned(),
+                _ if is_list => format!("[[{section}]]"),
+                _ => format!("[{section}]"),
+            };
+            for value in
+                ["'http://a/M'", "\"M\\w\"", "'M", "M", "xM", "M.5", "['M']", "{ M = 1 }", "'a' M", "'M'\nM"]
+            {
+                let text = format!("{head}\n{name} = {}\n", value.replace('M', MARK));
+                let shown = match crate::file::parse("file".as_ref(), &text) {
+                    Err(error) => format!("{error} {error:?}"),
+                    Ok(table) => {
+                        let settings: Settings = table.try_into().unwrap();
+                        format!("{settings:?} {} {:?}", toml::to_string(&settings).unwrap(), settings.check())
+                    }
+                };
+                assert!(!shown.contains(MARK), "{text}: {shown}");
             }
         }
+    }
+
+    #[test]
+    fn every_secret_has_a_file_twin() {
         let mut secrets = Vec::new();
         collect("", &schema(), &mut secrets);
         assert!(secrets.contains(&("s3.keys.secret".to_owned(), true)), "{secrets:?}");

@@ -55,6 +55,7 @@ pub use agent::AgentToken;
 pub use environment::CONFIG_VARIABLE;
 pub use file_or_text::FileOrText;
 pub use host_name::host_name;
+pub use secret::without_secret_urls;
 pub use settings::Settings;
 pub use trust::{Signers, read_key_file};
 use units::{Period, Size};

@@ -7,7 +7,8 @@ use std::path::Path;
 use dockless_registry::access::{SecretSource, read_secret_file};
 use dockless_runtime::Disk;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::{Deserialize, Serialize, Serializer};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::ConfigError;
 
@@ -15,9 +16,54 @@ use super::ConfigError;
 pub(super) const REDACTED: &str = "(secret)";
 
 /// A secret given in the settings; `Debug` and `Serialize` write `(secret)`.
-#[derive(Clone, PartialEq, Eq, Deserialize)]
-#[serde(transparent)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
+
+/// An address whose login, path and query may be a secret; `Debug` and `Serialize` leave these out.
+#[derive(Clone, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(transparent)]
+#[schemars(inline, description = "")]
+pub struct SecretUrl(#[schemars(with = "String")] Secret);
+
+impl SecretUrl {
+    /// The whole address, to send to it or to compare it.
+    #[must_use]
+    pub fn reveal(&self) -> &str {
+        self.0.reveal()
+    }
+}
+
+impl fmt::Debug for SecretUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&dockless_webhooks::without_secret(self.reveal()))
+    }
+}
+
+impl Serialize for SecretUrl {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&format_args!("{self:?}"))
+    }
+}
+
+/// Hides the secret parts of the addresses in the text of stored settings, which is meant to be applied again.
+#[must_use]
+pub fn without_secret_urls(text: &str) -> String {
+    let table = text.parse::<toml::Table>().unwrap_or_default();
+    let webhooks = table.get("webhook").and_then(toml::Value::as_array).into_iter().flatten();
+    webhooks.filter_map(|webhook| webhook.get("url")).fold(text.to_owned(), |text, url| {
+        let shown = dockless_webhooks::without_secret(url.as_str().unwrap_or_default());
+        text.replace(&url.to_string(), &toml::Value::from(shown).to_string())
+    })
+}
+
+impl<'de> Deserialize<'de> for Secret {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        // The usual error quotes the value, such as a password of digits.
+        String::deserialize(deserializer)
+            .map(Self)
+            .map_err(|_| D::Error::custom("invalid type: write it in quotes"))
+    }
+}
 
 impl Secret {
     /// The secret itself, for the one place that uses it.

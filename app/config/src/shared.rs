@@ -292,7 +292,7 @@ fn check_entry(key: &SharedKey, value: &Value) -> Result<(), ConfigError> {
     issuer::Issuer::check(&settings)?;
     replication::Replication::check(&settings)?;
     let has_login = |url: &str| url.split('/').nth(2).is_some_and(|authority| authority.contains('@'));
-    if settings.webhook.iter().any(|webhook| has_login(&webhook.url)) {
+    if settings.webhook.iter().any(|webhook| has_login(webhook.url.reveal())) {
         return Err(invalid(
             "the `url` of a `webhook` has a login, which could be read back; move it to `authorization`"
                 .to_owned(),

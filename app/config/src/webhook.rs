@@ -7,7 +7,7 @@ use dockless_runtime::disk::Disk;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::secret::{Secret, renewable};
+use super::secret::{Secret, SecretUrl, renewable};
 use super::{ConfigError, FileOrText};
 
 /// A receiver of notifications about pushes and deletions, in the format of CNCF distribution. Events are sent in
@@ -16,7 +16,7 @@ use super::{ConfigError, FileOrText};
 #[serde(deny_unknown_fields)]
 pub struct Webhook {
     /// The address to which changes are sent (`POST`).
-    pub url: String,
+    pub url: SecretUrl,
     /// The value of the header `Authorization`, such as `Bearer ...`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authorization: Option<Secret>,
@@ -54,7 +54,7 @@ impl Webhook {
             (value, path) => renewable(disk, value.as_ref(), path.as_deref())?,
         };
         Ok(dockless_webhooks::Settings {
-            url: self.url.clone(),
+            url: self.url.reveal().to_owned(),
             authorization,
             repositories: self.repositories.clone(),
             tags: self.tags.clone(),

@@ -245,7 +245,7 @@ fn start_of_webhooks(
     let (view, file) = (live.ledger.view().map_err(unavailable)?, live.shown().file);
     let running: Vec<_> = before
         .webhook_urls()
-        .chain(file.settings.webhook.iter().map(|webhook| webhook.url.as_str()))
+        .chain(file.settings.webhook.iter().map(|webhook| webhook.url.reveal()))
         .collect();
     let mut all = Vec::new();
     for url in after.webhook_urls().filter(|url| !running.contains(url)) {

@@ -44,8 +44,9 @@ pub(super) async fn of(
                     }
                 }
                 "webhook" => {
-                    let at =
-                        urls.iter().position(|url| alone.webhook.iter().any(|webhook| webhook.url == *url));
+                    let at = urls
+                        .iter()
+                        .position(|url| alone.webhook.iter().any(|webhook| webhook.url.reveal() == *url));
                     if let Some(delivery) = at.and_then(|at| deliveries[at].clone()) {
                         (state.last_run_ms, state.problem) = (Some(delivery.at_ms), delivery.problem);
                     }

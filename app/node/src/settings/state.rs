@@ -131,7 +131,7 @@ impl InForce {
     }
 
     pub(super) fn webhooks(&self) -> Vec<Arc<dockless_webhooks::Settings>> {
-        own_first(&self.file.webhooks, &self.shared.webhooks, |webhook| &webhook.url)
+        own_first(&self.file.webhooks, &self.shared.webhooks, |webhook| webhook.url.reveal())
     }
 }
 
