@@ -141,6 +141,7 @@ impl Opened {
             workers: Workers::new(context, registry.clone(), ledger.clone(), &cluster),
             ledger,
             ndn: OnceLock::new(),
+            changing: tokio::sync::Mutex::default(),
             data: context.directory.path().to_owned(),
             is_agent: context.settings.agent.is_on(),
             shown: Mutex::new(Shown { file: self.state.in_force.file.clone(), problems: Vec::new() }),
@@ -177,6 +178,8 @@ pub(super) struct LiveSettings {
     is_agent: bool,
     /// Locked while the settings are swapped.
     state: Arc<tokio::sync::Mutex<State>>,
+    /// Held during a change. All changes compare one revision, so concurrent ones would refuse each other.
+    changing: tokio::sync::Mutex<()>,
     shown: Mutex<Shown>,
     /// The newest command, and the newest revision of the rows, that are known to be applied. See
     /// [`LiveSettings::mark`].

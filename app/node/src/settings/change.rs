@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use dockless_api::{SettingsApi as _, SettingsEdit, SettingsRefusal, SettingsRequest};
 use dockless_config::failure::Failure;
@@ -11,14 +12,16 @@ use dockless_config::shared::{Document, Edit, OwnEdit};
 use dockless_meta::{ACCOUNT_CHANGES_MAX, AccountChange, Command, Rejection, WebhookCursor};
 use dockless_registry::scans::offered_scans;
 use dockless_rest::settings::{AppliedSettings, Change, ChangeKind, Effect, PastChange};
+use dockless_runtime::Backoff;
 use dockless_runtime::entropy::hex_id;
 
 use super::loaded::Loaded;
 use super::state::InForce;
 use super::{LiveSettings, connections, effects, named, restrictions, unavailable, upstreams};
 
-/// How often a change is tried again when another one came first.
-const ATTEMPTS_MAX: usize = 5;
+/// How often a change is tried again when one at another member came first, and the pauses in between.
+const ATTEMPTS_MAX: usize = 30;
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 
 /// What a request makes of the stored settings.
 struct Outcome {
@@ -97,6 +100,9 @@ pub(super) async fn apply(
             "this node is an agent, which has only its configuration file; change the registry with `--host`";
         return Err(SettingsRefusal::Conflict(why.to_owned()));
     }
+    // A test of connections may take long.
+    let _alone = if request.dry_run || request.test { None } else { Some(live.changing.lock().await) };
+    let mut pauses = PAUSES;
     for _ in 0..ATTEMPTS_MAX {
         let rows = live.rows()?;
         let version = rows.version();
@@ -156,6 +162,7 @@ pub(super) async fn apply(
             live.runtime.spawn("trim the history of the settings", trim_history(live.clone()));
             return Ok(AppliedSettings { version: live.rows()?.version(), changes, effects, connections });
         }
+        live.runtime.clock.sleep(pauses.next_delay(&*live.runtime.entropy)).await;
     }
     Err(SettingsRefusal::Conflict("too many concurrent changes of the settings: try again".to_owned()))
 }
