@@ -101,6 +101,20 @@ fn collect(data: &Path) {
 
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "the files of a real process")]
+async fn a_disk_without_inodes_is_full() {
+    let disk = SmallDisk::new("1g,nr_inodes=1000");
+    let (node, files) = (Process::start_in(disk.0.clone(), &Options::default()), disk.0.path().join("files"));
+    std::fs::create_dir(&files).unwrap();
+    assert!((0..1000).any(|number| std::fs::write(files.join(number.to_string()), "").is_err()));
+    assert_eq!(refusal(&node.client(), &image(1)).await.unwrap().0, 413);
+    node.problems().show("disk", "changes", "no inodes").await;
+    std::fs::remove_dir_all(&files).unwrap();
+    node.problems().clear("disk").await;
+    assert_eq!(refusal(&node.client(), &image(1)).await, None);
+}
+
+#[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the files of a real process")]
 async fn the_reserve_holds_on_a_disk_that_only_the_blobs_are_on() {
     let disk = SmallDisk::new("128m");
     let environment = vec![("DOCKLESS_STORAGE_RESERVE".to_owned(), "100MiB".to_owned())];

@@ -74,7 +74,7 @@ pub trait Disk: Send + Sync {
     /// `NotFound`, or another error of the disk.
     fn stat(&self, path: &Path) -> io::Result<Stat>;
 
-    /// The free space for unprivileged users on the file system of `path`, in bytes.
+    /// The free space for unprivileged users on the file system of `path`, in bytes; 0 if it has hardly any inodes left.
     ///
     /// # Errors
     /// `NotFound`, or another error of the disk.

@@ -17,6 +17,9 @@ use crate::disk::{Disk, DiskEntry, DiskFile, OpenMode, Stat, read_file};
 #[cfg(target_os = "linux")]
 const BUFFERS_MAX: usize = 1024;
 
+/// With fewer free inodes, a disk is full. The rest is for the files that record deletions.
+const INODES_MIN: u64 = 32;
+
 /// The machine's file systems.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
@@ -135,7 +138,9 @@ impl Disk for RealDisk {
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         let stat = rustix::fs::statvfs(path)?;
-        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+        // File systems that make inodes as they need them report no total.
+        let lacks_inodes = stat.f_files > 0 && stat.f_favail < INODES_MIN;
+        Ok(if lacks_inodes { 0 } else { stat.f_bavail.saturating_mul(stat.f_frsize) })
     }
 
     fn used_bytes(&self, path: &Path) -> io::Result<u64> {
