@@ -138,6 +138,7 @@ impl Host {
             disk: self.disk.borrow().clone(),
             network: Arc::new(self.interface.clone()),
             budget: Arc::default(),
+            disk_watch: Arc::default(),
             jobs: Arc::default(),
             problems: Arc::default(),
         };

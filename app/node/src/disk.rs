@@ -1,10 +1,11 @@
-//! Keeps the caches of a node within the free space of its disk, and within their limit.
+//! Watches the disk of a node, and keeps its caches within the free space and within their limit.
 
 use std::time::Duration;
 
 use dockless_config::Settings;
 use dockless_registry::Registry;
 use dockless_runtime::Runtime;
+use dockless_store::DataDirectory;
 
 /// The least pause between two checks of `limits.copies_bytes_max`.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
@@ -13,7 +14,9 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 const CHECKING_SHARE: u32 = 20;
 
 /// Starts the background tasks.
-pub(super) fn watch(runtime: &Runtime, settings: &Settings, registry: &Registry) {
+pub(super) fn watch(runtime: &Runtime, settings: &Settings, registry: &Registry, directory: &DataDirectory) {
+    // Each may be on a disk of its own.
+    runtime.spawn("watch the disk", runtime.clone().watch_disk(vec![directory.ledger(), directory.store()]));
     runtime.spawn("watch the free space", runtime.budget.clone().watch());
     let Some(bytes_max) = settings.limits.copies_bytes_max.map(|size| size.0) else { return };
     let (clock, registry) = (runtime.clock.clone(), registry.clone());

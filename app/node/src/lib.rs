@@ -272,7 +272,7 @@ impl Services {
     fn start_background_work(&self, context: &Context<'_>) {
         let Context { runtime, settings, data, .. } = context;
         engines::warn_of_problems(runtime, &self.registry);
-        disk::watch(runtime, settings, &self.registry);
+        disk::watch(runtime, settings, &self.registry, &context.directory);
         self.live.workers.begin_syncs();
         workers::start(runtime, settings, &self.registry, data);
     }

@@ -16,6 +16,7 @@ mod exact;
 mod foreign;
 mod real;
 mod tree;
+mod watch;
 
 use std::ffi::OsString;
 use std::io::{self, IoSlice};
@@ -29,6 +30,7 @@ pub use exact::{read_exact_at, read_kernel_file, write_all_at, write_all_vectore
 pub use foreign::{ForeignFile, ForeignRoot};
 pub use real::{RealDisk, is_pipe, link_file, read_file_or_pipe, resolve_links, restrict_to_owner};
 pub use tree::remove_tree;
+pub use watch::{DiskWatch, HUNG_DISK, HungDisk};
 
 /// Gives access to files. Paths are as in the operating system.
 pub trait Disk: Send + Sync {

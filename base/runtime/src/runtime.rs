@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 use crate::budget::DiskBudget;
 use crate::clock::{Clock, real::RealClock};
-use crate::disk::{Disk, RealDisk};
+use crate::disk::{Disk, DiskWatch, RealDisk};
 use crate::entropy::{Entropy, real::RealEntropy};
 use crate::job::RunningJobs;
 use crate::network::{Network, RealNetwork};
@@ -31,6 +31,8 @@ pub struct Runtime {
     pub network: Arc<dyn Network>,
     /// The free space of the data directory.
     pub budget: Arc<DiskBudget>,
+    /// Whether the disk takes writes.
+    pub disk_watch: Arc<DiskWatch>,
     /// The long work that is running.
     pub jobs: Arc<RunningJobs>,
     /// What is wrong now.
@@ -71,6 +73,7 @@ impl Runtime {
             disk: Arc::new(RealDisk),
             network: Arc::new(RealNetwork),
             budget: Arc::default(),
+            disk_watch: Arc::default(),
             jobs: Arc::default(),
             problems: Arc::default(),
         }
@@ -86,7 +89,11 @@ impl Runtime {
         name: &'static str,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, TaskLost> {
-        let (work, result) = with_result(work);
+        let pending = self.disk_watch.begin_work();
+        let (work, result) = with_result(move || {
+            let _pending = pending;
+            work()
+        });
         self.spawn.spawn_blocking(name, work);
         result.await.map_err(|_| TaskLost { name })
     }

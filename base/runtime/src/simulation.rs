@@ -74,6 +74,7 @@ impl Simulation {
             disk: self.disk.clone(),
             network: Arc::new(Unplugged),
             budget: Arc::default(),
+            disk_watch: Arc::default(),
             jobs: Arc::default(),
             problems: Arc::default(),
         }

@@ -35,6 +35,12 @@ pub enum LedgerError {
     },
 }
 
+impl From<dockless_runtime::disk::HungDisk> for LedgerError {
+    fn from(error: dockless_runtime::disk::HungDisk) -> Self {
+        Self::Unavailable(error.to_string())
+    }
+}
+
 impl From<TableError> for LedgerError {
     fn from(error: TableError) -> Self {
         match error {

@@ -174,7 +174,7 @@ impl LocalStorage {
         if self.settings.read_only {
             return Err(Error::ReadOnly);
         }
-        match self.ledger.check() {
+        match self.runtime.disk_watch.check().map_err(LedgerError::from).and_then(|()| self.ledger.check()) {
             Err(error @ LedgerError::Unavailable(_)) => Err(error.into()),
             _ => Ok(()),
         }

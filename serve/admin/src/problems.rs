@@ -8,6 +8,7 @@ use std::time::Duration;
 use dockless_common::error::ApiError;
 use dockless_registry::jobs::Jobs;
 use dockless_registry::{STOPPING, SourceKind, SourceReport};
+use dockless_runtime::disk::HUNG_DISK;
 use dockless_runtime::metric::collector::Collector;
 use dockless_runtime::metric::encoding::{DescriptorEncoder, EncodeMetric as _};
 use dockless_runtime::metric::{Family, Gauge};
@@ -30,10 +31,6 @@ const fn public(code: &'static str, effect: &'static str, remedy: &'static str) 
     ProblemKind { code, impact: Impact::Warning, summary: None, effect, remedy }
 }
 
-const HUNG_DISK: ProblemKind = ProblemKind {
-    impact: Impact::Pulls,
-    ..public("disk", "requests that need it hang", "check the disk of the data directory")
-};
 const PASSWORDS: ProblemKind =
     public("access", "the last valid password file stays in use", "correct the file");
 const CERTIFICATE: ProblemKind = public(

@@ -134,6 +134,7 @@ impl std::fmt::Debug for LocalLedger {
 impl Ledger for LocalLedger {
     async fn submit_at(&self, command: Command, time_ms: Option<u64>) -> Result<Applied, LedgerError> {
         self.shared.check()?;
+        self.shared.runtime.disk_watch.check()?;
         if let Err(rejection) = check_limits(&command) {
             return Ok(Applied { index: 0, outcome: Err(rejection) });
         }

@@ -240,6 +240,7 @@ impl World {
             spawn: process.clone(),
             disk: self.disks[&id].clone(),
             budget: Arc::default(),
+            disk_watch: Arc::default(),
             jobs: Arc::default(),
             problems: Arc::default(),
             network: self.runtime.network.clone(),

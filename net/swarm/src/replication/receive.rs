@@ -86,6 +86,9 @@ impl Replication {
         {
             return refusal();
         }
+        if let Err(error) = self.peers.runtime.disk_watch.check() {
+            return Response::refusal(StatusCode::SERVICE_UNAVAILABLE, &error.to_string());
+        }
         let clock = &*self.peers.runtime.clock;
         *lock(&self.state.offered_at) = clock.monotonic();
         let mut response = {
