@@ -67,6 +67,20 @@ pub enum SnapshotError {
     Tables(#[from] TableError),
 }
 
+impl SnapshotError {
+    /// Whether the same work may succeed once the disk has room.
+    #[must_use]
+    pub fn is_disk_full(&self) -> bool {
+        match self {
+            Self::Io { error, .. } => {
+                matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+            }
+            Self::Tables(error) => matches!(error, TableError::Full),
+            Self::Damaged { .. } => false,
+        }
+    }
+}
+
 /// The numbers of the snapshots in a directory, oldest first.
 ///
 /// # Errors

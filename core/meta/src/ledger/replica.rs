@@ -5,6 +5,7 @@
 
 #[cfg(test)]
 mod tests;
+mod unsaved;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
@@ -14,9 +15,10 @@ use dockless_runtime::disk::{remove_durable, rename_durable};
 use dockless_runtime::{Job, Priority, Runtime};
 use tokio::sync::watch;
 
+use self::unsaved::{Change, Unsaved};
 use super::local::open::{OpenError, TABLES, TABLES_UNFINISHED, upgrade};
 use crate::answer::OrphanBlob;
-use crate::apply::{apply, apply_batch, load, trim_events};
+use crate::apply::{load, trim_events};
 use crate::command::{Command, Entry};
 use crate::error::LedgerError;
 use crate::event::Applied;
@@ -40,7 +42,7 @@ pub struct Replica {
     view: RwLock<View>,
     applied: watch::Sender<u64>,
     /// Held while the tables change.
-    changing: Mutex<()>,
+    changing: Mutex<Unsaved>,
 }
 
 impl std::fmt::Debug for Replica {
@@ -113,17 +115,10 @@ impl Replica {
     /// applied. Every later [`Replica::view`] shows it.
     ///
     /// # Errors
-    /// After any error the tables must be opened again.
+    /// After [`LedgerError::Full`], nothing was applied, and the call can be repeated. After any other error the tables
+    /// must be opened again.
     pub fn apply(&self, entries: &[Entry], last: u64, progress: &[u8]) -> Result<Vec<Applied>, LedgerError> {
-        let _alone = self.alone();
-        let mut applied = Vec::new();
-        self.tables.write(&mut |tables| {
-            applied = apply_batch(tables, entries)?;
-            tables.put(Table::Meta, meta::APPLIED, &rows::encode_integer(last))?;
-            tables.put(Table::Meta, meta::PROGRESS, progress)
-        })?;
-        self.show()?;
-        Ok(applied)
+        self.change(Change::Agreed { entries: entries.to_vec(), last, progress: progress.to_vec() })
     }
 
     /// Applies a command about the files of this node ([`Command::is_local`]).
@@ -132,9 +127,16 @@ impl Replica {
     /// As [`Replica::apply`].
     pub fn apply_local(&self, time_ms: u64, command: &Command) -> Result<(), LedgerError> {
         debug_assert!(command.is_local(), "only the raft log may submit other commands");
-        let _alone = self.alone();
-        self.tables.write(&mut |tables| apply(tables, 0, time_ms, command).map(drop))?;
-        Ok(self.show()?)
+        self.change(Change::Local { time_ms, command: Box::new(command.clone()) }).map(drop)
+    }
+
+    fn change(&self, change: Change) -> Result<Vec<Applied>, LedgerError> {
+        let mut unsaved = self.recovered()?;
+        let applied = unsaved.note(change.write(&self.tables))?;
+        unsaved.changes.push(change);
+        // It is applied, so the caller must not repeat it.
+        self.show().map_err(|error| LedgerError::Failed(error.to_string()))?;
+        Ok(applied)
     }
 
     /// Forgets everything but the files of this node, to begin with the log of another cluster. Durable.
@@ -142,7 +144,7 @@ impl Replica {
     /// # Errors
     /// As [`Replica::apply`].
     pub fn clear(&self) -> Result<(), LedgerError> {
-        let _alone = self.alone();
+        let mut unsaved = self.recovered()?;
         self.tables.write(&mut |tables| {
             for table in Table::ALL.into_iter().filter(|table| !matches!(table, Table::Meta | Table::Orphans))
             {
@@ -153,7 +155,7 @@ impl Replica {
             }
             Ok(())
         })?;
-        self.tables.checkpoint()?;
+        unsaved.checkpoint(&self.tables)?;
         Ok(self.show()?)
     }
 
@@ -162,7 +164,7 @@ impl Replica {
     /// # Errors
     /// As [`Replica::apply`].
     pub fn checkpoint(&self) -> Result<(), LedgerError> {
-        Ok(self.tables.checkpoint()?)
+        Ok(self.recovered()?.checkpoint(&self.tables)?)
     }
 
     /// Deletes the events of old commands.
@@ -171,14 +173,17 @@ impl Replica {
     /// As [`Replica::apply`].
     pub fn trim_events(&self) -> Result<(), LedgerError> {
         let first = self.view().index().saturating_sub(EVENTS_KEPT);
-        let kept = rows::meta_integer(&*self.tables.read()?, meta::EVENTS_FROM)?.unwrap_or(1);
+        let kept = {
+            let _alone = self.recovered()?;
+            rows::meta_integer(&*self.tables.read()?, meta::EVENTS_FROM)?.unwrap_or(1)
+        };
         let mut more = first > kept;
         while more {
-            let _alone = self.alone();
-            self.tables.write(&mut |tables| {
+            let mut unsaved = self.recovered()?;
+            unsaved.note(self.tables.write(&mut |tables| {
                 more = trim_events(tables, first, RANGE_ROWS_MAX)?;
                 Ok(())
-            })?;
+            }))?;
         }
         Ok(())
     }
@@ -199,7 +204,7 @@ impl Replica {
     /// # Errors
     /// [`SnapshotError::Damaged`] if the snapshot cannot be used; nothing was changed then.
     pub fn install(&self, directory: &Path, index: u64, progress: &[u8]) -> Result<(), SnapshotError> {
-        let _alone = self.alone();
+        let mut unsaved = self.recovered()?;
         let disk = &self.runtime.disk;
         let (unfinished, place) = (self.directory.join(TABLES_UNFINISHED), self.directory.join(TABLES));
         let io = |doing, path: &Path| {
@@ -216,6 +221,7 @@ impl Replica {
         rename_durable(&**disk, &unfinished, &place).map_err(io("keep the tables of", &place))?;
         let fresh = self.tables.reopen(&**disk, &place, self.settings.cache_bytes)?;
         self.tables.replace(&fresh);
+        *unsaved = Unsaved::default();
         Ok(self.show()?)
     }
 
@@ -276,10 +282,32 @@ impl Replica {
     /// # Errors
     /// As [`Replica::checkpoint`].
     pub fn close(&self) -> Result<(), LedgerError> {
+        // Nothing may open them again.
+        let mut unsaved = self.alone();
+        *unsaved = Unsaved::default();
         Ok(self.tables.close()?)
     }
 
-    fn alone(&self) -> MutexGuard<'_, ()> {
+    /// Locks the tables. After a full disk, it opens them again, and fails until a checkpoint fits.
+    fn recovered(&self) -> Result<MutexGuard<'_, Unsaved>, TableError> {
+        let mut unsaved = self.alone();
+        if unsaved.has_failed {
+            self.runtime.budget.release_ballast();
+            // Tables that still work would write into the file when they are dropped.
+            if self.tables.write(&mut |_| Ok(())).is_err() {
+                let (disk, place) = (&*self.runtime.disk, self.directory.join(TABLES));
+                let fresh = self.tables.reopen(disk, &place, self.settings.cache_bytes)?;
+                unsaved.replay(&fresh)?;
+                self.tables.replace(&fresh);
+                self.show()?;
+            }
+            unsaved.checkpoint(&self.tables)?;
+            tracing::info!("the disk has room again: the tables take the changes of the cluster");
+        }
+        Ok(unsaved)
+    }
+
+    fn alone(&self) -> MutexGuard<'_, Unsaved> {
         self.changing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

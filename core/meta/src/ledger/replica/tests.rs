@@ -119,3 +119,24 @@ fn a_cleared_replica_keeps_only_its_own_files() {
     let applied = apply_all(&replica, &[sample::link("a", "x")]);
     assert!(matches!(applied[0].outcome.as_deref(), Ok([Event::BlobLinked { .. }])), "{applied:?}");
 }
+
+#[test]
+fn a_full_disk_loses_nothing_that_was_applied() {
+    let simulation = Simulation::new(1);
+    let (replica, disk) = (open(simulation.runtime(), "/full"), simulation.disk());
+    let put = |number: usize| sample::put("a", &format!("image {number}"), &[&format!("v{number}")]);
+    let commands = Vec::from_iter((0..300).map(put));
+    apply_all(&replica, &commands[..10]);
+    replica.checkpoint().unwrap();
+    apply_all(&replica, &commands[10..299]);
+    disk.fail_with(disk.operations(), dockless_runtime::simulation::Fault::Enospc);
+    assert_eq!(replica.checkpoint(), Err(LedgerError::Full));
+    disk.set_capacity(0);
+    assert_eq!(replica.apply(&[], 299, b"refused").map(drop), Err(LedgerError::Full));
+
+    disk.set_capacity(u64::MAX);
+    apply_all(&replica, &commands[299..]);
+    let other = open(simulation.runtime(), "/other");
+    apply_all(&other, &commands);
+    assert_eq!((replica.view().index(), common(&replica)), (300, common(&other)));
+}

@@ -1,0 +1,59 @@
+//! The changes since the last checkpoint. A full disk makes the tables unusable, and they are then opened again without
+//! these.
+
+use crate::apply::{apply, apply_batch};
+use crate::command::{Command, Entry};
+use crate::event::Applied;
+use crate::rows::{self, meta};
+use crate::tables::redb::RedbTables;
+use crate::tables::{Table, TableError, Tables};
+
+/// One transaction.
+pub(super) enum Change {
+    Agreed { entries: Vec<Entry>, last: u64, progress: Vec<u8> },
+    Local { time_ms: u64, command: Box<Command> },
+}
+
+#[derive(Default)]
+pub(super) struct Unsaved {
+    pub(super) changes: Vec<Change>,
+    /// Whether a write has found the disk full, and no checkpoint has succeeded since.
+    pub(super) has_failed: bool,
+}
+
+impl Change {
+    pub(super) fn write(&self, tables: &RedbTables) -> Result<Vec<Applied>, TableError> {
+        let mut applied = Vec::new();
+        tables.write(&mut |tables| match self {
+            Self::Agreed { entries, last, progress } => {
+                applied = apply_batch(tables, entries)?;
+                tables.put(Table::Meta, meta::APPLIED, &rows::encode_integer(*last))?;
+                tables.put(Table::Meta, meta::PROGRESS, progress)
+            }
+            Self::Local { time_ms, command } => apply(tables, 0, *time_ms, command).map(drop),
+        })?;
+        Ok(applied)
+    }
+}
+
+impl Unsaved {
+    /// Passes on the result of a write.
+    pub(super) fn note<T>(&mut self, result: Result<T, TableError>) -> Result<T, TableError> {
+        self.has_failed |= matches!(result, Err(TableError::Full));
+        result
+    }
+
+    pub(super) fn checkpoint(&mut self, tables: &RedbTables) -> Result<(), TableError> {
+        self.note(tables.checkpoint())?;
+        *self = Self::default();
+        Ok(())
+    }
+
+    /// Applies what the tables lack. A checkpoint that failed may have become durable all the same.
+    pub(super) fn replay(&self, tables: &RedbTables) -> Result<(), TableError> {
+        let applied = rows::meta_integer(&*tables.read()?, meta::APPLIED)?.unwrap_or(0);
+        let is_there = |change: &Change| matches!(change, Change::Agreed { last, .. } if *last <= applied);
+        let first = self.changes.iter().rposition(is_there).map_or(0, |last| last + 1);
+        self.changes[first..].iter().try_for_each(|change| change.write(tables).map(drop))
+    }
+}
