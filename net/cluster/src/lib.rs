@@ -10,6 +10,7 @@ mod cluster;
 mod completeness;
 mod confirmation;
 mod copies;
+mod disk_faults;
 mod entry;
 mod expected_files;
 mod file_check;

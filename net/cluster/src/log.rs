@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dockless_meta::journal::frame::{BATCH_BYTES, FRAME_RECORDS_MAX};
 use dockless_meta::journal::{self, Journal, JournalError};
-use dockless_runtime::Runtime;
+use dockless_runtime::{Impact, ProblemKind, Runtime};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use serde::{Deserialize, Serialize};
@@ -42,6 +42,14 @@ const SENT_BYTES_MAX: usize = 4 << 20;
 
 /// How often a write is tried again while the disk is full.
 pub(crate) const FULL_RETRY: Duration = Duration::from_secs(1);
+
+const NO_ROOM: ProblemKind = ProblemKind {
+    code: "disk",
+    impact: Impact::Changes,
+    summary: None,
+    effect: "it falls behind the other members",
+    remedy: "free space on the disk; the node resumes by itself",
+};
 
 /// The first byte of a record.
 const ENTRY: u8 = 1;
@@ -293,7 +301,10 @@ impl Writer {
             let (journal, checkpoint) = (self.journal.clone(), self.checkpoint.clone());
             let shorten = move || {
                 // The tables may lack what the records of this node's own files say.
-                checkpoint()?;
+                if let Err(error) = checkpoint() {
+                    tracing::debug!(%error, "the old part of the raft log stays until the next cut");
+                    return Ok(());
+                }
                 lock(&journal)
                     .trim(first + complete_from)
                     .map_err(|error| io::Error::other(error.to_string()))
@@ -307,15 +318,19 @@ impl Writer {
     /// Appends records. Waits while the disk is full: an error would end the raft of this node.
     async fn append(&self, records: Vec<Vec<u8>>) -> io::Result<()> {
         let mut frames = frames(records);
-        let mut was_full = false;
+        let mut reporter = None;
         while !frames.is_empty() {
-            let journal = self.journal.clone();
+            let (journal, budget) = (self.journal.clone(), self.runtime.budget.clone());
             let work = move || {
                 let mut journal = lock(&journal);
                 while let Some(frame) = frames.first() {
                     match journal.append(frame) {
                         Ok(()) => drop(frames.remove(0)),
-                        Err(JournalError::Full) => return Ok(frames),
+                        Err(JournalError::Full) => {
+                            // The entries may be deletions that another member has proposed.
+                            budget.release_ballast();
+                            return Ok(frames);
+                        }
                         Err(error) => return Err(io::Error::other(error.to_string())),
                     }
                 }
@@ -323,12 +338,9 @@ impl Writer {
             };
             frames = self.runtime.blocking("raft-log-append", work).await.map_err(io::Error::other)??;
             if !frames.is_empty() {
-                if !was_full {
-                    tracing::error!(
-                        "the disk is full: this node stops replicating the log of its cluster until it has room"
-                    );
-                }
-                was_full = true;
+                let message =
+                    "the disk is full: this node stops replicating the log of its cluster until it has room";
+                reporter.get_or_insert_with(|| self.runtime.reporter()).set(Some(NO_ROOM.with(message)));
                 self.runtime.clock.sleep(FULL_RETRY).await;
             }
         }

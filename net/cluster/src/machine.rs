@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use dockless_meta::snapshot::SnapshotError;
 use dockless_meta::{Applied, LedgerError, Replica, View, record};
 use dockless_runtime::{DiskFile, Runtime};
 use futures_util::{Stream, StreamExt as _};
@@ -14,6 +15,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta};
 use tokio::sync::{oneshot, watch};
 
+use crate::disk_faults::until_room;
 use crate::entry::{Entry, LogId, Progress, StoredMembership, Types, from_json, to_json};
 use crate::log_hold::LogHold;
 
@@ -112,6 +114,10 @@ fn failed(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Err
     io::Error::other(error)
 }
 
+fn is_full(error: &LedgerError) -> bool {
+    *error == LedgerError::Full
+}
+
 impl Machine {
     /// Continues after the last entry that the tables contain.
     pub(crate) fn new(
@@ -172,7 +178,7 @@ impl Machine {
         }
         let (replica, progress) = (self.replica.clone(), to_json(&Progress::new(Some(last), &members)));
         let apply = move || replica.apply(&commands, last.index, &progress);
-        let applied = self.runtime.blocking("raft-apply", apply).await.map_err(failed)?.map_err(failed)?;
+        let applied = until_room(&self.runtime, "raft-apply", is_full, apply).await?;
         for (ticket, applied) in tickets.into_iter().zip(applied) {
             self.tickets.answer(ticket, applied);
         }
@@ -219,17 +225,19 @@ impl RaftStateMachine<Types> for Machine {
     ) -> Result<(), io::Error> {
         let (replica, snapshots) = (self.replica.clone(), self.snapshots.clone());
         let progress = to_json(&Progress::new(meta.last_log_id, &meta.last_membership));
-        let install = move || {
-            let index = match state {
-                State::File(index) => index,
-                State::View(view) => replica.write_snapshot(&view, &snapshots).map_err(failed)?,
-                State::Written(_) | State::Volumes(_) => {
-                    return Err(failed("the snapshot is not one that a leader has sent"));
-                }
-            };
-            replica.install(&snapshots, index, &progress).map_err(failed)
+        let index = match state {
+            State::File(index) => index,
+            State::View(view) => {
+                let (replica, snapshots) = (replica.clone(), snapshots.clone());
+                let write = move || replica.write_snapshot(&view, &snapshots);
+                until_room(&self.runtime, "raft-install", SnapshotError::is_disk_full, write).await?
+            }
+            State::Written(_) | State::Volumes(_) => {
+                return Err(failed("the snapshot is not one that a leader has sent"));
+            }
         };
-        self.runtime.blocking("raft-install", install).await.map_err(failed)??;
+        let install = move || replica.install(&snapshots, index, &progress);
+        until_room(&self.runtime, "raft-install", SnapshotError::is_disk_full, install).await?;
         self.log_hold.note_cut(meta.last_log_id);
         // Whether their commands are in the state is not known.
         self.tickets.give_up();
@@ -265,7 +273,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
             replica.trim_events()?;
             replica.checkpoint()
         };
-        self.runtime.blocking("raft-snapshot", keep).await.map_err(failed)?.map_err(failed)?;
+        until_room(&self.runtime, "raft-snapshot", is_full, keep).await?;
         Ok(self.snapshot())
     }
 }

@@ -122,6 +122,7 @@ impl Member {
         let member = Arc::new(RaftMember {
             agreed: Mutex::default(),
             sees_leader: AtomicBool::new(false),
+            surveys_behind: AtomicU64::new(0),
             has_surveyed: AtomicBool::new(false),
             is_duplicate: AtomicBool::new(false),
             is_outdated: AtomicBool::new(false),
@@ -189,6 +190,7 @@ impl Member {
         runtime.spawn("cluster survey", survey.clone().keep_surveying());
         runtime.spawn("cluster visibility", member.clone().watch_visible());
         runtime.spawn("cluster tables", member.clone().keep_tables());
+        runtime.spawn("cluster disk", crate::disk_faults::step_down_when_stuck(volume_raft.clone()));
         let member =
             Arc::new(Self { core: member, survey, volume_raft, copies, protection, changes, responder });
         member.runtime.spawn("cluster copies", crate::copies::run(member.clone()));

@@ -252,6 +252,9 @@ pub(crate) struct Seen {
     pub(crate) leads: bool,
     /// The number of the last entry that it applied.
     pub(crate) applied: u64,
+    /// That of the last one that it knows a quorum to have. A leader whose disk hangs has not applied it.
+    #[serde(default)]
+    pub(crate) committed: u64,
     /// Blobs, and chunks of volumes, that it still has to copy.
     pub(crate) missing: u64,
     /// Whether it accepts changes.

@@ -56,6 +56,9 @@ pub(crate) const ANSWERED_WITHIN: Duration = Duration::from_millis(1_500);
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 const AGREED_WITHIN: Duration = Duration::from_secs(3);
 
+/// After so many surveys, it is no coincidence of timing that others still follow a quorum.
+const OVERTAKEN_AFTER_SURVEYS: u64 = 4;
+
 /// How often changes become durable in the tables.
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(1);
 
@@ -137,6 +140,8 @@ pub(crate) struct RaftMember {
     pub(crate) agreed: Mutex<Option<Duration>>,
     /// Whether a leader with a majority answered the last look.
     pub(crate) sees_leader: AtomicBool,
+    /// The surveys in a row in which another member took changes, and this one did not.
+    pub(crate) surveys_behind: AtomicU64,
     /// Held by the leader while it changes the members or the secret.
     pub(crate) changing_members: tokio::sync::Mutex<()>,
     pub(crate) roster: RosterFile,
@@ -273,7 +278,12 @@ impl RaftMember {
     pub(crate) fn is_left_behind(&self) -> bool {
         !self.is_admitted()
             || self.exclusion().is_some()
-            || self.sees_leader.load(Ordering::Relaxed) && self.check().is_err()
+            || (self.sees_leader.load(Ordering::Relaxed) || self.is_overtaken()) && self.check().is_err()
+    }
+
+    /// Whether other members have taken changes for some seconds, while this one could not.
+    pub(crate) fn is_overtaken(&self) -> bool {
+        self.surveys_behind.load(Ordering::Relaxed) >= OVERTAKEN_AFTER_SURVEYS
     }
 
     /// Whether this node leads and a majority answered it a moment ago.
@@ -305,10 +315,12 @@ impl RaftMember {
         let volumes_applied = self.volumes.applied();
         let chunks = self.volumes.engine().map_or(0, |engine| engine.chunks_to_copy());
         let writable = self.check().is_ok();
+        let committed = self.raft.metrics().borrow_watched().local_committed.map_or(0, |id| id.index);
         Seen {
             leader: self.leader().map(|leader| leader.node_id),
             leads: self.leads(),
             applied,
+            committed,
             // The next entries may have blobs that this node lacks.
             missing: chunks + if is_compared && !self.is_left_behind() { missing } else { missing.max(1) },
             writable,
@@ -333,12 +345,13 @@ impl RaftMember {
             return Err(LedgerError::Unavailable(exclusion.to_string()));
         }
         self.check_admitted()?;
+        self.runtime.disk_watch.check()?;
         let agreed = *self.agreed.lock();
         let is_recent = |at: Duration| self.runtime.clock.monotonic().saturating_sub(at) <= AGREED_WITHIN;
         if agreed.is_some_and(is_recent) && self.has_surveyed.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let why = match self.sees_leader.load(Ordering::Relaxed) {
+        let why = match self.sees_leader.load(Ordering::Relaxed) || self.is_overtaken() {
             true => "this node is behind its cluster: try another node, or again later",
             false => "the cluster takes no changes, because it has no quorum: try again later",
         };
@@ -350,13 +363,13 @@ impl RaftMember {
         *self.agreed.lock() = Some(self.runtime.clock.monotonic());
     }
 
-    /// The last entry that the leader has applied, if it has a majority and counts this node as a member.
+    /// The last entry that the leader has committed, if it has a majority and counts this node as a member.
     async fn leader_progress(&self, leader: LeaderId) -> Option<u64> {
         let seen = self.look_at(self.members().nodes.get(&leader.node_id)?).await?;
-        (seen.leads && seen.knows_you).then_some(seen.applied)
+        (seen.leads && seen.knows_you).then_some(seen.applied.max(seen.committed))
     }
 
-    /// Waits until this node has applied what the leader has now. Returns at once if it follows no majority.
+    /// Waits until this node has applied what the leader has committed now. Returns at once if it follows no majority.
     pub(crate) async fn reach_leader(&self) -> Result<(), LedgerError> {
         let until = self.runtime.clock.monotonic() + AGREED_WITHIN;
         while self.check().is_ok() {
@@ -442,17 +455,20 @@ impl RaftMember {
 
     /// Makes changes durable in the tables, and cuts the log when it takes much memory.
     pub(crate) async fn keep_tables(self: Arc<Self>) {
-        let mut applied = self.replica.applied();
+        let (mut applied, mut has_failed) = (self.replica.applied(), false);
         while !self.stopping.is_requested() {
             self.pause(CHECKPOINT_EVERY).await;
             self.review_log_hold();
-            if !applied.has_changed().unwrap_or(false) || self.stopping.is_requested() {
+            // After a full disk, the checkpoint also makes the tables usable again.
+            let is_due = has_failed || applied.has_changed().unwrap_or(false);
+            if !is_due || self.stopping.is_requested() {
                 continue;
             }
             let index = *applied.borrow_and_update();
             let replica = self.replica.clone();
             let done = self.runtime.blocking("raft-checkpoint", move || replica.checkpoint()).await;
-            if let Ok(Err(error)) = done {
+            let had_failed = std::mem::replace(&mut has_failed, matches!(done, Ok(Err(_))));
+            if let (Ok(Err(error)), false) = (done, had_failed) {
                 tracing::error!(%error, "cannot write a checkpoint of the tables; the raft log still has the changes");
             }
             if self.log.bytes() > CUT_AFTER_BYTES && !self.log_hold.is_held(self.runtime.clock.monotonic()) {
@@ -518,7 +534,7 @@ impl RaftMember {
             let voters = others.filter(|(id, _)| members.is_voter(**id) && running.contains_key(id));
             voters
                 .filter(|(id, _)| **id != self.id)
-                .max_by_key(|(_, at)| at.map(|at| at.index))
+                .max_by_key(|(id, at)| (at.map(|at| at.index), running[id].writable))
                 .map(|(id, _)| *id)
         };
         let Some(next) = next else { return };

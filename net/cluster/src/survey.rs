@@ -64,6 +64,11 @@ impl Survey {
         let asking: Vec<_> = others.values().map(|node| self.announce_to(node).boxed()).collect();
         let answers = join_all(asking).await;
         let writable = answers.iter().map(|seen| seen.as_ref().is_some_and(|seen| seen.writable));
+        if self.member.check().is_err() && writable.clone().any(|is_writable| is_writable) {
+            self.member.surveys_behind.fetch_add(1, Ordering::Relaxed);
+        } else {
+            self.member.surveys_behind.store(0, Ordering::Relaxed);
+        }
         let survey = others.keys().copied().zip(writable);
         self.failed_surveys.lock().record(survey);
         self.member.filling.on_survey(&answers);
