@@ -141,6 +141,46 @@ async fn members_of_a_cluster_that_are_away() {
     views.clear("members").await;
 }
 
+/// Runs the commands that the remedy of a problem names, with `argument` for the last one.
+fn follow_remedy(machine: &Machine, code: &str, argument: &[&str]) {
+    let status = machine.status();
+    let remedy = &status.problems.iter().find(|problem| problem.code == code).unwrap().remedy;
+    let commands = remedy.split('`').filter_map(|text| text.strip_prefix("dockless "));
+    let mut commands = Vec::from_iter(commands.map(|command| Vec::from_iter(command.split(' '))));
+    commands.last_mut().expect("the remedy names a command").extend(argument);
+    for command in commands {
+        machine.run(&command).expect(0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_remedies_for_members_that_are_gone_for_good_work() {
+    let mut machines = group_of(Kind::Cluster, [""; 3]).await;
+    let (views, image) = (machines[0].process().problems(), ImageBuilder::new(1).build());
+    machines[0].push("1", &image).await;
+    let id = machines[2].own().id;
+    machines[2].kill();
+    views.show("members", "warning", "away").await;
+    follow_remedy(&machines[0], "members", &[&id]);
+    views.clear("members").await;
+
+    machines[1].kill();
+    views.show("ledger", "changes", "no quorum").await;
+    assert!(machines[0].run(&["cluster", "status"]).stdout.contains("`dockless cluster recover`"));
+    follow_remedy(&machines[0], "ledger", &[]);
+    views.clear("ledger").await;
+    machines[0].pull("1", &image).await;
+    machines[0].push("2", &image).await;
+
+    let [first, mut second] = swarm_of(76, &[]).await;
+    first.remembers(1).await;
+    let id = second.id();
+    second.kill();
+    first.process().problems().show("members", "warning", "do not answer").await;
+    follow_remedy(&first, "members", &[&id]);
+    first.process().problems().clear("members").await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_of_a_swarm_that_is_away() {
     let [first, mut second] = swarm_of(74, &[]).await;

@@ -160,6 +160,9 @@ fn status(answer: &ClusterStatus) -> String {
     let mut text = table.render();
     if !answer.writable {
         text.push_str("\nThis node cannot reach a quorum: pushes are refused, and pulls go on.\n");
+        text.push_str(
+            "Start the other members. If they are gone for good, run `dockless cluster recover`.\n",
+        );
     }
     text + &problems
 }
@@ -183,7 +186,7 @@ mod tests {
         let rows: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(rows[1], ["a", "1", "leader,", "this", "node", "7", "0", "192.0.2.1:5001"]);
         assert_eq!(rows[2], ["b", "2", "away", "-", "-", "192.0.2.2:5001"]);
-        assert!(text.ends_with("pulls go on.\n"), "{text}");
+        assert!(text.contains("pulls go on.\n") && text.contains("cluster recover"), "{text}");
         assert!(status(&ClusterStatus::default()).contains("in no cluster"));
     }
 }

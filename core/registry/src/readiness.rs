@@ -24,7 +24,8 @@ const NO_CHANGES: ProblemKind = ProblemKind {
     impact: Impact::Changes,
     summary: None,
     effect: "pushes and other changes are refused, and pulls continue",
-    remedy: "free space on the disk, or start the members that `dockless cluster status` shows as away",
+    remedy: "start the members that `dockless cluster status` shows as away; if they are gone for good, run \
+             `dockless cluster recover`",
 };
 
 const LEFT_BEHIND: ProblemKind = ProblemKind {
@@ -46,6 +47,8 @@ const FULL_DISK: ProblemKind = ProblemKind {
     remedy: "free space: `dockless du` shows what takes it, and `dockless gc --now` removes what was deleted",
     ..NO_CHANGES
 };
+
+const NO_ROOM: ProblemKind = ProblemKind { code: "ledger", ..FULL_DISK };
 
 /// The disk of the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +97,13 @@ impl Registry {
             return Some(FAILED.with(error));
         }
         let error = ledger.check().and_then(|()| ledger.view().map(drop)).err()?;
-        Some(if self.serves_pulls() { NO_CHANGES.with(error) } else { LEFT_BEHIND.with(error) })
+        Some(match error {
+            _ if !self.serves_pulls() => LEFT_BEHIND.with(error),
+            LedgerError::Full => NO_ROOM.with(error),
+            // The disk has a problem of its own.
+            _ if self.local.runtime.disk_watch.check().is_err() => return None,
+            _ => NO_CHANGES.with(error),
+        })
     }
 
     fn disk_problem(&self) -> Option<Problem> {
@@ -102,6 +111,7 @@ impl Registry {
         let limit = budget.reserve();
         let message = match budget.free_bytes()? {
             Ok(free) if free >= limit => return None,
+            Ok(0) => format!("the disk of {} has 0 bytes free, or no inodes", directory.display()),
             Ok(free) => {
                 format!("the disk of {} has {free} bytes free, less than {limit}", directory.display())
             }

@@ -253,6 +253,6 @@ impl RaftMember {
 
     fn other_leader(&self) -> Result<Node, MemberError> {
         let leader = self.leader().and_then(|leader| self.others().remove(&leader.node_id));
-        leader.ok_or(MemberError::NotReady("the cluster has no leader at present"))
+        leader.ok_or(MemberError::NotReady("the cluster has no leader at present; if most members are gone for good, run `dockless cluster recover`"))
     }
 }

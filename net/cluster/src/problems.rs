@@ -19,6 +19,12 @@ const LOST: ProblemKind = ProblemKind::warning(
     "start them again, or run `dockless cluster remove` for those that are gone for good",
 );
 
+/// A removal needs a quorum.
+const LOST_WITH_QUORUM: ProblemKind = ProblemKind {
+    remedy: "start them again; the problem of the ledger says what to do if they are gone for good",
+    ..LOST
+};
+
 const DISAGREEMENT: ProblemKind = ProblemKind::warning(
     "cluster",
     "this member differs from its cluster",
@@ -44,7 +50,8 @@ impl Cluster {
         let others = member.others();
         let lost: Vec<_> =
             others.iter().filter(|(id, _)| failed.is_lost(**id)).map(|(id, node)| node.label(*id)).collect();
-        problems.extend((!lost.is_empty()).then(|| LOST.with(lost.join(", "))));
+        let kind = if member.check().is_ok() || member.is_left_behind() { &LOST } else { &LOST_WITH_QUORUM };
+        problems.extend((!lost.is_empty()).then(|| kind.with(lost.join(", "))));
         problems
     }
 }
