@@ -103,7 +103,7 @@ fn behaves_like_every_store(sandbox: &Sandbox, cloud: &Cloud) {
         let limits = Settings { upload_bytes_max: 64 << 20, ..settings() };
         let limits = if name == "parts" { limits } else { settings() };
         let disk = FilesystemStore::open(Runtime::real(), sandbox.path(name), limits).await.unwrap();
-        BucketStore::open(Runtime::real(), disk, &cloud.settings(name), "node").await.unwrap()
+        BucketStore::open(Runtime::real(), disk, &cloud.settings(name), "node", false).await.unwrap()
     };
     let run = async {
         let cases = stream::iter(cases().into_iter().enumerate());
@@ -208,7 +208,10 @@ fn a_wrong_key_or_bucket_is_named_at_the_start() {
     let run = async {
         let disk = FilesystemStore::open(Runtime::real(), sandbox.path("store"), settings()).await.unwrap();
         let refusal = async |settings: &BucketSettings| {
-            BucketStore::open(Runtime::real(), disk.clone(), settings, "node").await.unwrap_err().to_string()
+            BucketStore::open(Runtime::real(), disk.clone(), settings, "node", false)
+                .await
+                .unwrap_err()
+                .to_string()
         };
         for (cloud, service) in [&azure, &google].into_iter().zip(wrong) {
             let right = cloud.settings("node");

@@ -25,6 +25,9 @@ pub const BUCKET_ID_FILE: &str = "bucket.id";
 /// Exists while the node has no blobs below a prefix of its own, so that its key need not reach there.
 const ONLY_SHARED_FILE: &str = "bucket.shared";
 
+/// A hash of the places of the buckets at the last start. An outage then cannot be a typing error, and stops no start.
+const KNOWN_FILE: &str = "bucket.known";
+
 const OLD_KEY: ProblemKind = ProblemKind::warning(
     "secret",
     "cannot reload the key of a bucket",
@@ -79,6 +82,13 @@ pub(super) async fn open(
     if !sections.is_empty() && has_none != exists(&marker) {
         note_only_shared(has_none).map_err(failed("cannot use the file bucket.shared"))?;
     }
+    let places = Vec::from_iter(
+        sections.iter().map(|one| (&one.endpoint, &one.bucket, &one.prefix, &one.shared_prefix)),
+    );
+    let places = dockless_oci::Digest::sha256(serde_json::json!(places).to_string().as_bytes()).to_string();
+    let known = directory.path().join(KNOWN_FILE);
+    let is_known =
+        disk::read_file(&*runtime.disk, &known, places.len()).is_ok_and(|text| text == places.as_bytes());
     for (position, bucket) in sections.into_iter().enumerate() {
         let section = match &bucket.service {
             Service::S3 { .. } => "storage.s3",
@@ -89,9 +99,15 @@ pub(super) async fn open(
             "`{section}` must name an existing bucket and a key that may read, write, delete and list it"
         );
         let id = node_id(runtime, directory).map_err(failed("cannot use the file bucket.id"))?;
-        let stores =
-            Box::pin(open_section(runtime, blobs.store.clone(), &bucket, &id, has_none, ledger.clone()))
-                .await;
+        let stores = Box::pin(open_section(
+            runtime,
+            blobs.store.clone(),
+            &bucket,
+            &id,
+            (has_none, is_known),
+            ledger.clone(),
+        ))
+        .await;
         for store in stores.map_err(|error| failed("cannot open the bucket for blobs")(error).hint(hint))? {
             opened.push((position, Arc::downgrade(&store)));
             blobs.buckets.push(store.clone());
@@ -99,6 +115,10 @@ pub(super) async fn open(
         }
     }
     if !opened.is_empty() {
+        if !is_known {
+            // The next start tries again.
+            let _full_disk = disk::write_file_durable(&*runtime.disk, &known, places.as_bytes(), false);
+        }
         let has_none = blobs.buckets.iter().all(|store| store.is_shared());
         if has_none != exists(&marker) {
             // The next start finds it out again.
@@ -110,28 +130,28 @@ pub(super) async fn open(
     Ok(blobs)
 }
 
-/// The stores of one section of `storage`. Each is in front of the one before. `has_none` is as in
+/// The stores of one section of `storage`. Each is in front of the one before. `has_none` and `is_known` are as in
 /// [`BucketStore::has_blobs`].
 async fn open_section(
     runtime: &Runtime,
     mut behind: Arc<dyn BlobStore>,
     bucket: &BucketSettings,
     id: &str,
-    has_none: bool,
+    (has_none, is_known): (bool, bool),
     ledger: Arc<dyn Ledger>,
 ) -> Result<Vec<Arc<BucketStore>>, StoreError> {
     let Some(prefix) = bucket.shared_prefix.clone() else {
-        return Ok(vec![BucketStore::open(runtime.clone(), behind, bucket, id).await?]);
+        return Ok(vec![BucketStore::open(runtime.clone(), behind, bucket, id, is_known).await?]);
     };
     let mut stores = Vec::new();
-    if BucketStore::has_blobs(runtime.clone(), behind.clone(), bucket, id, has_none).await? {
+    if BucketStore::has_blobs(runtime.clone(), behind.clone(), bucket, id, (has_none, is_known)).await? {
         let own = BucketSettings { leaving: true, ..bucket.clone() };
-        let own = BucketStore::open(runtime.clone(), behind, &own, id).await?;
+        let own = BucketStore::open(runtime.clone(), behind, &own, id, is_known).await?;
         behind = own.clone();
         stores.push(own);
     }
     let shared = BucketSettings { prefix, ..bucket.clone() };
-    stores.push(BucketStore::open_shared(runtime.clone(), behind, &shared, id, ledger).await?);
+    stores.push(BucketStore::open_shared(runtime.clone(), behind, &shared, id, ledger, is_known).await?);
     Ok(stores)
 }
 

@@ -64,6 +64,7 @@ pub use self::settings::{AzureLogin, BucketSettings, S3Login, Service};
 pub use self::shared::forget_cluster;
 
 use self::client::Connector;
+use self::health::Outage;
 use self::object::Object;
 use self::owner::Owner;
 use self::reader::{Reader, SPAN_BYTES, SPANS_MAX};
@@ -124,6 +125,7 @@ pub struct BucketStore {
     shared: Option<Arc<Shared>>,
     /// Whether a blob could not be stored since the last write of [`BucketStore::check`].
     has_failed_write: AtomicBool,
+    outage: Outage,
     copying: tokio::sync::Semaphore,
     deleting: tokio::sync::Semaphore,
     locks: Vec<tokio::sync::Mutex<()>>,
@@ -149,7 +151,8 @@ pub(crate) struct Inside {
 
 impl BucketStore {
     /// Keeps blobs in the bucket of `settings`, and uploads in `disk`, which may be another bucket's store. `node` is a
-    /// lasting id without blanks, by which the node owns the prefix.
+    /// lasting id without blanks, by which the node owns the prefix. A bucket that `is_known` to have worked with these
+    /// settings need not answer now.
     ///
     /// # Errors
     /// [`StoreError::Io`]: the settings are invalid, the bucket cannot be used, it is the one of `disk`, or another node
@@ -159,27 +162,15 @@ impl BucketStore {
         disk: Arc<dyn BlobStore>,
         settings: &'a BucketSettings,
         node: &'a str,
+        is_known: bool,
     ) -> BoxFuture<'a, Result<Arc<Self>, StoreError>> {
         Box::pin(async move {
             let connector = Connector::new(settings)?;
             let (probe, bucket) = (connector.connect(RETRIED_AT_START)?, connector.connect(RETRIED_MAX)?);
             let owner = Some(Owner::new(&runtime, node, settings.leaving));
             let store = Self::new(runtime, disk, bucket.clone(), &settings.prefix, settings.leaving, owner);
-            let inside = &store.inside;
-            let prepared = async {
-                // What readers of an earlier run held.
-                let left: Vec<_> = probe.list(Some(&inside.deleted())).try_collect().await.map_err(failed)?;
-                inside.claim().await?;
-                for object in left {
-                    inside.remove(&object.location).await?;
-                }
-                if !settings.leaving {
-                    inside.try_out(node).await?;
-                }
-                inside.check_owner().await
-            };
-            prepared.await.map_err(|error| settings.explain(error))?;
-            inside.redirect_if(settings.redirects, connector.signer(bucket)).await?;
+            store.start(&*probe, node, is_known).await.map_err(|error| settings.explain(error))?;
+            store.inside.redirect_if(settings.redirects, connector.signer(bucket)).await?;
             Ok(Arc::new(Self { connector: Some(connector), ..store }))
         })
     }
@@ -195,31 +186,21 @@ impl BucketStore {
         settings: &'a BucketSettings,
         node: &'a str,
         ledger: Arc<dyn Ledger>,
+        is_known: bool,
     ) -> BoxFuture<'a, Result<Arc<Self>, StoreError>> {
         Box::pin(async move {
             let connector = Connector::new(settings)?;
             let (probe, bucket) = (connector.connect(RETRIED_AT_START)?, connector.connect(RETRIED_MAX)?);
             let store = Self::new(runtime, disk, bucket.clone(), &settings.prefix, settings.leaving, None);
-            let shared = Shared::new(store.inside.clone(), ledger, node);
-            let prepared = async {
-                probe.list(Some(&store.inside.deleted())).try_next().await.map_err(failed)?;
-                if !settings.leaving {
-                    store.inside.try_out(node).await?;
-                }
-                match shared.start(settings.leaving).await {
-                    // The node must start, to make room. It keeps the id that it has.
-                    Err(StoreError::DiskFull) => Ok(()),
-                    started => started,
-                }
-            };
-            prepared.await.map_err(|error| settings.explain(error))?;
+            let store = Self { shared: Some(Shared::new(store.inside.clone(), ledger, node)), ..store };
+            store.start(&*probe, node, is_known).await.map_err(|error| settings.explain(error))?;
             store.inside.redirect_if(settings.redirects, connector.signer(bucket)).await?;
-            Ok(Arc::new(Self { connector: Some(connector), shared: Some(shared), ..store }))
+            Ok(Arc::new(Self { connector: Some(connector), ..store }))
         })
     }
 
     /// Whether `node` has blobs below the prefix of `settings`. If it `has_none` as far as it knows, the key need not
-    /// reach there.
+    /// reach there, and a bucket that `is_known` need not answer.
     ///
     /// # Errors
     /// [`StoreError::Io`]: the bucket cannot be read.
@@ -228,8 +209,11 @@ impl BucketStore {
         disk: Arc<dyn BlobStore>,
         settings: &BucketSettings,
         node: &str,
-        has_none: bool,
+        (has_none, is_known): (bool, bool),
     ) -> Result<bool, StoreError> {
+        if has_none && is_known {
+            return Ok(false);
+        }
         let probe = Connector::new(settings)?.connect(RETRIED_AT_START)?;
         let store = Self::new(runtime, disk, probe, &settings.prefix, true, None);
         match store.inside.has_blobs_of(node).await {
@@ -258,7 +242,9 @@ impl BucketStore {
     pub fn sweep(&self, grace: Duration) -> BoxFuture<'_, Result<u64, StoreError>> {
         Box::pin(async move {
             match &self.shared {
-                Some(shared) if !self.leaving => shared.sweep_if_due(grace).await,
+                Some(shared) if !self.leaving && self.outage.check().is_ok() => {
+                    shared.sweep_if_due(grace).await
+                }
                 _ => Ok(0),
             }
         })
@@ -315,7 +301,17 @@ impl BucketStore {
         let locks = (0..LOCKS).map(|_| tokio::sync::Mutex::default()).collect();
         let [copying, deleting] = [BLOBS_AT_ONCE, DELETED_AT_ONCE].map(tokio::sync::Semaphore::new);
         let has_failed_write = AtomicBool::new(false);
-        Self { inside, connector: None, leaving, shared: None, has_failed_write, copying, deleting, locks }
+        Self {
+            inside,
+            connector: None,
+            leaving,
+            shared: None,
+            has_failed_write,
+            outage: Outage::default(),
+            copying,
+            deleting,
+            locks,
+        }
     }
 
     /// The way to the object of a blob; `None` if the ledger says that a shared prefix has none.
@@ -326,8 +322,10 @@ impl BucketStore {
     /// A blob of the bucket.
     async fn find(&self, digest: &Digest) -> Result<Option<Arc<Object>>, StoreError> {
         match self.inside_for(digest)? {
-            Some(inside) => inside.find(digest).await,
-            None => Ok(None),
+            Some(inside) if digest.algorithm() == Algorithm::Sha256 => {
+                self.outage.interrupt(inside.find(digest)).await
+            }
+            _ => Ok(None),
         }
     }
 
@@ -349,6 +347,7 @@ impl BucketStore {
         let Some(blob) = self.inside.disk.open(digest).await? else { return Ok(None) };
         // Never closed.
         let _permit = self.copying.acquire().await;
+        self.outage.check()?;
         blob.will_read(0..blob.size);
         let stored = async {
             if let Some(shared) = &self.shared {
@@ -360,9 +359,11 @@ impl BucketStore {
                 None => Ok(()),
             }
         };
-        stored.await.inspect_err(|error| {
+        // It is not interrupted: on a slow link, this upload may be the reason for a missing response.
+        if let Err(error) = stored.await {
             self.has_failed_write.fetch_or(matches!(error, StoreError::Io(_)), Ordering::Relaxed);
-        })?;
+            return self.outage.check().and(Err(error));
+        }
         let size = blob.size;
         drop(blob);
         self.inside.disk.delete(std::slice::from_ref(digest)).await?;
@@ -375,6 +376,7 @@ impl BucketStore {
         let _permit = self.deleting.acquire().await;
         let _alone = self.lock(&digest).await;
         let here = self.inside.disk.delete(std::slice::from_ref(&digest)).await?;
+        self.outage.check()?;
         let there = self.inside.delete(&digest, owned).await?;
         Ok(here.max(there))
     }
@@ -809,6 +811,7 @@ impl BlobStore for BucketStore {
     }
 
     async fn list_buckets(&self, first: u8) -> Result<HashMap<Digest, u64>, StoreError> {
+        self.outage.check()?;
         let Inside { disk, bucket, prefix, .. } = &*self.inside;
         let owned = async {
             match &self.shared {

@@ -11,6 +11,7 @@
 //! raft/        the log of the node's cluster, and its key there
 //! ballast      space for recording deletions, which is given up when the disk is full
 //! bucket.id    the id by which the node owns its prefix in a bucket
+//! bucket.known  a hash of the places of the buckets at the last start
 //! bucket.shared  exists while the node has no blobs below that prefix, because it uses a shared one
 //! scrub.json   the progress of scrubbing, and the damaged blobs
 //! engines/     a cache of layers that container engines exported

@@ -1,13 +1,18 @@
-//! Finds out whether the bucket can be used, also while no client needs it.
+//! Finds out whether the bucket can be used, also while no client needs it, and spares requests the wait
+//! during an outage.
 
 use std::sync::atomic::Ordering;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_runtime::{BoxFuture, timeout};
+use futures_util::TryStreamExt as _;
+use object_store::ObjectStore;
 use object_store::path::Path;
+use tokio::sync::watch;
 
-use super::BucketStore;
+use super::{BucketStore, failed, settings};
 use crate::error::StoreError;
 
 /// How long a check may take. Requests themselves are retried for a minute.
@@ -27,7 +32,95 @@ pub enum BucketFault {
     WrongPrefix(String),
 }
 
+/// Whether the service is known not to answer.
+#[derive(Default)]
+pub(super) struct Outage {
+    is_on: watch::Sender<bool>,
+    /// The id of the node, if it has started during an outage and has yet to take its prefix.
+    unprepared: Mutex<Option<String>>,
+}
+
+fn outage() -> StoreError {
+    StoreError::Unavailable("the bucket with the blobs does not answer: try again later".to_owned())
+}
+
+fn silent() -> StoreError {
+    StoreError::Io(format!("the bucket: no answer within {CHECK_MAX:?}"))
+}
+
+impl Outage {
+    pub(super) fn check(&self) -> Result<(), StoreError> {
+        if *self.is_on.borrow() { Err(outage()) } else { Ok(()) }
+    }
+
+    /// Runs a read unless there is an outage, and until one begins.
+    pub(super) async fn interrupt<T>(
+        &self,
+        read: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let mut is_on = self.is_on.subscribe();
+        tokio::select! {
+            biased;
+            _ = is_on.wait_for(|is_on| *is_on) => Err(outage()),
+            read = read => read,
+        }
+    }
+
+    fn unprepared(&self) -> MutexGuard<'_, Option<String>> {
+        self.unprepared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 impl BucketStore {
+    /// Takes the prefix, or leaves that to [`BucketStore::check`] if a bucket that `is_known` does not answer `probe`.
+    pub(super) async fn start(
+        &self,
+        probe: &dyn ObjectStore,
+        node: &str,
+        is_known: bool,
+    ) -> Result<(), StoreError> {
+        let mut listed = probe.list(Some(&self.inside.deleted()));
+        let answer = async { listed.try_next().await.map_err(failed) };
+        // Nothing checks a bucket that is being left.
+        if !is_known || self.leaving {
+            answer.await?;
+            return self.prepare(node).await;
+        }
+        match timeout(&*self.inside.runtime.clock, CHECK_MAX, answer).await.unwrap_or_else(|_| Err(silent()))
+        {
+            Ok(_) => self.prepare(node).await,
+            Err(error) if settings::is_refusal(&error) => Err(error),
+            Err(error) => {
+                tracing::warn!(%error, "starting without the bucket; requests that need it get 503 until it answers");
+                *self.outage.unprepared() = Some(node.to_owned());
+                self.outage.is_on.send_replace(true);
+                Ok(())
+            }
+        }
+    }
+
+    async fn prepare(&self, node: &str) -> Result<(), StoreError> {
+        let inside = &self.inside;
+        if self.shared.is_none() {
+            // What readers of an earlier run held.
+            let left: Vec<_> =
+                inside.bucket.list(Some(&inside.deleted())).try_collect().await.map_err(failed)?;
+            inside.claim().await?;
+            for object in left {
+                inside.remove(&object.location).await?;
+            }
+        }
+        if !self.leaving {
+            inside.try_out(node).await?;
+        }
+        let Some(shared) = &self.shared else { return inside.check_owner().await };
+        match shared.start(self.leaving).await {
+            // The node must start, to make room. It keeps the id that it has.
+            Err(StoreError::DiskFull) => Ok(()),
+            started => started,
+        }
+    }
+
     /// Answers the probe of a recovery as the node on the machine `name`, and checks the owner of the prefix. After a
     /// blob could not be stored, it also writes.
     ///
@@ -36,6 +129,11 @@ impl BucketStore {
     pub fn check<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), BucketFault>> {
         Box::pin(async move {
             let checks = async {
+                let unprepared = self.outage.unprepared().clone();
+                if let Some(node) = unprepared {
+                    self.prepare(&node).await?;
+                    *self.outage.unprepared() = None;
+                }
                 self.answer_probe(name).await?;
                 match &self.shared {
                     Some(shared) => shared.check().await?,
@@ -54,8 +152,9 @@ impl BucketStore {
                 }
                 Ok(())
             };
-            let silent = |_| StoreError::Io(format!("the bucket: no answer within {CHECK_MAX:?}"));
-            timeout(&*self.inside.runtime.clock, CHECK_MAX, checks).await.map_err(silent)?
+            let checked = timeout(&*self.inside.runtime.clock, CHECK_MAX, checks).await;
+            self.outage.is_on.send_replace(checked.is_err() || self.outage.unprepared().is_some());
+            checked.map_err(|_| silent())?
         })
     }
 }
