@@ -16,6 +16,7 @@ mod job;
 mod lru;
 pub mod metric;
 pub mod network;
+pub mod pool;
 mod problems;
 pub mod runtime;
 pub mod shutdown;

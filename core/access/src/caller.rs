@@ -3,6 +3,7 @@
 use std::sync::{Arc, LazyLock};
 
 use dockless_oci::RepositoryName;
+use dockless_runtime::pool::Consumer;
 
 use crate::pattern::Pattern;
 use crate::policy::{ANONYMOUS, Action, Policy};
@@ -46,6 +47,7 @@ pub struct Caller {
     login: Option<LoginToken>,
     token: Option<Arc<TokenGrant>>,
     pub(super) origin: Origin,
+    address: Option<std::net::IpAddr>,
 }
 
 /// The credential that a caller showed. Whatever is issued to the caller ends with it.
@@ -146,6 +148,17 @@ impl Caller {
         Self::new(Some(user.into()), OPEN.clone()).restricted_by(token)
     }
 
+    /// This caller, at the address of its client.
+    #[must_use]
+    pub fn at(self, address: Option<std::net::IpAddr>) -> Self {
+        Self { address, ..self }
+    }
+
+    /// Whose share its requests use: that of the user, or without a login that of the address.
+    pub fn consumer(&self) -> Consumer {
+        self.user.clone().map_or_else(|| Consumer::at(self.address), Consumer::Account)
+    }
+
     pub(super) fn new(user: Option<Arc<str>>, policy: Arc<Policy>) -> Self {
         Self::with_account(user, policy, AccountRights::default())
     }
@@ -160,6 +173,7 @@ impl Caller {
             account,
             public,
             login,
+            address: None,
             token: None,
             origin: Origin::default(),
         }

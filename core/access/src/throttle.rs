@@ -4,10 +4,11 @@
 //! The delay comes before the check, so a client learns nothing by sending guesses in parallel or by disconnecting early.
 //! Failures at one address never delay another address.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dockless_runtime::pool::network_of;
 use dockless_runtime::{Backoff, Clock, Lru, timeout};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{Mutex, OwnedMutexGuard};
@@ -60,7 +61,7 @@ impl Throttle {
 
     /// Waits until this client may try a password of `user`.
     pub(crate) async fn admit(&self, address: Option<IpAddr>, user: &str) -> Result<Attempt, Refusal> {
-        let address = address.map(network);
+        let address = address.map(network_of);
         let key = (address, Sha256::digest(user).into());
         let of_user = self.wait(self.users.get_or_insert_with(&key, 0, Queue::default)).await?;
         let mut charged = Vec::new();
@@ -116,14 +117,6 @@ impl Attempt {
         for (mut history, before) in self.0 {
             *history = before;
         }
-    }
-}
-
-/// An IPv6 client can choose any address of its /64.
-fn network(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
-        address => address,
     }
 }
 
