@@ -21,11 +21,12 @@ mod without_effect;
 mod workload;
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock, PoisonError, RwLock};
 
 use dockless_oci::RepositoryName;
 use dockless_runtime::entropy::hex_id;
+use dockless_runtime::pool::{Consumer, InUse, Pool, Resource};
 use dockless_runtime::{BoxFuture, ProblemKind, Reporter, Runtime};
 
 use crate::caller::Caller;
@@ -49,6 +50,9 @@ pub use store::{AccountStore, RowChange, RowError, Rows};
 
 /// The most patterns with stars among the public repositories. Each request tries them all.
 pub const PUBLIC_PATTERNS_MAX: usize = 1_000;
+
+const PUBLIC_PATTERNS: Resource =
+    Resource::new("public patterns with stars", "combine some, or name the repositories");
 
 /// The most tokens of one user or organisation: more are a sign of a script that never deletes its own.
 pub const TOKENS_MAX: usize = 1_000;
@@ -151,6 +155,10 @@ pub struct Accounts {
     /// Set when the ledger is open.
     store: OnceLock<Arc<dyn AccountStore>>,
     loaded: RwLock<Arc<Directory>>,
+    /// Locked during a read of the rows, with the number of the last read that was kept.
+    reading: Arc<tokio::sync::Mutex<u64>>,
+    reads_begun: AtomicU64,
+    public_patterns: Arc<Pool>,
     rules: CurrentRules,
     /// The password file, which takes precedence over the passwords of accounts.
     passwords: Option<Arc<Passwords>>,
@@ -165,6 +173,9 @@ impl Accounts {
         Self {
             reporter: runtime.reporter(),
             has_failed: false.into(),
+            reading: Arc::default(),
+            reads_begun: AtomicU64::new(0),
+            public_patterns: Pool::new(&runtime, &PUBLIC_PATTERNS, PUBLIC_PATTERNS_MAX as u64),
             runtime,
             store: OnceLock::new(),
             loaded: RwLock::default(),
@@ -209,10 +220,24 @@ impl Accounts {
         self.loaded()
     }
 
+    /// Concurrent requests share one read of the rows (single-flight).
     async fn try_current(&self) -> Result<Arc<Directory>> {
-        let Some(store) = self.changed_store()? else { return Ok(self.loaded()) };
-        let read = self.runtime.blocking("accounts", move || Directory::load(&*store)).await;
-        Ok(self.keep(read.map_err(RowError::store)??))
+        if self.changed_store()?.is_none() {
+            return Ok(self.loaded());
+        }
+        let earlier = self.reads_begun.load(Ordering::SeqCst);
+        let last_kept = self.reading.clone().lock_owned().await;
+        // A read that began after this request has all that the request must see.
+        let Some(store) = self.changed_store()?.filter(|_| *last_kept <= earlier) else {
+            return Ok(self.loaded());
+        };
+        let number = self.reads_begun.fetch_add(1, Ordering::SeqCst) + 1;
+        // The lock goes along, so that a cancelled request starts no second read beside this one.
+        let read = self.runtime.blocking("accounts", move || (Directory::load(&*store), last_kept)).await;
+        let (directory, mut last_kept) = read.map_err(RowError::store)?;
+        let directory = self.keep(directory?);
+        *last_kept = number;
+        Ok(directory)
     }
 
     /// The store, if its rows are not the loaded ones.
@@ -627,13 +652,20 @@ impl Accounts {
             if *robot {
                 check_reach(directory, caller, owner, grants)?;
             }
-            let mut own = directory.tokens.values().filter(|token| token.record.owner == *owner);
-            if own.clone().count() >= TOKENS_MAX {
+            let is_namesake = |token: &Token| token.name == *name && token.robot == *robot;
+            let (mut expired, own): (Vec<_>, Vec<_>) = (directory.tokens.iter())
+                .filter(|(_, token)| token.record.owner == *owner)
+                .partition(|(_, token)| token.record.expires_ms.is_some_and(|end_ms| end_ms <= created_ms));
+            // Expired tokens stay listed until their name or their place is needed.
+            expired.sort_by_key(|(_, token)| (!is_namesake(&token.record), token.record.expires_ms));
+            let surplus = (own.len() + expired.len() + 1).saturating_sub(TOKENS_MAX).min(DERIVED_DELETED_MAX);
+            expired.truncate(surplus.max(expired.iter().filter(|(_, token)| is_namesake(&token.record)).count()));
+            if own.len() >= TOKENS_MAX {
                 return Err(AccountError::Invalid(format!(
                     "{owner} has {TOKENS_MAX} tokens: delete old ones first"
                 )));
             }
-            if own.any(|token| token.record.name == *name && token.record.robot == *robot) {
+            if own.iter().any(|(_, token)| is_namesake(&token.record)) {
                 return Err(AccountError::Exists(format!("{owner} has a token {name} already")));
             }
             if key.is_some() && directory.tokens.values().any(|token| token.record.hash == hash) {
@@ -652,7 +684,8 @@ impl Accounts {
                 signing_secret: signing_secret.clone(),
             };
             let made = NewToken { id: id.clone(), user: token.user(), secret: secret.clone(), expires_ms, parent: parent.clone() };
-            Ok((vec![(format!("{TOKEN}{id}"), Some(encode(token)))], made))
+            let deleted = expired.into_iter().map(|(id, _)| (format!("{TOKEN}{id}"), None));
+            Ok((deleted.chain([(format!("{TOKEN}{id}"), Some(encode(token)))]).collect(), made))
         })
         .await
         })
@@ -707,6 +740,19 @@ impl Accounts {
                     let why =
                         format!("there are {PUBLIC_PATTERNS_MAX} public patterns already: combine some");
                     return Err(AccountError::Invalid(why));
+                }
+                if public
+                    && text.contains('*')
+                    && !caller.is_administrator()
+                    && !directory.rows.rows.contains_key(&key)
+                {
+                    let (owner, patterns) = (namespace_of(text), directory.public.patterns());
+                    let own = patterns.iter().filter(|one| namespace_of(one.as_str()) == owner).count();
+                    if !self.public_patterns.allows(InUse { own: own as u64, all: patterns.len() as u64 }, 1)
+                    {
+                        let refusal = self.public_patterns.refuse(&Consumer::Account(owner.into()));
+                        return Err(AccountError::Invalid(refusal.to_string()));
+                    }
                 }
                 Ok((vec![(key, public.then(|| encode(record::Public {})))], ()))
             })
