@@ -55,6 +55,7 @@ impl Settings {
                 .flat_map(immutable_of)
                 .collect(),
             upload_expires_after: self.uploads.expire_after.0,
+            uploads_max: self.uploads.open_max,
             gc_grace: self.gc.grace.0,
             gc_untagged_after: self.gc.untagged_after.0,
             scrub_every: self.storage.scrub_every.0,

@@ -313,7 +313,7 @@ pub(crate) enum GrantedAction {
 pub struct Uploads {
     /// The maximum size of a blob.
     pub bytes_max: Size,
-    /// The maximum number of unfinished uploads.
+    /// The maximum number of unfinished uploads. One user gets up to three quarters of them.
     pub(crate) open_max: usize,
     /// How long an upload may receive no data before it is deleted.
     pub(crate) expire_after: Period,
@@ -463,8 +463,8 @@ pub struct ImmutableTags {
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Limits {
-    /// The maximum number of open connections. At the limit, new connections wait until one ends. If not set: 95 % of
-    /// the open files that the system allows the process.
+    /// The maximum number of open connections. At the limit, idle ones make room, or else new ones wait. If not set:
+    /// 95 % of the open files that the system allows the process.
     pub(crate) connections_max: Option<usize>,
     /// Disk space for the cache of mirrored registries. The least recently pulled images are evicted beyond it. If not
     /// set, the cache takes what nothing else needs.

@@ -14,6 +14,9 @@ pub(crate) const ITEM_BYTES_MAX: usize = 64 << 10;
 /// The memory that an item needs in addition to its bytes: the digest and the entry in the map.
 const ITEM_OVERHEAD: usize = 256;
 
+/// Four manifests of the largest size.
+const LARGE_BYTES_MAX: u64 = 16 << 20;
+
 /// The number of parts with their own lock, so that threads rarely wait for each other.
 const SHARDS: usize = 16;
 
@@ -53,6 +56,38 @@ impl Cache {
 
     fn shard(&self, digest: &Digest) -> &Lru<Digest, Bytes> {
         &self.shards[digest.bytes().next().map_or(0, usize::from) % SHARDS]
+    }
+}
+
+/// The last few manifests that are too large for the [`Cache`], so that their readers share one copy.
+pub(crate) struct LargeManifests {
+    recent: Lru<Digest, Bytes>,
+    loading: tokio::sync::Mutex<()>,
+}
+
+impl Default for LargeManifests {
+    fn default() -> Self {
+        Self { recent: Lru::with_cost(usize::MAX, LARGE_BYTES_MAX), loading: tokio::sync::Mutex::default() }
+    }
+}
+
+impl LargeManifests {
+    /// Runs one `load` at a time.
+    pub(crate) async fn get_or_load<E>(
+        &self,
+        digest: &Digest,
+        load: impl Future<Output = Result<Bytes, E>>,
+    ) -> Result<Bytes, E> {
+        if let Some(bytes) = self.recent.get(digest) {
+            return Ok(bytes);
+        }
+        let _alone = self.loading.lock().await;
+        let bytes = match self.recent.get(digest) {
+            Some(bytes) => bytes,
+            None => load.await?,
+        };
+        self.recent.insert_with_cost(digest.clone(), bytes.clone(), bytes.len() as u64);
+        Ok(bytes)
     }
 }
 

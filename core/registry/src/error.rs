@@ -85,7 +85,7 @@ pub enum Error {
     #[error("the disk of the registry is full: `dockless du` shows its operator what takes the space")]
     DiskFull,
     /// There are too many open uploads (`uploads.open_max`).
-    #[error("too many uploads are open: finish or cancel some, or wait until abandoned ones expire")]
+    #[error("too many uploads are open: try again later; `dockless uploads` lists and cancels them")]
     TooManyUploads,
     /// The registry is read-only (`read_only`).
     #[error("the registry is read-only at present")]
@@ -131,6 +131,12 @@ impl From<LedgerError> for Error {
                 Self::Internal("the requested events are older than the event log".to_owned())
             }
         }
+    }
+}
+
+impl From<dockless_runtime::pool::OverShare> for Error {
+    fn from(refusal: dockless_runtime::pool::OverShare) -> Self {
+        Self::Unavailable(refusal.to_string())
     }
 }
 

@@ -19,6 +19,7 @@ use dockless_meta::event::Event;
 use dockless_meta::view::View;
 use dockless_meta::{Ledger, LedgerError, SharedChange};
 use dockless_oci::{Digest, RepositoryName};
+use dockless_runtime::pool::Pool;
 use dockless_runtime::{BoxFuture, Runtime, Shutdown, ShutdownTrigger, shutdown};
 use dockless_store::{BlobStore, Sharing};
 use tokio::sync::{MutexGuard, RwLock, oneshot};
@@ -26,13 +27,14 @@ use tokio::sync::{MutexGuard, RwLock, oneshot};
 use self::interrupted::InterruptedDownloads;
 use self::pushed::PushedFiles;
 use crate::authors::{Actor, Unsaved};
-use crate::cache::Cache;
+use crate::cache::{Cache, LargeManifests};
 use crate::deltas::Deltas;
 use crate::endpoint::GuessedTimes;
 use crate::error::Error;
 use crate::layers::{IndexDemand, IndexDuties};
 use crate::settings::Settings;
 use crate::statistics::Statistics;
+use crate::upload::open::OpenUploads;
 
 /// The number of locks for repositories with immutable tags: enough that concurrent pushes rarely share one.
 const REPOSITORY_LOCKS: usize = 64;
@@ -85,6 +87,9 @@ pub(crate) struct LocalStorage {
     pub(crate) settings: Settings,
     pub(crate) current_settings: ArcSwap<Settings>,
     cache: Cache,
+    large_manifests: LargeManifests,
+    pub(crate) open_uploads: OpenUploads,
+    pub(crate) session_rows: Arc<Pool>,
     pub(crate) deltas: Deltas,
     pub(crate) index_duties: IndexDuties,
     pub(crate) index_demand: IndexDemand,
@@ -120,6 +125,9 @@ impl LocalStorage {
         let (stop, stopping) = shutdown();
         Self {
             cache: Cache::new(settings.cache_bytes_max),
+            large_manifests: LargeManifests::default(),
+            open_uploads: OpenUploads::new(&runtime, settings.uploads_max),
+            session_rows: crate::shared_rows::pool(&runtime),
             deltas: Deltas::new(&runtime, &settings),
             index_duties: IndexDuties::default(),
             index_demand: IndexDemand::default(),

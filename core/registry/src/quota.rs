@@ -19,7 +19,7 @@ use dockless_store::{StoreError, UploadId, UploadStatus, UploadWriter};
 use crate::error::Error;
 use crate::local::{LocalStorage, interrupted};
 use crate::settings::Quota;
-use crate::statistics::gauge;
+use crate::statistics::{UploadStep, gauge};
 use crate::volumes::{VolumeSize, VolumeStorage};
 
 /// How long the sum over many repositories is cached. New bytes are added to it meanwhile.
@@ -152,7 +152,7 @@ impl Quotas {
             return Ok(());
         }
         self.load_uploads().await?;
-        self.reserve(repository, Purpose::Content, bytes, stored)
+        self.make_room(repository, Purpose::Content, bytes, stored).await
     }
 
     /// Fails if the volume of a repository would exceed a quota with another `bytes`.
@@ -161,7 +161,7 @@ impl Quotas {
             return Ok(());
         }
         self.load_uploads().await?;
-        self.reserve(repository, Purpose::Volume, bytes, bytes)
+        self.make_room(repository, Purpose::Volume, bytes, bytes).await
     }
 
     /// Wraps the writer of an upload, so that it cannot exceed a quota.
@@ -247,6 +247,43 @@ impl Quotas {
         Ok(())
     }
 
+    /// Cancels an upload, unless it has ended.
+    pub(crate) async fn discard(&self, id: &UploadId) -> Result<(), Error> {
+        match self.local.blobs.cancel(id).await {
+            Ok(()) => self.local.statistics.upload(UploadStep::Cancelled),
+            Err(StoreError::UploadUnknown) => {}
+            Err(error) => return Err(error.into()),
+        }
+        self.release(id, false);
+        Ok(())
+    }
+
+    /// As [`Quotas::reserve`], but abandoned uploads that count towards the same quotas give way.
+    async fn make_room(
+        &self,
+        repository: &RepositoryName,
+        purpose: Purpose<'_>,
+        bytes: u64,
+        stored: u64,
+    ) -> Result<(), Error> {
+        let mut reserved = self.reserve(repository, purpose, bytes, stored);
+        if !matches!(reserved, Err(Error::QuotaExceeded(_))) {
+            return reserved;
+        }
+        let (pools, mut uploads) = (self.pools(repository), self.local.blobs.uploads().await?);
+        uploads.retain(|one| {
+            one.offset > 0 && self.pools(&one.repository).iter().any(|pool| pools.contains(pool))
+        });
+        for upload in self.local.open_uploads.abandoned(uploads, self.local.runtime.clock.unix_ms()) {
+            self.discard(&upload.id).await?;
+            reserved = self.reserve(repository, purpose, bytes, stored);
+            if reserved.is_ok() {
+                break;
+            }
+        }
+        reserved
+    }
+
     /// Reserves `bytes` for an upload. For another purpose, only checks whether they would fit.
     fn reserve(
         &self,
@@ -286,7 +323,8 @@ impl Quotas {
                 }
             }
             if used + counted + charged > quota.bytes {
-                return Err(Error::QuotaExceeded(refusal(quota, repository, used + counted)));
+                let unfinished = state.reserved.get(pool).map_or(0, |all| all.saturating_sub(held));
+                return Err(Error::QuotaExceeded(refusal(quota, repository, used + counted, unfinished)));
             }
         }
         if let Some(id) = upload {
@@ -361,7 +399,14 @@ fn each_usage(
     Ok(())
 }
 
-fn refusal(quota: &Quota, repository: &RepositoryName, used: u64) -> String {
+fn refusal(quota: &Quota, repository: &RepositoryName, used: u64, unfinished: u64) -> String {
+    let uploads = match unfinished {
+        0 => String::new(),
+        _ => format!(
+            "; other unfinished uploads have {}, and `dockless uploads` lists them",
+            in_words(unfinished)
+        ),
+    };
     let name = quota.name();
     let (of, limit) = match quota.each {
         true => (repository.as_str(), "one repository"),
@@ -370,7 +415,7 @@ fn refusal(quota: &Quota, repository: &RepositoryName, used: u64) -> String {
     };
     format!(
         "the quota of {of} is used up: {} of {} for {limit}; delete images that are not needed (`dockless prune` with \
-         `--untagged` frees those whose tag has moved), or ask the operator of the registry for more",
+         `--untagged` frees those whose tag has moved), or ask the operator of the registry for more{uploads}",
         in_words(used),
         in_words(quota.bytes)
     )
@@ -402,7 +447,7 @@ struct LimitedWriter {
 impl UploadWriter for LimitedWriter {
     async fn write(&mut self, bytes: Bytes) -> Result<(), StoreError> {
         let held = self.held + bytes.len() as u64;
-        let reserved = self.quotas.reserve(&self.repository, Purpose::Upload(&self.id), held, held);
+        let reserved = self.quotas.make_room(&self.repository, Purpose::Upload(&self.id), held, held).await;
         reserved.map_err(|error| StoreError::Refused(error.to_string()))?;
         self.held = held;
         self.writer.write(bytes).await

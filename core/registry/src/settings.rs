@@ -26,6 +26,8 @@ pub struct Settings {
     pub immutable_tags: Vec<ImmutableTags>,
     /// `uploads.expire_after`: uploads are deleted after this time without new bytes.
     pub upload_expires_after: Duration,
+    /// `uploads.open_max`, which the store enforces. Clients have shares of it.
+    pub uploads_max: usize,
     /// `gc.grace`: how long unused content is kept, so that pushes which rely on it succeed.
     pub gc_grace: Duration,
     /// `gc.untagged_after`: how long a manifest is kept after it lost its tag, or was pushed or pulled without one;
@@ -67,6 +69,7 @@ impl Default for Settings {
             manifest_bytes_max: MANIFEST_BYTES_MAX,
             immutable_tags: Vec::new(),
             upload_expires_after: Duration::from_secs(24 * 3600),
+            uploads_max: dockless_store::Settings::default().uploads_max,
             gc_grace: Duration::from_secs(24 * 3600),
             gc_untagged_after: Some(Duration::from_secs(30 * 24 * 3600)),
             scrub_every: Some(Duration::from_secs(30 * 24 * 3600)),

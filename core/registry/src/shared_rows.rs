@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use dockless_meta::{ACCOUNT_CHANGES_MAX, AccountChange, Command, Rejection, View};
 use dockless_oci::Digest;
-use dockless_runtime::BoxFuture;
+use dockless_runtime::pool::{Consumer, InUse, Pool, Resource};
+use dockless_runtime::{BoxFuture, Runtime};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -23,6 +24,9 @@ const KEYS_MAX: usize = 1_000;
 /// The rows of one kind of session, and their size. Every member stores them, and a new row reads them all.
 const SESSION_ROWS_MAX: usize = 10_000;
 const SESSION_BYTES_MAX: usize = 16 << 20;
+
+const SESSION_ROWS: Resource =
+    Resource::new("KiB for unfinished pushes of one kind", "finish some, or try again later");
 
 /// The size of one row of a session. A command holds it twice, as it was and as it becomes.
 const ROW_BYTES_MAX: usize = 480 << 10;
@@ -96,12 +100,20 @@ impl<'a> SharedKeys<'a> {
 struct SessionRow<T> {
     version: u32,
     expires_ms: u64,
+    /// Whose share it uses.
+    #[serde(default)]
+    consumer: String,
     value: T,
+}
+
+pub(crate) fn pool(runtime: &Runtime) -> std::sync::Arc<Pool> {
+    Pool::new(runtime, &SESSION_ROWS, SESSION_BYTES_MAX as u64 >> 10)
 }
 
 /// State between the requests of a client, which may each go to another member. It consists of named parts.
 pub struct Session<'a> {
     registry: &'a Registry,
+    consumer: Consumer,
     kind: &'static str,
     prefix: String,
     lifetime: Duration,
@@ -110,9 +122,15 @@ pub struct Session<'a> {
 impl<'a> Session<'a> {
     /// The session of a kind that `identity` names. Each part expires `lifetime` after its last change.
     #[must_use]
-    pub fn new(registry: &'a Registry, kind: &'static str, identity: &[&str], lifetime: Duration) -> Self {
+    pub fn new(
+        registry: &'a Registry,
+        consumer: Consumer,
+        kind: &'static str,
+        identity: &[&str],
+        lifetime: Duration,
+    ) -> Self {
         let id = Digest::sha256(json!(identity).to_string().as_bytes());
-        Self { registry, kind, prefix: format!("job/{kind}/{}/", &id.hex()[..32]), lifetime }
+        Self { registry, consumer, kind, prefix: format!("job/{kind}/{}/", &id.hex()[..32]), lifetime }
     }
 
     /// A part, unless it is missing or has expired.
@@ -134,7 +152,19 @@ impl<'a> Session<'a> {
     /// [`Error::TooManyUploads`] if the sessions of this kind are too many or too large.
     pub async fn set<T: Serialize>(&self, part: &str, value: &T) -> Result<(), Error> {
         let expires_ms = self.now_ms().saturating_add(self.lifetime.as_millis() as u64);
-        self.write(part, Some(json!(SessionRow { version: VERSION, expires_ms, value }).to_string())).await
+        self.write(
+            part,
+            Some(
+                json!(SessionRow {
+                    version: VERSION,
+                    expires_ms,
+                    consumer: self.consumer.to_string(),
+                    value
+                })
+                .to_string(),
+            ),
+        )
+        .await
     }
 
     /// Removes a part.
@@ -188,7 +218,19 @@ impl<'a> Session<'a> {
         self.delete(expired).await?;
         let used: usize = live.iter().map(|(_, text)| text.len()).sum();
         let fits = live.len() < SESSION_ROWS_MAX && used + bytes <= SESSION_BYTES_MAX;
-        if fits { Ok(()) } else { Err(Error::TooManyUploads) }
+        if !fits {
+            return Err(Error::TooManyUploads);
+        }
+        // A small row counts as its part of the number of rows.
+        let kib = |bytes: usize| (bytes.max(SESSION_BYTES_MAX / SESSION_ROWS_MAX) as u64).div_ceil(1 << 10);
+        let (own, mut in_use) = (self.consumer.to_string(), InUse::default());
+        for (_, text) in &live {
+            let row = serde_json::from_str::<SessionRow<serde::de::IgnoredAny>>(text);
+            in_use.own += if row.is_ok_and(|row| row.consumer == own) { kib(text.len()) } else { 0 };
+            in_use.all += kib(text.len());
+        }
+        let pool = &self.registry.local.session_rows;
+        if pool.allows(in_use, kib(bytes)) { Ok(()) } else { Err(pool.refuse(&self.consumer).into()) }
     }
 
     /// Deletes rows. If one was changed meanwhile, its batch stays until it expires.

@@ -1,5 +1,7 @@
 //! Uploads of blobs.
 
+pub(crate) mod open;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -7,8 +9,10 @@ use dockless_meta::command::Command;
 use dockless_oci::digest::Algorithm;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::BoxFuture;
+use dockless_runtime::pool::Lease;
 use dockless_store::{NewUpload, StoreError, UploadId, UploadStatus, UploadWriter};
 
+use self::open::TrackedWriter;
 use crate::access::{Action, Caller};
 use crate::error::Error;
 use crate::gc::GarbageCollector;
@@ -18,6 +22,9 @@ use crate::statistics::{Content, UploadStep};
 
 /// The most bytes that [`Uploads::store_blob`] stores without an upload. Writing them takes less time than their sync.
 pub const SMALL_BYTES_MAX: usize = 64 << 10;
+
+/// The abandoned uploads that one request cancels to make room.
+const GIVING_WAY_MAX: usize = 16;
 
 /// Receives blobs from clients.
 pub struct Uploads {
@@ -44,10 +51,50 @@ impl Uploads {
                 hint,
                 resumable: true,
             };
+            let _place = self.take_place(caller).await?;
             let id = self.local.blobs.begin(upload).await?;
+            self.local.open_uploads.note_begun(&id, caller.consumer());
             self.local.statistics.upload(UploadStep::Begun);
             Ok(self.local.blobs.upload(&id).await?)
         })
+    }
+
+    /// A place within the caller's share. Abandoned uploads give way: first the caller's own, and then any.
+    async fn take_place(&self, caller: &Caller) -> Result<Lease, Error> {
+        let (open, consumer) = (&self.local.open_uploads, caller.consumer());
+        let mut may_discard = true;
+        loop {
+            let mut own = self.local.blobs.uploads().await?;
+            let in_use = open.keep_own(&mut own, caller);
+            if let Some(place) = open.pool.take_beside(in_use, &consumer, 1) {
+                return Ok(place);
+            }
+            let now_ms = self.local.runtime.clock.unix_ms();
+            let mut abandoned = open.abandoned(own, now_ms);
+            if abandoned.is_empty() && !open.pool.exceeds_any_share(in_use.own + 1) {
+                abandoned = open.abandoned(self.local.blobs.uploads().await?, now_ms);
+            }
+            if abandoned.is_empty() || !std::mem::take(&mut may_discard) {
+                return Err(open.pool.refuse(&consumer).into());
+            }
+            abandoned.truncate(GIVING_WAY_MAX);
+            self.discard(&abandoned).await?;
+        }
+    }
+
+    /// The unfinished uploads of all clients. For the operator.
+    pub async fn unfinished(&self) -> Result<Vec<UploadStatus>, Error> {
+        let mut uploads = self.local.blobs.uploads().await?;
+        uploads.retain(|upload| self.local.open_uploads.is_of_client(upload));
+        Ok(uploads)
+    }
+
+    /// Cancels uploads, whoever began them. For the operator.
+    pub async fn discard(&self, uploads: &[UploadStatus]) -> Result<(), Error> {
+        for upload in uploads {
+            self.quotas.discard(&upload.id).await?;
+        }
+        Ok(())
     }
 
     /// The state of an upload. Uploads of other users or repositories count as unknown. [`Error::Denied`] if the token
@@ -89,8 +136,10 @@ impl Uploads {
         Box::pin(async move {
             self.local.writable()?;
             self.upload(caller, repository, id).await?;
+            let request = self.local.open_uploads.begin_request(id);
             match self.local.blobs.append(id, at).await {
                 Ok(writer) => {
+                    let writer = Box::new(TrackedWriter { writer, _request: request });
                     let upload = self.local.blobs.upload(id).await?;
                     self.quotas.limited(&upload, writer).await
                 }
@@ -120,7 +169,7 @@ impl Uploads {
         Box::pin(async move {
             self.local.writable()?;
             let upload = self.upload(caller, repository, id).await?;
-            let began_ms = upload.begun_ms;
+            let (began_ms, _request) = (upload.begun_ms, self.local.open_uploads.begin_request(id));
             let size = match self.local.store_upload(id, digest, Some(repository)).await {
                 Ok(size) => size,
                 Err(error) => return Err(self.refuse_seal(id, error).await),

@@ -71,6 +71,7 @@ impl Push {
         let client = format!("{principal:?} {address:?} {agent}");
         Session::new(
             registry,
+            dockless_runtime::pool::Consumer::at(*address),
             "read-back",
             &[repository.as_str(), digest.as_str(), &client],
             READ_BACK_WITHIN,

@@ -34,6 +34,10 @@ impl LocalStorage {
         self.statistics.lookup(cached.is_some());
         let (bytes, origin) = match cached {
             Some(bytes) => (bytes, Origin::Memory),
+            None if head.size > ITEM_BYTES_MAX as u64 => {
+                let load = self.load_manifest(&view, repository, &head.digest);
+                (Box::pin(self.large_manifests.get_or_load(&head.digest, load)).await?, Origin::Store)
+            }
             None => (self.load_manifest(&view, repository, &head.digest).await?, Origin::Store),
         };
         Ok((Manifest { digest: head.digest, media_type: head.media_type, bytes }, origin))

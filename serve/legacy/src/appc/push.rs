@@ -107,7 +107,13 @@ struct Received {
 }
 
 fn session<'a>(call: &Call<'a>, repository: &RepositoryName, file: &str) -> Session<'a> {
-    Session::new(call.registry, "aci-push", &[call.caller.subject(), repository.as_str(), file], PAUSE_MAX)
+    Session::new(
+        call.registry,
+        call.caller.consumer(),
+        "aci-push",
+        &[call.caller.subject(), repository.as_str(), file],
+        PAUSE_MAX,
+    )
 }
 
 fn may_push(call: &Call<'_>, repository: &RepositoryName) -> Result<(), ApiError> {

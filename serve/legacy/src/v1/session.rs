@@ -20,7 +20,13 @@ pub(super) struct Push<'a>(Session<'a>);
 impl<'a> Push<'a> {
     /// The push that a request belongs to.
     pub(super) fn of(call: &Call<'a>, repository: &RepositoryName) -> Self {
-        Self(Session::new(call.registry, "v1-push", &[call.caller.subject(), repository.as_str()], LIFETIME))
+        Self(Session::new(
+            call.registry,
+            call.caller.consumer(),
+            "v1-push",
+            &[call.caller.subject(), repository.as_str()],
+            LIFETIME,
+        ))
     }
 
     pub(super) fn image(&self, id: ImageId) -> Result<Option<PushedImage>, Error> {

@@ -1,0 +1,115 @@
+//! The unfinished uploads of clients: whose they are, and which ones are abandoned.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use dockless_runtime::pool::{Consumer, InUse, Pool, Resource};
+use dockless_runtime::{Runtime, async_trait};
+use dockless_store::{StoreError, UploadId, UploadStatus, UploadWriter};
+
+use crate::access::Caller;
+use crate::local::interrupted;
+
+const UPLOADS: Resource = Resource::new(
+    "open uploads (`uploads.open_max`)",
+    "finish some, or try again later; `dockless uploads` lists and cancels them",
+);
+
+/// An upload without a request for this long gives way if its place or its quota is needed. Clients retry sooner.
+const ABANDONED_AFTER_MS: u64 = 15_000;
+
+/// What the store does not know about uploads.
+pub(crate) struct OpenUploads {
+    pub(super) pool: Arc<Pool>,
+    /// The number of running requests for each.
+    requests: Arc<Mutex<HashMap<UploadId, usize>>>,
+    /// Who began them since the start. The store has only the names of users.
+    consumers: Mutex<HashMap<UploadId, Consumer>>,
+    started_ms: u64,
+}
+
+/// A request for an upload, until it is dropped.
+pub(super) struct RunningRequest(Arc<Mutex<HashMap<UploadId, usize>>>, UploadId);
+
+/// A writer whose upload is not abandoned.
+pub(super) struct TrackedWriter {
+    pub(super) writer: Box<dyn UploadWriter>,
+    pub(super) _request: RunningRequest,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl OpenUploads {
+    pub(crate) fn new(runtime: &Runtime, uploads_max: usize) -> Self {
+        let pool = Pool::new(runtime, &UPLOADS, uploads_max as u64);
+        Self {
+            pool,
+            requests: Arc::default(),
+            consumers: Mutex::default(),
+            started_ms: runtime.clock.unix_ms(),
+        }
+    }
+
+    /// Whether it is none of the node's own downloads.
+    pub(super) fn is_of_client(&self, upload: &UploadStatus) -> bool {
+        lock(&self.consumers).contains_key(&upload.id)
+            || upload.begun_ms < self.started_ms && interrupted::digest_of(upload).is_none()
+    }
+
+    pub(super) fn note_begun(&self, id: &UploadId, consumer: Consumer) {
+        lock(&self.consumers).insert(id.clone(), consumer);
+    }
+
+    pub(super) fn begin_request(&self, id: &UploadId) -> RunningRequest {
+        *lock(&self.requests).entry(id.clone()).or_default() += 1;
+        RunningRequest(self.requests.clone(), id.clone())
+    }
+
+    /// Keeps the caller's uploads of all that the store lists, and counts both.
+    pub(super) fn keep_own(&self, uploads: &mut Vec<UploadStatus>, caller: &Caller) -> InUse {
+        let (mut consumers, all, own) = (lock(&self.consumers), uploads.len(), caller.consumer());
+        if consumers.len() > 2 * all + 64 {
+            consumers.retain(|id, _| uploads.binary_search_by(|upload| upload.id.cmp(id)).is_ok());
+        }
+        uploads.retain(|one| {
+            one.subject == caller.subject() && consumers.get(&one.id).is_none_or(|of| *of == own)
+        });
+        InUse { own: uploads.len() as u64, all: all as u64 }
+    }
+
+    /// Those of some uploads that clients have abandoned, the longest idle first.
+    pub(crate) fn abandoned(&self, mut uploads: Vec<UploadStatus>, now_ms: u64) -> Vec<UploadStatus> {
+        let requests = lock(&self.requests);
+        uploads.retain(|one| {
+            one.touched_ms + ABANDONED_AFTER_MS <= now_ms
+                && !requests.contains_key(&one.id)
+                && self.is_of_client(one)
+        });
+        uploads.sort_by_key(|upload| upload.touched_ms);
+        uploads
+    }
+}
+
+impl Drop for RunningRequest {
+    fn drop(&mut self) {
+        let mut requests = lock(&self.0);
+        match requests.get_mut(&self.1) {
+            Some(count @ 2..) => *count -= 1,
+            _ => drop(requests.remove(&self.1)),
+        }
+    }
+}
+
+#[async_trait]
+impl UploadWriter for TrackedWriter {
+    async fn write(&mut self, bytes: Bytes) -> Result<(), StoreError> {
+        self.writer.write(bytes).await
+    }
+
+    async fn close(self: Box<Self>) -> Result<u64, StoreError> {
+        self.writer.close().await
+    }
+}
