@@ -2,6 +2,7 @@
 
 mod accept;
 pub(crate) mod bare_error;
+mod connections;
 mod http;
 mod http1;
 mod limit;
@@ -112,8 +113,7 @@ async fn run(handler: Arc<Handler>, listeners: Vec<BoundListener>, shutdown: Shu
         let _ = handler.objects.set(objects);
     }
     let (force, forced) = self::shutdown();
-    let connections_max = handler.settings.connections_max.unwrap_or_else(connections_allowed).max(1);
-    let clients = Permits::new(connections_max);
+    let clients = Permits::new(connections_max(&handler));
     let admin = Permits::new(ADMIN_CONNECTIONS_MAX);
     let server = Arc::new(http::Server::new(handler.clone(), shutdown.clone(), forced));
     // The listeners for the owner and for members may be served apart, and need no certificate.
@@ -170,8 +170,9 @@ impl Permits {
     }
 }
 
-/// 95 % of the open files that the process may have. The rest is for the store, the ledger and the listeners.
-fn connections_allowed() -> usize {
+/// By default 95 % of the open files that the process may have. The rest is for the store, the ledger and the listeners.
+fn connections_max(handler: &Handler) -> usize {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    usize::try_from(limit.unwrap_or(OPEN_FILES_FALLBACK) / 100 * 95).unwrap_or(usize::MAX)
+    let allowed = usize::try_from(limit.unwrap_or(OPEN_FILES_FALLBACK) / 100 * 95).unwrap_or(usize::MAX);
+    handler.settings.connections_max.unwrap_or(allowed).max(1)
 }

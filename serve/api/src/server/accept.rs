@@ -2,12 +2,13 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use dockless_common::connection::Peer;
-use dockless_runtime::Shutdown;
+use dockless_runtime::{Shutdown, timeout};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -16,6 +17,10 @@ use super::{BoundListener, ListenerSocket, MemberStream};
 
 /// Pause after the system refused to accept a connection, for example because of too many open files.
 const PAUSE: Duration = Duration::from_millis(100);
+
+/// How long a connection waits for busy ones before shares are enforced, and for how long they then are.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+const CONGESTED_FOR: Duration = Duration::from_secs(10);
 
 /// The connections that are still accepted at shutdown: a full queue of the kernel.
 const QUEUED_MAX: usize = 4096;
@@ -40,17 +45,23 @@ pub(super) async fn run(
             drop(permit);
         });
     };
+    let mut admission = Admission { server: &server, permits: &permits, congested_until: Duration::ZERO };
     loop {
-        let (permit, accepted) = tokio::select! {
+        let accepted = tokio::select! {
             biased;
             () = shutdown.requested() => break,
-            next = admit(&server, &mut listener, &permits) => match next {
-                Some(next) => next,
-                None => return,
-            },
+            accepted = poll_fn(|context| poll_accept(&mut listener.socket, context)) => accepted,
         };
         match accepted {
-            Ok((socket, peer)) => serve(socket, peer, permit),
+            Ok((socket, peer)) => tokio::select! {
+                biased;
+                permit = admission.permit(peer, policy.admin) => {
+                    if let Some(permit) = permit {
+                        serve(socket, peer, permit);
+                    }
+                }
+                () = shutdown.requested() => break,
+            },
             // The client disconnected before it was accepted.
             Err(error) if is_of_client(&error) => {}
             Err(error) => {
@@ -72,39 +83,44 @@ pub(super) async fn run(
     }
 }
 
-/// Waits for a connection and its permit. `None` only after shutdown.
-async fn admit(
-    server: &Server,
-    listener: &mut BoundListener,
-    permits: &Arc<Semaphore>,
-) -> Option<(OwnedSemaphorePermit, io::Result<(Socket, Peer)>)> {
-    loop {
-        // The listeners share the permits, so one that has no client returns its permit until it is woken.
-        let mut permit = Some(permit(server, listener, permits).await?);
-        let attempt = poll_fn(|context| match permit.take() {
-            Some(permit) => {
-                poll_accept(&mut listener.socket, context).map(|accepted| Some((permit, accepted)))
-            }
-            None => Poll::Ready(None),
-        });
-        if let Some(admitted) = attempt.await {
-            return Some(admitted);
-        }
-    }
+/// Gives accepted connections their permits.
+struct Admission<'a> {
+    server: &'a Server,
+    permits: &'a Arc<Semaphore>,
+    /// Until then, shares are enforced without a wait. The queue of the kernel has other clients behind this one.
+    congested_until: Duration,
 }
 
-/// Waits for a connection permit. `None` only after shutdown.
-async fn permit(
-    server: &Server,
-    listener: &BoundListener,
-    permits: &Arc<Semaphore>,
-) -> Option<OwnedSemaphorePermit> {
-    if let Ok(permit) = permits.clone().try_acquire_owned() {
-        return Some(permit);
+impl Admission<'_> {
+    /// Waits for a permit, for which other connections make room. `None` if the address of `peer` is beyond its share.
+    async fn permit(&mut self, peer: Peer, is_admin: bool) -> Option<OwnedSemaphorePermit> {
+        if let Ok(permit) = self.permits.clone().try_acquire_owned() {
+            return Some(permit);
+        }
+        let Server { handler, connections, .. } = self.server;
+        let (clock, mut permit) = (&*handler.runtime.clock, pin!(self.permits.clone().acquire_owned()));
+        handler.metrics.pauses.inc();
+        if is_admin {
+            return permit.await.ok();
+        }
+        let began = clock.monotonic();
+        loop {
+            let now = clock.monotonic();
+            if !connections.close_idle() && (now < self.congested_until || now > began + WAIT_MAX) {
+                if std::mem::replace(&mut self.congested_until, now + CONGESTED_FOR) <= now {
+                    tracing::warn!(
+                        "the connection limit is reached, and no connection is idle; new ones wait"
+                    );
+                }
+                if !connections.enforce_share(peer) {
+                    return None;
+                }
+            }
+            if let Ok(permit) = timeout(clock, PAUSE, &mut permit).await {
+                return permit.ok();
+            }
+        }
     }
-    server.handler.metrics.pauses.inc();
-    tracing::warn!(listener = listener.address(), "the connection limit is reached; new connections wait");
-    permits.clone().acquire_owned().await.ok()
 }
 
 fn poll_accept(socket: &mut ListenerSocket, context: &mut Context<'_>) -> Poll<io::Result<(Socket, Peer)>> {

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::future::Future;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsAcceptor;
 
+use super::connections::{Connections, Registration};
 use super::sendfile_stream::SendfileStream;
 use super::stream::{Stream, StreamLimits};
 use super::timer::{ClockTimer, SpawnExecutor};
@@ -80,6 +82,7 @@ pub(super) enum Socket {
 /// Shared by all connections.
 pub(super) struct Server {
     pub(super) handler: Arc<Handler>,
+    pub(super) connections: Connections,
     builder: auto::Builder<SpawnExecutor>,
     pub(super) http1: http1::Builder,
     pub(super) limits: StreamLimits,
@@ -112,7 +115,17 @@ impl Server {
             .max_header_list_size(u32::try_from(BUFFER_BYTES).unwrap_or(u32::MAX))
             .keep_alive_interval(settings.keep_alive_timeout / 4)
             .keep_alive_timeout(settings.header_timeout);
-        Self { builder, http1, limits, placeholder: Placeholder::default(), draining, forced, handler }
+        let connections = Connections::new(&handler.runtime, super::connections_max(&handler));
+        Self {
+            connections,
+            builder,
+            http1,
+            limits,
+            placeholder: Placeholder::default(),
+            draining,
+            forced,
+            handler,
+        }
     }
 
     /// Serves a connection until it ends. Everything after its first byte is boxed, because most connections are idle.
@@ -121,14 +134,24 @@ impl Server {
         metrics.accepted.inc();
         metrics.connections.inc();
         let ended = match socket {
-            Socket::Tcp(stream) => self.tcp(stream, peer, policy).await,
+            Socket::Tcp(stream) => {
+                let place = self.connections.register(peer);
+                place.unless_displaced(pin!(self.tcp(stream, peer, policy, &place))).await
+            }
+            Socket::Unix(stream) if policy.admin => {
+                let connection = Connection::new(peer, Scheme::Http, true);
+                Box::pin(self.http(stream, Arc::default(), connection, false)).await
+            }
             Socket::Unix(stream) => {
-                let connection = Connection::new(peer, Scheme::Http, policy.admin);
-                Box::pin(self.http(stream, Activity::default(), connection, false)).await
+                let (place, connection) =
+                    (self.connections.register(peer), Connection::new(peer, Scheme::Http, false));
+                let serving =
+                    Box::pin(self.http(stream, place.track(Activity::default()), connection, false));
+                place.unless_displaced(serving).await
             }
             Socket::Member(stream) => {
                 let connection = Connection::new(peer, Scheme::Https, policy.admin);
-                Box::pin(self.http(stream, Activity::default(), connection, true)).await
+                Box::pin(self.http(stream, Arc::default(), connection, true)).await
             }
         };
         metrics.connections.dec();
@@ -137,21 +160,33 @@ impl Server {
         }
     }
 
-    async fn tcp(&self, stream: TcpStream, peer: Peer, policy: &ListenerPolicy) -> io::Result<()> {
+    async fn tcp(
+        &self,
+        stream: TcpStream,
+        peer: Peer,
+        policy: &ListenerPolicy,
+        place: &Registration<'_>,
+    ) -> io::Result<()> {
         let Some(first) = self.first_bytes(&stream).await? else { return Ok(()) };
         if first[0] != TLS_HANDSHAKE {
             let sendfile = SendfileSlot::new(self.placeholder.clone());
-            let activity = Activity::with_sendfile(sendfile.clone());
+            let activity = place.track(Activity::with_sendfile(sendfile.clone()));
             let stream = SendfileStream::new(stream, sendfile);
             let mut connection = Connection::new(peer, Scheme::Http, policy.admin);
             connection.refuse_plain = !policy.plain;
             connection.objects.clone_from(&policy.objects);
             return Box::pin(self.http(stream, activity, connection, !may_be_http2(first))).await;
         }
-        Box::pin(self.tls(stream, peer, policy)).await
+        Box::pin(self.tls(stream, peer, policy, place)).await
     }
 
-    async fn tls(&self, stream: TcpStream, peer: Peer, policy: &ListenerPolicy) -> io::Result<()> {
+    async fn tls(
+        &self,
+        stream: TcpStream,
+        peer: Peer,
+        policy: &ListenerPolicy,
+        place: &Registration<'_>,
+    ) -> io::Result<()> {
         let Some(tls) = self.handler.tls.as_ref().filter(|_| policy.tls) else {
             return self.refuse_tls(stream).await;
         };
@@ -166,7 +201,7 @@ impl Server {
                 let only_http1 = stream.get_ref().1.alpn_protocol() == Some(b"http/1.1");
                 let mut connection = Connection::new(peer, Scheme::Https, policy.admin);
                 connection.objects.clone_from(&policy.objects);
-                Box::pin(self.http(stream, Activity::default(), connection, only_http1)).await
+                Box::pin(self.http(stream, place.track(Activity::default()), connection, only_http1)).await
             }
             Ok(Err(error)) => {
                 self.handler.metrics.handshakes_failed.inc();
@@ -213,14 +248,13 @@ impl Server {
     pub(super) async fn http<S>(
         &self,
         io: S,
-        activity: Activity,
+        activity: Arc<Activity>,
         mut connection: Connection,
         only_http1: bool,
     ) -> io::Result<()>
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let activity = Arc::new(activity);
         let stream = Stream::new(io, activity.clone(), self.handler.runtime.clock.clone(), self.limits);
         connection.activity = Some(activity.clone());
         let connection = Arc::new(connection);

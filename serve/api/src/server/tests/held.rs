@@ -82,7 +82,7 @@ impl Held {
         let watched = Watched { inner, parked: parked.clone() };
         let connection = Connection::new(Peer::Unix, Scheme::Http, false);
         runtime.spawn("connection", async move {
-            let _ = server.http(watched, Activity::default(), connection, true).await;
+            let _ = server.http(watched, Activity::default().into(), connection, true).await;
         });
         Self { client: Client(client), parked, clock: runtime.clock.clone(), handler, stop, _force: force }
     }
