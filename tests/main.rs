@@ -33,6 +33,8 @@ mod kill;
 #[cfg(test)]
 mod lazy;
 #[cfg(test)]
+mod limits;
+#[cfg(test)]
 mod listing;
 #[cfg(test)]
 mod metrics;

@@ -7,6 +7,7 @@ mod guest;
 mod head;
 mod legacy;
 mod member;
+mod memory;
 mod objects;
 mod ollama;
 mod route;
@@ -41,6 +42,7 @@ use dockless_registry::Actor;
 use dockless_registry::Registry;
 use dockless_registry::access::{Access, Namespaces};
 use dockless_runtime::entropy::hex_id;
+use dockless_runtime::pool::{Consumer, Pool, Resource};
 use dockless_runtime::{MetricRegistry, Runtime};
 use dockless_tls::Certificates;
 use dockless_volumes::VolumeService;
@@ -53,6 +55,10 @@ pub use self::agent::BUCKETS_PREFIX;
 
 /// The longest request id accepted from a client: twice the length of a UUID.
 const REQUEST_ID_BYTES_MAX: usize = 72;
+
+/// Pages, searches and lists of the REST API that are worked on at once. Some read the whole registry.
+const VIEWS_MAX: u64 = 64;
+const VIEWS: Resource = Resource::new("pages and lists at once", "wait");
 
 /// What a [`Handler`] needs.
 pub struct HandlerParts {
@@ -102,6 +108,8 @@ pub struct Handler {
     pub(crate) tls: Option<Arc<Certificates>>,
     pub(crate) swarm: Option<SwarmParts>,
     legacy: Legacy,
+    memory: memory::MessageMemory,
+    views: Arc<Pool>,
     facts: NodeFacts,
     monitor: Monitor,
     began: Duration,
@@ -149,6 +157,9 @@ impl Handler {
             request_prefix: hex_id(&*parts.runtime.entropy, 6),
             request_count: AtomicU64::new(0),
             monitor,
+            legacy: Legacy::new(&parts.runtime, parts.keys),
+            memory: memory::MessageMemory::new(&parts.runtime),
+            views: Pool::new(&parts.runtime, &VIEWS, VIEWS_MAX),
             runtime: parts.runtime,
             settings: parts.settings,
             registered: parts.metrics,
@@ -156,7 +167,6 @@ impl Handler {
             tls: parts.tls,
             facts: parts.facts,
             swarm: parts.swarm,
-            legacy: Legacy::new(parts.keys),
             draining: AtomicBool::new(false),
             doubted: AtomicBool::new(false),
             proxies,
@@ -246,6 +256,13 @@ impl Handler {
         if is_open_read && let Some(refusal) = self.refusal_if_closed(&parts).await {
             response = refusal.into_response();
         }
+        // The response to a change must arrive, and members and the operator have no share.
+        if parts.method == Method::GET && !connection.admin && !matches!(connection.peer, Peer::Member(_)) {
+            let consumer = || record.account.clone().unwrap_or_else(|| Consumer::at(origin.client));
+            if let Err(refusal) = self.memory.count_response(response.body_mut(), consumer) {
+                response = ApiError::from(dockless_registry::Error::from(refusal)).into_response();
+            }
+        }
         self.locate_for_ollama(&mut response, &parts, &origin, record.route);
         self.set_common_headers(&mut response, &parts, &record);
         if parts.version < Version::HTTP_2 {
@@ -287,6 +304,7 @@ impl Handler {
             user_agent: user_agent.filter(|_| logged).map(target::logged_text).unwrap_or_default(),
             route: "other",
             subject: "-".to_owned(),
+            account: None,
             claimed: None,
             token: None,
             details: None,

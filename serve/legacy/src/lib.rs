@@ -12,16 +12,15 @@ mod torrent;
 mod v1;
 
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::connection::Scheme;
 use dockless_common::error::ApiError;
-use dockless_registry::Error;
-use dockless_runtime::BoxFuture;
+use dockless_runtime::pool::{Lease, Pool, Resource};
+use dockless_runtime::{BoxFuture, Runtime};
 use http::{Response, header};
-use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::formats::torrent::Tracker;
 
@@ -35,7 +34,12 @@ pub use torrent::{
 pub use v1::{answer_schema1, credentials, error as v1_error, is_schema1, needs_absolute_location};
 
 /// Requests that read whole images at the same time before they answer. More would only slow each other down.
-const READERS_MAX: usize = 2;
+const READERS_MAX: u64 = 2;
+const READERS: Resource = Resource::new("readers of whole images", "wait");
+
+/// The names of the files of all images that are being sent as ACI.
+const ARCHIVES_KIB_MAX: u64 = 96 << 10;
+const ARCHIVES: Resource = Resource::new("KiB for images that are sent as ACI", "fetch fewer at once");
 
 /// What the older protocols remember between requests.
 pub struct Legacy {
@@ -45,12 +49,13 @@ pub struct Legacy {
     signatures: appc::Signatures,
     tracker: Mutex<Tracker>,
     pieces: torrent::Pieces,
-    readers: Semaphore,
+    readers: Arc<Pool>,
+    archives: Arc<Pool>,
 }
 
 impl Legacy {
     /// `directory` has the key files of this node.
-    pub fn new(directory: Option<PathBuf>) -> Self {
+    pub fn new(runtime: &Runtime, directory: Option<PathBuf>) -> Self {
         Self {
             chains: v1::Chains::default(),
             schema1: v1::Schema1Caches::default(),
@@ -58,7 +63,8 @@ impl Legacy {
             signatures: appc::Signatures::default(),
             tracker: Mutex::default(),
             pieces: torrent::Pieces::default(),
-            readers: Semaphore::new(READERS_MAX),
+            readers: Pool::new(runtime, &READERS, READERS_MAX),
+            archives: Pool::new(runtime, &ARCHIVES, ARCHIVES_KIB_MAX),
         }
     }
 
@@ -67,8 +73,8 @@ impl Legacy {
     }
 
     /// Waits until this request may read a whole image.
-    async fn permit(&self) -> Result<SemaphorePermit<'_>, Error> {
-        self.readers.acquire().await.map_err(|_| Error::Unavailable("the registry is stopping".to_owned()))
+    async fn permit(&self, call: &Call<'_>) -> Lease {
+        self.readers.wait(&call.caller.consumer()).await
     }
 }
 

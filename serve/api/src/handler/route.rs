@@ -23,6 +23,7 @@ use dockless_legacy::search;
 use dockless_oci::ErrorCode;
 use dockless_oci::endpoint::Endpoint;
 use dockless_registry::access::{Action, Caller, Credentials, Refusal};
+use dockless_runtime::pool::Lease;
 use dockless_v2 as v2;
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode, header};
@@ -128,6 +129,7 @@ impl Handler {
         if !connection.admin {
             permission::authorize(&call, &route, repository.as_ref()).await?;
         }
+        let _view = if connection.admin { None } else { self.await_view(&call).await };
         admin::answer(&self.node(), &mut call, &route).await
     }
 
@@ -175,6 +177,13 @@ impl Handler {
         let namespace = query.get("ns").and_then(head::namespace);
         let mut call = self.call(query, parts, caller, origin, body);
         (call.wanted, call.realm) = (wanted, realm);
+        let _memory = match &endpoint {
+            Endpoint::Manifest { .. } if parts.method == Method::PUT && !connection.admin => self
+                .memory
+                .count_manifest(parts, &call.caller.consumer())
+                .map_err(dockless_registry::Error::from)?,
+            _ => None,
+        };
         let mut response = match &endpoint {
             Endpoint::Manifest { repository, reference }
                 if self.settings.protocols.docker_v1 && legacy::is_schema1(&call) =>
@@ -227,7 +236,7 @@ impl Handler {
             headers: &parts.headers,
             query,
             host: origin.host.as_deref(),
-            caller,
+            caller: caller.at(origin.client),
             address: origin.client,
             wanted: Vec::new(),
             realm: String::new(),
@@ -252,6 +261,7 @@ impl Handler {
         record.identify(&caller);
         let (scheme, host) = console::address(self.settings.public_url.as_deref(), origin);
         let call = self.call(query, parts, caller, origin, body);
+        let _view = self.await_view(&call).await;
         let (path, prefix) = (parts.uri.path(), self.path_prefix(parts));
         let visit = console::Visit {
             host,
@@ -265,6 +275,11 @@ impl Handler {
         Ok(console::answer(visit, page, error).await)
     }
 
+    /// Lets a read wait while its caller has many others running.
+    async fn await_view(&self, call: &Call<'_>) -> Option<Lease> {
+        if call.method.is_safe() { Some(self.views.wait(&call.caller.consumer()).await) } else { None }
+    }
+
     fn path_prefix(&self, parts: &Parts) -> console::PathPrefix {
         console::PathPrefix::of(self.settings.public_url.as_deref(), &parts.headers)
     }
@@ -276,6 +291,7 @@ impl Handler {
         let caller = self.caller(None, parts, origin, &self.realm(origin), &[]).await?;
         record.identify(&caller);
         let call = self.call(query, parts, caller, origin, body);
+        let _view = self.await_view(&call).await;
         if search::is_better_below_v2(&call) { Err(only_v2()) } else { search::answer(&call).await }
     }
 

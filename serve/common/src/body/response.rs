@@ -137,6 +137,11 @@ impl ResponseBody {
         self.remaining
     }
 
+    /// The bytes of a body that is all in memory.
+    pub fn in_memory(&mut self) -> Option<&mut Bytes> {
+        if let Parts::Memory(bytes) = &mut self.parts { bytes.as_mut() } else { None }
+    }
+
     /// Holds only one frame at a time while the socket is full.
     pub fn pace(&mut self, activity: Arc<Activity>) {
         self.activity = Some(activity);

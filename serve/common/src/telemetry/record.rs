@@ -39,6 +39,8 @@ pub struct RequestRecord {
     pub route: &'static str,
     /// The user; `-` without a login.
     pub subject: String,
+    /// The user's share of the limits; `None` without a login.
+    pub account: Option<dockless_runtime::pool::Consumer>,
     /// The user of a login in a form, until it is accepted.
     pub claimed: Option<String>,
     /// The id of the personal token or robot's token behind the request.
@@ -85,6 +87,7 @@ impl RequestRecord {
     /// Notes who sent the request.
     pub fn identify(&mut self, caller: &Caller) {
         self.subject = caller.subject().to_owned();
+        self.account = caller.user().map(|_| caller.consumer());
         caller.user().into_iter().for_each(dockless_registry::Actor::identify);
         self.token = caller.login_token().map(str::to_owned);
     }

@@ -40,6 +40,7 @@ pub(super) struct Converted {
     context: RequestContext,
     layers: Vec<Digest>,
     files: FlatFiles,
+    tree_bytes: usize,
     /// The header and content of the manifest.
     begin: Bytes,
 }
@@ -88,6 +89,15 @@ impl Archive {
         }
     }
 
+    /// About how much memory it takes while it is written.
+    pub(super) fn memory_bytes(&self) -> usize {
+        match self {
+            Self::Pushed(_) => 0,
+            // The entries of the layer that is being written are copied.
+            Self::Converted(converted) => 2 * (converted.tree_bytes + PASSED_AT_ONCE),
+        }
+    }
+
     /// Writes the ACI.
     pub(super) async fn write(self, mut output: Output) -> Result<Output, Stopped> {
         let mut input = match self {
@@ -131,6 +141,7 @@ impl Converted {
             runtime: runtime.clone(),
             context: found.context.clone(),
             layers,
+            tree_bytes: tree.memory_bytes(),
             files: FlatFiles::new(tree, FILES),
             begin: begin.into(),
         }))

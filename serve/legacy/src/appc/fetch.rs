@@ -81,7 +81,8 @@ pub(super) async fn answer(
     if let Some(signature) = key.as_ref().and_then(|key| key.signature(legacy)) {
         return Ok(with_tag(reply::content(StatusCode::OK, SIGNATURE, signature), &tag));
     }
-    let permit = legacy.permit().await?;
+    let permit = legacy.permit(call).await;
+    let mut memory = legacy.archives.take(&call.caller.consumer(), 1).map_err(Error::from)?;
     let archive = match original {
         Some(blob) => Archive::Pushed(LayerInput::open(call.gate(), &found.context, &blob).await?),
         None => Archive::Converted(
@@ -92,10 +93,12 @@ pub(super) async fn answer(
         let signature = keys::sign(legacy, call, archive, key).await?;
         return Ok(with_tag(reply::content(StatusCode::OK, SIGNATURE, signature), &tag));
     }
+    memory.grow(archive.memory_bytes() as u64 >> 10);
     drop(permit);
     let size = archive.size();
     let (sender, body) = stream(size);
     call.runtime.spawn("send an image as ACI", async move {
+        let _memory = memory;
         match archive.write(Output::Response(sender.clone())).await {
             Ok(_) | Err(Stopped::Gone) => {}
             Err(Stopped::Failed(error)) => sender.fail(&error.to_string()).await,

@@ -128,7 +128,7 @@ async fn hash(
     if let Some(pieces) = legacy.pieces.0.get(&key) {
         return Ok(pieces);
     }
-    let _permit = legacy.permit().await?;
+    let _permit = legacy.permit(call).await;
     let mut hasher = PieceHasher::new(files.iter().map(|(_, file)| file.size()).sum());
     for (_, file) in files {
         let mut input = match file {

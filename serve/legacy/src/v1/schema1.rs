@@ -197,7 +197,7 @@ async fn read_layer(
     if let Some(known) = legacy.schema1.layers.get(blob) {
         return Ok(known);
     }
-    let (_permit, mut reader) = (legacy.permit().await?, LayerReader::new(""));
+    let (_permit, mut reader) = (legacy.permit(call).await, LayerReader::new(""));
     while let Some(bytes) = input.next().await? {
         reader = push::hash(call.runtime, reader, vec![bytes]).await?;
     }

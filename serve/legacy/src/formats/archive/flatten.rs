@@ -52,6 +52,12 @@ impl FlatTree {
         Self { layer: self.layer + 1, entries: 0, ..self }
     }
 
+    /// About how much memory the names take.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Removes what lower layers have below a path.
     fn remove_below(&mut self, path: &[u8], layer: usize) {
         let inside: Vec<Vec<u8>> = if path.is_empty() {
