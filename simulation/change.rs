@@ -276,11 +276,17 @@ impl Users {
                 )
                 .await
             }
+            // One by its client, and one by the operator.
             Change::CancelUpload(repository) => {
-                match self.send(host, "POST", &format!("/v2/{repository}/blobs/uploads/"), None).await {
-                    begun if begun.status == 202 => self.send(host, "DELETE", &begun.location(), None).await,
-                    refused => refused,
+                let target = format!("/v2/{repository}/blobs/uploads/");
+                let begun = self.send(host, "POST", &target, None).await;
+                if begun.status != 202 {
+                    return begun;
                 }
+                let cancelled = self.send(host, "DELETE", &begun.location(), None).await;
+                self.send(host, "POST", &target, None).await;
+                remove(&format!("uploads?repository={repository}")).await;
+                cancelled
             }
             Change::RemoveRepository(repository) => loop {
                 let response = remove(&format!("repositories?name={repository}")).await;

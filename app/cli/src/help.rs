@@ -12,7 +12,10 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Sign, scan and encrypt", &["sign", "verify", "scan", "encrypt", "decrypt", "recipients"]),
     ("Connect machines", &["join", "swarm", "cluster"]),
     ("Start containers early, and keep their data", &["mount", "unmount", "commit", "snapshotter", "volume"]),
-    ("Operate a node", &["config", "settings", "stop", "healthcheck", "changes", "pulls", "engines"]),
+    (
+        "Operate a node",
+        &["config", "settings", "stop", "healthcheck", "changes", "pulls", "uploads", "engines"],
+    ),
     ("Free space, back up and repair", &["du", "prune", "gc", "storage", "backup", "restore", "fsck"]),
     ("Other", &["client", "ndn", "completion", "reference", "version"]),
 ];

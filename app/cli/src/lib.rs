@@ -64,6 +64,7 @@ mod tags;
 mod token;
 mod trust;
 mod upgrade_steps;
+mod uploads;
 mod user;
 mod verify;
 mod version;
@@ -199,6 +200,8 @@ enum Commands {
     Engines(engines::Engines),
     /// Show the latest pulls: which images, by whom, and where the bytes came from
     Pulls(pulls::Pulls),
+    /// List or cancel unfinished uploads
+    Uploads(uploads::Uploads),
     /// Serve images together with other nodes: create, token, status
     Swarm(swarm::Swarm),
     /// Lose no push when a node fails, by raft: create, token, status
@@ -447,6 +450,7 @@ fn dispatch(command: Commands) -> Result<(), Failure> {
         Commands::Changes(changes) => block_on(changes.run()),
         Commands::Engines(engines) => block_on(engines.run()),
         Commands::Pulls(pulls) => block_on(pulls.run()),
+        Commands::Uploads(uploads) => block_on(uploads.run()),
         Commands::Swarm(swarm) => block_on(swarm.run()),
         Commands::Cluster(cluster) => block_on(cluster.run()),
         Commands::Volume(volume) => block_on(volume.run()),

@@ -25,6 +25,9 @@ const ARCHITECTURE: Parameter =
 const REPOSITORY: Parameter = text("repository", "The repository").required();
 const VERSION: Parameter = text("version", "The version that the stored settings must have");
 const DRY_RUN: Parameter = flag("dry_run", "Only show the change and its effects");
+const UPLOAD: Parameter = text("id", "Only the upload with this id");
+const UPLOADS_OF: Parameter = text("user", "Only those of this user");
+const UPLOADS_TO: Parameter = text("repository", "Only those to this repository");
 
 operations! {
     /// This description
@@ -133,6 +136,16 @@ operations! {
     /// Show what the files of the data directory take, by their kind
     ShowDisk() = Get "/disk", State;
         NoBody => storage::DataUsage;
+
+    /// List the unfinished uploads of this node
+    ListUploads() = Get "/uploads", State;
+        [UPLOAD, UPLOADS_OF, UPLOADS_TO]
+        NoBody => storage::OpenUploads;
+
+    /// Cancel unfinished uploads of this node. At least one parameter is needed
+    CancelUploads() = Delete "/uploads", Administrator;
+        [UPLOAD, UPLOADS_OF, UPLOADS_TO]
+        NoBody => storage::OpenUploads;
 
     /// Show the progress of long work, such as garbage collection
     ListJobs() = Get "/jobs", State;

@@ -7,6 +7,30 @@ use dockless_registry::access::Pattern;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// Unfinished uploads, the oldest first.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct OpenUploads {
+    /// The uploads.
+    pub uploads: Vec<OpenUpload>,
+}
+
+/// An upload that was neither finished nor cancelled.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct OpenUpload {
+    /// Its id.
+    pub id: String,
+    /// The repository.
+    pub repository: RepositoryName,
+    /// Who began it.
+    pub user: String,
+    /// What it has received.
+    pub bytes: u64,
+    /// When it began, in milliseconds since 1970.
+    pub begun_ms: u64,
+    /// When it last received bytes.
+    pub touched_ms: u64,
+}
+
 /// Content that will be deleted unless it is used again.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Unused {

@@ -13,7 +13,7 @@ use http::{Method, Response};
 use super::{
     Node, accounts, audit, changes, digest, files, gc, inspect, jobs, json, nodes, openapi, overview,
     own_rules, page, prefetch, problems, pulls, repositories, repository, scans, settings, sources, status,
-    stored, tag, volumes,
+    stored, tag, uploads, volumes,
 };
 
 /// Finds the operation for a path below `/api/v1` or `/admin/v1`.
@@ -93,6 +93,8 @@ pub fn answer<'a>(
             O::Prune => gc::prune(call).await,
             O::ShowUnused => gc::outlook(registry).await,
             O::Collect => gc::collect(call).await,
+            O::ListUploads => uploads::list(call).await,
+            O::CancelUploads => uploads::cancel(call).await,
             O::ListJobs => json::<op::ListJobs>(&jobs::list(node.runtime)),
             O::ShowStatus => status::status(node).await,
             O::ListProblems => json::<op::ListProblems>(&problems::of_members(node).await?),

@@ -28,6 +28,7 @@ pub mod settings;
 mod sources;
 mod status;
 pub mod stored;
+mod uploads;
 pub mod volumes;
 
 use std::path::PathBuf;

@@ -305,7 +305,7 @@ fn every_described_operation_answers_as_described() {
                 .replace("{team}", "t")
                 .replace("{volume}", "data")
                 .replace("{token}", token["id"].as_str().unwrap());
-            let named = if method == "delete" { "name" } else { "repository" };
+            let named = if method == "delete" && path != "/uploads" { "name" } else { "repository" };
             let line = format!("{} /api/v1{filled}?{named}={repository}", method.to_uppercase());
             // These nodes have no volumes, audit events or settings in the ledger, and the image has no file to download.
             if path == "/settings" {
@@ -348,7 +348,7 @@ fn every_described_operation_answers_as_described() {
             answered += 1;
         }
     }
-    assert_eq!(answered, 46);
+    assert_eq!(answered, 48);
 }
 
 #[test]
