@@ -1,4 +1,4 @@
-//! Counts what runs have reached: states that few seeds draw, and the known faults of the product.
+//! Counts the states that few seeds reach.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -70,20 +70,6 @@ impl Rare {
 
     pub(crate) fn note(self) {
         self.note_if(true);
-    }
-}
-
-/// A fault of the product that is not fixed yet. A run that meets it goes on. `scenarios/known.rs` shows each of them,
-/// and fails once it is fixed: then remove it here.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Known {
-    /// A member whose disk takes no writes stays ready, serves old tags, and holds up the pushes that wait for it.
-    HungDiskIsNotNoticed,
-}
-
-impl Known {
-    pub(crate) fn note(self) {
-        REACHED.with_borrow_mut(|reached| reached.insert(format!("known:{self:?}")));
     }
 }
 

@@ -1,13 +1,14 @@
 //! Situations that need particular steps, or have expectations that the model of the random plans lacks.
 
+mod disks;
 mod exclusions;
 mod joins;
-mod known;
 mod mirrors;
 mod names;
 mod reconnections;
 mod rules;
 mod safety;
+mod uploads;
 
 use std::time::Duration;
 

@@ -11,8 +11,8 @@ use crate::census::Census;
 use crate::change::Change;
 use crate::host::shown;
 use crate::observation::{Name, Seen};
-use crate::plan::{Fault, Kind, TAGS};
-use crate::reached::{Known, Rare};
+use crate::plan::{Kind, TAGS};
+use crate::reached::Rare;
 
 /// How long they may take to notice the faults and to elect a leader.
 const NOTICED_WITHIN: Duration = Duration::from_secs(90);
@@ -46,18 +46,10 @@ impl Run {
             return Ok(());
         }
         Rare::AnswersBesideFaults.note_if(healthy.len() < members);
-        let has_hung_disk = self.group.faults.borrow().iter().any(|(_, fault)| *fault == Fault::HungDisk);
-        let unless_hung = |checked: Checked| match checked {
-            Err(_) if has_hung_disk => {
-                Known::HungDiskIsNotNoticed.note();
-                Ok(())
-            }
-            checked => checked,
-        };
-        unless_hung(self.demand_push(healthy[at % healthy.len()], push).await)?;
+        self.demand_push(healthy[at % healthy.len()], push).await?;
         self.demand_reads(&healthy).await?;
-        unless_hung(self.demand_report().await)?;
-        unless_hung(self.demand_honest_readiness(push).await)
+        self.demand_report().await?;
+        self.demand_honest_readiness(push).await
     }
 
     async fn demand_push(&mut self, at: usize, push: Change) -> Checked {

@@ -19,11 +19,11 @@ impl Scene {
         self.admin(at, "GET", "swarm/safety", Value::Null).await["safe"] == true
     }
 
-    async fn problems(&self, at: usize) -> String {
+    pub(super) async fn problems(&self, at: usize) -> String {
         self.admin(at, "GET", "status", Value::Null).await["problems"].to_string()
     }
 
-    fn has(&self, member: usize, image: usize) -> bool {
+    pub(super) fn has(&self, member: usize, image: usize) -> bool {
         let files = self.group.host(member).blobs();
         self.users.images[image].blobs().all(|blob| files.iter().any(|file| file.contains(blob.digest.hex())))
     }

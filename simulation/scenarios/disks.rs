@@ -1,0 +1,135 @@
+//! Disks that hang or are full, and a bucket that does not answer.
+
+use bytes::Bytes;
+use dockless_oci::Algorithm;
+use dockless_testkit::image::index;
+use serde_json::{Value, json};
+
+use super::{APP, Caller, Change, Fault, IMAGE, Kind, PLATFORM, Scene, Setup, Upload, play, shown, swarm};
+use crate::plan::BucketFault;
+
+const PUSH: Change = Change::Push { repository: APP, tag: "v2", image: PLATFORM, upload: Upload::Whole };
+
+fn cluster() -> Setup {
+    Setup::plain(Kind::Cluster, 3, 3)
+}
+
+impl Scene {
+    async fn is_ready_for_pulls(&self, at: usize) -> bool {
+        self.group.host(at).send(&Caller::Owner, "GET", "/readyz?for=pulls", &[], Bytes::new()).await.status
+            == 200
+    }
+
+    async fn leader(&self, at: usize) -> Value {
+        let status = self.admin(at, "GET", "cluster", Value::Null).await;
+        status["members"].as_array().unwrap().iter().find(|one| one["role"] == "leader").unwrap()["id"]
+            .clone()
+    }
+
+    /// Expects a 503 within a second.
+    async fn is_refused_at_once(&self, request: impl Future<Output = dockless_testkit::Response>) {
+        let began = self.group.world.clock.monotonic();
+        let response = request.await;
+        assert_eq!(response.status, 503, "{}", shown(&response));
+        assert_eq!((self.group.world.clock.monotonic() - began).as_secs(), 0);
+    }
+}
+
+#[test]
+fn a_leader_that_cannot_write_steps_down_and_is_not_ready() {
+    for fault in [Fault::HungDisk, Fault::FullDisk { free: 0 }] {
+        play(cluster(), "", async move |scene| {
+            scene.push(0, APP, "v1", IMAGE).await;
+            let first = scene.leader(1).await;
+            scene.group.inflict(0, fault);
+            // More than the files and the ballast have room for.
+            let notes = json!({ "annotations": { "notes": "x".repeat(3 << 20) } });
+            let large = index(Algorithm::Sha256, &[&scene.users.images[IMAGE].manifest], &notes);
+            let target = format!("/v2/{APP}/manifests/large");
+            scene.users.send(scene.group.host(1), "PUT", &target, Some(&large)).await.expect(201);
+            scene.push(1, APP, "v1", PLATFORM).await;
+            scene.wait(20).await;
+            assert_ne!(scene.leader(1).await, first, "{fault:?}");
+            assert!(!scene.is_ready_for_pulls(0).await, "{fault:?}");
+            let (own, of_other) = (scene.readiness(0).await.unwrap_err(), scene.problems(1).await);
+            assert!(
+                own.contains("disk") && of_other.contains("away or behind"),
+                "{fault:?}: {own} {of_other}"
+            );
+
+            scene.group.host(0).repair_disk();
+            scene.group.settle().await.unwrap();
+            scene.pull(0, "v1", PLATFORM).await;
+        });
+    }
+}
+
+#[test]
+fn a_node_whose_disk_hangs_refuses_pushes_and_resumes() {
+    play(swarm(1, 1), "", async |scene| {
+        scene.push(0, APP, "v1", IMAGE).await;
+        scene.group.inflict(0, Fault::HungDisk);
+        scene.wait(30).await;
+        scene.is_refused_at_once(scene.users.change(scene.group.host(0), PUSH)).await;
+        assert!(scene.readiness(0).await.unwrap_err().contains("has taken no write"));
+        scene.group.host(0).repair_disk();
+        scene.wait(1).await;
+        scene.users.change(scene.group.host(0), PUSH).await.expect(201);
+        scene.readiness(0).await.unwrap();
+    });
+}
+
+#[test]
+fn another_member_takes_the_replica_of_a_holder_whose_disk_hangs() {
+    play(Setup { acknowledge: 2, ..swarm(3, 2) }, "", async |scene| {
+        scene.push(0, APP, "v1", IMAGE).await;
+        let holder = (1..3).find(|member| !scene.group.host(*member).blobs().is_empty()).unwrap();
+        scene.group.inflict(holder, Fault::HungDisk);
+        scene.users.change(scene.group.host(0), PUSH).await.expect(201);
+        assert!(scene.has(3 - holder, PLATFORM));
+    });
+}
+
+#[test]
+fn a_cluster_on_full_disks_frees_space_and_resumes_without_restarts() {
+    play(cluster(), "", async |scene| {
+        scene.push(0, APP, "v1", PLATFORM).await;
+        scene.group.settle().await.unwrap();
+        scene.wait(700).await;
+        (0..3).for_each(|member| scene.group.inflict(member, Fault::FullDisk { free: 0 }));
+        scene.users.change(scene.group.host(1), Change::RemoveRepository(APP)).await.expect(200);
+        for member in 0..3 {
+            scene.admin(member, "POST", "gc", json!({ "now": true })).await;
+        }
+        for member in 0..3 {
+            assert_eq!(scene.group.host(member).blobs(), [""; 0]);
+            scene.group.host(member).repair_disk();
+        }
+        for member in 0..3 {
+            scene.push(member, APP, "v1", IMAGE).await;
+        }
+    });
+}
+
+#[test]
+fn an_outage_of_the_bucket_holds_up_no_request_and_no_start() {
+    play(Setup { has_bucket: true, ..cluster() }, "", async |scene| {
+        scene.push(0, APP, "v1", PLATFORM).await;
+        let layer = format!("/v2/{APP}/blobs/{}", scene.users.images[PLATFORM].layers[1].digest);
+        let push = Change::Push { repository: APP, tag: "v2", image: IMAGE, upload: Upload::Whole };
+        scene.group.inflict(1, Fault::Bucket(BucketFault::Unreachable));
+        let began = scene.group.world.clock.monotonic();
+        scene.get(1, &layer).await.expect(503);
+        assert!((scene.group.world.clock.monotonic() - began).as_secs() < 15);
+        for _ in 0..2 {
+            scene.is_refused_at_once(scene.get(1, &layer)).await;
+            scene.is_refused_at_once(scene.users.change(scene.group.host(1), push)).await;
+            scene.get(1, &format!("/v2/{APP}/manifests/v1")).await.expect(200);
+            scene.stop(1).await;
+            scene.start(1).await;
+        }
+        scene.group.repair().await.unwrap();
+        scene.push(1, APP, "v2", IMAGE).await;
+        scene.pull(1, "v1", PLATFORM).await;
+    });
+}

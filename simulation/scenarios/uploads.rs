@@ -1,0 +1,43 @@
+//! Abandoned uploads give way.
+
+use dockless_testkit::Content;
+
+use super::{APP, Change, PLATFORM, Upload, play, swarm};
+
+const PUSH: Change = Change::Push { repository: APP, tag: "v1", image: PLATFORM, upload: Upload::Chunks };
+
+#[test]
+fn abandoned_uploads_give_up_their_places_also_after_a_restart() {
+    play(swarm(1, 1), "uploads.open_max = 8\n", async |scene| {
+        let (host, target) = (scene.group.host(0), format!("/v2/{APP}/blobs/uploads/"));
+        for restarts in [false, true] {
+            while scene.users.send(host, "POST", &target, None).await.status == 202 {}
+            assert!(scene.problems(0).await.contains("share of the 8 open uploads"));
+            if restarts {
+                scene.stop(0).await;
+                scene.start(0).await;
+            }
+            scene.wait(20).await;
+            scene.users.send(host, "POST", &target, None).await.expect(202);
+        }
+    });
+}
+
+#[test]
+fn abandoned_uploads_give_up_their_part_of_a_quota() {
+    play(swarm(1, 1), "storage.quotas = [{ repositories = 'team/**', bytes = '200KiB' }]\n", async |scene| {
+        let host = scene.group.host(0);
+        let begun = scene.users.send(host, "POST", "/v2/team/other/blobs/uploads/", None).await;
+        scene
+            .users
+            .send(host, "PATCH", &begun.location(), Some(&Content::random(1, 190_000)))
+            .await
+            .expect(202);
+        let refusal = scene.users.change(host, PUSH).await.expect(403).json().to_string();
+        assert!(refusal.contains("unfinished uploads have 185.5 KiB, and `dockless uploads`"), "{refusal}");
+        scene.users.send(host, "GET", &begun.location(), None).await.expect(204);
+        scene.wait(20).await;
+        scene.users.change(host, PUSH).await.expect(201);
+        scene.users.send(host, "GET", &begun.location(), None).await.expect(404);
+    });
+}
