@@ -22,6 +22,7 @@ mod images;
 mod lazy;
 mod measure;
 mod mirror;
+mod misuse;
 mod ndn;
 mod objects;
 mod only;

@@ -26,6 +26,9 @@ const ATTEMPT_AGAIN_AFTER: Duration = Duration::from_millis(200);
 /// The time limit for holding the connections, so that every run ends.
 const SECONDS_MAX: u64 = 600;
 
+/// The most requests that one connection sends at once.
+const REPEAT_MAX: u64 = 2_000;
+
 /// What a connection does after it was opened.
 #[derive(Clone, Copy)]
 enum Kind {
@@ -38,7 +41,8 @@ enum Kind {
 }
 
 /// Holds `connections` of one kind: `kind=idle` sends nothing, `kind=kept` requests `path` once, `kind=slow` requests
-/// it and never reads. Prints `held` and their number on standard error when all were opened or have failed, and holds
+/// it and never reads. `method` and `repeat` change the request and its number.
+/// Prints `held` and their number on standard error when all were opened or have failed, and holds
 /// them until standard input ends, for at most `seconds`.
 pub(crate) async fn run(options: &Options) -> Result<Value, String> {
     let to = options.to()?;
@@ -48,7 +52,9 @@ pub(crate) async fn run(options: &Options) -> Result<Value, String> {
         "slow" => Kind::Slow,
         other => return Err(format!("kind={other} is not idle, kept or slow")),
     };
-    let request = format!("GET {} HTTP/1.1\r\nhost: {to}\r\n\r\n", options.text("path", "/v2/"));
+    let (method, path) = (options.text("method", "GET"), options.text("path", "/v2/"));
+    let repeat = options.number("repeat", 1)?.min(REPEAT_MAX) as usize;
+    let request = format!("{method} {path} HTTP/1.1\r\nhost: {to}\r\n\r\n").repeat(repeat);
     let longest = Duration::from_secs(options.number("seconds", SECONDS_MAX)?.min(SECONDS_MAX));
     let begun = Instant::now();
     let opened = open_all(to, options.connections()?, kind, &request, begun + OPENING_TIME).await;

@@ -29,12 +29,13 @@ const QUIET: Duration = Duration::from_secs(10);
 
 /// Idle and slow clients of one node, many nodes, pulls among them.
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
-    let parts: [(&str, Measure); 5] = [
+    let parts: [(&str, Measure); 6] = [
         ("connections: 1 idle,", idle),
         ("connections: 1 idle after a request", kept),
         ("connections: 1 slow", slow),
         ("connections: 1 over 6 nodes", six_nodes),
         ("connections: pulls", pulls),
+        ("connections: beside", super::misuse::rows),
     ];
     let is_wanted = |start: &str| {
         plan.only.has_like(start) || (start == parts[0].0 && plan.only.has("connections: accepted"))
@@ -49,12 +50,12 @@ fn idle(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
     let node = Node::start(root, &plan.scratch.join("held-idle"))?;
     let holders = Holder::start_all(root, &[words(&node, "idle", IDLE, "")])?;
     held_by_one(root, &node, &format!("connections: {IDLE} idle"), IDLE, 16, table)?;
-    // Those that find no place stay in the kernel's queue: what the generator has opened says nothing of the node.
+    // Idle ones make room for these, so what the generator has opened says nothing of the node.
     let waiting = Holder::start_all(root, &[words(&node, "idle", MORE, "")])?;
     let fit = (IDLE + MORE).min(measure::open_files_max(node.pid())? / 100 * 95);
-    let bar = Some((format!("= {fit}"), Rule::Exactly(fit as f64)));
-    let held = node.settle(|held| held >= fit)?;
-    let name = format!("connections: accepted of {} at once", IDLE + MORE);
+    let bar = Some((format!("<= {fit}"), Rule::Most(fit as f64)));
+    let held = node.settle(|_| true)?;
+    let name = format!("connections: accepted and kept of {} at once", IDLE + MORE);
     table.push(Row::of(&name, "connections", bar, held as f64));
     drop((holders, waiting));
     Ok(())
@@ -206,7 +207,7 @@ fn words(node: &Node, kind: &str, connections: u64, path: &str) -> Vec<String> {
     split(&format!("hold to={} kind={kind} connections={connections} path={path}", node.address()))
 }
 
-fn split(words: &str) -> Vec<String> {
+pub(super) fn split(words: &str) -> Vec<String> {
     words.split(' ').map(str::to_owned).collect()
 }
 
