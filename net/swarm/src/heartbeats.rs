@@ -179,10 +179,12 @@ impl Heartbeats {
             let reply = self.send(&member, true).await?;
             // After a restart its disk may be another one, and the connection may not have shown that yet.
             let known = self.peers.member(&member.node).instance;
-            reply
-                .instance
-                .is_none_or(|instance| instance == known)
-                .then_some((member.node, !reply.rows_differ))
+            if reply.instance.is_some_and(|instance| instance != known) {
+                self.peers
+                    .spawn("check a description", renew_if_stale(self.peers.clone(), member.node, known));
+                return None;
+            }
+            Some((member.node, !reply.rows_differ))
         };
         let members =
             nodes.iter().map(|node| self.peers.member(node)).filter(|member| self.peers.answers(member));
@@ -225,6 +227,14 @@ impl Heartbeats {
             self.peers.spawn("check a connection", replace_if_dead(self.peers.clone(), node));
         }
         Some(reply)
+    }
+}
+
+/// Connects anew unless a member's description changes soon. That of its previous process may have been read last.
+async fn renew_if_stale(peers: Arc<Peers>, node: NodeId, instance: u64) {
+    peers.runtime.clock.sleep(HEARTBEAT_EVERY).await;
+    if instance != 0 && peers.member(&node).instance == instance {
+        peers.discovery.disconnect(node).await;
     }
 }
 
