@@ -96,3 +96,17 @@ async fn a_member_without_a_replica_says_what_its_backup_and_its_pages_lack() {
         .await;
     }
 }
+
+#[tokio::test]
+async fn a_configured_token_does_not_take_a_machine_back_from_its_next_swarm() {
+    let [first, mut moved] = swarm_of(92, &[]).await;
+    let next = Machine::new(Kind::Swarm).started();
+    next.ok("swarm create");
+    moved.ok("swarm leave");
+    moved.join(&next);
+    moved.stop();
+    moved.start();
+    moved.knows(1).await;
+    assert_eq!(moved.swarm().members[0].id, next.id());
+    assert!(first.swarm().members.is_empty());
+}

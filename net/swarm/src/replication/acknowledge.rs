@@ -43,11 +43,16 @@ impl Replication {
         let wanted = required.max(own + usize::from(self.state.is_leaving()));
         if wanted > own {
             self.require_copies(repository, index, own, wanted).await?;
-        } else if is_push && settings.acknowledge.is_none() && self.peers.known_storage_members() > 1 {
+        } else if is_push && settings.acknowledge.is_none() && self.expects_others() {
             let copies = self.peers.until_stopped(self.await_second_copy(repository, index)).await;
             return Ok(copies.unwrap_or(Copies::OnlyHere));
         }
         Ok(Copies::Enough)
+    }
+
+    /// A new member may not have met any yet.
+    fn expects_others(&self) -> bool {
+        self.peers.known_storage_members() > 1 || self.peers.join.record().is_filling
     }
 
     async fn require_copies(

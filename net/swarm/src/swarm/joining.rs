@@ -52,7 +52,9 @@ impl Swarm {
                 self.note_former_members(remembered);
             }
             JoinPreparation { registry, is_return }.run().await?;
-            let JoinRecord { left_ms, former_members, .. } = self.join.record().clone();
+            let JoinRecord { left_ms, former_members, ignored_token, .. } = self.join.record().clone();
+            // The configured token must not take the node back from this swarm to the one that it has left.
+            let ignored_token = ignored_token.filter(|ignored| *ignored != secret);
             let is_joiner = *entry != Entry::Founder;
             let has_images = !registry.stored().view()?.repositories(None, 1)?.is_empty();
             *self.join.record() = JoinRecord {
@@ -61,6 +63,7 @@ impl Swarm {
                 is_return,
                 left_ms,
                 former_members,
+                ignored_token,
                 is_filling: is_joiner,
                 uncompared: if is_joiner && has_images { Uncompared::All } else { Uncompared::Nothing },
                 ..JoinRecord::default()
@@ -132,7 +135,7 @@ impl Swarm {
         let ignored = self.join.record().ignored_token.clone();
         if ignored.is_some() && ignored == configured {
             tracing::warn!(
-                "this node has left the swarm of its configured token, and stays outside: remove the token, or run `dockless join`"
+                "this node has left the swarm of its configured token, and ignores that token: remove it, or run `dockless join` to return"
             );
             return Ok(None);
         }
