@@ -2,7 +2,7 @@
 
 use dockless_testkit::Content;
 
-use super::{APP, Change, PLATFORM, Upload, play, swarm};
+use super::{APP, Change, Fault, PLATFORM, Upload, play, swarm};
 
 const PUSH: Change = Change::Push { repository: APP, tag: "v1", image: PLATFORM, upload: Upload::Chunks };
 
@@ -39,5 +39,22 @@ fn abandoned_uploads_give_up_their_part_of_a_quota() {
         scene.wait(20).await;
         scene.users.change(host, PUSH).await.expect(201);
         scene.users.send(host, "GET", &begun.location(), None).await.expect(404);
+    });
+}
+
+#[test]
+fn abandoned_uploads_give_up_their_space() {
+    play(swarm(1, 1), "", async |scene| {
+        let host = scene.group.host(0);
+        let begun = scene.users.send(host, "POST", "/v2/team/other/blobs/uploads/", None).await;
+        scene
+            .users
+            .send(host, "PATCH", &begun.location(), Some(&Content::random(1, 4 << 20)))
+            .await
+            .expect(202);
+        scene.group.inflict(0, Fault::FullDisk { free: 100_000 });
+        scene.users.change(host, PUSH).await.expect(413);
+        scene.wait(30).await;
+        scene.users.change(host, PUSH).await.expect(201);
     });
 }

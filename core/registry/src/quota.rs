@@ -10,10 +10,10 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use dockless_meta::{Usage, View};
 use dockless_oci::RepositoryName;
-use dockless_runtime::async_trait;
 use dockless_runtime::metric::collector::Collector;
 use dockless_runtime::metric::encoding::{DescriptorEncoder, EncodeMetric as _};
 use dockless_runtime::metric::{Family, Gauge};
+use dockless_runtime::{BoxFuture, CacheEntry, Evictable, async_trait};
 use dockless_store::{StoreError, UploadId, UploadStatus, UploadWriter};
 
 use crate::error::Error;
@@ -274,7 +274,7 @@ impl Quotas {
         uploads.retain(|one| {
             one.offset > 0 && self.pools(&one.repository).iter().any(|pool| pools.contains(pool))
         });
-        for upload in self.local.open_uploads.abandoned(uploads, self.local.runtime.clock.unix_ms()) {
+        for upload in self.local.open_uploads.abandoned(uploads) {
             self.discard(&upload.id).await?;
             reserved = self.reserve(repository, purpose, bytes, stored);
             if reserved.is_ok() {
@@ -356,6 +356,27 @@ impl Quotas {
         each_usage(&view, quota, &mut |_, usage| bytes += usage.bytes)?;
         state.sums.insert(pool.0, Sum { bytes, at: now });
         Ok(bytes)
+    }
+}
+
+/// Abandoned uploads give way on a full disk too.
+impl Evictable for Quotas {
+    fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>> {
+        Box::pin(async move {
+            let entry = |UploadStatus { id, offset: bytes, touched_ms: used_ms, .. }| {
+                let this = self.clone();
+                let evict = Box::pin(async move {
+                    // It may have been resumed since.
+                    let upload = Vec::from_iter(this.local.blobs.upload(&id).await);
+                    let is_abandoned = !this.local.open_uploads.abandoned(upload).is_empty();
+                    if is_abandoned && this.discard(&id).await.is_ok() { bytes } else { 0 }
+                });
+                CacheEntry { used_ms, bytes, evict }
+            };
+            let abandoned =
+                self.local.open_uploads.abandoned(self.local.blobs.uploads().await.unwrap_or_default());
+            abandoned.into_iter().filter(|upload| upload.offset > 0).map(entry).collect()
+        })
     }
 }
 

@@ -165,6 +165,7 @@ impl Registry {
         local.runtime.budget.register(Arc::<Evictor>::downgrade(&evictor));
         local.runtime.budget.register(Arc::<Layers>::downgrade(&layers));
         let quotas = Arc::new(Quotas::new(local.clone()));
+        local.runtime.budget.register(Arc::<Quotas>::downgrade(&quotas));
         let scrubber = Arc::new(Scrubber::new(local.clone()));
         parts.metrics.register_collector(Box::new(SpaceCollector(Arc::downgrade(&quotas))));
         let (runtime, stopping, sources) = (&local.runtime, || local.stopping(), || Arc::downgrade(&mirror));

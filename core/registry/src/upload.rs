@@ -69,10 +69,9 @@ impl Uploads {
             if let Some(place) = open.pool.take_beside(in_use, &consumer, 1) {
                 return Ok(place);
             }
-            let now_ms = self.local.runtime.clock.unix_ms();
-            let mut abandoned = open.abandoned(own, now_ms);
+            let mut abandoned = open.abandoned(own);
             if abandoned.is_empty() && !open.pool.exceeds_any_share(in_use.own + 1) {
-                abandoned = open.abandoned(self.local.blobs.uploads().await?, now_ms);
+                abandoned = open.abandoned(self.local.blobs.uploads().await?);
             }
             if abandoned.is_empty() || !std::mem::take(&mut may_discard) {
                 return Err(open.pool.refuse(&consumer).into());

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use dockless_runtime::pool::{Consumer, InUse, Pool, Resource};
-use dockless_runtime::{Runtime, async_trait};
+use dockless_runtime::{Clock, Runtime, async_trait};
 use dockless_store::{StoreError, UploadId, UploadStatus, UploadWriter};
 
 use crate::access::Caller;
@@ -16,7 +16,7 @@ const UPLOADS: Resource = Resource::new(
     "finish some, or try again later; `dockless uploads` lists and cancels them",
 );
 
-/// An upload without a request for this long gives way if its place or its quota is needed. Clients retry sooner.
+/// An upload without a request for this long gives way if its place, quota or space is needed. Clients retry sooner.
 const ABANDONED_AFTER_MS: u64 = 15_000;
 
 /// What the store does not know about uploads.
@@ -26,6 +26,7 @@ pub(crate) struct OpenUploads {
     requests: Arc<Mutex<HashMap<UploadId, usize>>>,
     /// Who began them since the start. The store has only the names of users.
     consumers: Mutex<HashMap<UploadId, Consumer>>,
+    clock: Arc<dyn Clock>,
     started_ms: u64,
 }
 
@@ -49,6 +50,7 @@ impl OpenUploads {
             pool,
             requests: Arc::default(),
             consumers: Mutex::default(),
+            clock: runtime.clock.clone(),
             started_ms: runtime.clock.unix_ms(),
         }
     }
@@ -81,8 +83,8 @@ impl OpenUploads {
     }
 
     /// Those of some uploads that clients have abandoned, the longest idle first.
-    pub(crate) fn abandoned(&self, mut uploads: Vec<UploadStatus>, now_ms: u64) -> Vec<UploadStatus> {
-        let requests = lock(&self.requests);
+    pub(crate) fn abandoned(&self, mut uploads: Vec<UploadStatus>) -> Vec<UploadStatus> {
+        let (requests, now_ms) = (lock(&self.requests), self.clock.unix_ms());
         uploads.retain(|one| {
             one.touched_ms + ABANDONED_AFTER_MS <= now_ms
                 && !requests.contains_key(&one.id)
