@@ -123,6 +123,7 @@ fn an_outage_of_the_bucket_holds_up_no_request_and_no_start() {
         assert!((scene.group.world.clock.monotonic() - began).as_secs() < 15);
         for _ in 0..2 {
             scene.is_refused_at_once(scene.get(1, &layer)).await;
+            assert!(scene.readiness(1).await.unwrap_err().contains("the bucket cannot be used"));
             scene.is_refused_at_once(scene.users.change(scene.group.host(1), push)).await;
             scene.get(1, &format!("/v2/{APP}/manifests/v1")).await.expect(200);
             scene.stop(1).await;

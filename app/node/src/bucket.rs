@@ -31,7 +31,7 @@ const SAVING_SHARE: u32 = 10;
 /// So much of it does not count, because a slow bucket or a busy machine takes as long for small tables.
 const SAVING_SHORT: Duration = Duration::from_secs(20);
 
-/// How soon a check that failed is repeated. One failure alone is no problem.
+/// How soon a check that failed is repeated. One failure alone is no problem, unless requests are refused.
 const RECHECK_AFTER: Duration = Duration::from_secs(1);
 
 /// All members may share it, and they still serve what they have in memory or on their disks.
@@ -183,13 +183,15 @@ impl Upkeep {
 
     async fn check(self) {
         let name = dockless_config::host_name();
-        let (mut has_failed, reporter) = (false, self.runtime.reporter());
+        let reporter = self.runtime.reporter();
+        let mut has_failed = self.bucket.upgrade().is_some_and(|bucket| bucket.has_outage());
+        reporter.replace(has_failed.then(|| UNUSABLE.with("it did not answer at the start")));
         while let Some((bucket, _)) =
             self.after(if has_failed { RECHECK_AFTER } else { PROBE_LOOK_EVERY }).await
         {
             let fault = bucket.check(&name).await.err();
             let is_repeated = std::mem::replace(&mut has_failed, fault.is_some());
-            reporter.set(fault.filter(|_| is_repeated).map(|fault| match fault {
+            reporter.set(fault.filter(|_| is_repeated || bucket.has_outage()).map(|fault| match fault {
                 BucketFault::Unusable(_) => UNUSABLE.with(fault),
                 BucketFault::Foreign(_) => FOREIGN.with(fault),
                 BucketFault::WrongPrefix(_) => WRONG_PREFIX.with(fault),

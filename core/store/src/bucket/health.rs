@@ -99,6 +99,12 @@ impl BucketStore {
         }
     }
 
+    /// Whether requests are refused because the service does not answer.
+    #[must_use]
+    pub fn has_outage(&self) -> bool {
+        self.outage.check().is_err()
+    }
+
     async fn prepare(&self, node: &str) -> Result<(), StoreError> {
         let inside = &self.inside;
         if self.shared.is_none() {
