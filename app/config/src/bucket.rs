@@ -18,6 +18,7 @@ pub(super) use self::s3::S3;
 
 use super::ConfigError;
 use super::secret::Secret;
+use super::secret::has_login;
 use super::settings::{Settings, Storage};
 
 /// Where blobs are kept. Repositories, tags and manifests are always on the local disk.
@@ -130,8 +131,11 @@ fn check_prefixes(section: &str, own: &str, shared: Option<&str>) -> Result<(), 
     Ok(())
 }
 
-/// Refuses an endpoint that is not a URL.
+/// Refuses an endpoint that is not a URL, or that would show a password.
 fn check_endpoint(key: &str, endpoint: &str, example: &str) -> Result<(), ConfigError> {
+    if has_login(endpoint) {
+        return contradiction(&format!("`{key}` has a user and password, which are not used; remove them"));
+    }
     if endpoint.starts_with("http://") || endpoint.starts_with("https://") {
         return Ok(());
     }

@@ -100,6 +100,19 @@ impl Serialize for Secret {
     }
 }
 
+/// Whether an address has a user, and perhaps a password.
+pub(super) fn has_login(url: &str) -> bool {
+    url.split('/').nth(2).is_some_and(|authority| authority.contains('@'))
+}
+
+/// Writes an address without its user and password.
+pub(super) fn without_login<S: Serializer>(url: &Option<String>, serializer: S) -> Result<S::Ok, S::Error> {
+    let shown = url
+        .as_ref()
+        .map(|url| if has_login(url) { dockless_webhooks::without_secret(url) } else { url.clone() });
+    shown.serialize(serializer)
+}
+
 /// A secret of 64 hexadecimal digits, as `openssl rand -hex 32` prints them.
 pub(super) fn from_digits(text: &str) -> Option<dockless_transport::Secret> {
     dockless_oci::hex::decode(&text.trim().to_ascii_lowercase())?

@@ -27,7 +27,7 @@ use toml::{Table, Value};
 pub use self::edit::Edit;
 use self::keys::{KEYS, SharedKey};
 pub use self::owners::OwnEdit;
-use super::secret::REDACTED;
+use super::secret::{REDACTED, has_login};
 use super::{
     ConfigError, Settings, file, insert, issuer, ldap, openid, organisation, replication, sync, upstream,
 };
@@ -291,7 +291,6 @@ fn check_entry(key: &SharedKey, value: &Value) -> Result<(), ConfigError> {
     ldap::Ldap::check(&settings)?;
     issuer::Issuer::check(&settings)?;
     replication::Replication::check(&settings)?;
-    let has_login = |url: &str| url.split('/').nth(2).is_some_and(|authority| authority.contains('@'));
     if settings.webhook.iter().any(|webhook| has_login(webhook.url.reveal())) {
         return Err(invalid(
             "the `url` of a `webhook` has a login, which could be read back; move it to `authorization`"

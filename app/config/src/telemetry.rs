@@ -18,6 +18,7 @@ pub struct Telemetry {
     /// The address of an OpenTelemetry collector, such as `http://127.0.0.1:4318`. If set, the node sends it traces of all
     /// requests, by OTLP over HTTP with Protobuf. Headers that the collector needs are set by the usual variable
     /// `OTEL_EXPORTER_OTLP_HEADERS`.
+    #[serde(serialize_with = "crate::secret::without_login")]
     pub otlp_endpoint: Option<String>,
 }
 
