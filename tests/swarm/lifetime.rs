@@ -86,7 +86,7 @@ async fn a_member_without_a_replica_says_what_its_backup_and_its_pages_lack() {
     storage.push("v1", &ImageBuilder::new(1).build()).await;
     let place = tempfile::tempdir().unwrap();
     let backed_up = cache.run(&["backup", place.path().to_str().unwrap()]).expect(0);
-    backed_up.assert_stderr("lacks 1 repository, such as app");
+    backed_up.assert_stderr("lack images of 1 repository, such as app");
     cache.apply_settings("[[storage.quotas]]\nrepositories = '**'\nbytes = '1GiB'");
     assert!(cache.run(&["status"]).expect(0).stdout.contains("on this member of the swarm"));
     for path in ["/?kind=image", "/?severity=critical", "/retention?repository=app"] {

@@ -149,7 +149,11 @@ async fn lacking_of_swarm(client: &mut AdminClient) -> Option<String> {
         Ok(SwarmRepositories { elsewhere, .. }) => {
             let names = Vec::from_iter(elsewhere.iter().take(NAMED_MAX).map(|name| name.as_str()));
             names.first()?;
-            format!("lacks {}, such as {}", safe::repositories(elsewhere.len()), names.join(", "))
+            format!(
+                "may lack images of {}, such as {}",
+                safe::repositories(elsewhere.len()),
+                names.join(", ")
+            )
         }
         Err(failure) => format!("may lack repositories ({})", failure.message),
     };

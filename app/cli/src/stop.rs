@@ -96,9 +96,10 @@ impl Stop {
             }
         };
         if timeout(&*runtime.clock, Duration::from_secs(self.wait), ended).await.is_err() {
-            return Err(Failure::failed(format!("the node still runs after {} seconds", self.wait)).hint(
-                "transfers may go on; `--wait` waits longer, and a second `dockless stop` ends it at once",
-            ));
+            return Err(Failure::failed(format!("the node still runs after {} seconds", self.wait)).hint(format!(
+                "transfers may go on, or its disk hangs; `--wait` waits longer, and `kill {}` ends it at once",
+                process.as_raw_nonzero()
+            )));
         }
         let list = read_file(&*runtime.disk, &data.join("swarm").join(LEFT_BEHIND_FILE), LIST_BYTES_MAX).ok();
         let list = list.and_then(|list| serde_json::from_slice::<(usize, Vec<String>)>(&list).ok());

@@ -69,8 +69,8 @@ impl Deleter {
             }
             if let Some(kept) = removal.kept.filter(|_| !complete) {
                 return Err(Error::Unavailable(format!(
-                    "another member keeps {repository}@{kept}: it may require logins that this node does not, or be \
-                     read-only; `dockless swarm lookup {kept}` names it"
+                    "another member keeps {repository}@{kept}: it may require logins that this node does not, be \
+                     read-only, or have a disk that takes no writes; `dockless swarm lookup {kept}` names it"
                 )));
             }
             if complete && !exists {
