@@ -49,8 +49,13 @@ impl Run {
                 Rare::DisksReplacedInTurn.note_if(count > 1);
                 let members = Vec::from_iter(self.group.numbers());
                 let in_turn = members.iter().cycle().skip_while(|number| **number != at).take(count);
-                for (replaced, number) in in_turn.enumerate() {
-                    if replaced > 0 && self.turn.is_multiple_of(2) {
+                let mut follows_storage_member = false;
+                for number in in_turn {
+                    // A cache has no share to wait for.
+                    let is_storage = !self.group.setup.is_cache(*number);
+                    if std::mem::replace(&mut follows_storage_member, is_storage)
+                        && self.turn.is_multiple_of(2)
+                    {
                         self.group.await_readiness().await?;
                     } else {
                         self.group.await_safety(*number).await?;
