@@ -89,7 +89,7 @@ fn a_nearly_full_disk_is_reported_by_readiness() {
     machine.simulation.disk().set_capacity(1 << 20);
     let reasons = machine.registry.readiness();
     assert_eq!(reasons[0].kind.code, "disk");
-    assert!(reasons[0].message.contains("less than 1048576"), "{}", reasons[0].message);
+    assert!(reasons[0].message.contains("0 bytes free, or no inodes"), "{}", reasons[0].message);
 }
 
 #[test]

@@ -131,10 +131,10 @@ fn a_full_disk_loses_nothing_that_was_applied() {
     apply_all(&replica, &commands[10..299]);
     disk.fail_with(disk.operations(), dockless_runtime::simulation::Fault::Enospc);
     assert_eq!(replica.checkpoint(), Err(LedgerError::Full));
-    disk.set_capacity(0);
+    // It is still full at the first attempt to go on.
+    disk.fail_with(disk.operations(), dockless_runtime::simulation::Fault::Enospc);
     assert_eq!(replica.apply(&[], 299, b"refused").map(drop), Err(LedgerError::Full));
 
-    disk.set_capacity(u64::MAX);
     apply_all(&replica, &commands[299..]);
     let other = open(simulation.runtime(), "/other");
     apply_all(&other, &commands);
