@@ -76,7 +76,7 @@ impl UpstreamRegistry {
         let traits = SourceTraits {
             label: settings.address.name().to_owned(),
             kind: SourceKind::Upstream,
-            absence_holds: ABSENCE_HOLDS,
+            absence_holds: ABSENCE_HOLDS.min(settings.fresh_for),
             private: false,
         };
         let fresh_for = settings.fresh_for;
