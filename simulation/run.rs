@@ -139,7 +139,15 @@ impl Run {
     }
 
     fn note_faults(&mut self) {
-        self.history.suspect(self.group.faults.borrow().iter().map(|(member, _)| *member));
+        let faults = self.group.faults.borrow();
+        self.history.suspect(faults.iter().map(|(member, _)| *member));
+        // If the quorum is split off, the members that no fault has hit are the ones that fall behind.
+        if self.group.setup.kind == Kind::Cluster
+            && self.group.healthy().len() * 2 < self.group.numbers().count()
+            && faults.iter().any(|(_, fault)| matches!(fault, Fault::IsolateWith(_)))
+        {
+            self.history.suspect(self.group.numbers());
+        }
     }
 
     pub(crate) async fn step(&mut self, Step(at, action): Step) -> Checked {
