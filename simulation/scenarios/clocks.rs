@@ -1,7 +1,7 @@
 //! Members whose clocks are wrong in different ways.
 
 use super::{APP, IMAGE, PLATFORM, play, swarm};
-use crate::plan::Fault;
+use crate::plan::{Fault, Setup};
 
 #[test]
 fn a_corrected_push_still_replaces_one_from_a_slightly_fast_clock() {
@@ -33,5 +33,16 @@ fn two_slow_clocks_do_not_correct_the_times_of_an_absent_member() {
         for member in 0..3 {
             scene.pull(member, "v1", PLATFORM).await;
         }
+    });
+}
+
+#[test]
+fn a_slow_clock_at_the_only_reachable_holder_stops_no_push() {
+    play(Setup { has_cache: true, ..swarm(4, 2) }, "", async |scene| {
+        scene.group.inflict(2, Fault::ClockAhead { seconds: -3_600 });
+        scene.group.inflict(1, Fault::Pause);
+        scene.wait(660).await;
+        scene.push(0, APP, "v1", IMAGE).await;
+        scene.pull(0, "v1", IMAGE).await;
     });
 }

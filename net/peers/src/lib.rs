@@ -30,7 +30,7 @@ pub use locator::provider_records::announce_provider_records;
 pub use locator::{LocalReplicas, Locator, ReplicaRole};
 pub use message::{Request, Response};
 pub use peers::changes::ChangesQuery;
-pub use peers::clocks::{Clocks, check_clock};
+pub use peers::clocks::Clocks;
 pub use peers::dangling::DanglingTags;
 pub use peers::departures::{DOUBTED_FOR_MS, Departures};
 pub use peers::gaps::{Gap, ListGaps};

@@ -25,9 +25,7 @@ use std::time::Duration;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_overlay::{Claim, Findings, Leasing, Purpose};
-use dockless_peers::{
-    ChangesQuery, LOOKUP_ANSWER_MAX, Locator, LookupRequest, Peers, Positions, check_clock,
-};
+use dockless_peers::{ChangesQuery, LOOKUP_ANSWER_MAX, Locator, LookupRequest, Peers, Positions};
 use dockless_registry::{Error, Freshness, ListOf, NamesError};
 use dockless_runtime::Lru;
 use dockless_transport::Member;
@@ -134,7 +132,7 @@ impl NameResolver {
     ) -> Result<(), NamesError> {
         let answers = self.look_up_names(LookupRequest::new(repository, Some(names), Purpose::Change)).await;
         self.asked.begins_change(repository, names, self.peers.runtime.clock.monotonic());
-        check_clock(self.peers.runtime.clock.unix_ms(), &answers.clocks)
+        self.peers.check_clock(&answers.clocks)
     }
 
     /// Whether a manifest is being pushed to this node, whose layers may have been uploaded to any member.

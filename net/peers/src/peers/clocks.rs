@@ -53,6 +53,13 @@ impl Peers {
         is_confirmed.then(|| connected.into_iter().chain(of_absent).fold(own_ms, u64::max) + AHEAD_MAX_MS)
     }
 
+    /// Refuses a change if the clock of this node is far from those of all other members. A lookup reaches only a few,
+    /// which have `answered` with theirs and may be the wrong ones.
+    pub fn check_clock(&self, answered: &[u64]) -> Result<(), NamesError> {
+        let own_ms = self.runtime.clock.unix_ms();
+        compare(own_ms, answered).or_else(|_| compare(own_ms, &[answered, &self.other_clocks()].concat()))
+    }
+
     /// Those of the connected members.
     fn other_clocks(&self) -> Vec<u64> {
         let (elapsed_ms, mut clocks) = (self.monotonic_ms(), Vec::new());
@@ -69,8 +76,7 @@ impl Peers {
     }
 }
 
-/// Refuses a change if the clock of this node is far from those of all members that answered.
-pub fn check_clock(own_ms: u64, others: &[u64]) -> Result<(), NamesError> {
+fn compare(own_ms: u64, others: &[u64]) -> Result<(), NamesError> {
     let ahead = others.iter().map(|other| own_ms.saturating_sub(*other)).min().unwrap_or(0);
     if ahead > AHEAD_MAX_MS {
         return Err(NamesError::ClockAhead(ahead / 60_000));
@@ -90,7 +96,7 @@ mod tests {
     #[test]
     fn only_a_clock_far_from_all_others_refuses_changes() {
         let at =
-            |own: u64, others: [u64; 2]| check_clock(own * 3_600_000, &others.map(|hours| hours * 3_600_000));
+            |own: u64, others: [u64; 2]| compare(own * 3_600_000, &others.map(|hours| hours * 3_600_000));
         assert!(at(51, [50, 50]).unwrap_err().to_string().contains("60 minutes ahead"));
         assert!(at(2, [50, 50]).unwrap_err().to_string().contains("48 hours behind"));
         assert_eq!([at(49, [50, 50]), at(50, [50, 0]), at(50, [50, 99])], [Ok(()), Ok(()), Ok(())]);
