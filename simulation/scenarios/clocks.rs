@@ -46,3 +46,22 @@ fn a_slow_clock_at_the_only_reachable_holder_stops_no_push() {
         scene.pull(0, "v1", IMAGE).await;
     });
 }
+
+#[test]
+fn an_outdated_copy_from_a_fast_clock_does_not_replace_its_successor() {
+    play(swarm(3, 3), "", async |scene| {
+        (0..2).for_each(|member| scene.group.inflict(member, Fault::ClockAhead { seconds: 3_600 }));
+        scene.wait(40).await;
+        scene.push(0, APP, "v1", IMAGE).await;
+        scene.pull(2, "v1", IMAGE).await;
+        scene.group.inflict(2, Fault::Kill);
+        scene.push(0, APP, "v1", PLATFORM).await;
+        (0..2).for_each(|member| scene.group.host(member).set_clock_ahead(0));
+        scene.wait(40).await;
+        scene.group.heal().await.unwrap();
+        scene.wait(10).await;
+        for member in 0..3 {
+            scene.pull(member, "v1", PLATFORM).await;
+        }
+    });
+}

@@ -1,12 +1,12 @@
 //! Corrects the stamps that a wrong clock has put into the future. Other members would refuse them until then.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dockless_meta::{NameChange, NewStamp, Restamp};
-use dockless_oci::RepositoryName;
+use dockless_meta::{NameChange, NewStamp, NodeId, Restamp};
+use dockless_oci::{Reference, RepositoryName};
 use dockless_registry::Error;
 use dockless_transport::Member;
 use futures_util::future::join_all;
@@ -89,40 +89,48 @@ impl Peers {
             "changes were made while a clock was ahead; they count as made now"
         );
         let times = Vec::from_iter(BTreeSet::from_iter(changes.iter().map(|change| change.stamp.time_ms)));
-        let superseded_ms = self.latest_elsewhere(&changes, limit_ms).await;
+        let elsewhere = self.known_elsewhere(&changes, limit_ms).await;
+        // A stamp of a clock that is only minutes ahead stays, and would win against the change that has replaced it.
+        let superseded_ms = elsewhere.values().map(|known| known.stamp.time_ms).max().unwrap_or(0);
         let now_ms = self.runtime.clock.unix_ms().max(superseded_ms + 1);
-        let names = changes.into_iter().map(|change| Restamp {
-            from_ms: Some(change.stamp.time_ms),
-            to: NewStamp::Corrected(
-                now_ms + times.partition_point(|time_ms| *time_ms < change.stamp.time_ms) as u64,
-            ),
-            repository: change.repository,
-            name: change.name,
+        let names = changes.into_iter().map(|NameChange { repository, name, target, stamp, .. }| {
+            let to_ms = match elsewhere.get(&(stamp.node, repository.clone(), name.clone())) {
+                // Its author has replaced it, so this node has an outdated copy.
+                Some(successor) if successor.target != target => successor.stamp.time_ms.saturating_sub(1),
+                _ => now_ms + times.partition_point(|time_ms| *time_ms < stamp.time_ms) as u64,
+            };
+            Restamp { from_ms: Some(stamp.time_ms), to: NewStamp::Corrected(to_ms), repository, name }
         });
         self.restamp(names.collect()).await
     }
 
-    /// The latest stamp up to a limit that the members which answer have for the names of `changes`. One of a clock that
-    /// is only minutes ahead stays as it is, and would win against the corrected change that has replaced it.
-    async fn latest_elsewhere(&self, changes: &[NameChange], limit_ms: u64) -> u64 {
-        let latest_at = |member: Member| async move {
-            let mut latest_ms = 0;
+    /// What each member that answers has for the names of `changes`, up to a time.
+    async fn known_elsewhere(
+        &self,
+        changes: &[NameChange],
+        limit_ms: u64,
+    ) -> BTreeMap<(NodeId, RepositoryName, Reference), NameChange> {
+        let known_at = |member: Member| async move {
+            let mut all = Vec::new();
             for of_repository in changes.chunk_by(is_same_repository) {
                 for part in of_repository.chunks(NAMES_AT_ONCE) {
                     let names = Vec::from_iter(part.iter().map(|change| change.name.clone()));
                     let query = ChangesQuery { names: Some(&names), ..ChangesQuery::default() };
                     let Ok(known) = self.changes_of(&member, &part[0].repository, query, ANSWER_MAX).await
                     else {
-                        return latest_ms;
+                        return all;
                     };
-                    let times = known.changes.iter().map(|change| change.stamp.time_ms);
-                    latest_ms = times.filter(|time_ms| *time_ms <= limit_ms).fold(latest_ms, u64::max);
+                    let valid = known.changes.into_iter().filter(|one| one.stamp.time_ms <= limit_ms);
+                    all.extend(
+                        valid
+                            .map(|one| ((member.node, one.repository.clone(), one.name.clone()), one.change)),
+                    );
                 }
             }
-            latest_ms
+            all
         };
         let members = self.discovery.select(|member| member.connected.then(|| member.clone()));
-        join_all(members.into_iter().map(latest_at)).await.into_iter().max().unwrap_or(0)
+        join_all(members.into_iter().map(known_at)).await.into_iter().flatten().collect()
     }
 }
 
