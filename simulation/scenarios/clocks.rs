@@ -1,6 +1,6 @@
 //! Members whose clocks are wrong in different ways.
 
-use super::{APP, IMAGE, PLATFORM, play, swarm};
+use super::{APP, Change, IMAGE, PLATFORM, play, swarm};
 use crate::plan::{Fault, Setup};
 
 #[test]
@@ -63,5 +63,24 @@ fn an_outdated_copy_from_a_fast_clock_does_not_replace_its_successor() {
         for member in 0..3 {
             scene.pull(member, "v1", PLATFORM).await;
         }
+    });
+}
+
+#[test]
+fn a_member_with_a_slow_clock_and_a_full_disk_confirms_no_deletion_that_would_lose() {
+    play(swarm(3, 1), "", async |scene| {
+        scene.push(0, APP, "v1", IMAGE).await;
+        scene.pull(1, "v1", IMAGE).await;
+        scene.wait(5).await;
+        scene.push(0, APP, "v1", IMAGE).await;
+        scene.group.inflict(1, Fault::ClockAhead { seconds: -120 });
+        scene.group.inflict(1, Fault::FullDisk { free: 8_192 });
+        let delete = Change::DeleteManifest { repository: APP, image: IMAGE, by_rest: true };
+        scene.users.change(scene.group.host(1), delete).await.expect(503);
+        scene.group.host(1).set_clock_ahead(0);
+        scene.users.change(scene.group.host(1), delete).await.expect(200);
+        scene.group.heal().await.unwrap();
+        let digest = &scene.users.images[IMAGE].manifest.digest;
+        scene.get(0, &format!("/v2/{APP}/manifests/{digest}")).await.expect(404);
     });
 }

@@ -49,6 +49,8 @@ struct NameLookup {
     found: Findings,
     /// Members that have more names than they have sent.
     unfinished: Vec<Member>,
+    /// Why their changes were not merged, and the time of the newest.
+    unmerged: Option<(Error, u64)>,
 }
 
 impl NameLookup {
@@ -132,7 +134,12 @@ impl NameResolver {
     ) -> Result<(), NamesError> {
         let answers = self.look_up_names(LookupRequest::new(repository, Some(names), Purpose::Change)).await;
         self.asked.begins_change(repository, names, self.peers.runtime.clock.monotonic());
-        self.peers.check_clock(&answers.clocks)
+        self.peers.check_clock(&answers.clocks)?;
+        match answers.unmerged {
+            // The change would get an earlier stamp than the one that it must replace.
+            Some((error, newest_ms)) if newest_ms >= self.peers.runtime.clock.unix_ms() => Err(error.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Whether a manifest is being pushed to this node, whose layers may have been uploaded to any member.
@@ -201,12 +208,14 @@ impl NameResolver {
             self.note_writer(writer, repository, name);
         }
         let found = &mut outcome.found;
-        if let Some(newest) = outcome.changes.iter().max_by_key(|change| change.stamp.time_ms) {
-            self.locator.has_content(newest.stamp.node, repository);
+        let newest = outcome.changes.iter().map(|change| change.stamp).max_by_key(|stamp| stamp.time_ms);
+        if let Some(newest) = newest {
+            self.locator.has_content(newest.node, repository);
         }
         if purpose == Purpose::Change && found.is_hot {
             self.locator.note_leases(repository, begun);
         }
+        let mut unmerged = None;
         match (self.peers.merge(repository, outcome.changes).await, names) {
             (Ok(true), None) => {
                 for (member, position) in &outcome.positions {
@@ -220,6 +229,7 @@ impl NameResolver {
             (Err(error), _) => {
                 tracing::warn!(%repository, %error, "merging changes of tags from other members failed; the local tags may be outdated");
                 found.silent.append(&mut found.answered);
+                unmerged = newest.map(|newest| (error, newest.time_ms));
             }
         }
         let coverage = Coverage {
@@ -243,6 +253,7 @@ impl NameResolver {
             coverage,
             found: outcome.found,
             unfinished: outcome.unfinished,
+            unmerged,
         }
     }
 
