@@ -134,3 +134,23 @@ fn an_outage_of_the_bucket_holds_up_no_request_and_no_start() {
         scene.pull(1, "v1", PLATFORM).await;
     });
 }
+
+#[test]
+fn a_push_uploads_the_layers_that_only_a_hanging_disk_has() {
+    for has_manifest in [false, true] {
+        play(swarm(3, 1), "", async move |scene| {
+            for blob in scene.users.images[PLATFORM].blobs() {
+                let target = format!("/v2/{APP}/blobs/uploads/?digest={}", blob.digest);
+                scene.users.send(scene.group.host(0), "POST", &target, Some(blob)).await.expect(201);
+            }
+            if has_manifest {
+                scene.push(0, APP, "v1", PLATFORM).await;
+                scene.get(1, &format!("/v2/{APP}/manifests/v1")).await.expect(200);
+            }
+            scene.group.inflict(0, Fault::HungDisk);
+            scene.wait(30).await;
+            scene.users.change(scene.group.host(1), PUSH).await.expect(201);
+            scene.pull(2, "v2", PLATFORM).await;
+        });
+    }
+}

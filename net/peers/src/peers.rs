@@ -7,6 +7,7 @@ pub(crate) mod dangling;
 pub(crate) mod departures;
 pub(crate) mod gaps;
 pub(crate) mod guest;
+mod hung_disk;
 pub(crate) mod lists;
 pub(crate) mod liveness;
 mod ownership;

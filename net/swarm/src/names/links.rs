@@ -100,6 +100,9 @@ impl NameResolver {
             request.get("digest").and_then(|digest| Digest::parse(digest).ok()).ok_or(Error::BlobUnknown)?;
         let mut links = self.peers.registry.links(&digest, request.repository().as_ref()).await?;
         links.retain(|link| self.peers.sharing.may_read(member, &link.repository));
+        if let Some(link) = links.first() {
+            self.peers.check_deliverable(&link.repository, &digest).await?;
+        }
         Ok(Response::json(&links))
     }
 }

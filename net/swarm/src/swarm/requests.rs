@@ -231,13 +231,7 @@ impl Running {
                 Ok(if begun { Response::json(&true) } else { Response::unknown() })
             }
             path if reading => match path.strip_prefix("blobs/").and_then(|text| Digest::parse(text).ok()) {
-                Some(digest) if request.get("linked").is_some() => {
-                    Ok(Response::Blob(readable.ok_or(Error::NameUnknown)?, digest))
-                }
-                // The member links the blob into the repository that it names, and serves it to the readers of that.
-                Some(digest) => {
-                    self.blob(member.filter(|_| request.repository().is_none()), readable, digest)
-                }
+                Some(digest) => self.blob(member, readable, digest, request).await,
                 None => Ok(Response::unknown()),
             },
             _ => Ok(Response::unknown()),
@@ -284,15 +278,23 @@ impl Running {
 
     /// A blob in any repository that is shared with the member, or public if there is none. Otherwise, the blob of the
     /// given repository, which an engine may have.
-    fn blob(
+    async fn blob(
         &self,
         member: Option<&Member>,
         readable: Option<RepositoryName>,
         digest: Digest,
+        request: &Request,
     ) -> Result<Response, Error> {
-        let shared = self.peers.sharing.shared_holder(member, &digest)?;
-        Ok(shared
-            .or(readable)
-            .map_or_else(Response::unknown, |repository| Response::Blob(repository, digest)))
+        // The member links the blob into the repository that it names, and serves it to the readers of that.
+        let reader = member.filter(|_| request.repository().is_none());
+        let shared = match request.get("linked") {
+            Some(_) => None,
+            None => self.peers.sharing.shared_holder(reader, &digest)?,
+        };
+        let repository = shared.or(readable).ok_or(Error::NameUnknown)?;
+        if request.method == Method::HEAD {
+            self.peers.check_deliverable(&repository, &digest).await?;
+        }
+        Ok(Response::Blob(repository, digest))
     }
 }
