@@ -154,3 +154,18 @@ fn a_push_uploads_the_layers_that_only_a_hanging_disk_has() {
         });
     }
 }
+
+#[test]
+fn a_member_that_is_lost_during_a_push_is_removed_without_force() {
+    play(cluster(), "", async |scene| {
+        scene.push(0, APP, "v1", IMAGE).await;
+        scene.group.inflict(0, Fault::Firewall);
+        scene.wait(40).await;
+        scene.users.change(scene.group.host(0), PUSH).await.expect(503);
+        scene.group.repair().await.unwrap();
+        scene.group.replace_disk(0, true).await.unwrap();
+        scene.push(1, APP, "v2", PLATFORM).await;
+        scene.pull(0, "v1", IMAGE).await;
+        scene.pull(0, "v2", PLATFORM).await;
+    });
+}

@@ -150,13 +150,16 @@ impl BlobCopies {
         let (linked, mut missing) = (checked.and_then(|checked| linked_since(&view, checked)), 0);
         job.begin_step("blobs checked", view.totals().ok().map(|totals| totals.blobs));
         drop(view);
+        // The layers of an unfinished push may have gone with the member that is being removed.
+        let count_needed =
+            |failed: BTreeSet<_>| failed.iter().filter(|digest| self.is_needed(digest)).count();
         if linked.is_none() {
             let mut after = None;
             loop {
                 let page = self.check_page(after.as_ref()).await;
                 let page = page.ok_or(MemberError::NotReady("this node cannot list its blobs"))?;
                 job.advance(page.checked);
-                missing += self.copy_all(page.missing.into_iter().collect(), Some(job)).await.len();
+                missing += count_needed(self.copy_all(page.missing.into_iter().collect(), Some(job)).await);
                 after = page.last;
                 if after.is_none() {
                     break;
@@ -165,7 +168,7 @@ impl BlobCopies {
         }
         if missing == 0 {
             let wanted = linked.into_iter().flatten().chain(self.damaged()).collect();
-            missing = self.copy_all(wanted, Some(job)).await.len();
+            missing = count_needed(self.copy_all(wanted, Some(job)).await);
         }
         if missing == 0 { Ok(index) } else { Err(MemberError::BlobsMissing(missing)) }
     }

@@ -146,7 +146,7 @@ impl BlobCopies {
     }
 
     /// Whether a manifest may reference a blob.
-    fn is_needed(&self, digest: &Digest) -> bool {
+    pub(crate) fn is_needed(&self, digest: &Digest) -> bool {
         let view = self.member.replica.view();
         let Ok(holders) = view.blob_holders(digest, None, HOLDERS_CHECKED_MAX) else { return true };
         holders.len() == HOLDERS_CHECKED_MAX
