@@ -1,5 +1,6 @@
 //! Tags and manifests that were changed by members that did not know of each other's changes.
 
+use dockless_oci::{Reference, RepositoryName};
 use serde_json::{Value, json};
 
 use super::{APP, Change, IMAGE, Kind, Scene, Setup, play, swarm};
@@ -144,13 +145,34 @@ fn a_tag_that_is_set_to_its_image_again_is_the_newest_on_the_replicas() {
             }
             assert!(scene.users.change(scene.group.host(0), repetition).await.status < 300);
             scene.group.destroy(0);
-            let name = dockless_oci::RepositoryName::parse(APP).unwrap();
+            let name = RepositoryName::parse(APP).unwrap();
             let view = scene.group.host(1).view().unwrap();
             let stamp = |tag| {
-                let tag = dockless_oci::Reference::Tag(dockless_oci::Tag::parse(tag).unwrap());
+                let tag = Reference::Tag(dockless_oci::Tag::parse(tag).unwrap());
                 view.change(&name, &tag).unwrap().unwrap().stamp
             };
             assert!(stamp("v1") > stamp("v2"), "{repetition:?}");
         });
     }
+}
+
+#[test]
+fn an_immutable_tag_keeps_its_age_when_it_is_pushed_again_with_a_login() {
+    play(swarm(2, 2), "[[tags.immutable]]\nrepositories = '**'\ntags = 'v*'", async |scene| {
+        for (tag, image) in [("v1", IMAGE), ("old", 1), ("latest", 2)] {
+            scene.push(0, APP, tag, image).await;
+            scene.wait(2).await;
+        }
+        let mut users = super::Users::new(&scene.group.setup);
+        users.require_logins(scene.group.host(0)).await.unwrap();
+        scene.wait(5).await;
+        let push = Change::Push { repository: APP, tag: "v1", image: IMAGE, upload: super::Upload::Whole };
+        users.change(scene.group.host(0), push).await.expect(201);
+        scene.group.settle().await.unwrap();
+        let (repository, tag) = (RepositoryName::parse(APP).unwrap(), Reference::parse("v1").unwrap());
+        let change = scene.group.host(0).view().unwrap().change(&repository, &tag).unwrap();
+        assert!(change.unwrap().accounts);
+        let pruned = scene.admin(0, "POST", "prune", json!({ "repository": APP, "keep": 1 })).await;
+        assert_eq!(pruned["removed"], json!(["old"]));
+    });
 }

@@ -9,7 +9,7 @@ use dockless_fetch::{Fetcher, RequestContext};
 use dockless_local::gc::GarbageCollector;
 use dockless_local::{Content, Copies, Error, LocalStorage, Manifest, Quotas, Uploads, is_cosign_tag};
 use dockless_meta::command::{Command, PutManifest, Rejection, TagCondition};
-use dockless_meta::is_object_tag;
+use dockless_meta::{Member, NameChange, Stamp, is_object_tag};
 use dockless_oci::digest::Algorithm;
 use dockless_oci::manifest::{
     MANIFEST_BYTES_MAX, ManifestError, ManifestFacts, ParsedManifest, ReferenceKind,
@@ -188,9 +188,12 @@ impl Pusher {
         let subject = parsed.facts.subject.clone();
         let used: Vec<Digest> = parsed.facts.references.iter().map(|used| used.digest.clone()).collect();
         self.local.restore_lost(&used).await?;
-        let is_change =
-            |tag: &&Tag| request.if_match.is_some() || !self.is_immutably_tagged(repository, tag, &digest);
-        let changed_tags = tags.iter().filter(is_change).cloned().collect();
+        let mut changed_tags = Vec::new();
+        for tag in &tags {
+            if request.if_match.is_some() || !self.keeps_immutable_tag(repository, tag, &digest).await? {
+                changed_tags.push(tag.clone());
+            }
+        }
         let put = PutManifest {
             repository: repository.clone(),
             digest: digest.clone(),
@@ -340,23 +343,32 @@ fn prepare(bytes: &Bytes, content_type: Option<&str>, reference: &Reference) -> 
 impl Pusher {
     /// Whether an immutable tag points to a manifest already. Pushing it again is then no change, for every kind of
     /// node: in a swarm, the tag would otherwise lose against a push that was made after its first one.
-    pub(crate) fn is_immutably_tagged(
+    async fn keeps_immutable_tag(
         &self,
         repository: &RepositoryName,
         tag: &Tag,
         digest: &Digest,
-    ) -> bool {
-        let is_tagged = || -> Result<bool, Error> {
-            let view = self.local.view()?;
-            let Some(member) = view.member()? else {
-                return Ok(view.tag(repository, tag)?.as_ref() == Some(digest));
-            };
-            // Members with logins ignore a change from before this node had them.
-            Ok(view.change(repository, &Reference::Tag(tag.clone()))?.is_some_and(|known| {
-                known.target.as_ref() == Some(digest) && known.accounts == member.accounts
-            }))
+    ) -> Result<bool, Error> {
+        if !self.local.settings().is_immutable(repository, tag) {
+            return Ok(false);
+        }
+        let view = self.local.view()?;
+        let Some(Member { node, accounts }) = view.member()? else {
+            return Ok(view.tag(repository, tag)?.as_ref() == Some(digest));
         };
-        self.local.settings().is_immutable(repository, tag) && is_tagged().unwrap_or(false)
+        let known = view.change(repository, &Reference::Tag(tag.clone()))?;
+        let Some(known) = known.filter(|known| known.target.as_ref() == Some(digest)) else {
+            return Ok(false);
+        };
+        // Members with logins ignore a change from before this node had them, so it gets an immediate successor.
+        if known.accounts != accounts {
+            let pushed_ms = view.tagged_since(repository, tag, digest)?.unwrap_or(0).max(known.stamp.time_ms);
+            drop(view);
+            let stamp = Stamp { time_ms: pushed_ms + 1, node };
+            let changes = vec![NameChange { stamp, accounts, signature: None, ..known }];
+            Box::pin(self.local.submit(Command::MergeChanges { changes })).await??;
+        }
+        Ok(true)
     }
 
     /// Sets a tag to a manifest of the repository, which any member may have.
@@ -395,7 +407,7 @@ impl Pusher {
                 // No command may follow, so this member's own tables must be current.
                 cluster.catch_up().await?;
             }
-            if self.is_immutably_tagged(repository, tag, digest) {
+            if self.keeps_immutable_tag(repository, tag, digest).await? {
                 return self.complete(repository, digest, std::slice::from_ref(tag), None).await.map(drop);
             }
             let repeated = self.local.repeated_tags(repository, digest, std::slice::from_ref(tag))?;
