@@ -1,6 +1,7 @@
 //! Situations that need particular steps, or have expectations that the model of the random plans lacks.
 
 mod clocks;
+mod departures;
 mod disks;
 mod exclusions;
 mod joins;

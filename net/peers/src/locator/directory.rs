@@ -207,7 +207,10 @@ impl Locator {
             let locator = self.clone();
             self.peers.spawn("hand over a directory", async move {
                 let Some(member) = locator.peers.discovery.reach(&node).await else { return };
-                claims.retain(|claim| locator.peers.sharing.may_read(Some(&member), &claim.name));
+                let peers = &locator.peers;
+                // A new member may not know of the departure, and would wait for that holder.
+                let is_gone = |node| peers.discovery.member(&node).is_none() && peers.departures.has_left(&node);
+                claims.retain(|claim| peers.sharing.may_read(Some(&member), &claim.name) && !is_gone(claim.holder));
                 for claims in claims.chunks(HANDED_AT_ONCE) {
                     let handed = claims.iter().map(|claim| HandedClaim {
                         repository: claim.name.clone(),
