@@ -2,7 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::{APP, IMAGE, PLATFORM, Scene, descriptions, play, swarm};
+use super::{APP, Change, Fault, IMAGE, Kind, PLATFORM, Scene, Setup, Users, descriptions, play, swarm};
+use crate::change::Right;
 
 fn retention(rules: &[(&str, u32)]) -> String {
     let rule = |(pattern, keep): &(&str, u32)| {
@@ -68,7 +69,7 @@ fn a_removed_retention_rule_deletes_nothing_although_it_was_edited() {
 
 #[test]
 fn a_member_without_a_replica_shows_the_effects_and_undoes_the_change_of_another() {
-    play(super::Setup { has_cache: true, ..swarm(3, 2) }, "", async |scene| {
+    play(Setup { has_cache: true, ..swarm(3, 2) }, "", async |scene| {
         scene.push_three_tags().await;
         let plan = scene
             .admin(2, "POST", "settings", json!({ "text": retention(&[("**", 2)]), "dry_run": true }))
@@ -148,4 +149,22 @@ fn the_plan_of_a_merge_names_what_happens_to_the_repositories_of_both_sides() {
             ]
         );
     });
+}
+
+#[test]
+fn a_member_without_a_quorum_does_not_confirm_that_a_permission_is_revoked_already() {
+    for right in [Right::ByRule("bob"), Right::AsAdministrator] {
+        play(Setup::plain(Kind::Cluster, 3, 3), "", async move |scene| {
+            let mut users = Users::new(&scene.group.setup);
+            users.require_logins(scene.group.host(0)).await.unwrap();
+            let set = async |at, is_given| {
+                users.change(scene.group.host(at), Change::Right { right, is_given }).await
+            };
+            set(0, false).await.expect(200);
+            set(2, false).await.expect(200);
+            scene.group.inflict(2, Fault::Isolate);
+            set(0, true).await.expect(200);
+            set(2, false).await.expect(503);
+        });
+    }
 }

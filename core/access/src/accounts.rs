@@ -256,13 +256,39 @@ impl Accounts {
         directory
     }
 
+    /// Like [`Accounts::update`], but concludes that nothing needs to change only from rows that are confirmed to be
+    /// current. Logins do without that, so that they work without a quorum.
+    async fn update_confirmed<T>(
+        &self,
+        decide: impl Fn(&Directory) -> Result<(Vec<(String, Option<String>)>, T)>,
+    ) -> Result<T> {
+        let (answer, is_changed) = self.apply(&decide).await?;
+        if is_changed || !self.store()?.catch_up().await? {
+            return Ok(answer);
+        }
+        drop(answer);
+        self.update(decide).await
+    }
+
     /// Makes the changes that `decide` derives from the current accounts. If others came first, it decides again.
     async fn update<T>(
         &self,
         decide: impl Fn(&Directory) -> Result<(Vec<(String, Option<String>)>, T)>,
     ) -> Result<T> {
-        let store =
-            self.store.get().ok_or_else(|| AccountError::Unavailable("this node has no accounts".into()))?;
+        Ok(self.apply(decide).await?.0)
+    }
+
+    fn store(&self) -> Result<&dyn AccountStore> {
+        let store = self.store.get().map(|store| &**store);
+        store.ok_or_else(|| AccountError::Unavailable("this node has no accounts".into()))
+    }
+
+    /// Also returns whether a row has changed.
+    async fn apply<T>(
+        &self,
+        decide: impl Fn(&Directory) -> Result<(Vec<(String, Option<String>)>, T)>,
+    ) -> Result<(T, bool)> {
+        let store = self.store()?;
         for _ in 0..ATTEMPTS_MAX {
             let directory = self.try_current().await?;
             let (rows, answer) = decide(&directory)?;
@@ -272,8 +298,9 @@ impl Accounts {
             };
             let changes: Vec<_> =
                 rows.into_iter().map(change).filter(|one| one.before != one.after).collect();
-            if changes.is_empty() || store.change(changes).await? {
-                return Ok(answer);
+            let is_changed = !changes.is_empty();
+            if !is_changed || store.change(changes).await? {
+                return Ok((answer, is_changed));
             }
         }
         Err(RowError::Contended.into())
@@ -305,7 +332,7 @@ impl Accounts {
                 None => None,
             };
             let user = User { password, administrator, created_ms: self.now_ms(), ..User::default() };
-            self.update(|directory| {
+            self.update_confirmed(|directory| {
                 check_free(directory, name)?;
                 Ok((vec![(format!("{USER}{name}"), Some(encode(&user)))], ()))
             })
@@ -320,7 +347,7 @@ impl Accounts {
             self.check_not_in_file(name, "could still log in: disable the user, or remove that line first")
                 .await?;
             let in_file = self.administrators_in_file().await;
-            self.update(|directory| {
+            self.update_confirmed(|directory| {
                 known_user(directory, name)?;
                 self.keep_an_administrator(directory, caller, &in_file, (name, None))?;
                 let mut rows = vec![(format!("{USER}{name}"), None)];
@@ -355,7 +382,7 @@ impl Accounts {
             require_lasting(caller, name)?;
             self.check_not_in_file(name, "the password there would stay valid: change it there").await?;
             let password = Some(self.hash(password).await?);
-            self.update(|directory| {
+            self.update_confirmed(|directory| {
             let user = known_user(directory, name)?;
             if user.ldap_subject().is_some() {
                 return Err(AccountError::Invalid(format!(
@@ -411,7 +438,7 @@ impl Accounts {
 
     async fn change_user(&self, caller: &Caller, name: &str, change: impl Fn(&mut User)) -> Result<()> {
         let in_file = self.administrators_in_file().await;
-        self.update(|directory| {
+        self.update_confirmed(|directory| {
             let mut user = known_user(directory, name)?.clone();
             change(&mut user);
             self.keep_an_administrator(directory, caller, &in_file, (name, Some(&user)))?;
@@ -453,7 +480,7 @@ impl Accounts {
             require_administrator(caller)?;
             name::check(name)?;
             let created_ms = self.now_ms();
-            self.update(|directory| {
+            self.update_confirmed(|directory| {
                 check_free(directory, name)?;
                 let members = owner.map(|owner| (owner.to_owned(), Role::Owner)).into_iter().collect();
                 let organisation = Organisation { created_ms, members, ..Organisation::default() };
@@ -467,7 +494,7 @@ impl Accounts {
     pub fn remove_organisation<'a>(&'a self, caller: &'a Caller, name: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             require_administrator(caller)?;
-            self.update(|directory| {
+            self.update_confirmed(|directory| {
                 if !directory.organisations.contains_key(name) {
                     return Err(unknown_organisation(name));
                 }
@@ -582,7 +609,7 @@ impl Accounts {
         name: &str,
         change: impl Fn(&mut Organisation) -> Result<()>,
     ) -> Result<()> {
-        self.update(|directory| {
+        self.update_confirmed(|directory| {
             require_owner(directory, caller, name)?;
             let organisation = directory.organisations.get(name).ok_or_else(|| unknown_organisation(name))?;
             let mut changed = organisation.clone();
@@ -656,7 +683,7 @@ impl Accounts {
             let secret = if workload.is_some() || key.is_some() { String::new() } else { secret };
             let is_stored = !secret.is_empty() && self.stores_signing_secrets.load(Ordering::Relaxed);
             let signing_secret = is_stored.then(|| hex_id(entropy, SIGNING_SECRET_BYTES));
-            self.update(|directory| {
+            self.update_confirmed(|directory| {
             require_owner(directory, caller, owner)?;
             if parent.as_ref().is_some_and(|parent| directory.lineage(parent).count() >= LINEAGE_MAX) {
                 let why = format!("the chain of tokens created with other tokens is limited to {LINEAGE_MAX}: log in with a password, or use the console");
@@ -718,7 +745,7 @@ impl Accounts {
     /// Deletes a token and those that were made with it, and returns it. Whoever uses them is kept out at once.
     pub fn remove_token<'a>(&'a self, caller: &'a Caller, id: &'a str) -> BoxFuture<'a, Result<Token>> {
         Box::pin(async move {
-            self.update(|directory| {
+            self.update_confirmed(|directory| {
                 let token = directory.tokens.get(id);
                 let token = token.filter(|token| may_revoke(directory, caller, &token.record));
                 let token = token.ok_or_else(|| AccountError::Unknown(format!("you have no token {id}")))?;
@@ -745,7 +772,7 @@ impl Accounts {
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let text = pattern.as_str();
-            self.update(|directory| {
+            self.update_confirmed(|directory| {
                 require_owner(directory, caller, namespace_of(text))?;
                 let key = format!("{PUBLIC}{text}");
                 if !public && !directory.rows.rows.contains_key(&key) {

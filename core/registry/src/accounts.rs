@@ -30,6 +30,10 @@ impl AccountStore for LedgerAccounts {
         self.0.view().and_then(|view| view.row(key)).map_err(RowError::store)
     }
 
+    async fn catch_up(&self) -> Result<bool, RowError> {
+        Ok(self.0.is_replicated() && self.change(Vec::new()).await?)
+    }
+
     async fn change(&self, changes: Vec<RowChange>) -> Result<bool, RowError> {
         let change = |RowChange { key, before, after }| AccountChange { key, before, after };
         let command = Command::ChangeAccounts { changes: changes.into_iter().map(change).collect() };

@@ -104,6 +104,7 @@ pub(super) async fn apply(
     // A test of connections may take long.
     let _alone = if request.dry_run || request.test { None } else { Some(live.changing.lock().await) };
     let mut pauses = PAUSES;
+    let mut may_be_behind = live.ledger.is_replicated() && !request.dry_run;
     for _ in 0..ATTEMPTS_MAX {
         let rows = live.rows()?;
         let version = rows.version();
@@ -132,6 +133,11 @@ pub(super) async fn apply(
             return Err(SettingsRefusal::Conflict(format!("{failed}; nothing was changed")));
         }
         if changed_rows.is_empty() {
+            // Only the quorum knows that nothing needs to change, and an empty command asks it.
+            if std::mem::take(&mut may_be_behind) {
+                live.store(Vec::new()).await?;
+                continue;
+            }
             return Ok(AppliedSettings { version, changes, effects: Vec::new(), connections });
         }
         let (before, after) = check(&live, &request, (rows, &changed_rows), &document, &changes).await?;

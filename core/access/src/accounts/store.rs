@@ -76,6 +76,11 @@ pub trait AccountStore: Send + Sync {
     /// Why they cannot be read.
     fn rows(&self) -> Result<Rows, RowError>;
 
+    /// Waits for the changes that a cluster has acknowledged. Returns false for a store that is in none.
+    async fn catch_up(&self) -> Result<bool, RowError> {
+        Ok(false)
+    }
+
     /// The value of one row.
     ///
     /// # Errors
