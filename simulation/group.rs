@@ -29,6 +29,8 @@ pub(crate) struct Group {
     pub(crate) wires: Wires,
     /// Since the last repair, each with a member that it has hit.
     pub(crate) faults: RefCell<Vec<(usize, Fault)>>,
+    /// The secret that `swarm rotate` has printed, until all members are connected again.
+    pub(crate) new_secret: RefCell<Option<String>>,
 }
 
 pub(crate) struct Machine {
@@ -84,6 +86,7 @@ impl Group {
             bucket,
             wires,
             faults: RefCell::default(),
+            new_secret: RefCell::default(),
         };
         group.host(0).start().await?;
         group.host(0).must("POST", &group.path("create"), json!({})).await?;
@@ -156,6 +159,7 @@ impl Group {
                     return Err(format!("the members do not catch up: {} has {status}", host.name()));
                 }
             }
+            self.new_secret.take();
             Ok(())
         })
         .await

@@ -11,7 +11,10 @@ use crate::group::{Group, Machine};
 use crate::host::{Caller, Host, shown};
 use crate::plan::Kind;
 
-/// Longer than the members take to follow a rotation, so the token that one of them prints is current.
+/// How long a member that has missed a rotation may print the replaced token.
+const ROTATION_ARRIVES_WITHIN: Duration = Duration::from_secs(75);
+
+/// Longer than the connected members take to follow a rotation.
 const BOOT_TAKES: Duration = Duration::from_millis(300);
 
 /// How long the members may take to drop an excluded machine.
@@ -24,6 +27,11 @@ async fn is_ready(host: &Host) -> Checked {
     } else {
         Err(format!("no machine may ever go: {} has {}", host.name(), shown(&ready)))
     }
+}
+
+/// The token of a response, without its addresses.
+fn secret(response: &Value) -> String {
+    response["token"].as_str().unwrap().split('@').next().unwrap().to_owned()
 }
 
 impl Group {
@@ -77,7 +85,11 @@ impl Group {
         let (host, member) = (self.host(number), self.other_than(number));
         self.world.clock.sleep(BOOT_TAKES).await;
         host.start().await?;
-        let token = member.must("GET", &self.path("token"), Value::Null).await?;
+        let mut token = member.must("GET", &self.path("token"), Value::Null).await?;
+        if self.new_secret.borrow().as_ref().is_some_and(|new| *new != secret(&token)) {
+            self.world.clock.sleep(ROTATION_ARRIVES_WITHIN).await;
+            token = member.must("GET", &self.path("token"), Value::Null).await?;
+        }
         host.must("POST", &self.path("join"), token).await?;
         self.machines[number].is_member.set(true);
         Ok(())
@@ -163,7 +175,11 @@ impl Group {
         if self.setup.kind == Kind::Cluster {
             self.machines.iter().for_each(|machine| drop(machine.backup.take()));
         }
-        self.host(number).admin("POST", &self.path("rotate"), json!({})).await.status == 200
+        let rotated = self.host(number).admin("POST", &self.path("rotate"), json!({})).await;
+        if rotated.status == 200 && self.setup.kind == Kind::Swarm {
+            self.new_secret.replace(Some(secret(&rotated.json())));
+        }
+        rotated.status == 200
     }
 
     /// A member of a cluster gets a snapshot of its disk instead.
