@@ -117,6 +117,14 @@ impl Front {
             && earlier.iter().any(|one| one.digest == users.images[image].manifest.digest)
     }
 
+    /// Rules and mirrors follow tags, so they keep a platform that was deleted at their source.
+    pub(crate) fn agrees(&self, own: Seen, of_source: Seen) -> bool {
+        match (own, of_source) {
+            (Seen::Image(one), Seen::Incomplete(other)) => one == other && !self.is_proxy(),
+            _ => own == of_source,
+        }
+    }
+
     /// Checks that it comes to serve the state of a group without faults.
     pub(crate) async fn check(&self, group: &Group, users: &Users, scope: &Scope, state: &State) -> Checked {
         self.connect(group, users).await?;
@@ -139,10 +147,7 @@ impl Front {
                 scope.images.keys().filter(is_meant).flat_map(|one| TAGS.map(|tag| (*one, tag)))
             {
                 let (name, seen) = (Name::Tag(repository, tag), self.pull(users, repository, tag).await?);
-                // A rule copies only whole images, and does not pass on the deletion of a platform.
-                let stays_whole = self.kind == FrontKind::Target
-                    && matches!((state[&name], seen), (Seen::Incomplete(one), Seen::Image(other)) if one == other);
-                if seen == state[&name] || stays_whole {
+                if self.agrees(seen, state[&name]) {
                     self.kept.borrow_mut().remove(&name);
                 } else if self.kept.borrow().contains(&name)
                     || is_final && self.has_had(users, tag, state[&name])

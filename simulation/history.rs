@@ -18,6 +18,8 @@ pub(crate) struct History {
     earlier: BTreeSet<(Name, Seen)>,
     /// The members that have been broken or restarted since then, and may have missed changes.
     suspects: BTreeSet<usize>,
+    /// The earlier suspects of a cluster, for which acknowledgements may not wait yet.
+    skipped: BTreeSet<usize>,
     /// Changes of one step are concurrent.
     step: usize,
     /// Whether images without a tag may have gone.
@@ -68,6 +70,7 @@ impl History {
             registers,
             earlier: BTreeSet::new(),
             suspects,
+            skipped: BTreeSet::new(),
             step: 0,
             has_collected: false,
             released: BTreeSet::new(),
@@ -85,7 +88,12 @@ impl History {
         }
         let register = |agreed: Seen| Register { agreed, writes: Vec::new() };
         self.registers = state.iter().map(|(name, seen)| (*name, register(*seen))).collect();
-        self.suspects.clear();
+        let suspects = std::mem::take(&mut self.suspects);
+        self.skipped.extend(suspects.into_iter().filter(|_| self.setup.kind == Kind::Cluster));
+    }
+
+    pub(crate) fn on_recovery_noticed(&mut self) {
+        self.skipped.clear();
     }
 
     pub(crate) fn on_step(&mut self) {
@@ -152,8 +160,11 @@ impl History {
         let writes = match change {
             // It may have removed a part before it was refused.
             Change::RemoveRepository(repository) => {
-                let manifests = (0..PLAIN_IMAGES).map(|image| Name::Manifest(repository, image));
-                gone(&Vec::from_iter(manifests.chain(tags(repository))), is_done)
+                let manifests = (0..PLAIN_IMAGES).map(|image| {
+                    let is_sure = is_done && !self.may_be_left_at_absent_member(member, repository, image);
+                    (Name::Manifest(repository, image), Seen::Absent, is_sure)
+                });
+                manifests.chain(gone(&tags(repository), is_done)).collect()
             }
             _ if is_refused => Vec::new(),
             Change::Push { repository, tag, image, .. } | Change::SetTag { repository, tag, image } => {
@@ -239,6 +250,20 @@ impl History {
             }
             _ => false,
         }
+    }
+
+    /// Whether the members that `member` reaches may have collected an image without a tag that a broken one still has.
+    fn may_be_left_at_absent_member(
+        &self,
+        member: Option<usize>,
+        repository: &'static str,
+        image: usize,
+    ) -> bool {
+        let names_it = |tag| self.readable(member, Name::Tag(repository, tag)) == [Seen::Image(image)].into();
+        self.setup.kind == Kind::Swarm
+            && self.has_collected
+            && !self.suspects.is_empty()
+            && !TAGS.into_iter().any(names_it)
     }
 
     fn is_immutable(&self, name: Name) -> bool {
@@ -344,7 +369,8 @@ impl History {
     pub(crate) fn check_read(&self, member: Option<usize>, name: Name, seen: Seen) -> Checked {
         let mut past = self.past(name);
         past.extend(self.may_expire(name).then_some(Seen::Absent));
-        let readable = if member.is_some() { self.readable(member, name) } else { past.clone() };
+        let is_awaited = member.is_some_and(|member| !self.skipped.contains(&member));
+        let readable = if is_awaited { self.readable(member, name) } else { past.clone() };
         match seen {
             Seen::Unavailable => Ok(()),
             Seen::Previous(image) if self.earlier.contains(&(name, Seen::Image(image))) => Ok(()),

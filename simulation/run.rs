@@ -28,6 +28,9 @@ use crate::reached::Rare;
 /// A member may reuse the answers of others for a second.
 const REUSED_FOR: Duration = Duration::from_millis(1_100);
 
+/// The members of a cluster need this long to notice that a skipped one keeps up again.
+const RECOVERY_NOTICED_WITHIN: Duration = Duration::from_secs(1);
+
 /// Less than the 30 days after which an absent member must be forgotten.
 const WEEKS_MS: i64 = 21 * 24 * 3_600_000;
 
@@ -63,6 +66,8 @@ pub(crate) struct Run {
     has_joined_with_images: bool,
     /// The number of steps so far, by which members take turns.
     turn: usize,
+    /// When all members had last caught up after faults.
+    recovered_at: Duration,
 }
 
 impl Run {
@@ -94,6 +99,7 @@ impl Run {
             have_weeks_passed: false,
             has_joined_with_images: false,
             turn: 0,
+            recovered_at: Duration::ZERO,
         };
         if setup.logins == Logins::Always {
             run.require_logins(0).await?;
@@ -155,6 +161,9 @@ impl Run {
         let (is_member, is_up) = (self.group.machines[at].is_member.get(), self.group.host(at).is_up());
         self.turn += 1;
         self.history.on_step();
+        if self.group.world.clock.monotonic() > self.recovered_at + RECOVERY_NOTICED_WITHIN {
+            self.history.on_recovery_noticed();
+        }
         match action {
             Action::Heal => self.heal().await?,
             Action::Wait { seconds } => {
@@ -229,7 +238,10 @@ impl Run {
             Action::PullAtFront(repository, tag) if front.kind != FrontKind::Target => {
                 let seen = front.pull(&self.users, repository, tag).await?;
                 let checked = match &self.single {
-                    Some(single) => same(&seen, &single.observer().pull(repository, tag).await?),
+                    Some(single) => match single.observer().pull(repository, tag).await? {
+                        expected if front.agrees(seen, expected) => Ok(()),
+                        expected => same(&seen, &expected),
+                    },
                     None => self.history.check_read(None, Name::Tag(repository, tag), seen),
                 };
                 checked.map_err(|error| format!("{error}, at the {:?}", front.kind))
@@ -427,6 +439,7 @@ impl Run {
     /// Ends all faults. Then all members must come to one state that the model allows.
     pub(crate) async fn heal(&mut self) -> Checked {
         self.group.heal().await?;
+        self.recovered_at = self.group.world.clock.monotonic();
         let census = Census::take(&self.group, &self.users.images, &self.scope);
         let expected = match &self.single {
             Some(single) => Some(single.observer().state(&self.scope, true).await?),

@@ -81,8 +81,10 @@ impl Run {
             _ => true,
         }
         };
-        // A permission shows in a request for a repository, which is refused if all its holders may be away.
-        let has_holders = self.group.numbers().count() - healthy.len() < census.wanted;
+        // A permission shows in a request for a repository, which is refused if all its holders may be away, or if no
+        // second storage member confirms that it does not exist.
+        let has_holders = self.group.numbers().count() - healthy.len() < census.wanted
+            && healthy.iter().filter(|one| !self.group.setup.is_cache(**one)).count() > 1;
         let tags = self.scope.images.keys().flat_map(|repository| TAGS.map(|tag| Name::Tag(repository, tag)));
         let rights = self
             .scope
