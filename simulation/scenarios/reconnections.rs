@@ -7,7 +7,7 @@ use dockless_runtime::Network as _;
 use futures_util::future::join;
 use serde_json::Value;
 
-use super::{APP, Observer, PLATFORM, Setup, play, swarm};
+use super::{APP, Fault, IMAGE, Kind, Observer, PLATFORM, Setup, play, swarm};
 
 #[test]
 fn a_rotation_does_not_wait_for_a_long_download() {
@@ -58,5 +58,15 @@ fn a_member_is_forgotten_where_it_reconnected_while_the_clock_was_ahead() {
         scene.group.replace_disk(0, true).await.unwrap();
         scene.wait(60).await;
         assert_eq!(scene.admin(2, "GET", "swarm", Value::Null).await["members"].as_array().unwrap().len(), 2);
+    });
+}
+
+#[test]
+fn a_leader_that_accepts_no_connections_hands_the_lead_over() {
+    play(Setup::plain(Kind::Cluster, 3, 3), "", async |scene| {
+        scene.group.inflict(0, Fault::Firewall);
+        scene.group.inflict(1, Fault::Reset);
+        scene.push(1, APP, "v1", IMAGE).await;
+        scene.pull(2, "v1", IMAGE).await;
     });
 }

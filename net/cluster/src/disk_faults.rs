@@ -28,16 +28,23 @@ pub(crate) async fn until_room<T: Send + 'static, E: std::error::Error + Send + 
     }
 }
 
-/// Hands the lead over while this member cannot store what its cluster commits. Runs until the stop.
+/// Hands the lead over while this member cannot store what its cluster commits, or cannot be reached. Runs until the stop.
 pub(crate) async fn step_down_when_stuck(volume_raft: Arc<VolumeRaft>) {
     let member = &volume_raft.member;
     while !member.stopping.is_requested() {
         member.pause(LOOK_EVERY).await;
         let is_hung = member.runtime.disk_watch.check().is_err();
-        if member.leads() && (is_hung || member.is_overtaken()) {
+        let is_unreachable =
+            member.leads() && member.leader_reach.begin_step_down(member.runtime.clock.monotonic());
+        if is_unreachable {
+            tracing::warn!(
+                "a member cannot connect to this leader, so another one takes the lead; check the firewall"
+            );
+        }
+        if member.leads() && (is_hung || is_unreachable || member.is_overtaken()) {
             member.hand_over().await;
         }
-        if is_hung {
+        if is_hung || is_unreachable {
             volume_raft.hand_volumes_over().await;
         }
     }

@@ -21,6 +21,7 @@ mod identity;
 mod incoming;
 mod jobs;
 mod keyring;
+mod leader_reach;
 mod ledger;
 mod log;
 mod log_hold;

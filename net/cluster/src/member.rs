@@ -17,6 +17,7 @@ use crate::entry::Node;
 use crate::expected_files::ExpectedFiles;
 use crate::filling::Filling;
 use crate::keyring::Keyring;
+use crate::leader_reach::LeaderReach;
 use crate::log::RaftLog;
 use crate::machine::{Machine, Raft, Tickets};
 use crate::membership::MemberChanges;
@@ -122,6 +123,7 @@ impl Member {
         let member = Arc::new(RaftMember {
             agreed: Mutex::default(),
             sees_leader: AtomicBool::new(false),
+            leader_reach: LeaderReach::default(),
             surveys_behind: AtomicU64::new(0),
             has_surveyed: AtomicBool::new(false),
             is_duplicate: AtomicBool::new(false),

@@ -273,6 +273,9 @@ pub(crate) struct Seen {
     /// The number of the last entry that it applied in the raft of volumes.
     #[serde(default)]
     pub(crate) volumes_applied: u64,
+    /// Its leader, if it reaches a quorum but not that one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) unreachable_leader: Option<u64>,
     /// Absent in the answers of earlier releases.
     #[serde(default)]
     pub(crate) announcement: Option<Box<Announcement>>,

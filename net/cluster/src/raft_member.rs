@@ -24,6 +24,7 @@ use crate::copies;
 use crate::entry::{LeaderId, Members, Node, Progress, Proposal, from_json};
 use crate::filling::Filling;
 use crate::keyring::Keyring;
+use crate::leader_reach::LeaderReach;
 use crate::log::RaftLog;
 use crate::log_hold::LogHold;
 use crate::machine::{Raft, Tickets};
@@ -140,6 +141,7 @@ pub(crate) struct RaftMember {
     pub(crate) agreed: Mutex<Option<Duration>>,
     /// Whether a leader with a majority answered the last look.
     pub(crate) sees_leader: AtomicBool,
+    pub(crate) leader_reach: LeaderReach,
     /// The surveys in a row in which another member took changes, and this one did not.
     pub(crate) surveys_behind: AtomicU64,
     /// Held by the leader while it changes the members or the secret.
@@ -325,6 +327,7 @@ impl RaftMember {
             excluded: self.exclusion().is_some(),
             last: self.log.last().map(Into::into),
             volumes_applied,
+            unreachable_leader: self.leader_reach.unreachable_leader(),
             announcement: Some(self.announcement()),
         }
     }

@@ -71,6 +71,8 @@ impl Survey {
         }
         let survey = others.keys().copied().zip(writable);
         self.failed_surveys.lock().record(survey);
+        let answered = others.keys().zip(&answers).filter_map(|(id, seen)| Some((*id, seen.as_ref()?)));
+        self.member.leader_reach.on_survey(&self.member, &answered.collect());
         self.member.filling.on_survey(&answers);
         // Records the end of the filling.
         self.member.is_filling();

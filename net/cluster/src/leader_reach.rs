@@ -1,0 +1,55 @@
+//! Finds a leader that accepts no new connections, as behind a firewall. Its own connections keep it elected, but the
+//! members cannot send it changes. They say so in the answers to its surveys.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::message::Seen;
+use crate::raft_member::RaftMember;
+
+/// The number of surveys in a row that the leader must miss. A dead one is replaced sooner.
+const MISSED_SURVEYS: u32 = 5;
+
+/// Keeps the lead from circling if no member is reachable for all.
+const STEP_DOWN_EVERY: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(crate) struct LeaderReach(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// The leader that has not answered although a quorum has, and in how many surveys.
+    missed: Option<(u64, u32)>,
+    /// Whether another member misses this one.
+    is_missed: bool,
+    stepped_down_at: Option<Duration>,
+}
+
+impl LeaderReach {
+    /// Takes the answers of the other members.
+    pub(crate) fn on_survey(&self, member: &RaftMember, answers: &BTreeMap<u64, &Seen>) {
+        let reached = BTreeSet::from_iter(answers.keys().copied().chain([member.id]));
+        let leader = member.leader().map(|leader| leader.node_id);
+        let missed = leader.filter(|id| !reached.contains(id) && member.members().is_quorum(&reached));
+        let mut state = self.0.lock();
+        let before = state.missed.filter(|(id, _)| Some(*id) == missed).map_or(0, |(_, count)| count);
+        state.missed = missed.map(|id| (id, before.saturating_add(1)));
+        state.is_missed = answers.values().any(|seen| seen.unreachable_leader == Some(member.id));
+    }
+
+    pub(crate) fn unreachable_leader(&self) -> Option<u64> {
+        self.0.lock().missed.filter(|(_, count)| *count >= MISSED_SURVEYS).map(|(id, _)| id)
+    }
+
+    /// Whether this leader should step down now. If so, it is assumed to.
+    pub(crate) fn begin_step_down(&self, now: Duration) -> bool {
+        let mut state = self.0.lock();
+        let is_due = state.is_missed && state.stepped_down_at.is_none_or(|at| now > at + STEP_DOWN_EVERY);
+        if is_due {
+            state.stepped_down_at = Some(now);
+        }
+        is_due
+    }
+}
