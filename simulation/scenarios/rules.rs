@@ -168,3 +168,16 @@ fn a_member_without_a_quorum_does_not_confirm_that_a_permission_is_revoked_alrea
         });
     }
 }
+
+#[test]
+fn a_member_without_a_quorum_does_not_confirm_that_a_user_is_unlinked_already() {
+    let configuration = "access.accounts = true\nopenid.issuer = 'https://127.0.0.1'\n";
+    play(Setup::plain(Kind::Cluster, 3, 3), configuration, async |scene| {
+        let change = async |at, change| scene.users.change(scene.group.host(at), change).await;
+        scene.admin(0, "POST", "users", json!({ "name": "bob" })).await;
+        change(2, Change::Unlink).await.expect(200);
+        scene.group.inflict(2, Fault::Isolate);
+        change(0, Change::Link).await.expect(200);
+        change(2, Change::Unlink).await.expect(503);
+    });
+}

@@ -187,7 +187,7 @@ impl Access {
             };
             Ok((vec![(format!("{USER}{name}"), Some(encode(account)))], ()))
         };
-        guard.accounts.update(decide).await
+        guard.accounts.update_confirmed(decide).await
     }
 
     async fn identity(&self, subject: &str) -> Result<Identity> {
