@@ -117,10 +117,23 @@ impl Front {
             && earlier.iter().any(|one| one.digest == users.images[image].manifest.digest)
     }
 
-    /// Rules and mirrors follow tags, so they keep a platform that was deleted at their source.
-    pub(crate) fn agrees(&self, own: Seen, of_source: Seen) -> bool {
+    /// Whether the manual allows what it serves for a tag.
+    pub(crate) async fn agrees(
+        &self,
+        users: &Users,
+        repository: &str,
+        tag: &str,
+        own: Seen,
+        of_source: Seen,
+    ) -> bool {
         match (own, of_source) {
-            (Seen::Image(one), Seen::Incomplete(other)) => one == other && !self.is_proxy(),
+            // Rules and mirrors follow tags, so they keep a platform that was deleted at their source.
+            (Seen::Image(one), Seen::Incomplete(other)) if one == other => !self.is_proxy(),
+            // A mirror keeps the old image while it cannot download the new one, and must say so.
+            (Seen::Image(_), Seen::Incomplete(_)) if self.kind == FrontKind::Mirror => {
+                let target = format!("/v2/up.lan/{repository}/manifests/{tag}");
+                users.send(&self.host, "GET", &target, None).await.header("warning").is_some()
+            }
             _ => own == of_source,
         }
     }
@@ -147,7 +160,7 @@ impl Front {
                 scope.images.keys().filter(is_meant).flat_map(|one| TAGS.map(|tag| (*one, tag)))
             {
                 let (name, seen) = (Name::Tag(repository, tag), self.pull(users, repository, tag).await?);
-                if self.agrees(seen, state[&name]) {
+                if self.agrees(users, repository, tag, seen, state[&name]).await {
                     self.kept.borrow_mut().remove(&name);
                 } else if self.kept.borrow().contains(&name)
                     || is_final && self.has_had(users, tag, state[&name])

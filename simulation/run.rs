@@ -239,7 +239,9 @@ impl Run {
                 let seen = front.pull(&self.users, repository, tag).await?;
                 let checked = match &self.single {
                     Some(single) => match single.observer().pull(repository, tag).await? {
-                        expected if front.agrees(seen, expected) => Ok(()),
+                        expected if front.agrees(&self.users, repository, tag, seen, expected).await => {
+                            Ok(())
+                        }
                         expected => same(&seen, &expected),
                     },
                     None => self.history.check_read(None, Name::Tag(repository, tag), seen),
