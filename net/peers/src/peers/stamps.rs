@@ -80,7 +80,18 @@ impl Peers {
                 change.stamp.time_ms > limit_ms
             })
         };
-        let changes = self.runtime.blocking("find timestamps in the future", find).await??;
+        let mut changes = self.runtime.blocking("find timestamps in the future", find).await??;
+        let mut elsewhere = self.known_elsewhere(&changes).await;
+        // A successor is corrected first. If both were corrected at once, either could become the later one.
+        changes.retain(|change| {
+            let waits = elsewhere
+                .get(&(change.stamp.node, change.repository.clone(), change.name.clone()))
+                .is_some_and(|at_author| at_author.stamp > change.stamp && at_author.target != change.target);
+            if waits {
+                self.stamps.note(change.stamp.time_ms);
+            }
+            !waits
+        });
         if changes.is_empty() {
             return Ok(());
         }
@@ -89,7 +100,7 @@ impl Peers {
             "changes were made while a clock was ahead; they count as made now"
         );
         let times = Vec::from_iter(BTreeSet::from_iter(changes.iter().map(|change| change.stamp.time_ms)));
-        let elsewhere = self.known_elsewhere(&changes, limit_ms).await;
+        elsewhere.retain(|_, known| known.stamp.time_ms <= limit_ms);
         // A stamp of a clock that is only minutes ahead stays, and would win against the change that has replaced it.
         let superseded_ms = elsewhere.values().map(|known| known.stamp.time_ms).max().unwrap_or(0);
         let now_ms = self.runtime.clock.unix_ms().max(superseded_ms + 1);
@@ -104,11 +115,10 @@ impl Peers {
         self.restamp(names.collect()).await
     }
 
-    /// What each member that answers has for the names of `changes`, up to a time.
+    /// What each member that answers has for the names of `changes`.
     async fn known_elsewhere(
         &self,
         changes: &[NameChange],
-        limit_ms: u64,
     ) -> BTreeMap<(NodeId, RepositoryName, Reference), NameChange> {
         let known_at = |member: Member| async move {
             let mut all = Vec::new();
@@ -120,11 +130,9 @@ impl Peers {
                     else {
                         return all;
                     };
-                    let valid = known.changes.into_iter().filter(|one| one.stamp.time_ms <= limit_ms);
-                    all.extend(
-                        valid
-                            .map(|one| ((member.node, one.repository.clone(), one.name.clone()), one.change)),
-                    );
+                    for one in known.changes {
+                        all.push(((member.node, one.repository.clone(), one.name.clone()), one.change));
+                    }
                 }
             }
             all
