@@ -220,12 +220,6 @@ fn seeds_with_concurrent_administrators_keep_the_promises() {
     run_all([35, 37, 256, 599].into_iter().map(Case::basic), 1);
 }
 
-/// Two members correct the future timestamps of a push and of its deletion within a few milliseconds.
-#[test]
-fn concurrent_corrections_of_timestamps_keep_a_deletion() {
-    run_all(std::iter::once(Case::new(70_898)), 1);
-}
-
 /// `DOCKLESS_SEEDS=FIRST..END` chooses others. With `DOCKLESS_FIRST_FAILURE`, it ends at one.
 #[test]
 #[ignore = "long"]

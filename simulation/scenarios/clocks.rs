@@ -84,3 +84,28 @@ fn a_member_with_a_slow_clock_and_a_full_disk_confirms_no_deletion_that_would_lo
         scene.get(0, &format!("/v2/{APP}/manifests/{digest}")).await.expect(404);
     });
 }
+
+#[test]
+fn concurrent_corrections_of_timestamps_keep_a_deletion() {
+    play(swarm(3, 3), "", async |scene| {
+        (0..2).for_each(|member| scene.group.inflict(member, Fault::ClockAhead { seconds: 3_600 }));
+        scene.wait(40).await;
+        scene.push(0, APP, "v1", IMAGE).await;
+        scene.pull(2, "v1", IMAGE).await;
+        scene.group.inflict(2, Fault::Kill);
+        let delete = Change::DeleteTag { repository: APP, tag: "v1", by_rest: false };
+        scene.users.change(scene.group.host(0), delete).await.expect(202);
+        for member in 0..3 {
+            scene.group.inflict(member, Fault::Kill);
+            scene.group.host(member).set_clock_ahead(0);
+        }
+        // Members that start together correct together, and the outdated copy would get the later time.
+        scene.group.host(2).set_clock_ahead(5_000);
+        futures_util::future::join_all((0..3).map(|member| scene.start(member))).await;
+        scene.wait(40).await;
+        scene.group.heal().await.unwrap();
+        for member in 0..3 {
+            scene.get(member, &format!("/v2/{APP}/manifests/v1")).await.expect(404);
+        }
+    });
+}
