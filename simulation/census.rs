@@ -96,3 +96,16 @@ impl Census {
         Ok(())
     }
 }
+
+/// Checks that a majority of a cluster has the layers of a push that it has just acknowledged. Members also copy layers
+/// in the background, so a later count or a lost disk would hardly ever reveal an early acknowledgement.
+pub(crate) fn check_majority(group: &Group, image: &Image) -> Checked {
+    if group.setup.kind != Kind::Cluster || group.bucket.is_some() {
+        return Ok(());
+    }
+    let holders = Vec::from_iter(group.numbers().filter(|number| group.host(*number).has_files_of(image)));
+    if holders.len() * 2 > group.numbers().count() {
+        return Ok(());
+    }
+    Err(format!("a push is acknowledged too early: its layers are only on {holders:?}"))
+}

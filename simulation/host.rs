@@ -17,7 +17,7 @@ use dockless_runtime::disk::{read_file, remove_tree, write_file_durable};
 use dockless_runtime::simulation::{Random, SimDisk, SimEntropy};
 use dockless_runtime::{Disk, Network as _, Runtime, ShutdownTrigger, shutdown, timeout};
 use dockless_store::DataDirectory;
-use dockless_testkit::{Content, Response};
+use dockless_testkit::{Content, Image, Response};
 use futures_util::FutureExt as _;
 use futures_util::future::Shared;
 use http_body_util::{BodyExt as _, Full};
@@ -237,6 +237,16 @@ impl Host {
     pub(crate) fn has_intact(&self, blob: &Content) -> bool {
         read_file(&**self.disk.borrow(), &file_of(&blob.digest), usize::MAX)
             .is_ok_and(|bytes| bytes == blob.bytes)
+    }
+
+    /// Looks at a copy of its disk, because a read would use up a planned failure.
+    pub(crate) fn has_files_of(&self, image: &Image) -> bool {
+        const KEEP_ALL_WRITES: u64 = 1;
+        let copy = self.disk.borrow().fork();
+        copy.crash(KEEP_ALL_WRITES);
+        image.blobs().all(|blob| {
+            read_file(&*copy, &file_of(&blob.digest), usize::MAX).is_ok_and(|bytes| bytes == blob.bytes)
+        })
     }
 
     /// Its disk has room, and neither hangs nor fails.

@@ -14,7 +14,7 @@ use dockless_testkit::Image;
 use serde_json::{Value, json};
 
 use crate::Checked;
-use crate::census::Census;
+use crate::census::{Census, check_majority};
 use crate::change::{Change, Users};
 use crate::comparison::SingleNode;
 use crate::front::Front;
@@ -370,6 +370,11 @@ impl Run {
         response: &dockless_testkit::Response,
     ) -> Checked {
         tracing::info!(response = shown(response), "step");
+        if let Change::Push { image, .. } = change
+            && response.status == 201
+        {
+            check_majority(&self.group, &self.users.images[image])?;
+        }
         if let Some(single) = &self.single {
             let may_keep_garbage = self.group.setup.kind == Kind::Swarm && self.history.has_collected;
             return single.follow(change, response, may_keep_garbage).await;
