@@ -18,6 +18,7 @@ mod reserved;
 mod store;
 #[cfg(test)]
 mod tests;
+mod unreadable;
 mod without_effect;
 mod workload;
 
@@ -82,7 +83,7 @@ const GROUP_BYTES_MAX: usize = 512;
 const UNREADABLE: ProblemKind = ProblemKind::warning(
     "access",
     "the accounts cannot be read",
-    "the last known ones stay in use, so revocations have no effect here",
+    "the last known ones stay in use, so new logins and revocations have no effect here",
     "upgrade this node if a later release wrote them, or else run `dockless fsck`",
 );
 
@@ -157,6 +158,7 @@ pub struct Accounts {
     /// Locked during a read of the rows, with the number of the last read that was kept.
     reading: Arc<tokio::sync::Mutex<u64>>,
     reads_begun: AtomicU64,
+    reads_failed: AtomicU64,
     public_patterns: Arc<Pool>,
     rules: CurrentRules,
     /// The password file, which takes precedence over the passwords of accounts.
@@ -174,6 +176,7 @@ impl Accounts {
             has_failed: false.into(),
             reading: Arc::default(),
             reads_begun: AtomicU64::new(0),
+            reads_failed: AtomicU64::new(0),
             public_patterns: Pool::new(&runtime, &PUBLIC_PATTERNS, PUBLIC_PATTERNS_MAX as u64),
             runtime,
             store: OnceLock::new(),
@@ -214,6 +217,7 @@ impl Accounts {
 
     fn last_known(&self, problem: &dyn std::error::Error) -> Arc<Directory> {
         self.has_failed.store(true, Ordering::Relaxed);
+        self.reads_failed.fetch_add(1, Ordering::Relaxed);
         self.reporter.set(Some(UNREADABLE.with(problem)));
         self.loaded()
     }

@@ -24,7 +24,7 @@ pub enum Refusal {
     /// The password is right, but has expired or its user may not log in here, with the reason. Results in `401`.
     #[error("{0}")]
     Account(String),
-    /// The LDAP directory cannot tell whether the credentials are valid. Results in `503` with `Retry-After`.
+    /// The LDAP directory or the accounts cannot be read. Results in `503` with `Retry-After`.
     #[error("the login cannot be checked: {0}")]
     Unavailable(&'static str),
 }

@@ -57,7 +57,8 @@ impl Guard {
         address: Option<IpAddr>,
     ) -> BoxFuture<'a, Result<Caller, Refusal>> {
         Box::pin(async move {
-            let answer = self.try_login(user, password, address).await;
+            let postpone = self.accounts.postpone_if_unreadable();
+            let answer = self.try_login(user, password, address).await.map_err(postpone);
             let result = match answer {
                 Ok(_) => "accepted",
                 Err(Refusal::TooMany | Refusal::Unavailable(_)) => "postponed",
@@ -126,10 +127,11 @@ impl Guard {
         token: &str,
         user: Option<&str>,
     ) -> Result<Caller, Refusal> {
+        let postpone = self.accounts.postpone_if_unreadable();
         let directory = self.accounts.current().await;
         let now_ms = self.runtime.clock.unix_ms();
         let refusal = || directory.expiry(id, token, now_ms).map_or(Refusal::Invalid, Refusal::Account);
-        let found = directory.token(id, now_ms).ok_or_else(refusal)?;
+        let found = directory.token(id, now_ms).ok_or_else(refusal).map_err(postpone)?;
         let name = found.record.user();
         if found.record.hash != secret::hash(token) || user.is_some_and(|user| user != name) {
             return Err(Refusal::Invalid);
@@ -148,13 +150,16 @@ impl Guard {
 
     /// The caller with a token that is valid now.
     pub(super) async fn holder_of_token(&self, id: &str) -> Result<Caller, Refusal> {
+        let postpone = self.accounts.postpone_if_unreadable();
         let directory = self.accounts.current().await;
-        let name = directory.token(id, self.runtime.clock.unix_ms()).ok_or(Refusal::Invalid)?.record.user();
+        let token = directory.token(id, self.runtime.clock.unix_ms());
+        let name = token.ok_or_else(|| postpone(Refusal::Invalid))?.record.user();
         self.known(&name, Some(id)).await
     }
 
     /// Somebody who logged in before, with the token `via` if one was used, unless that would fail now.
     pub(super) async fn known(&self, user: &str, via: Option<&str>) -> Result<Caller, Refusal> {
+        let postpone = self.accounts.postpone_if_unreadable();
         let (file, mut directory) = (self.file().await, self.accounts.current().await);
         let is_of_file = via.is_none() && file.hash(user).is_some();
         let to_confirm = if is_of_file { Vec::new() } else { directory.ldap_users_behind(user, via) };
@@ -164,7 +169,7 @@ impl Guard {
             }
             directory = self.accounts.current().await;
         }
-        self.known_in(&file, &directory, user, via).ok_or(Refusal::Invalid)
+        self.known_in(&file, &directory, user, via).ok_or_else(|| postpone(Refusal::Invalid))
     }
 
     fn known_in(
@@ -239,6 +244,7 @@ impl Guard {
     /// The caller to whom a signed token of any purpose was issued, unless the login behind it has been revoked.
     pub(super) async fn subject_of(&self, claims: &Claims) -> Result<Caller, Refusal> {
         let Some(user) = &claims.sub else { return Ok(self.nobody(&*self.accounts.current().await)) };
+        let postpone = self.accounts.postpone_if_unreadable();
         let caller = self.known(user, claims.via.as_deref()).await?;
         // Nodes that share a key accept each other's access tokens. Older ones add no fingerprint, and their password files
         // may have other salts.
@@ -250,10 +256,10 @@ impl Guard {
         let proof = caller.origin.proof.as_deref();
         let is_valid = proof.is_some_and(|proof| self.signer.has_fingerprint(claims, proof.as_bytes()))
             || is_of_another_node();
-        if !is_valid || (claims.purpose == Purpose::Session && self.logouts.contains(claims)) {
+        if claims.purpose == Purpose::Session && self.logouts.contains(claims) {
             return Err(Refusal::Invalid);
         }
-        Ok(caller)
+        if is_valid { Ok(caller) } else { Err(postpone(Refusal::Invalid)) }
     }
 
     pub(super) async fn token_caller(&self, claims: Claims) -> Result<Caller, Refusal> {

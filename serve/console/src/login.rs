@@ -99,10 +99,9 @@ pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>
                 "Too many logins or wrong passwords. Try again in a moment.",
             );
         }
-        Err(Refusal::Unavailable(_)) => {
-            let problem =
-                "Your password cannot be checked now, because the directory is unavailable. Try again later.";
-            return refuse(StatusCode::SERVICE_UNAVAILABLE, problem);
+        Err(Refusal::Unavailable(why)) => {
+            let problem = format!("Your password cannot be checked now, because {why}. Try again later.");
+            return refuse(StatusCode::SERVICE_UNAVAILABLE, &problem);
         }
         Err(Refusal::Account(why)) => {
             return refuse(StatusCode::FORBIDDEN, &format!("You cannot log in: {why}."));

@@ -68,9 +68,11 @@ impl S3Auth for Keys {
             // Everybody may do everything here, but clients cannot do without a key.
             return Ok(id.into());
         }
-        let secret = self.access.signing_secret(id).await;
-        secret
-            .map(SecretKey::from)
-            .ok_or_else(|| s3_error!(InvalidAccessKeyId, "there is no such access key"))
+        if let Some(secret) = self.access.signing_secret(id).await {
+            return Ok(secret.into());
+        }
+        // This tells an unknown key from one that cannot be checked now.
+        self.caller(Some(id)).await?;
+        Err(s3_error!(InvalidAccessKeyId, "there is no such access key"))
     }
 }

@@ -56,10 +56,11 @@ impl Access {
     /// key for another token; then it counts for neither.
     pub async fn holder_of_key(&self, key: &PublicKey) -> Result<Caller, Refusal> {
         let (guard, stored) = (self.guard().ok_or(Refusal::Invalid)?, key.stored());
+        let postpone = guard.accounts.postpone_if_unreadable();
         let directory = guard.accounts.current().await;
         let tokens = directory.tokens.iter().filter(|(_, token)| token.record.hash == stored);
         let ids: Vec<String> = tokens.map(|(id, _)| id.clone()).collect();
-        let [id] = ids.as_slice() else { return Err(Refusal::Invalid) };
+        let [id] = ids.as_slice() else { return Err(postpone(Refusal::Invalid)) };
         guard.holder_of_token(id).await
     }
 }

@@ -2,6 +2,7 @@
 
 mod derived;
 mod identities;
+mod unreadable;
 
 use std::sync::Mutex;
 
