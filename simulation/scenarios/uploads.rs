@@ -1,8 +1,8 @@
-//! Abandoned uploads give way.
+//! Abandoned uploads give way, and skipped ones leave no incomplete image.
 
 use dockless_testkit::Content;
 
-use super::{APP, Change, Fault, PLATFORM, Upload, play, swarm};
+use super::{APP, Change, Fault, IMAGE, Kind, PLATFORM, Setup, Upload, play, swarm};
 
 const PUSH: Change = Change::Push { repository: APP, tag: "v1", image: PLATFORM, upload: Upload::Chunks };
 
@@ -56,5 +56,29 @@ fn abandoned_uploads_give_up_their_space() {
         scene.users.change(host, PUSH).await.expect(413);
         scene.wait(30).await;
         scene.users.change(host, PUSH).await.expect(201);
+    });
+}
+
+#[test]
+fn a_push_does_not_succeed_with_layers_that_an_outdated_member_has_reported() {
+    play(Setup::plain(Kind::Cluster, 3, 3), "", async |scene| {
+        scene.push(0, APP, "v1", IMAGE).await;
+        scene.wait(5).await;
+        scene.group.inflict(1, Fault::Isolate);
+        scene.users.change(scene.group.host(0), Change::RemoveRepository(APP)).await.expect(200);
+        let (outdated, image) = (scene.group.host(1), &scene.users.images[IMAGE]);
+        for blob in image.blobs() {
+            scene
+                .users
+                .send(outdated, "HEAD", &format!("/v2/{APP}/blobs/{}", blob.digest), None)
+                .await
+                .expect(200);
+        }
+        scene.group.heal().await.unwrap();
+        let target = format!("/v2/{APP}/manifests/v1");
+        scene.users.send(outdated, "PUT", &target, Some(&image.manifest)).await.expect(400);
+        scene.get(0, &target).await.expect(404);
+        scene.push(1, APP, "v1", IMAGE).await;
+        scene.pull(0, "v1", IMAGE).await;
     });
 }

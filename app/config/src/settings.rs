@@ -331,7 +331,7 @@ pub struct Uploads {
 #[serde(default, deny_unknown_fields)]
 pub struct Manifests {
     /// Refuse manifests that reference blobs which the repository does not have. If off, incomplete (sparse) images are
-    /// accepted.
+    /// accepted, unless a missing blob was deleted after the node had told a running push that it exists.
     pub(crate) require_blobs: bool,
     /// The maximum size of a manifest; at most 4 MiB.
     pub bytes_max: Size,

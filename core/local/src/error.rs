@@ -28,7 +28,7 @@ pub enum Error {
     /// The repository does not have the manifest or tag.
     #[error("the repository has no such manifest")]
     ManifestUnknown,
-    /// The repository lacks blobs or manifests that the manifest references (with `manifests.require_blobs`).
+    /// The repository lacks blobs or manifests that the manifest references.
     #[error("the manifest references {} blobs or manifests that the repository does not have: push them first", .0.len())]
     ManifestBlobUnknown(Vec<Digest>),
     /// The body is not a valid manifest.

@@ -254,6 +254,13 @@ impl GarbageCollector {
         self.postpone_removal(repository, digest).await
     }
 
+    /// Whether a push that may still be running was told that this exists, and so does not upload it.
+    pub fn is_promised(&self, repository: &RepositoryName, digest: &Digest) -> bool {
+        let (now_ms, pause_ms) =
+            (self.local.runtime.clock.unix_ms(), millis(push_pause(&self.local.settings)));
+        self.wanted.promised_at(repository, digest).is_some_and(|at_ms| at_ms + pause_ms > now_ms)
+    }
+
     /// Those of `content` that `gc --now` would keep here for a push. A push that asks for the others afterwards
     /// postpones their removal through the log.
     pub(crate) async fn wanted_here(

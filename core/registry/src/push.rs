@@ -294,6 +294,13 @@ impl Pusher {
         if missing.is_empty() {
             return Ok(0);
         }
+        // The client has skipped such a blob, and does not mean to push a sparse image.
+        let was_skipped = |(digest, kind): &(Digest, ReferenceKind)| {
+            *kind == ReferenceKind::Blob && self.gc.is_promised(repository, digest)
+        };
+        if missing.iter().any(was_skipped) {
+            return Err(Error::ManifestBlobUnknown(missing.into_iter().map(|(digest, _)| digest).collect()));
+        }
         self.local.statistics.references_missing.inc_by(missing.len() as u64);
         let first: Vec<&str> =
             missing.iter().take(MISSING_LOGGED_MAX).map(|(digest, _)| digest.as_str()).collect();

@@ -99,6 +99,11 @@ impl Wanted {
         self.0.lock().last(key(repository, digest))
     }
 
+    /// When a push was last told that this exists, if that is known for certain.
+    pub(super) fn promised_at(&self, repository: &RepositoryName, digest: &Digest) -> Option<u64> {
+        self.0.lock().at.get(&key(repository, digest)).copied()
+    }
+
     /// Begins to remove something, unless a push asked for it after `until_ms`. From now on pushes are told that it
     /// does not exist.
     ///

@@ -74,6 +74,7 @@ impl ImageCopy<'_> {
                 let manifest = Manifest { digest: digest.clone(), media_type, bytes };
                 registry.policy.apply_to_push(&rule, self.from, &manifest, repository, &reference).await?;
             }
+            let mut is_complete = true;
             for (digest, kind) in registry.local.missing_references(repository, &record.facts).await? {
                 let copied = match kind {
                     ReferenceKind::Blob => self.copy_blob(digest).await,
@@ -84,7 +85,7 @@ impl ImageCopy<'_> {
                 };
                 match copied {
                     // Images may be incomplete: `from` may have only some platforms of an index.
-                    Err(Error::BlobUnknown | Error::ManifestUnknown) => {}
+                    Err(Error::BlobUnknown | Error::ManifestUnknown) => is_complete = false,
                     copied => copied?,
                 }
             }
@@ -97,7 +98,7 @@ impl ImageCopy<'_> {
                 tags: Vec::new(),
                 only_if: None,
                 immutable_tags: false,
-                require_references: registry.settings().require_blobs,
+                require_references: is_complete || registry.settings().require_blobs,
             };
             registry.pusher.commit(put).await?;
             let Some(depth) = depth.checked_sub(1) else { return Ok(()) };

@@ -141,6 +141,7 @@ impl Client {
             }
             (Err(Error::TagChanged), Some(TagCondition::Absent), _) => vec![(value, Effect::IsSome)],
             (Err(Error::TagChanged), _, Some(expected)) => vec![(value, Effect::IsNot(expected))],
+            (Err(Error::ManifestBlobUnknown(_)), ..) => lacks_layer(repository, number),
             (other, condition, _) => panic!("{other:?} to a put on {condition:?}"),
         }
     }
@@ -148,7 +149,10 @@ impl Client {
     async fn put_both(&self, repository: usize, number: usize) -> Vec<(Value, Effect)> {
         let tags = TAGS.iter().map(|text| tag(text)).collect();
         let request = request(Reference::Digest(manifest_digest(number)), tags, number, None);
-        self.put_request(repository, request).await.unwrap();
+        match self.put_request(repository, request).await {
+            Err(Error::ManifestBlobUnknown(_)) => return lacks_layer(repository, number),
+            done => done.unwrap(),
+        }
         let set = |at| (Value::Tag(repository, at), Effect::Set(number));
         put_effects(repository, number, &[set(0), set(1)])
     }
@@ -250,6 +254,11 @@ fn request(
     if_match: Option<TagCondition>,
 ) -> PutRequest {
     PutRequest { reference, tags, content_type: None, bytes: manifest(number).into(), if_match }
+}
+
+/// A put is refused if a mount has confirmed its layer and another client has deleted it.
+fn lacks_layer(repository: usize, number: usize) -> Vec<(Value, Effect)> {
+    vec![(Value::Blob(repository, number % BLOBS.len()), Effect::Is(None))]
 }
 
 /// A put stores the manifest, regardless of its effects on tags.

@@ -199,6 +199,36 @@ fn a_concurrent_delete_never_removes_required_content() {
 }
 
 #[test]
+fn a_concurrent_delete_never_makes_a_copy_incomplete() {
+    let mut outcomes = [0; 2];
+    for seed in 0..100 {
+        let machine = Machine::slow(seed, Settings::default());
+        let [config, _] = ["a", "b"].map(|repository| machine.push_blob(repository, b"{}"));
+        let digest = machine.put("a", "v1", &image_of("x")).unwrap().digest;
+        let (copied, deleted) = machine.run(join(
+            machine.registry.owner_gate().copy_manifest(&context("a"), &name("b"), &digest),
+            machine.registry.deleter().delete_blob(&name("b"), &config),
+        ));
+        assert_eq!(copied.is_ok(), machine.blob("b", &config).is_ok(), "seed {seed}: {copied:?} {deleted:?}");
+        outcomes[usize::from(copied.is_ok())] += 1;
+    }
+    assert!(outcomes.iter().all(|times| *times > 0), "both orders happen: {outcomes:?}");
+}
+
+#[test]
+fn a_push_is_refused_if_a_blob_that_it_skipped_has_gone() {
+    let (machine, repository) = (Machine::memory(Settings::default()), name("a"));
+    let config = machine.push_blob("a", b"{}");
+    machine.registry.collector().want(&repository, &config).unwrap();
+    machine.run(machine.registry.deleter().delete_blob(&repository, &config)).unwrap();
+    assert_eq!(machine.put("a", "v1", &image_of("x")), Err(Error::ManifestBlobUnknown(vec![config.clone()])));
+    assert!(machine.manifest("a", "v1").is_err());
+    // A client that has been told that the blob is missing may leave it out.
+    machine.registry.collector().want(&repository, &config).unwrap();
+    assert_eq!(machine.put("a", "v1", &image_of("x")).unwrap().missing, 1);
+}
+
+#[test]
 fn without_a_tag_the_condition_applies_to_the_manifest() {
     let machine = Machine::memory(Settings::default());
     let bytes = image_of("x");
