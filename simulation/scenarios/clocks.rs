@@ -1,7 +1,16 @@
 //! Members whose clocks are wrong in different ways.
 
-use super::{APP, Change, IMAGE, PLATFORM, play, swarm};
+use super::{APP, Change, IMAGE, PLATFORM, Scene, play, swarm};
 use crate::plan::{Fault, Setup};
+
+/// Member 2 dies with a tag that the two others have stamped an hour ahead.
+async fn lose_member_with_future_tag(scene: &Scene) {
+    (0..2).for_each(|member| scene.group.inflict(member, Fault::ClockAhead { seconds: 3_600 }));
+    scene.wait(40).await;
+    scene.push(0, APP, "v1", IMAGE).await;
+    scene.pull(2, "v1", IMAGE).await;
+    scene.group.inflict(2, Fault::Kill);
+}
 
 #[test]
 fn a_corrected_push_still_replaces_one_from_a_slightly_fast_clock() {
@@ -50,11 +59,7 @@ fn a_slow_clock_at_the_only_reachable_holder_stops_no_push() {
 #[test]
 fn an_outdated_copy_from_a_fast_clock_does_not_replace_its_successor() {
     play(swarm(3, 3), "", async |scene| {
-        (0..2).for_each(|member| scene.group.inflict(member, Fault::ClockAhead { seconds: 3_600 }));
-        scene.wait(40).await;
-        scene.push(0, APP, "v1", IMAGE).await;
-        scene.pull(2, "v1", IMAGE).await;
-        scene.group.inflict(2, Fault::Kill);
+        lose_member_with_future_tag(scene).await;
         scene.push(0, APP, "v1", PLATFORM).await;
         (0..2).for_each(|member| scene.group.host(member).set_clock_ahead(0));
         scene.wait(40).await;
@@ -88,11 +93,7 @@ fn a_member_with_a_slow_clock_and_a_full_disk_confirms_no_deletion_that_would_lo
 #[test]
 fn concurrent_corrections_of_timestamps_keep_a_deletion() {
     play(swarm(3, 3), "", async |scene| {
-        (0..2).for_each(|member| scene.group.inflict(member, Fault::ClockAhead { seconds: 3_600 }));
-        scene.wait(40).await;
-        scene.push(0, APP, "v1", IMAGE).await;
-        scene.pull(2, "v1", IMAGE).await;
-        scene.group.inflict(2, Fault::Kill);
+        lose_member_with_future_tag(scene).await;
         let delete = Change::DeleteTag { repository: APP, tag: "v1", by_rest: false };
         scene.users.change(scene.group.host(0), delete).await.expect(202);
         for member in 0..3 {
