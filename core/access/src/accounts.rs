@@ -83,7 +83,7 @@ const GROUP_BYTES_MAX: usize = 512;
 const UNREADABLE: ProblemKind = ProblemKind::warning(
     "access",
     "the accounts cannot be read",
-    "the last known ones stay in use, so new logins and revocations have no effect here",
+    "the last known ones stay in use, so new accounts and revocations have no effect here",
     "upgrade this node if a later release wrote them, or else run `dockless fsck`",
 );
 
