@@ -7,71 +7,86 @@ use dockless_runtime::simulation::Random;
 use dockless_testkit::{Content, ImageBuilder};
 use futures_util::future::{join, join_all};
 
-use super::{APP, Caller, Fault, IMAGE, play_with_seed, swarm};
+use super::{APP, Caller, Change, Fault, Group, IMAGE, Observer, Seen, Upload, Users, play_with_seed, swarm};
 use crate::host::Host;
 
 const MEMBERS: usize = 4;
 const LAYER_BYTES: usize = 1 << 20;
+const MIRROR: &str = "[[upstream]]\naddress = 'up.lan=http://10.0.0.60:5000'\n";
+
+/// Starts the mirrored registry with one image.
+async fn start_upstream(group: &Group, seed: u64) -> (Host, Users) {
+    let upstream = Host::new(&group.world, &group.wires, 60, seed);
+    upstream.start().await.unwrap();
+    let mut users = Users::new(&group.setup);
+    users.images[IMAGE] = ImageBuilder::new(1).with_layers(vec![Content::random(1, LAYER_BYTES)]).build();
+    let push = Change::Push { repository: APP, tag: "v1", image: IMAGE, upload: Upload::Whole };
+    users.change(&upstream, push).await.expect(201);
+    (upstream, users)
+}
+
+async fn pull(users: &Users, host: &Host) {
+    assert_eq!(Observer { users, host }.pull(&format!("up.lan/{APP}"), "v1").await, Ok(Seen::Image(IMAGE)));
+}
+
+/// The sum of the series that begin with `name`.
+async fn metric(host: &Host, name: &str) -> usize {
+    let metrics = host.send(&Caller::Owner, "GET", "/metrics", &[], Bytes::new()).await.expect(200);
+    let metrics = String::from_utf8_lossy(&metrics.body);
+    let lines = metrics.lines().filter(|line| line.starts_with(name));
+    lines.map(|line| line.rsplit(' ').next().unwrap().parse::<usize>().unwrap()).sum()
+}
+
+/// The later pulls arrive when the manifest has been downloaded, but is not on a disk yet.
+#[test]
+fn the_upstream_sends_a_manifest_once_while_the_disks_are_slow() {
+    play_with_seed(0, swarm(MEMBERS, 2), MIRROR, async |scene| {
+        let (group, clock) = (&scene.group, &scene.group.world.clock);
+        let (upstream, users) = start_upstream(group, 0).await;
+        (0..MEMBERS).for_each(|member| group.inflict(member, Fault::HungDisk));
+        let pull_in_turn = async |member: usize| {
+            clock.sleep(Duration::from_millis(150 * member as u64)).await;
+            pull(&users, group.host(member)).await;
+        };
+        let repair = async {
+            clock.sleep(Duration::from_millis(700)).await;
+            (0..MEMBERS).for_each(|member| group.host(member).repair_disk());
+        };
+        join(join_all((0..MEMBERS).map(pull_in_turn)), repair).await;
+        assert_eq!(metric(&upstream, "dockless_pulled_total{content=\"manifest\"}").await, 1);
+    });
+}
 
 /// Each client begins at another moment, and machines or their disks are held up briefly, as on a busy host.
 #[test]
 fn the_upstream_sends_a_layer_once_however_the_pulls_overlap() {
     for seed in 0..dockless_testkit::tier::count(6, 300) {
-        play_with_seed(
-            seed,
-            swarm(MEMBERS, 2),
-            "[[upstream]]\naddress = 'up.lan=http://10.0.0.60:5000'\n",
-            async move |scene| {
-                let (group, mut random) = (&scene.group, Random::new(seed));
-                let upstream = Host::new(&group.world, &group.wires, 60, seed);
-                upstream.start().await.unwrap();
-                let mut users = super::Users::new(&group.setup);
-                users.images[IMAGE] =
-                    ImageBuilder::new(1).with_layers(vec![Content::random(1, LAYER_BYTES)]).build();
-                let push = super::Change::Push {
-                    repository: APP,
-                    tag: "v1",
-                    image: IMAGE,
-                    upload: super::Upload::Whole,
-                };
-                users.change(&upstream, push).await.expect(201);
+        play_with_seed(seed, swarm(MEMBERS, 2), MIRROR, async move |scene| {
+            let (group, mut random) = (&scene.group, Random::new(seed));
+            let (upstream, users) = start_upstream(group, seed).await;
 
-                let mut milliseconds = |limit| Duration::from_millis(random.below(limit) as u64);
-                let times =
-                    [(); MEMBERS].map(|()| [milliseconds(100), milliseconds(100), milliseconds(1_200)]);
-                let (clock, users) = (&group.world.clock, &users);
-                let pull = async |(member, [begin, ..]): (usize, [Duration; 3])| {
-                    clock.sleep(begin).await;
-                    let observer = super::Observer { users, host: group.host(member) };
-                    assert_eq!(
-                        observer.pull(&format!("up.lan/{APP}"), "v1").await,
-                        Ok(super::Seen::Image(IMAGE))
-                    );
-                };
-                let hold_up = async |(member, [_, after, length]): (usize, [Duration; 3])| {
-                    clock.sleep(after).await;
-                    group.inflict(
-                        member,
-                        if (seed >> member) & 1 == 0 { Fault::HungDisk } else { Fault::Pause },
-                    );
-                    clock.sleep(length).await;
-                    group.host(member).repair_disk();
-                    group.host(member).process().unwrap().resume();
-                };
-                let each = || times.into_iter().enumerate();
-                join(join_all(each().map(pull)), join_all(each().map(hold_up))).await;
+            let mut milliseconds = |limit| Duration::from_millis(random.below(limit) as u64);
+            let times = [(); MEMBERS].map(|()| [milliseconds(100), milliseconds(100), milliseconds(1_200)]);
+            let (clock, users) = (&group.world.clock, &users);
+            let pull = async |(member, [begin, ..]): (usize, [Duration; 3])| {
+                clock.sleep(begin).await;
+                pull(users, group.host(member)).await;
+            };
+            let hold_up = async |(member, [_, after, length]): (usize, [Duration; 3])| {
+                clock.sleep(after).await;
+                group.inflict(member, if (seed >> member) & 1 == 0 { Fault::HungDisk } else { Fault::Pause });
+                clock.sleep(length).await;
+                group.host(member).repair_disk();
+                group.host(member).process().unwrap().resume();
+            };
+            let each = || times.into_iter().enumerate();
+            join(join_all(each().map(pull)), join_all(each().map(hold_up))).await;
 
-                let metrics =
-                    upstream.send(&Caller::Owner, "GET", "/metrics", &[], Bytes::new()).await.expect(200);
-                let metrics = String::from_utf8_lossy(&metrics.body);
-                let lines = metrics.lines().filter(|line| line.starts_with("dockless_http_sent_bytes_total"));
-                let sent: usize =
-                    lines.map(|line| line.rsplit(' ').next().unwrap().parse::<usize>().unwrap()).sum();
-                assert!(
-                    (LAYER_BYTES..LAYER_BYTES * 3 / 2).contains(&sent),
-                    "seed {seed}: the upstream sent {sent} bytes"
-                );
-            },
-        );
+            let sent = metric(&upstream, "dockless_http_sent_bytes_total").await;
+            assert!(
+                (LAYER_BYTES..LAYER_BYTES * 3 / 2).contains(&sent),
+                "seed {seed}: the upstream sent {sent} bytes"
+            );
+        });
     }
 }

@@ -8,13 +8,14 @@ mod builds;
 mod decision;
 pub(crate) mod find;
 mod in_place;
+mod mirrored;
 mod pass_through;
 mod request;
 mod running_lookup;
 
 use std::sync::Arc;
 
-use dockless_local::{BlobContent, Error, LocalStorage, Manifest, NameSync};
+use dockless_local::{BlobContent, Error, LocalStorage, Manifest, NameSync, Origin};
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::{BoxFuture, MetricRegistry, Priority};
@@ -44,6 +45,7 @@ pub struct Fetcher {
     pub visibilities: Arc<Visibilities>,
     pub(crate) successors: Successors,
     manifests: SharedLookups<Won<Manifest>>,
+    mirrored: SharedLookups<(Manifest, Origin)>,
     blobs: SharedLookups<Won<Found>>,
     sizes: SharedLookups<Won<u64>>,
     copies: SharedLookups<Won<u64>>,
@@ -83,7 +85,7 @@ impl Fetcher {
         let sources = Arc::new(Sources::new(sources, local.runtime.clock.clone(), metrics));
         let lists = SourceLists::new(local.clone(), sources.clone());
         let visibilities = Arc::new(Visibilities::new(local.clone(), sources.clone()));
-        let (successors, manifests, blobs, sizes, copies) = Default::default();
+        let (successors, manifests, mirrored, blobs, sizes, copies) = Default::default();
         Self {
             local,
             sources,
@@ -93,6 +95,7 @@ impl Fetcher {
             visibilities,
             successors,
             manifests,
+            mirrored,
             blobs,
             sizes,
             copies,
@@ -113,9 +116,7 @@ impl Fetcher {
         context: &RequestContext,
         reference: &Reference,
     ) -> Result<Won<Manifest>, Error> {
-        let wanted = reference.clone();
-        let ask: Ask<Manifest> =
-            Arc::new(move |request: SourceRequest| request.manifest(wanted.clone()).boxed());
+        let ask = ask_for_manifest(reference);
         let key = LookupKey::manifest(context, reference);
         match reference {
             Reference::Digest(_) => self.ask(&self.manifests, key, ask).await,
@@ -195,4 +196,9 @@ impl Fetcher {
         let (local, sources) = (self.local.clone(), self.sources.all());
         Box::pin(RunningLookup::run(local, self.downloads.clone(), sources, key.clone(), ask.clone()))
     }
+}
+
+fn ask_for_manifest(reference: &Reference) -> Ask<Manifest> {
+    let wanted = reference.clone();
+    Arc::new(move |request: SourceRequest| request.manifest(wanted.clone()).boxed())
 }

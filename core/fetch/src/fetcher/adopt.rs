@@ -128,6 +128,10 @@ impl Fetcher {
     ) -> Result<(), Error> {
         let reference = Reference::Digest(digest.clone());
         let (manifest, held) = match self.local.manifest(&context.repository, &reference).await {
+            // It counts as not held, because a full disk may have refused it.
+            Err(Error::ManifestUnknown) if self.sources.is_mirrored(&context.repository) => {
+                (self.missing_manifest(context, &reference).await?.0, false)
+            }
             Err(Error::ManifestUnknown) => (self.manifest(context, &reference).await?.content, false),
             here => (here?.0, true),
         };

@@ -29,8 +29,7 @@ impl Fetcher {
         }
         let found = match here {
             Err(Error::ManifestUnknown) if !self.sources.is_empty() => {
-                let found = self.manifest_elsewhere(context, reference).await;
-                found.map(|(manifest, source)| (manifest, Origin::Source(source)))
+                self.missing_manifest(context, reference).await
             }
             here => here,
         };
@@ -56,7 +55,7 @@ impl Fetcher {
         if !matches!(here, Err(Error::ManifestUnknown)) || self.sources.is_empty() {
             return here;
         }
-        let (Manifest { digest, media_type, bytes }, _) = self.manifest_elsewhere(context, reference).await?;
+        let (Manifest { digest, media_type, bytes }, _) = self.missing_manifest(context, reference).await?;
         Ok(ManifestHead { digest, media_type, size: bytes.len() as u64 })
     }
 
@@ -82,14 +81,22 @@ impl Fetcher {
         let won = self.manifest(context, known.as_ref().unwrap_or(reference)).await?;
         let from_member = self.sources.is_member(won.source) && !self.local.settings.read_only;
         if from_member || self.sources.is_mirrored(&context.repository) {
-            self.visibilities.check(&context.repository, Some(&won.content.digest)).await;
-            match self.keep_copy(&context.repository, &won.content).await {
-                // It is served without being stored.
-                Err(Error::DiskFull) => {}
-                kept => kept?,
-            }
+            self.cache_manifest(&context.repository, &won.content).await?;
         }
         Ok((won.content, won.source))
+    }
+
+    pub(super) async fn cache_manifest(
+        &self,
+        repository: &RepositoryName,
+        manifest: &Manifest,
+    ) -> Result<(), Error> {
+        self.visibilities.check(repository, Some(&manifest.digest)).await;
+        match self.keep_copy(repository, manifest).await {
+            // It is served without being stored.
+            Err(Error::DiskFull) => Ok(()),
+            kept => kept,
+        }
     }
 
     /// A blob of this node or of a source, without recording a pull.

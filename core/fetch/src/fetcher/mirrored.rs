@@ -1,0 +1,41 @@
+//! Copies a manifest of an upstream registry, which counts each download against a rate limit.
+
+use std::sync::Arc;
+
+use dockless_local::{Error, Manifest, Origin};
+use dockless_oci::Reference;
+use futures_util::FutureExt as _;
+
+use super::{Fetcher, ask_for_manifest};
+use crate::lookup::{LookupError, LookupKey, look_up};
+use crate::source::RequestContext;
+
+impl Fetcher {
+    /// Gets a manifest that this node has just been found to lack.
+    pub(super) async fn missing_manifest(
+        self: &Arc<Self>,
+        context: &RequestContext,
+        reference: &Reference,
+    ) -> Result<(Manifest, Origin), Error> {
+        if matches!(reference, Reference::Digest(_)) && self.sources.is_mirrored(&context.repository) {
+            let key = LookupKey::manifest(context, reference);
+            let begin = || self.clone().copy_mirrored(key.clone()).boxed();
+            return look_up(&self.mirrored, &key, !self.sources.is_private(), begin).await;
+        }
+        let (manifest, source) = self.manifest_elsewhere(context, reference).await?;
+        Ok((manifest, Origin::Source(source)))
+    }
+
+    /// Requests share this until the manifest is stored. Otherwise, one that arrives during the write would download it again.
+    async fn copy_mirrored(self: Arc<Self>, key: LookupKey) -> Result<(Manifest, Origin), LookupError> {
+        let (repository, ours) = (&key.context.repository, |error| LookupError { error, denied: None });
+        // An earlier copy may have ended since the caller looked.
+        match self.local.manifest(repository, &key.reference).await {
+            Err(Error::ManifestUnknown) => {}
+            here => return here.map_err(ours),
+        }
+        let won = self.begin(&key, &ask_for_manifest(&key.reference)).await?;
+        self.cache_manifest(repository, &won.content).await.map_err(ours)?;
+        Ok((won.content, Origin::Source(won.source)))
+    }
+}
