@@ -101,7 +101,7 @@ pub(crate) struct Plan {
     pub(crate) hosts: usize,
     /// Whether to build first. Otherwise the programs of the profile are measured as they are.
     pub(crate) builds: bool,
-    /// The cargo profile. Only the figures of `release` are recorded.
+    /// The cargo profile. The figures of `tune` are not recorded.
     profile: &'static str,
     /// The titles of the groups to measure.
     groups: Vec<&'static str>,
@@ -188,8 +188,8 @@ fn parse(root: &Path, words: &[&str]) -> Result<Plan, String> {
                     Only::rows_with(value, &Results::read(&root.join(RECORDED).join(report::RESULTS))?)?
             }
             "profile" => {
-                let known = ["release", "tune"].into_iter().find(|name| *name == value);
-                plan.profile = known.ok_or(format!("profile={value} is neither release nor tune"))?;
+                let known = ["release", "dist", "tune"].into_iter().find(|name| *name == value);
+                plan.profile = known.ok_or(format!("profile={value} is not release, dist or tune"))?;
             }
             "output" => plan.output = root.join(value),
             _ => {
@@ -204,7 +204,7 @@ fn parse(root: &Path, words: &[&str]) -> Result<Plan, String> {
         return Err("the rows of only= are in other groups than those of group=".to_owned());
     }
     if plan.output.as_os_str().is_empty() {
-        let is_recorded = plan.only.is_all() && plan.profile == "release";
+        let is_recorded = plan.only.is_all() && plan.profile != "tune";
         plan.output = root.join(if is_recorded { RECORDED } else { "target/bench" });
     }
     Ok(plan)

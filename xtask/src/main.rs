@@ -60,7 +60,7 @@ const USAGE: &str = "usage: cargo xtask <command>
   bench [KEY=VALUE]...  this registry against its peers, interleaved; writes docs/benchmarks/; most of an hour with rounds=1;
                     needs root. group=TITLE,… rounds=3 seconds=2 large_mib=1024 mbit=50 hosts=16 build=yes output=DIR
                     only=TEXT measures the rows with this text in their names
-                    profile=tune builds incrementally and with symbols, for a profiler
+                    profile=dist measures what ships; profile=tune builds incrementally and with symbols, for a profiler
   image             the node as one container image for amd64 and arm64, target/image/dockless.tar, for docker load,
                     podman load and skopeo, and its static binaries beside it; no engine is needed to make them. --json
   package           the node as Debian packages with its service, manual and completions, target/package/

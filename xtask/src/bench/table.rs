@@ -102,8 +102,8 @@ impl Table {
             (
                 "options",
                 format!(
-                    "rounds={} seconds={} large_mib={} mbit={} hosts={}",
-                    plan.rounds, plan.seconds, plan.large_mib, plan.mbit, plan.hosts
+                    "rounds={} seconds={} large_mib={} mbit={} hosts={} profile={}",
+                    plan.rounds, plan.seconds, plan.large_mib, plan.mbit, plan.hosts, plan.profile
                 ),
             ),
         ]);
