@@ -1,4 +1,4 @@
-//! Errors while the client is still sending: docker and podman print the message of the node.
+//! Errors while the client is still sending: docker, podman and curl get the response of the node.
 
 use dockless_testkit::process::Options;
 
@@ -61,4 +61,20 @@ fn an_exhausted_quota_rejects_pushes() {
     contains_all(&docker, &["denied: the quota of refused/** is used up"]);
     assert!(!docker.contains("Retrying"), "docker must not retry: {docker}");
     contains_all(&podman, &["denied: the quota of refused/** is used up"]);
+}
+
+/// The curl of Debian 12 loses a response that arrives together with a reset of its stream.
+#[test]
+fn curl_gets_the_refusal_of_an_upload_over_http2() {
+    let machine = crate::guides::Machine::new();
+    machine.serve("dockless serve --accounts");
+    for bytes in [200, 100_000, 20_000_000] {
+        let script = format!(
+            "head -c {bytes} /dev/zero >body
+             for _ in $(seq 10); do
+               curl -sk -o /dev/null -w '%{{http_version}} %{{http_code}},' -T body https://127.0.0.1:5000/v2/app/manifests/1 || true
+             done"
+        );
+        assert_eq!(machine.shell(&script).ok(), "2 401,".repeat(10), "{bytes} bytes");
+    }
 }

@@ -276,11 +276,12 @@ impl Handler {
         }
         self.locate_for_ollama(&mut response, &parts, &origin, record.route);
         self.set_common_headers(&mut response, &parts, &record);
-        if parts.version < Version::HTTP_2 {
-            close::discard_body(&mut response, &parts, &mut body, connection, &*self.runtime.clock).await;
-            if self.draining.load(Ordering::Relaxed) && !matches!(connection.peer, Peer::Member(_)) {
-                response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-            }
+        close::discard_body(&mut response, &parts, &mut body, connection, &self.runtime).await;
+        if parts.version < Version::HTTP_2
+            && self.draining.load(Ordering::Relaxed)
+            && !matches!(connection.peer, Peer::Member(_))
+        {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         record.received = body.received();
         if let Some(log) = &record.audit
