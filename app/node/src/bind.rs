@@ -195,7 +195,8 @@ fn has_no_such_address(error: &io::Error) -> bool {
 
 /// The error for a TCP socket that cannot be opened, with a hint.
 fn refused(runtime: &Runtime, address: SocketAddr, error: &io::Error) -> Failure {
-    let other = SocketAddr::new(address.ip(), if address.port() == 5000 { 5001 } else { 5000 });
+    // The ports after 5000 are the defaults of the node's other listeners.
+    let other = SocketAddr::new(address.ip(), if address.port() == 5000 { 5050 } else { 5000 });
     let elsewhere = format!("listen elsewhere, for example with `--listen {other}`");
     match error.kind() {
         ErrorKind::AddrInUse => {

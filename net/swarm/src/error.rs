@@ -85,7 +85,7 @@ pub enum SwarmError {
     #[error(transparent)]
     Token(#[from] TokenError),
     /// It cannot listen for other nodes, or another error at the start.
-    #[error(transparent)]
+    #[error("{0}{fix}", fix = fix_of(.0))]
     Start(#[from] StartError),
     /// Its files cannot be read or written.
     #[error("cannot read or write the files of the swarm: {0}")]
@@ -115,6 +115,10 @@ pub enum SwarmError {
     /// Accounts cannot be merged.
     #[error(transparent)]
     Merge(#[from] MergeError),
+}
+
+fn fix_of(error: &StartError) -> &'static str {
+    if matches!(error, StartError::Listen { .. }) { "; `swarm.listen` names another address" } else { "" }
 }
 
 /// Why accounts were not merged.
