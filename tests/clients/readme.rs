@@ -65,3 +65,23 @@ fn a_swarm_forms_without_ipv6() {
     lan.run("a$ dockless serve\nb$ dockless serve\na$ dockless swarm create\nb$ dockless join dls1-...@a");
     lan.machine("a").until("dockless swarm status --json | grep '\"connected\": true'");
 }
+
+#[test]
+fn a_swarm_is_created_while_its_node_starts() {
+    let lan = Lan::new(&["a"]);
+    let script = "(sleep 0.5; exec dockless serve) >node.log 2>&1 & trap \"kill $!; wait\" EXIT; dockless swarm create";
+    contains_all(&lan.machine("a").shell(script).ok(), &["dockless join dls1-"]);
+}
+
+#[test]
+fn the_errors_for_busy_ports_lead_to_a_swarm() {
+    let lan = Lan::new(&["a"]);
+    let machine = lan.machine("a");
+    machine.serve("dockless serve");
+    let hint = machine.shell("! dockless serve --data second 2>&1").ok();
+    let listen = hint.split('`').find(|part| part.starts_with("--listen")).unwrap();
+    machine.serve("dockless serve --listen 127.0.0.1:5001");
+    contains_all(&machine.shell("! dockless swarm create 2>&1").ok(), &["`swarm.listen`"]);
+    machine.serve(&format!("dockless serve {listen}"));
+    machine.run("dockless swarm create");
+}

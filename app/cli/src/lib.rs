@@ -13,13 +13,15 @@ mod terminal;
 mod transfer;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use admin_client::AdminClient;
 use admin_client::remote::Remote;
 use clap::{Args, CommandFactory, FromArgMatches as _, Parser, Subcommand};
-use dockless_config::failure::Failure;
+use dockless_config::failure::{Exit, Failure};
 use dockless_config::{self as config, Settings, Sources};
 use dockless_oci::target;
+use dockless_runtime::Runtime;
 use dockless_runtime::disk::RealDisk;
 
 use self::accounts::{login, org, public, token, user};
@@ -287,6 +289,21 @@ impl NodeArgs {
         }
     }
 
+    /// For the commands that follow `dockless serve &` in a script: waits briefly for the node of this machine.
+    async fn connect_once_started(&self) -> Result<AdminClient, Failure> {
+        const STARTED_WITHIN: Duration = Duration::from_secs(5);
+        let clock = Runtime::real().clock;
+        let until = clock.monotonic() + STARTED_WITHIN;
+        loop {
+            match self.connect().await {
+                Err(Failure { exit: Exit::Unreachable, .. })
+                    if self.remote.is_none() && clock.monotonic() < until => {}
+                connected => return connected,
+            }
+            clock.sleep(Duration::from_millis(100)).await;
+        }
+    }
+
     /// The data directory of the node, for commands that need more than a connection.
     fn data(&self) -> Result<PathBuf, Failure> {
         if self.remote.is_some() {
@@ -421,7 +438,7 @@ fn dispatch(command: Commands) -> Result<(), Failure> {
         Commands::History(history) => block_on(history.run()),
         Commands::Copy(copy) => block_on(copy.run()),
         Commands::Send(send) => block_on(send.run()),
-        Commands::Receive(receive) => block_on(async { receive.run(&dockless_runtime::Runtime::real()) }),
+        Commands::Receive(receive) => block_on(async { receive.run(&Runtime::real()) }),
         Commands::MoveIn(move_in) => block_on(move_in.run()),
         Commands::Replicate(replicate) => block_on(replicate.run()),
         Commands::Login(login) => block_on(login.run()),

@@ -92,7 +92,10 @@ impl Cluster {
             Commands::Join(join) => return join.join_as(Role::ClusterMember).await,
             Commands::Remove(remove) => &remove.node,
         };
-        let mut client = node.connect().await?;
+        let mut client = match self.command {
+            Commands::Create(_) => node.connect_once_started().await?,
+            _ => node.connect().await?,
+        };
         let join_command = |answer: JoinToken| print_command(node, &answer);
         let answer: Received<ClusterStatus> = match &self.command {
             Commands::Create(_) => {

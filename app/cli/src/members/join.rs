@@ -58,7 +58,7 @@ impl Join {
     /// Joins in this role; the node refuses a token for another.
     pub(super) async fn join_as(&self, role: Role) -> Result<(), Failure> {
         let Self { token, node } = self;
-        let client = node.connect().await.map_err(|failure| match failure.exit {
+        let client = node.connect_once_started().await.map_err(|failure| match failure.exit {
             Exit::Unreachable if node.remote.is_none() => {
                 failure.hint("start a node and join in one step: dockless serve --join TOKEN")
             }

@@ -127,7 +127,7 @@ impl Swarm {
             Action::Join(join) => join.run_for_swarm().await,
             Action::Lookup(lookup) => lookup.run().await,
             Action::Create(node) => {
-                print_command(node, &node.connect().await?.ask(op::CreateSwarm::at()).await?)
+                print_command(node, &node.connect_once_started().await?.ask(op::CreateSwarm::at()).await?)
             }
             Action::Token(Token { guest: true, node }) => print_guest_token(node).await,
             Action::Token(Token { node, .. }) => {
@@ -265,8 +265,10 @@ fn status(answer: &SwarmStatus) -> String {
     text.push_str(&joining(swarm));
     if !swarm.repositories.is_empty() {
         text.push_str(&format!(
-            "\n{} repositories have fewer than {} replicas:\n",
-            swarm.too_few_copies, swarm.copies
+            "\n{} {} fewer than {} replicas:\n",
+            swarm.too_few_copies,
+            if swarm.too_few_copies == 1 { "repository has" } else { "repositories have" },
+            swarm.copies
         ));
         for one in &swarm.repositories {
             let problem = one.problem.as_ref().map(|problem| format!(": {problem}")).unwrap_or_default();
@@ -383,7 +385,7 @@ mod tests {
         assert!(text.starts_with("this node is a 01234567 at 192.0.2.1:5001\n"), "{text}");
         let row: Vec<&str> = text.lines().nth(3).unwrap().split_whitespace().collect();
         assert_eq!(row, ["b", "abcdef01", "connected", "0.5", "ms", "192.0.2.2:5001"]);
-        assert!(text.ends_with("1 repositories have fewer than 3 replicas:\n  you/app (1)\n"), "{text}");
+        assert!(text.ends_with("1 repository has fewer than 3 replicas:\n  you/app (1)\n"), "{text}");
         let east = SwarmMember { zone: "east".to_owned(), ..SwarmMember::default() };
         let zones = members([east, SwarmMember::default()].into_iter().map(Provider::Member));
         assert!(zones.lines().nth(1).unwrap().ends_with(" east"), "{zones}");
