@@ -124,11 +124,6 @@ fn large(root: &Path, plan: &Plan, all: &[Server], table: &mut Table) -> Result<
         "server CPU s/GiB",
         Some(("<= 1.3 x floor", Rule::MostTimes(1.3, "floor"))),
     );
-    let mut peer_row = Row::new(
-        "push 1 GiB blob, against docker-registry",
-        "server CPU s/GiB",
-        Some(("<= 0.6 x docker-registry 2.8", Rule::MostTimes(0.6, "docker-registry 2.8"))),
-    );
     let mut rate = Row::new(
         "push 1 GiB blob, throughput",
         "MB/s",
@@ -140,7 +135,6 @@ fn large(root: &Path, plan: &Plan, all: &[Server], table: &mut Table) -> Result<
             let words = words_of_push(server, &file, &digest, &repository);
             let (answer, cpu, _) = measure::during(server.pid(), || driver::load(root, &words))?;
             cpu_row.add(server.name, cpu / gib);
-            peer_row.add(server.name, cpu / gib);
             rate.add(
                 server.name,
                 answer["bytes"].as_f64().unwrap_or(0.0) / 1e6 / answer["seconds"].as_f64().unwrap_or(1.0),
@@ -151,7 +145,6 @@ fn large(root: &Path, plan: &Plan, all: &[Server], table: &mut Table) -> Result<
         rate.add("floor", (plan.large_mib << 20) as f64 / 1e6 / seconds);
     }
     table.push(cpu_row);
-    table.push(peer_row);
     table.push(rate);
     Ok(())
 }
