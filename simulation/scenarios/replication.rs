@@ -79,6 +79,28 @@ fn a_member_that_is_cut_off_passes_a_deletion_on_only_when_it_is_back() {
 }
 
 #[test]
+fn a_deleted_tag_that_a_member_copied_while_cut_off_goes_when_it_is_back() {
+    // Only one of them keeps the rule afterwards.
+    for away in 0..3 {
+        play(swarm(3, 3), "", async move |scene| {
+            let target = scene.start_target().await;
+            target.host.stop().await.unwrap();
+            scene.push(away, APP, "v1", IMAGE).await;
+            scene.wait(10).await;
+            scene.group.inflict(away, Fault::Isolate);
+            scene.wait(60).await;
+            scene.users.change(scene.group.host((away + 1) % 3), DELETION).await.expect(202);
+            target.host.start().await.unwrap();
+            scene.wait(60).await;
+            assert!(has_tag(&target), "member {away} cannot know of the deletion");
+            scene.group.heal().await.unwrap();
+            scene.wait(60).await;
+            assert!(!has_tag(&target), "member {away} is back");
+        });
+    }
+}
+
+#[test]
 fn an_excluded_machine_stops_its_rules() {
     play(swarm(3, 2), "", async |scene| {
         let target = scene.start_target().await;

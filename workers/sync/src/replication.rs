@@ -12,6 +12,7 @@ mod pass;
 mod rows;
 mod runner;
 mod schedule;
+mod stand_ins;
 mod trial;
 
 use std::sync::Arc;

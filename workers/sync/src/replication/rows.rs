@@ -7,6 +7,7 @@
 //! | `rule-NAME/confirmed` | that of the latest one that confirms deletions |
 //! | `rule-NAME/upload-KEY` | an unfinished upload, for the [`UploadJournal`] |
 //! | `rule-NAME/setting-REPOSITORY:TAG` | the [`Record`] of a tag that is being set at the target, by a rule that deletes |
+//! | `rule-NAME/work-MEMBER` | a number that grows whenever that member of a swarm may have changed the target |
 //! | `tags-SCOPE/REPOSITORY:TAG` | a [`Record`] |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,7 @@ const PREFIX: &str = dockless_meta::RowKind::Replication.prefix();
 
 const UPLOAD: &str = "upload-";
 const SETTING: &str = "setting-";
+const WORK: &str = "work-";
 
 /// How often a change is tried while others change the same rows.
 const ATTEMPTS_MAX: usize = 5;
@@ -171,6 +173,20 @@ impl Rows {
 
     pub(super) fn set_status(&self, changes: &mut Changes, status: &RuleStatus) {
         changes.insert(self.rule_key("status"), Some(json!(status).to_string()));
+    }
+
+    pub(super) fn count_work(&self, changes: &mut Changes, member: &str) {
+        let key = self.rule_key(&format!("{WORK}{member}"));
+        let count = self.get::<u64>(&key).ok().flatten().unwrap_or(0);
+        changes.insert(key, Some(count.wrapping_add(1).to_string()));
+    }
+
+    /// The keys and values that [`Rows::count_work`] has stored for all members but one.
+    pub(super) fn work_of_others(&self, member: &str) -> Result<Vec<(String, String)>, Error> {
+        let prefix = self.rule_key(WORK);
+        let mut counts = self.ledger.view()?.accounts(&prefix, None, ACCOUNT_CHANGES_MAX)?;
+        counts.retain(|(key, _)| key[prefix.len()..] != *member);
+        Ok(counts)
     }
 
     pub(super) async fn store_request(&self, request: u64, confirms_deletions: bool) -> Result<(), Error> {

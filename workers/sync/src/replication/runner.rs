@@ -21,6 +21,7 @@ use super::losses::Losses;
 use super::pass::{Done, Outcome, Pass, Task, is_attachment};
 use super::rows::{Changes, Rows};
 use super::schedule::{Run, Schedule};
+use super::stand_ins::{StandIns, count_work};
 use crate::copy::{IMAGES_AT_ONCE, Transfers};
 use crate::{ANNOUNCED_WITHIN, CHECK_EVERY, is_chosen};
 
@@ -207,8 +208,14 @@ impl Runner {
                 () = replaced => {}
                 () = Box::pin(self.work()) => {}
             }
-            *self.state.lock() = None;
+            let was_interrupted = self.state.lock().take().is_some_and(|state| !state.claimed.is_empty());
             *self.changed.lock() = Changed::default();
+            // A tag may have been set without its record.
+            if was_interrupted {
+                let mut changes = Changes::new();
+                count_work(&self, &mut changes);
+                self.store_rows(&changes).await;
+            }
             clock.sleep(CHECK_EVERY).await;
         }
     }
@@ -221,7 +228,11 @@ impl Runner {
             Some(State { bytes: stored.bytes, comparison: stored.comparison, ..State::default() });
         // What was left before a restart has been due since then.
         let (mut due_since_ms, mut passes) = (stored.behind_since_ms, FuturesUnordered::new());
+        let mut stand_ins = StandIns::default();
         loop {
+            if stand_ins.have_worked(self) {
+                self.note_unknown();
+            }
             if passes.len() < PASSES_MAX
                 && let Some(run) = self.next_run(&schedule)
             {
@@ -420,6 +431,7 @@ impl Runner {
                 results.push(((route.from.clone(), tag), result));
             }
             if !changes.is_empty() {
+                count_work(self, &mut changes);
                 self.store(changes).await;
             }
             let since_ms = since_ms.unwrap_or_else(|| self.runtime.clock.unix_ms());
@@ -433,7 +445,11 @@ impl Runner {
     /// Stores records together with the status.
     async fn store(&self, mut changes: Changes) {
         self.rows.set_status(&mut changes, &self.with_state(|state| self.status_of(state)));
-        if let Err(error) = self.rows.store(&changes).await {
+        self.store_rows(&changes).await;
+    }
+
+    async fn store_rows(&self, changes: &Changes) {
+        if let Err(error) = self.rows.store(changes).await {
             tracing::warn!(rule = self.rule.name, %error, "cannot store the progress of a replication rule; the next comparison repeats it");
         }
     }
