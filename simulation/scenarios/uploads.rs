@@ -82,3 +82,19 @@ fn a_push_does_not_succeed_with_layers_that_an_outdated_member_has_reported() {
         scene.pull(0, "v1", IMAGE).await;
     });
 }
+
+#[test]
+fn a_push_uploads_a_layer_again_whose_only_member_is_lost() {
+    play(Setup::plain(Kind::Cluster, 3, 3), "", async |scene| {
+        let (group, layer) = (&scene.group, scene.users.images[PLATFORM].layers.last().unwrap());
+        // So that the others learn of the layer, but cannot copy it.
+        group.inflict(1, Fault::Firewall);
+        let target = format!("/v2/{APP}/blobs/uploads/?digest={}", layer.digest);
+        scene.users.send(group.host(1), "POST", &target, Some(layer)).await.expect(201);
+        group.inflict(1, Fault::Kill);
+        scene.wait(10).await;
+        assert!(!group.host(0).has_intact(layer));
+        scene.users.change(group.host(0), PUSH).await.expect(201);
+        scene.pull(2, "v1", PLATFORM).await;
+    });
+}

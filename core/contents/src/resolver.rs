@@ -92,6 +92,7 @@ impl Resolver {
         Box::pin(async move {
             match self.local.confirmed_size(&context.repository, digest).await {
                 Err(Error::BlobUnknown) if !self.fetcher.sources.is_empty() => {}
+                Ok(_) if self.may_be_stranded(&context.repository, digest).await? => {}
                 here => return here,
             }
             match self.fetcher.size(context, digest).await {
@@ -104,6 +105,14 @@ impl Resolver {
                 }
             }
         })
+    }
+
+    /// Whether a linked blob may exist only on the member of a cluster that received it. Only the push of a manifest
+    /// waits for further copies.
+    async fn may_be_stranded(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
+        let is_unreferenced = self.local.ledger.is_replicated()
+            && self.local.view()?.referenced_by(repository, digest)?.is_none();
+        Ok(is_unreferenced && !self.local.has_file(digest).await?)
     }
 
     /// Confirms that a tag or digest that was not found does not exist; without a name, that the lists of the
