@@ -6,6 +6,8 @@ use serde_json::{Value, json};
 use super::{
     APP, Caller, Change, Fault, IMAGE, Observer, PLATFORM, Scene, Seen, Setup, Upload, play, shown, swarm,
 };
+use crate::front::Front;
+use crate::plan::FrontKind;
 
 const PUSH: Change = Change::Push { repository: APP, tag: "v1", image: PLATFORM, upload: Upload::Whole };
 
@@ -125,6 +127,39 @@ fn a_stopping_member_hands_over_what_only_it_has() {
         scene.stop(0).await;
         scene.pull(1, "v1", PLATFORM).await;
     });
+}
+
+#[test]
+fn a_cache_in_front_warns_of_the_previous_image_and_a_mirror_does_not_go_back_to_it() {
+    for (kind, has_newest, expected) in [
+        (FrontKind::Mirror, true, PLATFORM),
+        (FrontKind::Mirror, false, IMAGE),
+        (FrontKind::Guest, false, IMAGE),
+    ] {
+        play(Setup { front: Some(kind), ..swarm(2, 2) }, "swarm.acknowledge = 1\n", async move |scene| {
+            let (group, users) = (&scene.group, &scene.users);
+            let front = Front::new(group, kind, 1);
+            front.connect(group, users).await.unwrap();
+            scene.push(1, APP, "v1", IMAGE).await;
+            group.settle().await.unwrap();
+            group.host(0).fill_disk(300 << 10);
+            users.change(group.host(1), PUSH).await.expect(201);
+            scene.get(0, &format!("/v2/{APP}/tags/list")).await.expect(200);
+            if has_newest {
+                assert_eq!(front.pull(users, APP, "v1").await, Ok(Seen::Image(PLATFORM)));
+            }
+            group.inflict(1, Fault::Kill);
+            scene.wait(20).await;
+            let at_member = Observer { users, host: group.host(0) }.pull(APP, "v1").await;
+            assert_eq!(at_member, Ok(Seen::Previous(IMAGE)));
+
+            let prefix = if kind == FrontKind::Mirror { "up.lan/" } else { "" };
+            let target = format!("/v2/{prefix}{APP}/manifests/v1");
+            let response = users.send(&front.host, "GET", &target, None).await.expect(200);
+            assert_eq!(response.body, users.images[expected].manifest.bytes, "{kind:?}");
+            assert!(response.header("warning").is_some(), "{kind:?}");
+        });
+    }
 }
 
 #[test]

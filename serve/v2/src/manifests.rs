@@ -59,7 +59,7 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
             found => found.map_err(|error| call.challenge_to_read_back(repository, error))?,
         };
         if let Some(response) = conditions::not_modified(call, &head.digest) {
-            return Ok(with_headers(call, response, &reference, &head.digest));
+            return Ok(currency.warned(with_headers(call, response, &reference, &head.digest)));
         }
         let mut response = reply::empty(StatusCode::OK);
         reply::set(response.headers_mut(), header::CONTENT_TYPE, &head.media_type);
@@ -78,7 +78,7 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
     let ((manifest, delivery), currency) =
         found.map_err(|error| call.challenge_to_read_back(repository, error))?;
     if let Some(response) = conditions::not_modified(call, &manifest.digest) {
-        return Ok(with_headers(call, response, &reference, &manifest.digest));
+        return Ok(currency.warned(with_headers(call, response, &reference, &manifest.digest)));
     }
     let mut response = reply::content(StatusCode::OK, &manifest.media_type, manifest.bytes);
     if let Some(warning) = &delivery.warning {
@@ -113,6 +113,7 @@ impl Currency {
 
     fn warned(&self, mut response: Response<ResponseBody>) -> Response<ResponseBody> {
         let text = match &self.stand_in {
+            // Mirrors recognise the last words.
             Some(StandIn { image: Some(_) }) => {
                 "110 - \"only a member that is away has the newest image of this tag: this is the previous one\""
             }

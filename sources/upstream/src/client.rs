@@ -549,9 +549,18 @@ impl UpstreamClient {
 
 /// Whether a list of Dockless may lack what an absent member has.
 pub(crate) fn may_be_incomplete(answer: &Response) -> bool {
+    warns(answer, "may be incomplete")
+}
+
+/// Whether a Dockless gives an earlier image of a tag, because the member with the newest one is away.
+pub(crate) fn is_previous_image(answer: &Response) -> bool {
+    warns(answer, "this is the previous one")
+}
+
+fn warns(answer: &Response, text: &str) -> bool {
     let mut warnings =
         answer.headers().get_all(header::WARNING).iter().filter_map(|value| value.to_str().ok());
-    warnings.any(|warning| warning.contains("may be incomplete"))
+    warnings.any(|warning| warning.contains(text))
 }
 
 fn is_rejected(answer: &Response) -> bool {

@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 
 use crate::address::UpstreamAddress;
 use crate::blob::{self, Download};
-use crate::client::{CATALOG, ClusterLogin, Request, UpstreamClient, is_web_page};
+use crate::client::{CATALOG, ClusterLogin, Request, UpstreamClient, is_previous_image, is_web_page};
 use crate::contact::Outcome;
 use crate::error::UpstreamSetupError;
 use crate::limits::Pulls;
@@ -357,6 +357,11 @@ impl dockless_fetch::Upstream for UpstreamRegistry {
         let Some(answer) = self.get_manifest(Method::HEAD, repository, &reference).await? else {
             return Ok(None);
         };
+        // The cached tag must not move back. Without one, the pull gets this image with a warning.
+        if is_previous_image(&answer) {
+            let why = "the member with the newest image of the tag is away";
+            return Err(SourceError::Refused(why.to_owned()));
+        }
         let digest = answer.headers().get(CONTENT_DIGEST).and_then(|digest| digest.to_str().ok());
         if let Some(digest) = digest.and_then(|digest| Digest::parse(digest).ok()) {
             return Ok(Some(digest));
