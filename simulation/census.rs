@@ -15,6 +15,8 @@ use crate::plan::{Kind, TAGS};
 /// What the storage members that run had at one moment.
 pub(crate) struct Census {
     stores: BTreeMap<usize, Store>,
+    /// Their copies are no replicas.
+    caches: Vec<Store>,
     /// The replicas that each image should have.
     pub(crate) wanted: usize,
 }
@@ -59,7 +61,9 @@ impl Census {
             Some((*number, Store::read(&host.view()?, &files, images, scope)))
         };
         let wanted = if group.setup.kind == Kind::Swarm { group.setup.copies } else { storage.len() };
-        Self { stores: storage.iter().filter_map(read).collect(), wanted }
+        let caches = group.numbers().filter(|number| group.setup.is_cache(*number));
+        let caches = caches.filter_map(|number| Some(read(&number)?.1)).collect();
+        Self { stores: storage.iter().filter_map(read).collect(), caches, wanted }
     }
 
     /// The members that have a whole image.
@@ -77,14 +81,18 @@ impl Census {
         self.holders(repository, image).filter(is_named).collect()
     }
 
-    /// Checks that the images with tags in `state` had their replicas. A change that a cluster has not confirmed "may still
-    /// take effect", as its response says, also after the count.
+    /// Checks that the images with tags in `state` had their replicas. A change that was not acknowledged may
+    /// still take effect after the count.
     pub(crate) fn check(&self, state: &State, history: &History) -> Checked {
         for (name, seen) in state {
             if let (Name::Tag(repository, tag), Seen::Image(image)) = (*name, *seen) {
                 let replicas = self.replicas(repository, tag, image);
                 let came_later = history.is_undecided(*name, *seen)
-                    && self.stores.values().all(|store| store.tags.get(name) != Some(&image));
+                    && self
+                        .stores
+                        .values()
+                        .chain(&self.caches)
+                        .all(|store| store.tags.get(name) != Some(&image));
                 if replicas.len() < self.wanted && !came_later {
                     return Err(format!(
                         "the status hides missing replicas: {name:?} is {seen:?} on {replicas:?}, not on {} members",

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use dockless_oci::RepositoryName;
 use dockless_runtime::Runtime;
 use dockless_testkit::Response;
 
@@ -10,7 +11,7 @@ use crate::change::{Change, Users};
 use crate::host::{Host, shown};
 use crate::network::Wires;
 use crate::observation::Observer;
-use crate::plan::Setup;
+use crate::plan::{Kind, Setup};
 
 pub(crate) struct SingleNode {
     pub(crate) host: Host,
@@ -30,6 +31,20 @@ impl SingleNode {
         Observer { users: &self.users, host: &self.host }
     }
 
+    /// Each member of a swarm counts its own bytes. An image that this node has from before a quota may be new there.
+    fn is_over_quota_of_member(&self, change: Change, of_group: &Response) -> bool {
+        let (Change::Push { repository, image, .. } | Change::SetTag { repository, image, .. }) = change
+        else {
+            return false;
+        };
+        let (name, digest) =
+            (RepositoryName::parse(repository).unwrap(), &self.users.images[image].manifest.digest);
+        self.users.setup.kind == Kind::Swarm
+            && of_group.status == 403
+            && shown(of_group).contains("the quota of")
+            && self.host.view().unwrap().manifest_head(&name, digest).unwrap().is_some()
+    }
+
     /// Makes the change too, and compares the responses. With `may_keep_garbage`, the group may have kept a blob that
     /// this node has collected, because a member had just asked for it.
     pub(crate) async fn follow(
@@ -38,6 +53,9 @@ impl SingleNode {
         of_group: &Response,
         may_keep_garbage: bool,
     ) -> Checked {
+        if self.is_over_quota_of_member(change, of_group) {
+            return Ok(());
+        }
         let own = self.users.change(&self.host, change).await;
         if may_keep_garbage
             && matches!((change, of_group.status, own.status), (Change::DeleteBlob { .. }, 200..300, 404))

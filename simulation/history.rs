@@ -233,10 +233,10 @@ impl History {
         writes.into_iter().map(|(name, ..)| name).collect()
     }
 
-    /// Whether a cluster has left open if a name got this value.
+    /// Whether a request has left open if a name got this value.
     pub(crate) fn is_undecided(&self, name: Name, value: Seen) -> bool {
         let mut open = self.registers.get(&name).into_iter().flat_map(Register::open);
-        self.setup.kind == Kind::Cluster && open.any(|write| write.value == value && !write.is_acknowledged)
+        open.any(|write| write.value == value && !write.is_acknowledged)
     }
 
     fn may_expire(&self, name: Name) -> bool {

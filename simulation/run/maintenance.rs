@@ -1,10 +1,15 @@
 //! The steps of the operator: machines join and go, and disks are replaced. Nobody pulls before a disk is destroyed,
 //! because a pull makes a further copy.
 
+use dockless_meta::UnusedCause;
+use dockless_oci::RepositoryName;
+use dockless_oci::manifest::ReferenceKind;
+
 use super::Run;
 use crate::Checked;
 use crate::census::Census;
 use crate::change::{Change, Upload};
+use crate::host::Host;
 use crate::observation::Seen;
 use crate::plan::{APP, Action, HOME, Kind, Logins};
 use crate::reached::Rare;
@@ -74,7 +79,32 @@ impl Run {
             Action::Damage(image) => self.damage(at, image).await?,
             _ => unreachable!("{action:?} is no step of the operator"),
         }
+        self.forget_deleted_images().await;
         self.heal_faults().await
+    }
+
+    /// An image whose last tag was deleted gets no new replicas, so it goes with the last member that has it. The single
+    /// node then deletes it too.
+    async fn forget_deleted_images(&self) {
+        let Some(single) = self.single.as_ref().filter(|_| self.group.setup.kind == Kind::Swarm) else {
+            return;
+        };
+        for &repository in self.scope.images.keys() {
+            let name = RepositoryName::parse(repository).unwrap();
+            let is_gone = |image: &usize| {
+                let digest = &self.users.images[*image].manifest.digest;
+                let lacks =
+                    |host: &Host| host.view().unwrap().manifest_head(&name, digest).unwrap().is_none();
+                let unused = single.host.view().unwrap().unused_since(ReferenceKind::Manifest, &name, digest);
+                unused.unwrap().is_some_and(|unused| unused.cause == UnusedCause::Released)
+                    && self.group.members().all(lacks)
+            };
+            // Each deletion may release a platform or a referrer.
+            while let Some(image) = (0..self.users.images.len()).find(is_gone) {
+                let deletion = Change::DeleteManifest { repository, image, by_rest: false };
+                single.users.change(&single.host, deletion).await.expect(202);
+            }
+        }
     }
 
     /// A push that waits for a second copy survives the loss of the first.
