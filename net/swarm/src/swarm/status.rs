@@ -96,7 +96,12 @@ impl Swarm {
             Operation::JoinSwarm => {
                 let JoinToken { token } = read::<op::JoinSwarm>(body)?;
                 self.join(token.parse()?).await?;
-                Response::json(&self.status().await?)
+                let status = self.status().await?;
+                // After a crash, only these can tell it a new secret. A failure is logged and retried in the background.
+                if let Some(running) = self.connection.running() {
+                    let _ = running.save_members(&self.connection.state).await;
+                }
+                Response::json(&status)
             }
             Operation::LeaveSwarm => {
                 let Leave { force } = read::<op::LeaveSwarm>(body)?;
