@@ -307,7 +307,8 @@ impl NameResolver {
 
     /// Deletes the tags that a deleted manifest still has, once the replica holders and the authors of the tags have answered.
     async fn delete_dangling_tags(&self, repository: &RepositoryName, manifest: Digest) -> Result<(), Error> {
-        let authors = self.peers.authors_of_dangling(repository, &manifest)?;
+        let tags = self.peers.dangling_tags(&self.peers.registry.stored().view()?, repository, &manifest)?;
+        let authors = BTreeSet::from_iter(tags.iter().map(|tag| tag.stamp.node));
         if authors.is_empty() {
             return Ok(());
         }
@@ -324,7 +325,7 @@ impl NameResolver {
                 };
         }
         if is_certain {
-            return self.peers.delete_dangling(repository, &manifest).await;
+            return self.peers.delete_dangling(repository, &manifest, &tags).await;
         }
         self.peers.note_dangling(repository, [manifest].into())
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dockless_meta::{CHANGES_MAX, NameChange, NodeId, Stamp, View};
+use dockless_meta::{CHANGES_MAX, NameChange, Stamp, View};
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::Error;
 use parking_lot::Mutex;
@@ -42,19 +42,14 @@ impl Peers {
         Ok(())
     }
 
-    /// The members that set the dangling tags of a manifest.
-    pub fn authors_of_dangling(
+    /// Deletes those of the `checked` tags of a manifest that are still dangling. Each tombstone overrides only the change
+    /// that it follows, so no later push of the tag is lost.
+    pub async fn delete_dangling(
         &self,
         repository: &RepositoryName,
         manifest: &Digest,
-    ) -> Result<BTreeSet<NodeId>, Error> {
-        let tags = self.dangling_tags(&self.registry.stored().view()?, repository, manifest)?;
-        Ok(tags.into_iter().map(|tag| tag.stamp.node).collect())
-    }
-
-    /// Deletes the dangling tags of a manifest. Each tombstone overrides only the change that it follows,
-    /// so no later push of the tag is lost.
-    pub async fn delete_dangling(&self, repository: &RepositoryName, manifest: &Digest) -> Result<(), Error> {
+        checked: &[NameChange],
+    ) -> Result<(), Error> {
         let view = self.registry.stored().view()?;
         let Some(member) = view.member()? else { return Ok(()) };
         let tombstone = |tag: NameChange| NameChange {
@@ -64,15 +59,17 @@ impl Peers {
             signature: None,
             ..tag
         };
-        let tombstones =
-            self.dangling_tags(&view, repository, manifest)?.into_iter().map(tombstone).collect();
+        let dangling = self.dangling_tags(&view, repository, manifest)?;
+        let tombstones = dangling.into_iter().filter(|tag| checked.contains(tag)).map(tombstone).collect();
         drop(view);
         self.registry.merge_changes(tombstones).await
     }
 
-    /// The changes of the tags that were set before the deletion of their manifest. A later one came with a new push of
-    /// the manifest, and an immutable one restores it.
-    fn dangling_tags(
+    /// The changes of the tags whose manifest is deleted, as far as this node knows. An immutable one restores it.
+    ///
+    /// A tag that is later than the deletion usually came with a new push of the manifest. But it may only have replaced
+    /// a tag of a fast clock, so it counts if its author can be asked.
+    pub fn dangling_tags(
         &self,
         view: &View,
         repository: &RepositoryName,
@@ -80,11 +77,14 @@ impl Peers {
     ) -> Result<Vec<NameChange>, Error> {
         let latest = view.change(repository, &Reference::Digest(manifest.clone()))?;
         let Some(deletion) = latest.filter(|change| change.target.is_none()) else { return Ok(Vec::new()) };
+        let is_known = |node| node == self.discovery.id() || self.discovery.member(&node).is_some();
         let mut dangling = Vec::new();
         for tag in view.tags_of(repository, manifest, CHANGES_MAX)? {
             if !self.registry.settings().storage.is_immutable(repository, &tag) {
                 let change = view.change(repository, &Reference::Tag(tag))?;
-                dangling.extend(change.filter(|change| change.stamp < deletion.stamp));
+                dangling.extend(
+                    change.filter(|change| change.stamp < deletion.stamp || is_known(change.stamp.node)),
+                );
             }
         }
         Ok(dangling)
