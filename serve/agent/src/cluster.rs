@@ -88,9 +88,12 @@ impl Agent {
         };
         let (status, current) = (answer.status(), copies::digest_in(answer.headers()));
         // A client that may only push gets an answer to a `HEAD` too.
-        let may_pull = (status.is_success() || status == StatusCode::NOT_MODIFIED)
-            && (*call.method == Method::GET || caller.token.is_some());
-        if may_pull {
+        let is_pull = *call.method == Method::GET || caller.token.is_some();
+        let may_pull = is_pull && (status.is_success() || status == StatusCode::NOT_MODIFIED);
+        // A guest needs a login to confirm that, and has none after a restart.
+        let is_tag_gone =
+            status == StatusCode::NOT_FOUND && known.is_some() && copies::tag(endpoint).is_some();
+        if may_pull || is_pull && is_tag_gone {
             self.registries.note_reader(copy, self.authorization(call.headers).as_ref());
         }
         if let Some(login) = &login {
