@@ -310,7 +310,10 @@ impl Runner {
     /// Looks at some tags.
     async fn catch_up(&self, names: Vec<Name>) {
         let pass = Pass::new(self, false, self.with_state(|state| state.is_following));
-        self.finish(&pass, self.tasks(names), None, || ()).await;
+        // Only a comparison reports the deletions that wait.
+        if self.finish(&pass, self.tasks(names), None, || ()).await.unconfirmed > 0 {
+            self.note_unknown();
+        }
     }
 
     /// Looks at all tags.
