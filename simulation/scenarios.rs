@@ -12,6 +12,7 @@ mod removals;
 mod replication;
 mod rules;
 mod safety;
+mod shortened;
 mod uploads;
 
 use std::time::Duration;
