@@ -90,7 +90,7 @@ impl Agent {
         // A client that may only push gets an answer to a `HEAD` too.
         let is_pull = *call.method == Method::GET || caller.token.is_some();
         let may_pull = is_pull && (status.is_success() || status == StatusCode::NOT_MODIFIED);
-        // A guest needs a login to confirm that, and has none after a restart.
+        // A guest needs a login to confirm a deletion, and has none after a restart.
         let is_tag_gone =
             status == StatusCode::NOT_FOUND && known.is_some() && copies::tag(endpoint).is_some();
         if may_pull || is_pull && is_tag_gone {

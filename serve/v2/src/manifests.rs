@@ -113,7 +113,7 @@ impl Currency {
 
     fn warned(&self, mut response: Response<ResponseBody>) -> Response<ResponseBody> {
         let text = match &self.stand_in {
-            // Mirrors recognise the last words.
+            // Mirrors match on "this is the previous one".
             Some(StandIn { image: Some(_) }) => {
                 "110 - \"only a member that is away has the newest image of this tag: this is the previous one\""
             }

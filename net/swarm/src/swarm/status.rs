@@ -97,7 +97,7 @@ impl Swarm {
                 let JoinToken { token } = read::<op::JoinSwarm>(body)?;
                 self.join(token.parse()?).await?;
                 let status = self.status().await?;
-                // After a crash, only these can tell it a new secret. A failure is logged and retried in the background.
+                // After a crash, the node asks the saved members for a new secret. A background task saves them too.
                 if let Some(running) = self.connection.running() {
                     let _ = running.save_members(&self.connection.state).await;
                 }
