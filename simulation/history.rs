@@ -18,7 +18,7 @@ pub(crate) struct History {
     earlier: BTreeSet<(Name, Seen)>,
     /// The members that have been broken or restarted since then, and may have missed changes.
     suspects: BTreeSet<usize>,
-    /// The earlier suspects of a cluster, for which acknowledgements may not wait yet.
+    /// The members of a cluster for which acknowledgements may not wait yet, such as earlier suspects.
     skipped: BTreeSet<usize>,
     /// Changes of one step are concurrent.
     step: usize,
@@ -90,6 +90,10 @@ impl History {
         self.registers = state.iter().map(|(name, seen)| (*name, register(*seen))).collect();
         let suspects = std::mem::take(&mut self.suspects);
         self.skipped.extend(suspects.into_iter().filter(|_| self.setup.kind == Kind::Cluster));
+    }
+
+    pub(crate) fn skip(&mut self, members: impl Iterator<Item = usize>) {
+        self.skipped.extend(members);
     }
 
     pub(crate) fn on_recovery_noticed(&mut self) {

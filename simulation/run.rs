@@ -31,6 +31,12 @@ const REUSED_FOR: Duration = Duration::from_millis(1_100);
 /// The members of a cluster need this long to notice that a skipped one keeps up again.
 const RECOVERY_NOTICED_WITHIN: Duration = Duration::from_secs(1);
 
+/// A cluster acknowledges a change this long after a fault if it has waited half a second for a member in vain.
+const SKIPPED_AFTER_MS: std::ops::Range<u128> = 450..550;
+
+/// A cluster has a new leader this long after such an acknowledgement.
+const ELECTED_WITHIN: Duration = Duration::from_secs(1);
+
 /// Less than the 30 days after which an absent member must be forgotten.
 const WEEKS_MS: i64 = 21 * 24 * 3_600_000;
 
@@ -153,6 +159,17 @@ impl Run {
             && faults.iter().any(|(_, fault)| matches!(fault, Fault::IsolateWith(_)))
         {
             self.history.suspect(self.group.numbers());
+        }
+    }
+
+    /// A leader may fail when it has told only some followers of a commit. The others learn it from the next leader, too
+    /// late for the acknowledgement (seed 83121).
+    fn note_skipped_followers(&mut self, inflicted_at: Duration) {
+        let now = self.group.world.clock.monotonic();
+        let waited_ms = now.saturating_sub(inflicted_at).as_millis();
+        if self.group.setup.kind == Kind::Cluster && SKIPPED_AFTER_MS.contains(&waited_ms) {
+            self.history.skip(self.group.numbers());
+            self.recovered_at = now + ELECTED_WITHIN;
         }
     }
 
@@ -281,10 +298,12 @@ impl Run {
                 let interrupt = async {
                     self.group.world.clock.sleep(Duration::from_millis(after_ms)).await;
                     self.group.inflict(victim, fault);
+                    self.group.world.clock.monotonic()
                 };
-                let (response, ()) =
+                let (response, inflicted_at) =
                     futures_util::future::join(self.users.change(host, change), interrupt).await;
                 self.note_faults();
+                self.note_skipped_followers(inflicted_at);
                 self.record(Some(at), change, &response).await
             }
             Action::Together(change, after_ms, other, rival)
