@@ -11,7 +11,7 @@ use bytes::Bytes;
 use dockless_api::{MemberStream, Peer};
 use dockless_backup::backup::{Origin, destination};
 use dockless_config::{Settings, Sources};
-use dockless_meta::{Ledger, View};
+use dockless_meta::{Command, Ledger, View};
 use dockless_node::embedded::Embedded;
 use dockless_runtime::disk::{read_file, remove_tree, write_file_durable};
 use dockless_runtime::simulation::{Random, SimDisk, SimEntropy};
@@ -261,6 +261,12 @@ impl Host {
     /// The tables of its node, if that runs.
     pub(crate) fn view(&self) -> Option<View> {
         self.node.borrow().as_ref()?.ledger.clone().now_or_never()?.ok()?.view().ok()
+    }
+
+    /// Changes the ledger of its running node, as an earlier release would have.
+    pub(crate) async fn submit(&self, command: Command) {
+        let ledger = self.node.borrow().as_ref().unwrap().ledger.clone();
+        ledger.await.unwrap().submit(command).await.unwrap().outcome.unwrap();
     }
 
     /// Leaves so many bytes free.

@@ -21,6 +21,7 @@ mod routes;
 mod run;
 mod scenarios;
 mod seeds;
+mod spellings;
 
 /// The error is a promise that the product has broken.
 type Checked<T = ()> = Result<T, String>;

@@ -32,10 +32,12 @@ pub(crate) enum Rare {
     DamagedFile,
     AnswersBesideFaults,
     TooFewReplicasReported,
+    ShortNameWithoutUpstream,
+    PrivateImageBesideOpenMember,
 }
 
 impl Rare {
-    pub(crate) const ALL: [Self; 26] = [
+    pub(crate) const ALL: [Self; 28] = [
         Self::Cluster,
         Self::FiveVoters,
         Self::Agent,
@@ -62,6 +64,8 @@ impl Rare {
         Self::DamagedFile,
         Self::AnswersBesideFaults,
         Self::TooFewReplicasReported,
+        Self::ShortNameWithoutUpstream,
+        Self::PrivateImageBesideOpenMember,
     ];
 
     pub(crate) fn note_if(self, is_reached: bool) {

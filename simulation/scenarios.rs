@@ -5,6 +5,7 @@ mod departures;
 mod disks;
 mod exclusions;
 mod joins;
+mod leftovers;
 mod mirrors;
 mod names;
 mod reconnections;

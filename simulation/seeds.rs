@@ -11,10 +11,13 @@ use dockless_runtime::Clock as _;
 use crate::plan::Plan;
 use crate::reached::Rare;
 use crate::run::{carry_out, simulate};
-use crate::{Checked, process, reached};
+use crate::{Checked, process, reached, spellings};
 
 const PASSED: &str = "passed: ";
 const FAILED: &str = "failed: ";
+
+/// One of so many seeds also runs a swarm of members with different settings.
+const SPELLINGS_EVERY: u64 = 8;
 
 /// All that decides a run.
 #[derive(Clone)]
@@ -123,6 +126,12 @@ fn one_seed() {
         let result = carry_out(simulation, &plan).await;
         let (trace, time) = (process::trace(), simulation.clock().monotonic());
         result.map(|()| format!("{trace:016x}/{time:?} {}", reached::names().join(" ")))
+    });
+    // A shortened plan is about the first run.
+    let has_second_run = case.seed.is_multiple_of(SPELLINGS_EVERY) && !case.is_basic && case.steps.is_none();
+    let result = result.and_then(|trace| match has_second_run {
+        true => Ok(format!("{trace} {}", spellings::run(case.seed)?.join(" "))),
+        false => Ok(trace),
     });
     match result {
         Ok(trace) => println!("{PASSED}{trace}"),

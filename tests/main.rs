@@ -43,6 +43,8 @@ mod mirror;
 #[cfg(test)]
 mod model;
 #[cfg(test)]
+mod names;
+#[cfg(test)]
 mod ndn;
 #[cfg(test)]
 mod objects;

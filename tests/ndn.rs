@@ -5,7 +5,7 @@ mod registration;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use dockless_oci::Algorithm;
+use dockless_oci::{Algorithm, hex};
 use dockless_runtime::Clock as _;
 use dockless_runtime::clock::real::RealClock;
 use dockless_runtime::disk::{RealDisk, write_file_durable};
@@ -58,6 +58,23 @@ fn client_with(registry: SocketAddr, router: [&str; 2]) -> Process {
 
 async fn blob(client: &Client, repository: &str, blob: &Content) -> Response {
     client.get(&format!("/v2/{repository}/blobs/{}", blob.digest)).send().await
+}
+
+/// Whether the node with the prefix `/test` at a TCP port answers an Interest for a small layer with its data.
+pub(crate) async fn sends_segment(port: u16, repository: &str, layer: &Content) -> bool {
+    let tlv = |kind: u8, value: &[u8]| [&[kind, value.len().try_into().unwrap()], value].concat();
+    let digest = hex::decode(layer.digest.hex()).unwrap();
+    let name = [tlv(8, b"test"), tlv(8, repository.as_bytes()), tlv(8, &digest), tlv(50, &[0])].concat();
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+    let nonce = u32::from(stream.local_addr().unwrap().port()).to_be_bytes();
+    stream.write_all(&tlv(5, &[tlv(7, &name), tlv(10, &nonce), tlv(12, &[0xff; 2])].concat())).await.unwrap();
+    let mut answer = vec![0; 9000];
+    let length =
+        dockless_runtime::timeout(&RealClock::new(), Duration::from_secs(60), stream.read(&mut answer))
+            .await
+            .unwrap()
+            .unwrap();
+    answer[..length].windows(layer.bytes.len()).any(|part| part == layer.bytes)
 }
 
 /// Pulls everything and compares it.

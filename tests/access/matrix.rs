@@ -3,15 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
-use dockless_oci::{Digest, hex};
-use dockless_runtime::clock::real::RealClock;
-use dockless_runtime::timeout;
+use dockless_oci::Digest;
 use dockless_testkit::client::basic;
 use dockless_testkit::{Machine, tier};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 
 use super::credentials::Origin::{
     Administrator, Anonymous, ConfiguredKey, DerivedToken, FileUser, OpenId, OrganisationRobot, Password,
@@ -148,17 +143,7 @@ async fn ask(site: &Site, route: &Route, credential: &Credential, serial: u32) -
 
 /// Whether an Interest for the layer is answered with its data.
 pub(super) async fn sends_segment(site: &Site, repository: &str) -> bool {
-    let tlv = |kind: u8, value: &[u8]| [&[kind, value.len().try_into().unwrap()], value].concat();
-    let layer = &site.image.layers[0];
-    let digest = hex::decode(layer.digest.hex()).unwrap();
-    let name = [tlv(8, b"test"), tlv(8, repository.as_bytes()), tlv(8, &digest), tlv(50, &[0])].concat();
-    let mut stream = TcpStream::connect(("127.0.0.1", site.ndn_port)).await.unwrap();
-    let nonce = u32::from(stream.local_addr().unwrap().port()).to_be_bytes();
-    stream.write_all(&tlv(5, &[tlv(7, &name), tlv(10, &nonce), tlv(12, &[0xff; 2])].concat())).await.unwrap();
-    let mut answer = vec![0; 9000];
-    let length =
-        timeout(&RealClock::new(), Duration::from_secs(60), stream.read(&mut answer)).await.unwrap().unwrap();
-    answer[..length].windows(layer.bytes.len()).any(|part| part == layer.bytes)
+    crate::ndn::sends_segment(site.ndn_port, repository, &site.image.layers[0]).await
 }
 
 /// A node with all credentials.

@@ -42,8 +42,10 @@ async fn establish(members: &[Machine]) {
         member.wait_for("it is established", |status| status.established).await;
     }
     for member in members.iter().take(10) {
-        becomes_cheap(member, "/v2/unknown/manifests/v1", 404, 4).await;
+        becomes_cheap(member, "/v2/docker.io/you/unknown/manifests/v1", 404, 4).await;
     }
+    // A short name may also mean an image that another member has imported, which is a second lookup.
+    becomes_cheap(&members[0], "/v2/unknown/manifests/v1", 404, 2 * 4).await;
 }
 
 fn start(secret: u8, count: usize, settings: &[(&str, &str)]) -> Vec<Machine> {

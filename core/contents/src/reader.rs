@@ -1,5 +1,6 @@
 //! The steps of a pull before and after the `Gate`: resolving names, and recording what was sent.
 
+mod names;
 pub(crate) mod parts;
 pub(crate) mod referrers;
 

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use dockless_fetch::{Fetcher, Mirror, RequestContext, UpstreamName, public_name};
+use dockless_fetch::{Fetcher, Mirror, RequestContext};
 use dockless_local::{Error, Freshness, LocalStorage};
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::{BoxFuture, Lru};
 
-/// Finds out what the names in a request mean, and whether they exist.
+/// Finds out what the tags and digests of a repository point to, and whether they exist.
 pub struct Resolver {
     pub(crate) local: Arc<LocalStorage>,
     pub(crate) fetcher: Arc<Fetcher>,
@@ -35,43 +35,6 @@ impl Resolver {
             }
             Ok(freshness)
         })
-    }
-
-    /// The repositories that a client may mean, the most likely first. There are two if the node mirrors a registry and
-    /// has no repository of the requested name itself: `library/alpine` can be one of docker.io. `reference` is the
-    /// requested tag or manifest.
-    pub fn meant<'a>(
-        &'a self,
-        context: &'a RequestContext,
-        reference: Option<&'a Reference>,
-    ) -> BoxFuture<'a, Result<Vec<RequestContext>, Error>> {
-        Box::pin(async move {
-            let Some(UpstreamName { repository, explicit }) = self.fetcher.upstream_name(context) else {
-                return Ok(vec![context.clone()]);
-            };
-            let upstream = RequestContext { repository, namespace: None, ..context.clone() };
-            if explicit {
-                return Ok(vec![upstream]);
-            }
-            if let (Some(names), None | Some(Reference::Tag(_))) = (&self.fetcher.names.0, reference) {
-                // Any tag that was pushed to another node hides the upstream repository, not only the requested one.
-                let is_held = !self.local.view()?.manifests(&context.repository, None, 1)?.is_empty();
-                names
-                    .refresh(&context.repository, reference.filter(|_| is_held).map(std::slice::from_ref))
-                    .await;
-            }
-            let is_here = self.local.view()?.repository_exists(&context.repository)?;
-            Ok(if is_here { vec![context.clone()] } else { vec![upstream, context.clone()] })
-        })
-    }
-
-    /// The imported repository that a client may mean, if only other members of a swarm can have it.
-    pub fn imported_elsewhere(&self, context: &RequestContext) -> Option<UpstreamName> {
-        self.fetcher.names.0.as_ref()?;
-        let name =
-            public_name::imported(context).filter(|_| self.fetcher.upstream_name(context).is_none())?;
-        let is_own = self.local.view().ok()?.repository_exists(&context.repository).ok()?;
-        (name.explicit || !is_own).then_some(name)
     }
 
     /// Asks the other members for a repository, and returns whether this node knows it now.

@@ -67,11 +67,13 @@ impl Fetcher {
         Self::with_downloads(self.downloads.clone(), NameSync::default(), sources, metrics)
     }
 
-    /// The repository of another registry that a client may mean: a mirrored one, or one that was imported.
+    /// The repository of another registry that a client may mean: one that this node or another member mirrors, or one
+    /// that was imported.
     pub fn upstream_name(&self, context: &RequestContext) -> Option<UpstreamName> {
         self.sources.upstream_name(context).or_else(|| {
             let name = public_name::imported(context)?;
-            self.local.view().ok()?.repository_exists(&name.repository).ok()?.then_some(name)
+            let is_here = self.local.view().ok()?.repository_exists(&name.repository).ok()?;
+            (is_here || !self.other_mirrors(&name.repository).is_empty()).then_some(name)
         })
     }
 

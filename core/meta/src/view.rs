@@ -697,6 +697,23 @@ impl View {
         Ok((changes, end.map(|end| key::name(&end[prefix.len()..])).transpose()?))
     }
 
+    /// Whether a push to a repository is known, by any member. With a full page of deletions, one is assumed.
+    ///
+    /// # Errors
+    /// See [`View`].
+    pub fn knows_push_to(&self, repository: &RepositoryName) -> Result<bool, LedgerError> {
+        // A pull may wait for this.
+        const PAGE: usize = 200;
+        let prefix = key::of_repository(repository);
+        let page = rows::starting_with(&*self.tables, Table::Changes, &prefix, PAGE)?;
+        for row in &page {
+            if ChangeRow::decode(&row.value).map_err(TableError::from)?.target.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(page.len() == PAGE)
+    }
+
     /// Whether the newest change of a name is one that this node has [brought](crate::NewStamp::Brought).
     ///
     /// # Errors

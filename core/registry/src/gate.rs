@@ -8,6 +8,7 @@ pub(crate) mod decrypted;
 mod deltas;
 mod images;
 mod mount;
+mod names;
 mod read_back;
 
 use std::sync::{Arc, LazyLock};
@@ -25,7 +26,9 @@ use crate::push::{PutDone, PutRequest};
 use crate::registry::Registry;
 use crate::settings::{PolicyMode, PolicyRule, holds_data};
 
+pub use self::names::Meaning;
 pub use self::read_back::ReadBack;
+
 static OWNER: LazyLock<Caller> = LazyLock::new(Caller::administrator);
 
 /// The content of a registry, as far as one caller may read it.
@@ -41,6 +44,8 @@ pub struct Gate<'a> {
     purpose: Purpose,
     /// The manifest that a tag gives instead of its own.
     stand_in: Option<&'a Digest>,
+    /// The only repository that it reads, if the name of the request has been resolved.
+    resolved: Option<&'a RepositoryName>,
 }
 
 /// The name of the source that had a manifest; `None` for this node.
@@ -77,11 +82,11 @@ impl MemberRegistry {
         &self.0
     }
 
-    /// The gate for an authenticated member. The trust policy does not apply: images are replicated before they are
-    /// signed, and each member checks its own clients.
+    /// The gate for a member that may read the repository `shared`, and for no other repository. The trust policy does
+    /// not apply: images are replicated before they are signed, and each member checks its own clients.
     #[must_use]
-    pub fn gate<'a>(&'a self, member: &'a Caller) -> Gate<'a> {
-        Gate { purpose: Purpose::Replication, ..self.0.gate(member) }
+    pub fn gate<'a>(&'a self, member: &'a Caller, shared: &'a RepositoryName) -> Gate<'a> {
+        Gate { purpose: Purpose::Replication, ..self.0.gate(member).only_for(shared) }
     }
 }
 
@@ -89,7 +94,14 @@ impl Registry {
     /// The gate for a caller's pulls.
     #[must_use]
     pub fn gate<'a>(&'a self, caller: &'a Caller) -> Gate<'a> {
-        Gate { registry: self, caller, permission: Action::Pull, purpose: Purpose::Pull, stand_in: None }
+        Gate {
+            registry: self,
+            caller,
+            permission: Action::Pull,
+            purpose: Purpose::Pull,
+            stand_in: None,
+            resolved: None,
+        }
     }
 
     /// The gate for the node's owner, who has every permission. The trust policy applies all the same.
@@ -177,9 +189,7 @@ impl<'a> Gate<'a> {
     ) -> BoxFuture<'a, Result<ManifestHead, Error>> {
         Box::pin(async move {
             let (registry, repository) = (self.registry, &context.repository);
-            if ![Action::Push, Action::Delete].into_iter().any(|change| self.caller.may(repository, change)) {
-                self.require(repository, Action::Pull)?;
-            }
+            self.require_any(repository)?;
             let stand_in = self.stand_in.cloned().map(Reference::Digest);
             let found = registry.fetcher.find_head(context, stand_in.as_ref().unwrap_or(reference)).await;
             let head = registry.fetcher.unless_unreachable(repository, Some(reference), found).await?;
@@ -374,11 +384,21 @@ impl<'a> Gate<'a> {
         if is_exempt { Vec::new() } else { self.registry.policy.policy_rules(repository) }
     }
 
+    /// Checks that the caller may learn what exists in a repository.
+    fn require_any(self, repository: &RepositoryName) -> Result<(), Error> {
+        self.require_resolved(repository)?;
+        if [Action::Push, Action::Delete].into_iter().any(|change| self.caller.may(repository, change)) {
+            return Ok(());
+        }
+        self.require(repository, Action::Pull)
+    }
+
     fn require(self, repository: &RepositoryName, action: Action) -> Result<(), Error> {
+        self.require_resolved(repository)?;
         // A token names a mirrored repository as the client wrote it, such as `library/alpine`.
         let is_under_other_name = || {
             !self.caller.is_expired()
-                && self.registry.is_mirrored(repository)
+                && self.registry.is_mirrored_by_any(repository)
                 && self.caller.is_entitled(repository, action)
         };
         if self.caller.may(repository, action) || is_under_other_name() {

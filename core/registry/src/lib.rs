@@ -38,7 +38,7 @@ mod tests;
 pub use accounts::LedgerAccounts;
 pub use delete::{Deleter, Removed};
 pub use gate::decrypted::{DECRYPTED_PREFIX, Decrypted};
-pub use gate::{Gate, MemberRegistry, ReadBack};
+pub use gate::{Gate, Meaning, MemberRegistry, ReadBack};
 pub use immutable::conflicts::TagConflict;
 pub use immutable::{Attestation, ReceivedChange, TagGuard};
 pub use internal::InternalRegistry;

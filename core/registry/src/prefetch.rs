@@ -7,7 +7,7 @@ use std::time::Duration;
 use dockless_access::{Pattern, PatternError};
 use dockless_contents::{Reader, part_name};
 use dockless_fetch::{Fetcher, RequestContext};
-use dockless_local::{Error, Freshness, signature_tags};
+use dockless_local::{Error, Freshness, Manifest, signature_tags};
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Digest, ImageWalk, Index, Platform, Reference, RepositoryName, Tag};
 use dockless_runtime::{BoxFuture, timeout};
@@ -101,6 +101,26 @@ pub struct Prefetcher {
 }
 
 impl Prefetcher {
+    /// The manifest in the first of these repositories that has it.
+    async fn find_first(
+        &self,
+        meant: Vec<RequestContext>,
+        reference: &Reference,
+    ) -> Result<(RequestContext, Freshness, Manifest), Error> {
+        for context in meant {
+            let found = async {
+                let freshness = self.reader.refresh(&context.repository, reference).await?;
+                Ok((freshness, self.reader.use_manifest(&context, reference).await?))
+            };
+            match found.await {
+                Ok((freshness, manifest)) => return Ok((context, freshness, manifest)),
+                Err(Error::ManifestUnknown) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Err(Error::ManifestUnknown)
+    }
+
     /// Fetches the manifests of an image and lists its blobs.
     pub fn plan_image<'a>(
         &'a self,
@@ -110,9 +130,7 @@ impl Prefetcher {
     ) -> BoxFuture<'a, Result<ImagePlan, Error>> {
         Box::pin(async move {
             let meant = self.reader.meant(&RequestContext::by_owner(repository), Some(reference)).await?;
-            let context = meant.into_iter().next().ok_or(Error::NameUnknown)?;
-            let freshness = self.reader.refresh(&context.repository, reference).await?;
-            let manifest = self.reader.use_manifest(&context, reference).await?;
+            let (context, freshness, manifest) = self.find_first(meant, reference).await?;
             let mut found = Found {
                 walk: ImageWalk::new(manifest.digest.clone()),
                 entries: HashMap::new(),

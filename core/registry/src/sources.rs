@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_fetch::{RequestContext, STATUS_MAX, Source, SourceKind, SourceReport, UpstreamName};
+use dockless_fetch::{STATUS_MAX, Source, SourceKind, SourceReport};
 use dockless_local::Error;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::BoxFuture;
@@ -11,14 +11,14 @@ use dockless_runtime::BoxFuture;
 use crate::registry::Registry;
 
 impl Registry {
-    /// The repository of an upstream registry that a client may mean, whether or not the node has one of that name.
-    pub fn upstream_name(&self, context: &RequestContext) -> Option<UpstreamName> {
-        self.fetcher.upstream_name(context)
-    }
-
     /// Whether the repository mirrors an upstream registry, so that nothing can be pushed to it.
     pub fn is_mirrored(&self, repository: &RepositoryName) -> bool {
         self.fetcher.sources.is_mirrored(repository)
+    }
+
+    /// Whether this node or another member of its swarm mirrors the repository.
+    pub fn is_mirrored_by_any(&self, repository: &RepositoryName) -> bool {
+        self.is_mirrored(repository) || !self.fetcher.other_mirrors(repository).is_empty()
     }
 
     /// Whether an upstream registry can probably send the content of the repository, so that waiting for others is

@@ -5,9 +5,10 @@
 //! | 1 | offers, receipts, heartbeats | `protocol1.rs` of the swarm |
 //! | 1 and 2 | directories | `locator/provider_records.rs` |
 //! | 1 to 3 | parts of spread repositories | no further repository is spread |
+//! | 4 | literal names: release 0.3.0 answers a short name from the full one | `leftovers.rs` of the swarm |
 //! | any, if it refuses a link | links for pieces | `handshake.rs` of the exchange |
 
-use dockless_transport::{DIRECTORIES, Member, PARTS};
+use dockless_transport::{DIRECTORIES, LITERAL_NAMES, Member, PARTS};
 
 /// The protocol version from which members understand offers and heartbeats.
 const OFFERS_AND_HEARTBEATS: u32 = 2;
@@ -31,4 +32,15 @@ pub fn has_directories(member: &Member) -> bool {
 /// Whether a member can store a part of a spread repository.
 pub fn stores_parts(member: &Member) -> bool {
     member.protocol >= PARTS
+}
+
+/// Whether a member may answer a request for `you/app` with the content of `docker.io/you/app`. One that has not
+/// described itself yet may.
+pub fn may_resolve_short_names(member: &Member) -> bool {
+    member.protocol == 0 || member.protocol == PARTS
+}
+
+/// Whether a member tells which manifests it has under the full name of a repository.
+pub fn proves_leftovers(member: &Member) -> bool {
+    member.protocol >= LITERAL_NAMES
 }

@@ -33,6 +33,7 @@ use crate::error::SwarmError;
 use crate::heartbeats::{HEARTBEAT_EVERY, Heartbeats};
 use crate::jobs::JobOffers;
 use crate::joining::Joining;
+use crate::leftovers::Leftovers;
 use crate::names::NameResolver;
 use crate::replication::state::ReplicaState;
 use crate::replication::{Replication, ReplicationParts};
@@ -76,6 +77,7 @@ pub(crate) struct Running {
     pub(crate) jobs: Arc<JobOffers>,
     pub(crate) locator: Arc<Locator>,
     pub(crate) names: Arc<NameResolver>,
+    pub(crate) leftovers: Arc<Leftovers>,
     pub(crate) replication: Arc<Replication>,
     pub(crate) pieces: Arc<Pieces>,
     pub(crate) downloader: Arc<Downloader>,
@@ -343,10 +345,12 @@ impl Connection {
         let replicas = ReplicaState::load(&self.state).await;
         let locator = Locator::new(peers.clone(), replicas.clone());
         let names = NameResolver::new(peers.clone(), locator.clone());
+        let leftovers = Leftovers::new(peers.clone(), locator.clone(), names.clone());
         let replication = Replication::start(ReplicationParts {
             peers: peers.clone(),
             locator: locator.clone(),
             names: names.clone(),
+            leftovers: leftovers.clone(),
             state: replicas,
             files: self.state.clone(),
             is_pure_cache,
@@ -355,7 +359,8 @@ impl Connection {
         .await;
         let pieces = Pieces::new(peers.clone(), locator.clone(), self.state.pieces());
         self.runtime.budget.register(Arc::<Pieces>::downgrade(&pieces));
-        let downloader = Downloader::new(peers.clone(), locator.clone(), names.clone(), pieces.clone());
+        let downloader =
+            Downloader::new(peers.clone(), locator.clone(), names.clone(), leftovers.clone(), pieces.clone());
         peers.spawn("review of exchanges", pieces.clone().keep_reviewing());
         peers.spawn("claims", locator.clone().keep_claims());
         peers.spawn("directory", locator.clone().keep_directory());
@@ -376,6 +381,7 @@ impl Connection {
             peers.spawn("count of replicas", safety.clone().keep_counting());
             peers.spawn("timestamps in the future", peers.clone().keep_correcting_stamps());
             peers.spawn("brought repositories", names.clone().compare_brought());
+            peers.spawn("copies under short names", leftovers.clone().keep_dropping());
         }
         let jobs = JobOffers::start(peers.clone());
         let builds = Builds::load(peers.clone(), locator.clone(), self.state.clone()).await;
@@ -388,6 +394,7 @@ impl Connection {
             jobs,
             locator,
             names,
+            leftovers,
             replication,
             pieces,
             downloader,

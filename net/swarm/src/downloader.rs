@@ -22,6 +22,7 @@ use self::delta::DeltaTrees;
 use self::holder::Suspects;
 use self::progress::DirectDownloads;
 use self::ranges::PartHolders;
+use crate::leftovers::Leftovers;
 use crate::names::NameResolver;
 
 /// The downloads of this node from other members.
@@ -29,6 +30,7 @@ pub(crate) struct Downloader {
     peers: Arc<Peers>,
     locator: Arc<Locator>,
     names: Arc<NameResolver>,
+    leftovers: Arc<Leftovers>,
     pieces: Arc<Pieces>,
     suspects: Suspects,
     part_holders: PartHolders,
@@ -41,10 +43,21 @@ impl Downloader {
         peers: Arc<Peers>,
         locator: Arc<Locator>,
         names: Arc<NameResolver>,
+        leftovers: Arc<Leftovers>,
         pieces: Arc<Pieces>,
     ) -> Arc<Self> {
         let (suspects, part_holders, delta_trees, direct) = Default::default();
-        Arc::new(Self { peers, locator, names, pieces, suspects, part_holders, delta_trees, direct })
+        Arc::new(Self {
+            peers,
+            locator,
+            names,
+            leftovers,
+            pieces,
+            suspects,
+            part_holders,
+            delta_trees,
+            direct,
+        })
     }
 
     /// Whether an upstream registry has the content as well, so that unresponsive members are not waited for.

@@ -16,6 +16,7 @@
 //! | `safety` | whether everything is copied, and whether a new member has its share |
 //! | `downloader`, `builds` | content from other members, and the latest image of their engines under a tag |
 //! | `replication` | replicas on other members and on this node |
+//! | `leftovers` | copies that release 0.3.0 left under short names |
 //! | `names` | current tags and manifests, and whether content is absent |
 //! | `heartbeats`, `rotation` | which members are alive, and which secret counts |
 
@@ -28,6 +29,7 @@ pub mod fuzz;
 mod heartbeats;
 mod jobs;
 mod joining;
+mod leftovers;
 mod merge;
 mod names;
 mod protocol1;

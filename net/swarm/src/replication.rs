@@ -34,6 +34,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use self::tracker::{Confirmation, Replica};
+use crate::leftovers::Leftovers;
 use crate::names::NameResolver;
 
 pub(crate) use self::census::UnderReplicated;
@@ -66,6 +67,7 @@ pub(crate) struct Replication {
     peers: Arc<Peers>,
     locator: Arc<Locator>,
     names: Arc<NameResolver>,
+    leftovers: Arc<Leftovers>,
     state: Arc<ReplicaState>,
     expiries: Mutex<Expiries>,
     files: State,
@@ -82,6 +84,7 @@ pub(crate) struct ReplicationParts {
     pub(crate) peers: Arc<Peers>,
     pub(crate) locator: Arc<Locator>,
     pub(crate) names: Arc<NameResolver>,
+    pub(crate) leftovers: Arc<Leftovers>,
     /// The state that `locator` reads.
     pub(crate) state: Arc<ReplicaState>,
     pub(crate) files: State,
@@ -92,12 +95,14 @@ pub(crate) struct ReplicationParts {
 impl Replication {
     /// Loads the saved state, and starts the background tasks.
     pub(crate) async fn start(parts: ReplicationParts) -> Arc<Self> {
-        let ReplicationParts { peers, locator, names, state, files, is_pure_cache, offered } = parts;
+        let ReplicationParts { peers, locator, names, leftovers, state, files, is_pure_cache, offered } =
+            parts;
         let (expiries, state_changed) = (Mutex::new(files.load("expiries").await), Notify::new());
         let replication = Arc::new(Self {
             peers,
             locator,
             names,
+            leftovers,
             state,
             expiries,
             files,

@@ -36,7 +36,7 @@ pub use channel::{Accepted, SecureChannel};
 pub use discovery::{Discovery, StartError};
 pub use guest::{GuestStream, GuestToken, Issuer, Permit};
 pub use identity::{NodeKey, position_of, position_of_node, verify};
-pub use member::{Contact, DIRECTORIES, Member, PARTS, PROTOCOL};
+pub use member::{Contact, DIRECTORIES, LITERAL_NAMES, Member, PARTS, PROTOCOL};
 pub use secret::{Former, SECRET_BYTES, Secret, SecretNote, SecretReport};
 pub use settings::{LookupCounters, Settings};
 pub use token::{ClusterToken, JoinToken, SwarmToken, TokenError, TokenKind, last_word, with_port};

@@ -18,13 +18,16 @@ const NAME_CHARS_MAX: usize = 64;
 const AGENT_BYTES_MAX: usize = 2 << 10;
 
 /// The version of the requests between members that this node understands. Version 2 adds replica offers and heartbeats.
-pub const PROTOCOL: u32 = PARTS;
+pub const PROTOCOL: u32 = LITERAL_NAMES;
 
 /// The protocol version from which members keep directories, and close unused connections by agreement.
 pub const DIRECTORIES: u32 = 3;
 
 /// The protocol version from which members keep parts of large repositories.
 pub const PARTS: u32 = 4;
+
+/// The protocol version from which members are known to take each other's names literally.
+pub const LITERAL_NAMES: u32 = 5;
 
 /// How to connect to a member, as far as this node or another one knows.
 #[derive(Clone, Debug, PartialEq, Eq)]

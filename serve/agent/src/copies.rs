@@ -2,11 +2,10 @@
 //! been checked.
 
 use dockless_common::call::Call;
-use dockless_common::query::Query;
 use dockless_common::reply;
 use dockless_oci::endpoint::Endpoint;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_registry::{Error, Registry};
+use dockless_registry::Registry;
 use http::{HeaderMap, HeaderValue, header};
 
 use crate::Answer;
@@ -19,10 +18,7 @@ pub(crate) const DEPTH_MAX: usize = 2;
 
 /// Answers a read of `endpoint` from the repository `copy`.
 pub(crate) async fn serve(call: &mut Call<'_>, endpoint: &Endpoint, copy: &RepositoryName) -> Answer {
-    let endpoint = dockless_v2::read_in(endpoint, copy).ok_or(Error::BlobUploadUnknown)?;
-    // The name is complete, and must not be resolved again.
-    call.query = Query::parse(&call.query.with(&[("ns", "")])).unwrap_or_default();
-    Box::pin(dockless_v2::answer(call, &endpoint)).await
+    dockless_v2::answer_resolved(call, endpoint, copy).await
 }
 
 /// As [`serve`], where it is known which digest the request means.

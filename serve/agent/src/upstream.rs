@@ -47,12 +47,8 @@ impl Agent {
                 Ok(Err(SourceError::Denied(_)))
             )
         };
-        if !is_denied {
-            let query = call.query.clone();
-            match copies::serve(call, endpoint, copy).await {
-                Err(_) => call.query = query,
-                served => return served,
-            }
+        if !is_denied && let Ok(response) = copies::serve(call, endpoint, copy).await {
+            return Ok(response);
         }
         let response = self.read_upstream(call, endpoint, copy).await?;
         if is_denied {

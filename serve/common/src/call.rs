@@ -26,12 +26,27 @@ const AGENT_BYTES_MAX: usize = 64;
 /// The most patterns that a refused push names.
 const NAMED_PATTERNS_MAX: usize = 3;
 
+/// Where a request has entered, which decides what its name means.
+pub enum Entrance<'a> {
+    /// From a client, which may use any spelling of a name.
+    Client,
+    /// From a client whose name has been resolved to this repository.
+    Resolved(RepositoryName),
+    /// From another member, whose names are literal.
+    Member {
+        /// The registry as members read it.
+        registry: &'a MemberRegistry,
+        /// The repository that the member was found to be allowed to read.
+        shared: RepositoryName,
+    },
+}
+
 /// A `/v2` request with an authenticated caller.
 pub struct Call<'a> {
     /// The registry of this node.
     pub registry: &'a Registry,
-    /// Set if another member of the swarm or cluster sent the request.
-    pub member: Option<&'a MemberRegistry>,
+    /// Where the request has entered.
+    pub entrance: Entrance<'a>,
     /// Authentication and authorisation.
     pub access: &'a Access,
     /// Clock, tasks and disk.
@@ -64,7 +79,12 @@ impl Call<'_> {
 
     /// The request's repository and caller, as sources need them.
     pub fn context(&self, repository: &RepositoryName) -> RequestContext {
-        let namespace = self.query.get("ns").filter(|name| (1..=NAMESPACE_BYTES_MAX).contains(&name.len()));
+        let namespace = match self.entrance {
+            Entrance::Client => {
+                self.query.get("ns").filter(|name| (1..=NAMESPACE_BYTES_MAX).contains(&name.len()))
+            }
+            Entrance::Resolved(_) | Entrance::Member { .. } => None,
+        };
         RequestContext {
             repository: repository.clone(),
             namespace: namespace.map(Into::into),
@@ -82,9 +102,10 @@ impl Call<'_> {
 
     /// The content that the caller may pull.
     pub fn gate(&self) -> Gate<'_> {
-        match self.member {
-            Some(members) => members.gate(&self.caller),
-            None => self.registry.gate(&self.caller),
+        match &self.entrance {
+            Entrance::Client => self.registry.gate(&self.caller),
+            Entrance::Resolved(repository) => self.registry.gate(&self.caller).only_for(repository),
+            Entrance::Member { registry, shared } => registry.gate(&self.caller, shared),
         }
     }
 
@@ -286,7 +307,8 @@ impl Call<'_> {
         self.challenge_for(&self.wanted)
     }
 
-    fn challenge_for(&self, wanted: &[RequiredScope]) -> ApiError {
+    /// `401` with a challenge for these scopes.
+    pub fn challenge_for(&self, wanted: &[RequiredScope]) -> ApiError {
         let why = if self.caller.is_expired() {
             ChallengeReason::Invalid
         } else if self.headers.contains_key(http::header::AUTHORIZATION) {

@@ -17,7 +17,7 @@ use dockless_fuse::{Channel, Daemon, Filesystem, Held, Listener, Unavailable};
 use dockless_oci::target::Target;
 use dockless_oci::{Reference, Tag};
 use dockless_registry::index::Tree;
-use dockless_registry::{Access, IfUnindexed, ImageRecord, LazyImage, Registry, RequestContext};
+use dockless_registry::{Access, IfUnindexed, ImageRecord, LazyImage, Meaning, Registry, RequestContext};
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::{BoxFuture, Runtime, timeout};
 use parking_lot::Mutex;
@@ -322,11 +322,12 @@ async fn resolve(registry: &Registry, image: &str, architecture: Option<&str>) -
         || Tag::parse("latest").map(Reference::Tag).map_err(|error| Error::Failed(error.to_string()));
     let (context, reference) = (RequestContext::by_owner(&repository), reference.map_or_else(latest, Ok)?);
     let meant = match registry.encrypted_repository(&repository) {
-        Some(_) => vec![context],
-        None => registry.resolver().meant(&context, Some(&reference)).await?,
+        Some(_) => vec![Meaning::Readable(context)],
+        None => registry.owner_gate().resolve(&context, Some(&reference)).await?,
     };
     let mut failure = None;
-    for context in meant {
+    for meaning in meant {
+        let Meaning::Readable(context) = meaning else { continue };
         match registry
             .owner_gate()
             .resolve_image(&context, &reference, architecture)

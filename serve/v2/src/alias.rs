@@ -22,15 +22,14 @@ pub(super) fn of(call: &Call<'_>, endpoint: &Endpoint) -> Option<UpstreamName> {
     {
         return None;
     }
-    let name = call.registry.upstream_name(&call.context(asked))?;
+    let name = call.gate().upstream_name(&call.context(asked))?;
     (name.repository != *asked && call.caller.is_entitled(&name.repository, Action::Pull)).then_some(name)
 }
 
 /// Answers a read under the full name, unless the short one is, or may become, a repository of this registry.
 pub(super) async fn answer(call: &mut Call<'_>, endpoint: &Endpoint, name: UpstreamName) -> Answer {
     let UpstreamName { repository: full, explicit } = name;
-    let (asked, renamed) =
-        endpoint.repository().zip(read_in(endpoint, &full)).ok_or_else(ApiError::no_such_endpoint)?;
+    let asked = endpoint.repository().ok_or_else(ApiError::no_such_endpoint)?;
     if !explicit && is_own(call, endpoint, asked).await? {
         return super::dispatch(call, endpoint, true).await;
     }
@@ -38,7 +37,7 @@ pub(super) async fn answer(call: &mut Call<'_>, endpoint: &Endpoint, name: Upstr
     if call.query.get("ns").is_some() {
         call.wanted.push(RequiredScope { repository: Some(full.clone()), actions: vec![Action::Pull] });
     }
-    let answer = super::dispatch(call, &renamed, true).await;
+    let answer = super::answer_resolved(call, endpoint, &full).await;
     if let Err(error) = &answer
         && !explicit
         && error.status != StatusCode::UNAUTHORIZED
@@ -62,8 +61,8 @@ async fn is_own(call: &Call<'_>, endpoint: &Endpoint, asked: &RepositoryName) ->
         Endpoint::Blob { digest, .. } => Digest::parse(digest).ok().map(Reference::Digest),
         _ => None,
     };
-    let meant = call.registry.resolver().meant(&call.context(asked), reference.as_ref()).await?;
-    Ok(meant.first().is_none_or(|context| context.repository == *asked))
+    let meant = call.gate().resolve(&call.context(asked), reference.as_ref()).await?;
+    Ok(meant.iter().all(|meaning| meaning.repository() == asked))
 }
 
 /// The same read in another repository; `None` for an endpoint that is not for reading from one.

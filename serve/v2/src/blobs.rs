@@ -1,7 +1,7 @@
 //! Blobs: whole, or in ranges.
 
 use dockless_common::body::response::{BlobPart, Part, ResponseBody};
-use dockless_common::call::Call;
+use dockless_common::call::{Call, Entrance};
 use dockless_common::error::ApiError;
 use dockless_common::reply;
 use dockless_oci::range::{Range, RangeError, parse_range};
@@ -86,7 +86,7 @@ pub(super) async fn get(
 /// Sends the client to the bucket, if the store gives out addresses and the bucket can answer this request as the node would.
 async fn redirect(call: &Call<'_>, digest: &Digest, blob: &Blob) -> Option<Response<ResponseBody>> {
     // Other nodes and the node's own commands may not reach the bucket.
-    let is_own = call.member.is_some()
+    let is_own = matches!(call.entrance, Entrance::Member { .. })
         || call.address.is_none()
         || call.header(header::USER_AGENT).is_some_and(|agent| agent.starts_with("dockless/"));
     // The bucket has other entity tags, and serves only one range.

@@ -11,16 +11,17 @@ use super::Answer;
 /// The repository that a pull may mean, if the other members must be asked for it.
 pub(super) fn of(call: &Call<'_>, endpoint: &Endpoint) -> Option<UpstreamName> {
     let repository = match endpoint {
-        Endpoint::Manifest { repository, .. } => repository,
+        Endpoint::Manifest { repository, .. } | Endpoint::Tags { repository } => repository,
         // A `HEAD` comes before each upload.
         Endpoint::Blob { repository, .. } if *call.method == Method::GET => repository,
         _ => return None,
     };
-    let name = call.registry.resolver().imported_elsewhere(&call.context(repository))?;
-    // Only docker asks a mirror without naming the registry, and each lookup costs requests to other members.
-    let is_for_mirror =
-        name.explicit || call.header(header::USER_AGENT).is_some_and(|agent| agent.starts_with("docker/"));
-    (is_for_mirror && call.caller.is_entitled(&name.repository, Action::Pull)).then_some(name)
+    let name = call.gate().imported_elsewhere(&call.context(repository))?;
+    // Each lookup costs requests to other members, and most other clients send a `HEAD` only before a push.
+    let is_pull = name.explicit
+        || *call.method == Method::GET
+        || call.header(header::USER_AGENT).is_some_and(|agent| agent.starts_with("docker/"));
+    (is_pull && call.caller.is_entitled(&name.repository, Action::Pull)).then_some(name)
 }
 
 /// Answers a pull. Most mean the name that they have, so the members are asked only once that has failed, unless the

@@ -16,14 +16,14 @@ mod uploads;
 
 use dockless_common::auth::challenge::RequiredScope;
 use dockless_common::body::response::ResponseBody;
-use dockless_common::call::Call;
+use dockless_common::call::{Call, Entrance};
 use dockless_common::error::ApiError;
 use dockless_common::query::Query;
 use dockless_common::reply;
 use dockless_oci::endpoint::{Endpoint, EndpointError, parse_path};
 use dockless_oci::{Digest, ErrorCode, RepositoryName};
-use dockless_registry::BlobContent;
 use dockless_registry::access::Action;
+use dockless_registry::{BlobContent, Error};
 use http::{Method, Response, StatusCode, header};
 
 pub use alias::read_in;
@@ -123,6 +123,19 @@ async fn read(call: &mut Call<'_>, endpoint: &Endpoint) -> Answer {
         Some(name) => Box::pin(alias::answer(call, endpoint, name)).await,
         None => dispatch(call, endpoint, true).await,
     }
+}
+
+/// Answers a read from `repository`, to which the name in the request has been resolved.
+pub async fn answer_resolved(
+    call: &mut Call<'_>,
+    endpoint: &Endpoint,
+    repository: &RepositoryName,
+) -> Answer {
+    let endpoint = read_in(endpoint, repository).ok_or(Error::BlobUploadUnknown)?;
+    let entrance = std::mem::replace(&mut call.entrance, Entrance::Resolved(repository.clone()));
+    let answer = Box::pin(answer(call, &endpoint)).await;
+    call.entrance = entrance;
+    answer
 }
 
 /// Refuses a push to a repository that holds copies of another registry: the next look there would undo it.

@@ -1,13 +1,14 @@
 //! The referrers of a manifest.
 
 use dockless_common::call::Call;
+use dockless_common::error::ApiError;
 use dockless_common::lists::warn_if_stale;
 use dockless_common::reply;
 use dockless_oci::index::referrers_index;
 use dockless_oci::media_type::OCI_INDEX;
-use dockless_oci::{Digest, RepositoryName};
+use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::access::Action;
-use dockless_registry::{Freshness, STORED_HEADER};
+use dockless_registry::{Freshness, Meaning, ReferrersPage, STORED_HEADER};
 use http::{HeaderValue, StatusCode, header};
 
 use super::Answer;
@@ -24,7 +25,7 @@ pub(super) async fn list(call: &Call<'_>, repository: &RepositoryName, digest: &
     let is_of_cache = call.headers.contains_key(STORED_HEADER) && call.registry.is_mirrored(repository);
     let (page, freshness) = match is_of_cache {
         true => (call.registry.contents().stored_referrers(repository, &subject, after)?, Freshness::Current),
-        false => call.registry.contents().referrers(repository, &subject, &artifact_types, after).await?,
+        false => read(call, repository, &subject, &artifact_types, after).await?,
     };
     let mut response = reply::content(StatusCode::OK, OCI_INDEX, referrers_index(&page.descriptors).into());
     let headers = response.headers_mut();
@@ -42,4 +43,29 @@ pub(super) async fn list(call: &Call<'_>, repository: &RepositoryName, digest: &
     }
     warn_if_stale(headers, freshness);
     Ok(response)
+}
+
+/// The first list that is not empty, among the repositories that the name may mean.
+async fn read(
+    call: &Call<'_>,
+    repository: &RepositoryName,
+    subject: &Digest,
+    artifact_types: &[String],
+    after: Option<&Digest>,
+) -> Result<(ReferrersPage, Freshness), ApiError> {
+    let (asked, reference) = (call.context(repository), Reference::Digest(subject.clone()));
+    let mut empty = None;
+    let mut failure = None;
+    for meaning in call.gate().resolve(&asked, Some(&reference)).await? {
+        let Meaning::Readable(context) = meaning else { continue };
+        match call.registry.contents().referrers(&context.repository, subject, artifact_types, after).await {
+            Ok(list) if list.0.descriptors.is_empty() && list.0.next.is_none() => empty = Some(list),
+            Ok(list) => return Ok(list),
+            Err(error) => failure = Some(error),
+        }
+    }
+    match failure {
+        Some(error) => Err(error.into()),
+        None => Ok(empty.unwrap_or((ReferrersPage::default(), Freshness::Current))),
+    }
 }

@@ -16,11 +16,14 @@ use crate::{cross, image, package};
 /// The rolling upgrades that work from every earlier release.
 const UPGRADES: &str = "upgraded_under_load";
 
-/// Only the two latest of the earlier releases pass the upgrades with this in their names.
+/// Only the three latest of the earlier releases pass the upgrades with this in their names.
 const SHARED_ACCOUNTS: &str = "with_shared_accounts";
 
-/// Only the latest passes those with guests and agents.
+/// Only the two latest pass those with guests and agents.
 const WITH_CACHES: &str = "_behind_";
+
+/// The tests that are about a fault of the latest release.
+const SHORT_NAMES: &str = "names::earlier::";
 
 /// The tests that need an optimised build.
 const LOOKUPS: &str = "simulation::lookups_succeed_";
@@ -108,13 +111,16 @@ fn upgrades(root: &Path, runner: &mut Runner<'_>, commits: &[&str]) -> Result<()
             runner.set("DOCKLESS_OLD_BIN", releases::binary(root, &target(root)?, commit)?);
         }
         let mut filter = vec!["--ignored", UPGRADES];
-        if RELEASES[..2].contains(commit) {
+        if RELEASES[..3].contains(commit) {
             filter.push(SHARED_ACCOUNTS);
         } else {
             filter.extend(["--skip", SHARED_ACCOUNTS]);
         }
-        if *commit != RELEASES[0] {
+        if !RELEASES[..2].contains(commit) {
             filter.extend(["--skip", WITH_CACHES]);
+        }
+        if *commit == RELEASES[0] {
+            filter.push(SHORT_NAMES);
         }
         if *commit == OLDEST {
             filter.push(OLDEST);

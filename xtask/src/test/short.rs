@@ -33,6 +33,7 @@ pub(super) const PRODUCT: SlowProgram = SlowProgram {
         "listing::the_examples_of_the_manual_find_what_it_says",
         "metrics::every_metric_of_the_dashboard_and_the_alerts_moves",
         "mirror::all_spellings_work_also_when_the_upstream_is_down",
+        "names::a_short_name_works_at_a_member_without_the_upstream",
         "ndn::an_image_is_pulled_over_ndn_and_then_from_the_cache",
         "objects::a_killed_node_has_every_object_that_it_acknowledged",
         "once::replication::every_member_of_a_swarm_falls_through",

@@ -12,7 +12,7 @@ use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::{BoxFuture, timeout};
 
-use super::{Gate, ReadBack};
+use super::{Gate, Meaning, ReadBack};
 use crate::push::PutRequest;
 
 /// The maximum number of repositories that a mount without `from` checks. Thousands may have a base layer, and the
@@ -139,26 +139,25 @@ impl<'a> Gate<'a> {
         matches!(self.for_source().blob_refusal(from, digest).await, Ok(None))
     }
 
-    /// Like [`Resolver::meant`](crate::Resolver::meant), for a client that checks whether it must upload a blob. A blob
+    /// Like [`Gate::resolve`], for a client that checks whether it must upload a blob. A blob
     /// of a mirrored image counts as existing if [`Gate::mount_meant`] will add it to the pushed repository.
-    pub fn meant_by_pusher(
+    pub fn resolve_for_pusher(
         self,
         context: &'a RequestContext,
         digest: &'a Digest,
-    ) -> BoxFuture<'a, Result<Vec<RequestContext>, Error>> {
+    ) -> BoxFuture<'a, Result<Vec<Meaning>, Error>> {
         Box::pin(async move {
-            let Some(UpstreamName { repository, explicit }) = self.registry.fetcher.upstream_name(context)
-            else {
-                return Ok(vec![context.clone()]);
+            let Some(UpstreamName { repository, explicit }) = self.upstream_name(context) else {
+                return self.check_meanings(context, vec![context.clone()]);
             };
             let upstream = RequestContext { repository, namespace: None, ..context.clone() };
             let exists = self.registry.local.view()?.repository_exists(&context.repository)?;
             let counts = explicit || (!exists && self.may_mount_meant(&upstream, digest).await?);
-            Ok(if counts { vec![upstream] } else { vec![context.clone()] })
+            self.check_meanings(context, vec![if counts { upstream } else { context.clone() }])
         })
     }
 
-    /// Adds the blobs of a pushed manifest to its repository that [`Gate::meant_by_pusher`] reported as existing.
+    /// Adds the blobs of a pushed manifest to its repository that [`Gate::resolve_for_pusher`] reported as existing.
     pub fn mount_meant(
         self,
         context: &'a RequestContext,
@@ -166,7 +165,7 @@ impl<'a> Gate<'a> {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             self.registry.upkeep.uploads.require_push(self.caller, &context.repository)?;
-            let name = self.registry.fetcher.upstream_name(context).filter(|name| !name.explicit);
+            let name = self.upstream_name(context).filter(|name| !name.explicit);
             let Some(UpstreamName { repository, .. }) = name else { return Ok(()) };
             let upstream = RequestContext { repository, namespace: None, ..context.clone() };
             // An invalid manifest is refused later.

@@ -54,7 +54,9 @@ fn every_kind_of_use_survives_a_power_cut() {
         let machine =
             machine.power_cycle(seed, Settings::from(StorageSettings { read_only, ..by_use().storage }));
         let (members, caller) = (machine.registry.for_members(Vec::new()), crate::Caller::anonymous());
-        for (gate, wanted) in [(members.gate(&caller), "replicated"), (machine.registry.gate(&caller), "get")]
+        let shared = context("a").repository;
+        for (gate, wanted) in
+            [(members.gate(&caller, &shared), "replicated"), (machine.registry.gate(&caller), "get")]
         {
             machine
                 .run(gate.manifest(

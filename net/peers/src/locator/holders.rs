@@ -204,6 +204,11 @@ impl Locator {
         found.is_some_and(|found| found.holders.get(node) == Some(&Claim::Engine))
     }
 
+    /// Whether the last lookup has found that a member has something of a repository.
+    pub fn is_holder(&self, node: &NodeId, repository: &RepositoryName) -> bool {
+        self.located_within(repository, KNOWN_FOR).is_some_and(|found| found.holders.contains_key(node))
+    }
+
     /// Whether a member may offer a repository from an engine, as far as that is known without a request. With
     /// `or_copies`, any holder counts.
     pub fn may_be_in_engine(&self, repository: &RepositoryName, or_copies: bool) -> bool {

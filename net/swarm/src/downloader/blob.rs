@@ -21,7 +21,6 @@ use futures_util::{StreamExt as _, stream};
 use http::{Method, StatusCode};
 use hyper::body::Incoming;
 
-use super::holder::blob_path;
 use super::progress::DirectDownload;
 use super::{Downloader, unavailable};
 
@@ -210,8 +209,8 @@ impl Download {
         let body = match &mut self.body {
             Some(body) => body,
             None => {
-                let mut request =
-                    request(Method::GET, &blob_path(&self.repository, &self.digest), Bytes::new());
+                let path = self.downloader.blob_path(&self.sender, &self.repository, &self.digest);
+                let mut request = request(Method::GET, &path, Bytes::new());
                 request.headers_mut().extend(dockless_http::range_from(self.offset));
                 let sending = peers.client.send(&self.sender.node, request, limit);
                 let response = self.downloader.ask(&self.sender, &self.repository, sending).await?;

@@ -199,7 +199,8 @@ impl Downloader {
         limit: Duration,
     ) -> Result<Option<u64>, PeerError> {
         let linked = if self.is_expected_in(repository, digest) { "" } else { "&linked" };
-        let request = request(Method::HEAD, &(blob_path(repository, digest) + linked), Bytes::new());
+        let request =
+            request(Method::HEAD, &(self.blob_path(member, repository, digest) + linked), Bytes::new());
         // In a rollout, each member asks all others about many layers at once, and cancels most requests. A connection
         // for each would fill the links with handshakes.
         let over_libp2p = if member.connected && compat::has_directories(member) {
@@ -247,8 +248,9 @@ impl Downloader {
     pub(super) fn has_suspects(&self, digest: &Digest) -> bool {
         self.peers.connected().iter().any(|member| self.suspects.weight(digest, &member.node) > 0)
     }
-}
 
-pub(super) fn blob_path(repository: &RepositoryName, digest: &Digest) -> String {
-    format!("/peer/v1/blobs/{digest}?repository={repository}")
+    pub(super) fn blob_path(&self, member: &Member, repository: &RepositoryName, digest: &Digest) -> String {
+        let path = format!("/peer/v1/blobs/{digest}?repository={repository}");
+        self.leftovers.literal_path(member, repository, &path)
+    }
 }

@@ -46,6 +46,7 @@ impl Downloader {
         // The images of an engine have no replicas, so no other member can say that they do not exist.
         let lacks_engine = AtomicBool::new(false);
         let ask = async |member: &Member| {
+            let path = self.leftovers.literal_path(member, repository, &path);
             let asking = self.peers.client.get(&member.node, &path, MANIFEST_MAX);
             let answer = self.ask(member, repository, asking).await;
             if answer.is_err() && self.locator.offers_from_engine(&member.node, repository) {
@@ -62,6 +63,10 @@ impl Downloader {
                     "{} sent a manifest that does not match {reference}",
                     label(member)
                 )));
+            }
+            let is_leftover = Box::pin(self.leftovers.is_leftover(member, repository, &actual)).await;
+            if is_leftover.map_err(|error| SourceError::Unavailable(error.to_string()))? {
+                return Ok(None);
             }
             self.locator.has_content(member.node, repository);
             Ok(Some(Manifest { digest: actual, media_type, bytes }))

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use dockless_meta::{NodeId, is_object_tag};
+use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_overlay::spread::Parts;
 use dockless_peers::ledger::blobs_in;
@@ -159,6 +161,7 @@ impl Replication {
             self.peers.registry.release(repository, tag, image).await?;
         }
         let (mut receipt, mut blobs, mut seen) = (Receipt::default(), Vec::new(), BTreeSet::new());
+        let manifests = self.without_leftovers(sender, repository, manifests, &mut receipt).await?;
         // Manifests go first: they have the sizes of the blobs, and keep them from garbage collection.
         let storing =
             manifests.into_iter().map(|offered| self.store_manifest(sender, repository, offered, parts));
@@ -194,6 +197,46 @@ impl Replication {
         Ok(receipt)
     }
 
+    /// The offered manifests that need a replica. Leftovers need none, so they are confirmed without being stored:
+    /// otherwise their holder would never be safe to stop for its upgrade.
+    async fn without_leftovers(
+        &self,
+        sender: NodeId,
+        repository: &RepositoryName,
+        manifests: Vec<OfferedManifest>,
+        receipt: &mut Receipt,
+    ) -> Result<Vec<OfferedManifest>, ReplicationError> {
+        let member = self.peers.member(&sender);
+        let mut needed = Vec::new();
+        for offered in manifests {
+            if !self.leftovers.is_leftover(&member, repository, &offered.digest).await? {
+                needed.push(offered);
+                continue;
+            }
+            let bytes = self.read_manifest(sender, repository, &offered.digest).await?;
+            let parsed = ParsedManifest::parse(&bytes, Some(&offered.media_type))
+                .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
+            let blobs = parsed.facts.references.into_iter().filter(|one| one.kind == ReferenceKind::Blob);
+            receipt.blobs.extend(blobs.map(|blob| blob.digest));
+            receipt.manifests.extend([offered.digest]);
+        }
+        Ok(needed)
+    }
+
+    /// The verified bytes of a manifest of the sender.
+    async fn read_manifest(
+        &self,
+        sender: NodeId,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<Bytes, ReplicationError> {
+        let path = format!("/peer/v1/manifest?repository={repository}&digest={digest}");
+        let response = self.peers.client.get(&sender, &path, ANSWER_MAX).await?;
+        let (_, bytes) =
+            response.filter(|(_, bytes)| is_intact(digest, bytes)).ok_or(Error::ManifestUnknown)?;
+        Ok(bytes)
+    }
+
     /// Copies a manifest from the sender unless it is intact here and needs no renewal. Returns its blobs in `parts`, in
     /// the order in which clients pull them: during a rollout, each piece of a replica then helps the other members too.
     async fn store_manifest(
@@ -205,12 +248,9 @@ impl Replication {
     ) -> Result<Vec<Digest>, ReplicationError> {
         let needs_renewal = self.needs_renewal(repository, &offered)?;
         let OfferedManifest { digest, media_type, expires_in_ms } = offered;
-        let is_intact = |bytes: &[u8]| Digest::of(digest.algorithm(), bytes) == digest;
         let held = self.peers.registry.stored().view()?.manifest_record(repository, &digest)?;
-        if needs_renewal || !held.is_some_and(|held| is_intact(&held.bytes)) {
-            let path = format!("/peer/v1/manifest?repository={repository}&digest={digest}");
-            let response = self.peers.client.get(&sender, &path, ANSWER_MAX).await?;
-            let (_, bytes) = response.filter(|(_, bytes)| is_intact(bytes)).ok_or(Error::ManifestUnknown)?;
+        if needs_renewal || !held.is_some_and(|held| is_intact(&digest, &held.bytes)) {
+            let bytes = self.read_manifest(sender, repository, &digest).await?;
             self.peers
                 .registry
                 .keep_copy(repository, &Manifest { digest: digest.clone(), media_type, bytes })
@@ -222,4 +262,8 @@ impl Replication {
         let listed = view.facts(repository, &digest)?.unwrap_or_default().references;
         Ok(listed.iter().filter_map(|reference| blobs.take(&reference.digest)).collect())
     }
+}
+
+fn is_intact(digest: &Digest, bytes: &[u8]) -> bool {
+    Digest::of(digest.algorithm(), bytes) == *digest
 }

@@ -143,6 +143,7 @@ impl Running {
                 }))
             }
             "uses" if member.is_some() || readable.is_some() => self.answer_uses(readable, request).await,
+            "leftovers" if reading && member.is_some() => self.leftovers.on_request(request),
             "links" if reading => self.names.on_links_request(member, request).await,
             "deletions" if request.method == Method::POST => {
                 self.names.on_deletions(node, &readable.ok_or(Error::NameUnknown)?, &request.body).await

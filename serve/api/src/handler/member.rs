@@ -3,7 +3,7 @@
 //! Members read the repositories that are shared with them below `/v2/`, as clients do. Everything below `/peer/v1/` is
 //! answered by the [`SwarmApi`](dockless_common::swarm::SwarmApi).
 
-use dockless_common::call::Call;
+use dockless_common::call::{Call, Entrance};
 use dockless_common::connection::{Connection, Peer};
 use dockless_common::error::ApiError;
 use dockless_common::query::Query;
@@ -75,16 +75,17 @@ impl Handler {
             }
             endpoint
         };
+        let shared = endpoint.repository().ok_or_else(ApiError::no_such_endpoint)?.clone();
         let access = Access::anonymous();
         let mut call = Call {
             registry: swarm.registry.registry(),
-            member: Some(&swarm.registry),
+            entrance: Entrance::Member { registry: &swarm.registry, shared },
             access: &access,
             runtime: &self.runtime,
             method: &parts.method,
             headers: &parts.headers,
             query,
-            // Its rights were checked above.
+            // Its permission for `shared` was checked above.
             caller: Caller::anonymous(),
             address: None,
             wanted: Vec::new(),

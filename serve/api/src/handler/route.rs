@@ -10,7 +10,7 @@ use dockless_common::auth::challenge::{self, RequiredScope, TOKEN_PATH};
 use dockless_common::auth::credentials::credentials;
 use dockless_common::auth::token::{self, TokenRequest};
 use dockless_common::body::request::RequestBody;
-use dockless_common::call::Call;
+use dockless_common::call::{Call, Entrance};
 use dockless_common::connection::proxy::{Doubt, RequestOrigin};
 use dockless_common::connection::{Connection, Peer};
 use dockless_common::error::ApiError;
@@ -245,7 +245,7 @@ impl Handler {
     ) -> Call<'a> {
         Call {
             registry: &self.registry,
-            member: None,
+            entrance: Entrance::Client,
             access: &self.access,
             runtime: &self.runtime,
             method: &parts.method,

@@ -167,7 +167,8 @@ impl TokenRequest<'_> {
 
     /// The mirrored repository for which a short name such as `library/alpine` may stand.
     fn full_name(&self, name: &RepositoryName) -> Option<RepositoryName> {
-        let upstream = self.registry.upstream_name(&RequestContext::anonymous(name))?;
+        let nobody = Caller::anonymous();
+        let upstream = self.registry.gate(&nobody).upstream_name(&RequestContext::anonymous(name))?;
         Some(upstream.repository).filter(|full| full != name)
     }
 
@@ -219,10 +220,12 @@ impl TokenRequest<'_> {
                 };
             }
         }
-        // Whoever may pull only the full name of a mirrored repository reads under that one.
+        // A token for a short name covers the full one only if that is mirrored, and the caller may pull both.
         let full_names = scopes.iter().filter(|scope| scope.actions.contains(Action::Pull)).filter_map(
             |scope| match &scope.resource {
-                Resource::Repository(name) if !caller.may(name, Action::Pull) => self.full_name(name),
+                Resource::Repository(name) => self.full_name(name).filter(|full| {
+                    !caller.may(name, Action::Pull) || !self.registry.is_mirrored_by_any(full)
+                }),
                 _ => None,
             },
         );

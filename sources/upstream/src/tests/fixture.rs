@@ -89,7 +89,8 @@ impl Node {
     ) -> Result<(Digest, Freshness), Error> {
         let reference = Reference::parse(reference).unwrap();
         let mut error = Error::NameUnknown;
-        for context in self.registry.resolver().meant(&context(repository), Some(&reference)).await? {
+        for meaning in self.registry.owner_gate().resolve(&context(repository), Some(&reference)).await? {
+            let dockless_registry::Meaning::Readable(context) = meaning else { continue };
             let read = async {
                 let freshness = self.registry.resolver().refresh(&context.repository, &reference).await?;
                 Ok((self.registry.manifest(&context, &reference).await?.digest, freshness))

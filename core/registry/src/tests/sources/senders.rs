@@ -154,8 +154,9 @@ fn a_member_reads_a_layer_that_is_arriving_for_a_client() {
     let _of_client =
         machine.run(machine.registry.owner_gate().blob(&context, &digest, ClientInfo::default())).unwrap();
     let (members, caller) = (machine.registry.for_members(Vec::new()), crate::Caller::anonymous());
-    let (blob, _) =
-        machine.run(members.gate(&caller).blob(&context, &digest, ClientInfo::default())).unwrap();
+    let (blob, _) = machine
+        .run(members.gate(&caller, &context.repository).blob(&context, &digest, ClientInfo::default()))
+        .unwrap();
     assert!(senders[0].sent.load(Ordering::Relaxed) < SIZE);
     let first = machine.run(blob.read(0)).unwrap();
     assert!(!first.is_empty() && bytes.starts_with(&first));

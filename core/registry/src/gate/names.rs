@@ -1,0 +1,118 @@
+//! Resolves the name in a request, together with the caller's permission for the result.
+//!
+//! One repository has several spellings: a client may write `docker.io/you/app` as `you/app`. Permissions are for
+//! repositories, so a server that checked one spelling and read another would give private images away. Therefore:
+//!
+//! - Only a [`Gate`] resolves a name, and it returns a [`RequestContext`] only for a repository that its caller may read.
+//! - Where another check has admitted a request, as for members and the clients of agents, the gate is bound to the
+//!   checked repository by [`Gate::only_for`]. It then takes names literally, and refuses every other repository.
+//!
+//! For example, a member that may read `you/app` gets 404 for it, although this node has `docker.io/you/app`. The member
+//! resolves its client's short name itself, and asks for the full name, which is checked in its turn.
+
+use dockless_access::Action;
+use dockless_fetch::{RequestContext, UpstreamName};
+use dockless_local::Error;
+use dockless_oci::{Reference, RepositoryName};
+use dockless_runtime::BoxFuture;
+
+use super::Gate;
+
+/// A repository that the name in a request may mean.
+pub enum Meaning {
+    /// The caller may read it.
+    Readable(RequestContext),
+    /// The caller may not read it, or needs a token for it.
+    Refused(RepositoryName),
+}
+
+impl<'a> Gate<'a> {
+    /// For a request whose name has been resolved to `repository`.
+    #[must_use]
+    pub fn only_for(self, repository: &'a RepositoryName) -> Self {
+        Self { resolved: self.resolved.or(Some(repository)), ..self }
+    }
+
+    /// The repositories that a request may mean, in the order in which to try them. `reference` is the requested tag or
+    /// digest.
+    pub fn resolve(
+        self,
+        asked: &'a RequestContext,
+        reference: Option<&'a Reference>,
+    ) -> BoxFuture<'a, Result<Vec<Meaning>, Error>> {
+        Box::pin(async move {
+            let meant = match self.resolved {
+                Some(_) => vec![asked.clone()],
+                None => self.registry.views.reader.meant(asked, reference).await?,
+            };
+            self.check_meanings(asked, meant)
+        })
+    }
+
+    /// The repository of another registry that a request may mean, whether or not somebody has pushed to its name.
+    #[must_use]
+    pub fn upstream_name(self, asked: &RequestContext) -> Option<UpstreamName> {
+        match self.resolved {
+            Some(_) => None,
+            None => self.registry.fetcher.upstream_name(asked),
+        }
+    }
+
+    /// The imported repository that a request may mean, if only other members of a swarm can have it.
+    #[must_use]
+    pub fn imported_elsewhere(self, asked: &RequestContext) -> Option<UpstreamName> {
+        match self.resolved {
+            Some(_) => None,
+            None => self.registry.views.reader.imported_elsewhere(asked),
+        }
+    }
+
+    pub(super) fn check_meanings(
+        self,
+        asked: &RequestContext,
+        meant: Vec<RequestContext>,
+    ) -> Result<Vec<Meaning>, Error> {
+        let has_alternative = meant.len() > 1;
+        let mut meanings = Vec::new();
+        for context in meant {
+            let repository = &context.repository;
+            let is_as_asked = *repository == asked.repository;
+            let permitted = if is_as_asked {
+                self.require_any(repository)
+            } else {
+                self.require(repository, Action::Pull)
+            };
+            if permitted.is_ok() {
+                meanings.push(Meaning::Readable(context));
+                continue;
+            }
+            // Another member's mirror must not turn each unknown name into a forbidden one.
+            let is_here = self.registry.is_mirrored(repository)
+                || self.registry.local.view()?.repository_exists(repository)?;
+            if is_as_asked || is_here || !has_alternative {
+                meanings.push(Meaning::Refused(context.repository));
+            }
+        }
+        Ok(meanings)
+    }
+
+    pub(super) fn require_resolved(self, repository: &RepositoryName) -> Result<(), Error> {
+        match self.resolved {
+            Some(resolved) if resolved != repository => {
+                Err(Error::Denied(format!("this request is for {resolved}, not for {repository}")))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Meaning {
+    /// The repository, whether or not the caller may read it.
+    #[must_use]
+    pub fn repository(&self) -> &RepositoryName {
+        match self {
+            Self::Readable(context) => &context.repository,
+            Self::Refused(repository) => repository,
+        }
+    }
+}
