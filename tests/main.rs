@@ -71,6 +71,8 @@ mod signing;
 #[cfg(test)]
 mod sim;
 #[cfg(test)]
+mod skipped_pushes;
+#[cfg(test)]
 mod space;
 #[cfg(test)]
 mod swarm;

@@ -45,6 +45,15 @@ async fn an_engine_is_announced_listed_and_served() {
 }
 
 #[tokio::test]
+async fn a_pusher_skips_nothing_that_only_an_engine_has() {
+    let engine = Fake::start(Behaviour::Normal);
+    let node = node(&[&engine], &[]);
+    let pulled = node.client().head("/v2/app/manifests/1").send().await.expect(200);
+    let digest = pulled.header("docker-content-digest").unwrap();
+    crate::skipped_pushes::expect_checks(&node.client(), "app", digest, 404).await;
+}
+
+#[tokio::test]
 async fn an_image_is_unavailable_while_the_engine_is_down() {
     let folder = TempDir::new().unwrap();
     let engine = format!("unix://{}/docker.sock", folder.path().display());

@@ -306,9 +306,11 @@ impl Agent {
     ) -> Answer {
         let is_read = *call.method == Method::GET || *call.method == Method::HEAD;
         match (location, endpoint) {
-            // A copier asks what its target stores, which no cache can say.
-            (Some(Location::Cluster { copy: Some(copy) }), Endpoint::Manifest { .. })
-                if is_read && !call.headers.contains_key(STORED_HEADER) =>
+            // A copier or pusher asks what its target stores, which no cache can say.
+            (Some(Location::Cluster { copy: Some(copy) }), Endpoint::Manifest { reference, .. })
+                if is_read
+                    && !call.headers.contains_key(STORED_HEADER)
+                    && !call.may_precede_push(reference.contains(':')) =>
             {
                 Box::pin(self.read_cluster(call, uri, endpoint, &copy)).await
             }

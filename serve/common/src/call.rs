@@ -127,7 +127,7 @@ impl Call<'_> {
         let agent = self.header(http::header::USER_AGENT).unwrap_or_default();
         let is_any = |programs: &[&str]| programs.iter().any(|program| agent.starts_with(program));
         // An engine that has the manifest already pulls with one `HEAD`.
-        let is_pull = is_any(&["docker/", "containerd/", "buildkit/"]) && !self.accepts_one_type();
+        let is_pull = self.is_from_engine() && !self.accepts_one_type();
         // `buildx imagetools` sends the default of containerd's library, which has no release number of its own.
         let is_imagetools = is_any(&["containerd/"]) && agent.ends_with("+unknown");
         if is_any(&["cosign/", "notation/"]) || self.header(UNVERIFIED) == Some("true") {
@@ -161,8 +161,26 @@ impl Call<'_> {
         challenge
     }
 
+    /// Whether the client is docker, containerd or BuildKit.
+    pub fn is_from_engine(&self) -> bool {
+        let agent = self.header(http::header::USER_AGENT).unwrap_or_default();
+        ["docker/", "containerd/", "buildkit/"].iter().any(|program| agent.starts_with(program))
+    }
+
+    /// Whether this may be the `HEAD` of a manifest after which a client skips its push if the manifest exists.
+    pub fn may_precede_push(&self, is_by_digest: bool) -> bool {
+        if *self.method != Method::HEAD {
+            return false;
+        }
+        let agent = self.header(http::header::USER_AGENT).unwrap_or_default();
+        self.accepts_one_type()
+            // crane, ko and kaniko pull with GET.
+            || agent.contains("go-containerregistry")
+            || (is_by_digest && (agent.starts_with("oras") || agent.starts_with("Helm/")))
+    }
+
     /// containerd and BuildKit name the one type that they are about to push; for a pull they name all types.
-    pub fn accepts_one_type(&self) -> bool {
+    fn accepts_one_type(&self) -> bool {
         let types = self.header(http::header::ACCEPT).and_then(|accept| accept.strip_suffix(", */*"));
         types.is_some_and(|types| !types.contains(','))
     }

@@ -41,6 +41,11 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
         if let Some(asked) = call.header(header::HeaderName::from_static(STORED_HEADER)) {
             return Box::pin(stored(call, repository, wanted, asked == WITH_EARLIER)).await;
         }
+        // An image that the node only sees in an engine, a cache or another registry must be pushed all the same.
+        let is_push = precedes_push(call, repository, wanted);
+        if is_push && !call.registry.contents().was_pushed(repository, wanted).await? {
+            return Err(Error::ManifestUnknown.into());
+        }
         let read = |context: RequestContext| -> BoxFuture<'_, _> {
             Box::pin(async move {
                 let (currency, client) = (Currency::of(call, &context, wanted).await?, call.client());
@@ -50,10 +55,8 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
             })
         };
         let (head, currency) = match meant::read(call, repository, Some(wanted), read).await {
-            Err(error)
-                if error.status == StatusCode::SERVICE_UNAVAILABLE
-                    && precedes_push(call, repository, wanted) =>
-            {
+            // These clients give up on 503, so no push would succeed while members of a swarm are away.
+            Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE && is_push => {
                 return Err(Error::ManifestUnknown.into());
             }
             found => found.map_err(|error| call.challenge_to_read_back(repository, error))?,
@@ -187,15 +190,14 @@ async fn stored(
     Ok(response)
 }
 
-/// Whether a `HEAD` is a client's check before it pushes the manifest. These clients give up on 503, so no push would
-/// succeed while members of a swarm are away.
+/// Whether a `HEAD` may be a client's check before it pushes the manifest.
 fn precedes_push(call: &Call<'_>, repository: &RepositoryName, reference: &Reference) -> bool {
-    let agent = call.header(header::USER_AGENT).unwrap_or_default();
-    let is_check = call.accepts_one_type()
-        // crane, ko and kaniko pull with GET.
-        || agent.contains("go-containerregistry")
-        || (matches!(reference, Reference::Digest(_)) && (agent.starts_with("oras") || agent.starts_with("Helm/")));
-    is_check && call.caller.may(repository, Action::Push) && !call.registry.is_mirrored(repository)
+    call.may_precede_push(matches!(reference, Reference::Digest(_)))
+        && call.caller.may(repository, Action::Push)
+        // With `?ns=`, a client asks a mirror.
+        && call.context(repository).namespace.is_none()
+        && !call.registry.settings().storage.read_only
+        && !call.registry.is_mirrored_by_any(repository)
 }
 
 /// Adds a warning if nobody could be asked for a newer version of a tag (RFC 7234, section 5.5).

@@ -45,6 +45,7 @@ pub(super) const PRODUCT: SlowProgram = SlowProgram {
         "secrets::neither_a_failing_service_nor_a_typing_error_shows_a_secret",
         "settings::section_lists_of_patterns",
         "signing::verify_names_the_signer_or_the_cause",
+        "skipped_pushes::a_pusher_skips_nothing_that_only_an_upstream_has",
         "space::gc_deletes_removed_content_from_the_disk",
         "swarm::the_last_push_and_deletion_win_on_all_nodes",
         "telemetry::requests_and_what_sources_answer_are_one_trace",

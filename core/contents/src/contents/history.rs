@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use dockless_fetch::{Fetcher, RequestContext};
 use dockless_local::{Error, Freshness, LocalStorage, NamesError};
+use dockless_meta::Keeper;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::{BoxFuture, async_trait};
 use futures_util::stream::{self, StreamExt as _};
@@ -126,6 +127,35 @@ impl Contents {
                 self.reader.copy_manifest_of_members(&RequestContext::by_owner(repository), digest).await?;
             }
             Ok(self.local.view()?.manifest_head(repository, digest)?.is_some())
+        })
+    }
+
+    /// Whether a push of a tag or manifest to any member is known. A copy that a pull has left does not count, nor does
+    /// what only a member has that does not answer.
+    pub fn was_pushed<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        reference: &'a Reference,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            let is_known = || -> Result<bool, Error> {
+                let view = self.local.view()?;
+                let digest = match reference {
+                    Reference::Tag(tag) => return Ok(view.tag(repository, tag)?.is_some()),
+                    Reference::Digest(digest) => digest,
+                };
+                // Only members of a swarm keep copies in repositories that take pushes.
+                if view.member()?.is_none() {
+                    return Ok(view.manifest_head(repository, digest)?.is_some());
+                }
+                Ok(self.reader.is_known_as_pushed(repository, digest)?
+                    || matches!(view.keeper(repository, digest)?, Some(Keeper::Tag { .. })))
+            };
+            if is_known()? {
+                return Ok(true);
+            }
+            self.fetcher.names.refresh(repository, Some(std::slice::from_ref(reference))).await;
+            is_known()
         })
     }
 
