@@ -1,5 +1,6 @@
 //! A node that mirrors another one.
 
+mod attestations;
 mod network;
 mod prefetch;
 mod swarm;

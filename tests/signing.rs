@@ -313,6 +313,28 @@ async fn an_image_cannot_pose_as_an_attachment() {
 }
 
 #[tokio::test]
+async fn a_build_cache_needs_no_signature_but_an_image_cannot_pose_as_one() {
+    const CACHE_CONFIG: &str = "application/vnd.buildkit.cacheconfig.v0";
+    let node = start(&rule("**", "enforce"));
+    let client = node.client();
+    let config = Content::json(Algorithm::Sha256, CACHE_CONFIG, &json!({ "layers": [], "records": [] }));
+    let cache = ImageBuilder::new(1).with_config(config).build();
+    client.push_image("app", Some("cache"), &cache).await;
+    dockless_testkit::pull(&client, "app", "cache", &cache).await;
+    // Earlier versions of BuildKit list the blobs in an index.
+    let index = index(Algorithm::Sha256, &[&cache.layers[0], &cache.config], &json!({}));
+    client.push_manifest("app", "older", &index).await;
+    manifest(&client, "app", "older").await.expect(200);
+
+    let mut relabelled = ImageBuilder::new(2).build().config.descriptor();
+    relabelled["mediaType"] = CACHE_CONFIG.into();
+    let disguised = ImageBuilder::new(2).member("config", relabelled).build();
+    client.push_image("app", Some("disguised"), &disguised).await;
+    assert_refused(manifest(&client, "app", "disguised").await, "no signature");
+    assert_refused(layer(&client, "app", &disguised).await, "no signature");
+}
+
+#[tokio::test]
 async fn only_those_who_may_push_read_an_unsigned_image() {
     let directory = Arc::new(tempfile::tempdir().unwrap());
     write_file_durable(&RealDisk, &directory.path().join("users"), USERS.as_bytes(), true).unwrap();

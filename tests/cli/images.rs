@@ -55,6 +55,57 @@ async fn images_and_signatures_are_exported_and_imported() {
 }
 
 #[tokio::test]
+async fn an_archive_names_no_signature_for_engines() {
+    let (node, image, signature) = source().await;
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("images.tar");
+    on(&node.data(), &["export", "you/app", "--to", text(&path)]).expect(0);
+    tar::Archive::new(fs::File::open(&path).unwrap()).unpack(directory.path()).unwrap();
+    let index: serde_json::Value =
+        serde_json::from_slice(&fs::read(directory.path().join("index.json")).unwrap()).unwrap();
+    let entry = &index["manifests"][1];
+    assert_eq!(entry["digest"], signature.manifest.digest.as_str());
+    assert_eq!(entry["annotations"]["io.containerd.manifest.subject"], image.manifest.digest.as_str());
+    assert_eq!(entry["annotations"].get("org.opencontainers.image.ref.name"), None);
+}
+
+/// `docker save --platform` lists the attestation and its signature beside the image, without names.
+#[tokio::test]
+async fn unnamed_attestations_of_docker_are_imported_with_their_image() {
+    let [image, attestation] = [1, 2].map(|seed| ImageBuilder::new(seed).build());
+    let signature =
+        ImageBuilder::new(3).artifact("application/x.signature").subject(&attestation.manifest).build();
+    let directory = tempfile::tempdir().unwrap();
+    let mut entries = Vec::new();
+    for (part, key, value) in [
+        (&signature, "io.containerd.manifest.subject", attestation.manifest.digest.as_str()),
+        (&image, "io.containerd.image.name", "docker.io/you/app:1"),
+        (&attestation, "io.containerd.manifest.subject", image.manifest.digest.as_str()),
+    ] {
+        for content in part.blobs().chain([&part.manifest]) {
+            let path = directory.path().join(dockless_oci::layout::blob_path(&content.digest));
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, &content.bytes).unwrap();
+        }
+        let mut entry = part.manifest.descriptor();
+        entry["annotations"] = json!({ key: value });
+        entries.push(entry);
+    }
+    let index = json!({ "schemaVersion": 2, "manifests": entries });
+    fs::write(directory.path().join("index.json"), index.to_string()).unwrap();
+    fs::write(directory.path().join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#).unwrap();
+
+    let node = Process::start(&Options::default());
+    for (name, flags) in [("you/app", &[][..]), ("other", &["--as", "other:1"])] {
+        on(&node.data(), &[&["import", text(directory.path())], flags].concat()).expect(0);
+        pull(&node.client(), name, "1", &image).await;
+        for part in [&attestation, &signature] {
+            pull(&node.client(), name, part.manifest.digest.as_str(), part).await;
+        }
+    }
+}
+
+#[tokio::test]
 async fn exporting_to_a_directory_adds_only_missing_content() {
     let (node, ..) = source().await;
     let directory = tempfile::tempdir().unwrap();

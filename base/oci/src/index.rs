@@ -11,6 +11,9 @@ use crate::digest::Digest;
 use crate::media_type::OCI_INDEX;
 use crate::platform::Platform;
 
+/// The annotation with which BuildKit names the platform that an attestation in an index is about.
+const ATTESTED: &str = "vnd.docker.reference.digest";
+
 /// The entries of an index. Unknown members are ignored, and the manifest of an image has no entries.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct Index {
@@ -41,6 +44,20 @@ impl Index {
             .iter()
             .find(|entry| entry.platform.as_ref().is_some_and(fits))
             .map(|entry| &entry.digest)
+    }
+
+    /// The attestations of a platform's manifest.
+    pub fn attestations_of<'a>(&'a self, image: &'a Digest) -> impl Iterator<Item = &'a Digest> {
+        let attests = move |entry: &&IndexEntry| entry.attested().as_ref() == Some(image);
+        self.manifests.iter().filter(attests).map(|entry| &entry.digest)
+    }
+}
+
+impl IndexEntry {
+    /// The platform's manifest, if this entry is its attestation. Docker 29 pulls both.
+    #[must_use]
+    pub fn attested(&self) -> Option<Digest> {
+        Digest::parse(self.annotations.as_ref()?.get(ATTESTED)?).ok()
     }
 }
 

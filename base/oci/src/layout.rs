@@ -16,6 +16,9 @@ pub const REF_NAME: &str = "org.opencontainers.image.ref.name";
 /// The annotation with the full name in layouts of containerd and docker.
 pub const CONTAINERD_NAME: &str = "io.containerd.image.name";
 
+/// The annotation with the manifest to which an entry belongs. containerd makes no image of such an entry without a name.
+pub const CONTAINERD_SUBJECT: &str = "io.containerd.manifest.subject";
+
 /// The path of a blob or manifest in a layout.
 #[must_use]
 pub fn blob_path(digest: &Digest) -> String {

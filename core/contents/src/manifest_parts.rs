@@ -15,6 +15,9 @@ pub(crate) const STATEMENTS: [&str; 3] = [
     "application/vnd.dev.cosign.simplesigning.v1+json",
 ];
 
+/// The config of a build cache of BuildKit.
+const CACHE_CONFIG: &str = "application/vnd.buildkit.cacheconfig.v0";
+
 /// The members of a manifest that say what it is.
 #[derive(Default, Deserialize)]
 pub struct ManifestParts {
@@ -68,6 +71,19 @@ impl ManifestParts {
     pub fn entries(&self) -> Vec<Digest> {
         let manifests = self.manifests.iter().flatten().filter(|entry| is_manifest(entry));
         manifests.map(|entry| entry.digest.clone()).collect()
+    }
+
+    /// Whether it says that it is a build cache: by its config, or as an index of a config and layers.
+    pub fn claims_to_be_build_cache(&self) -> bool {
+        let listed = self.manifests.as_deref().unwrap_or_default();
+        match &self.config {
+            Some(config) => config.media_type.as_deref() == Some(CACHE_CONFIG) && listed.is_empty(),
+            None => {
+                listed.iter().any(|entry| entry.media_type == CACHE_CONFIG)
+                    && !listed.iter().any(is_manifest)
+                    && self.layers().is_empty()
+            }
+        }
     }
 
     /// Why the manifest does not count as encrypted. A build cache lists its layers in an index.

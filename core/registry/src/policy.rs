@@ -1,7 +1,7 @@
 //! The trust policy: which images a repository serves. The [`Gate`](crate::Gate) applies it to every read.
 //!
 //! A manifest is served if it has a trusted signature, an index that lists it has one, it is an index with a signed
-//! entry, or it is an attachment. A rule can also require encryption, and [results of scans](scanned). A
+//! entry, or it is an attachment or a build cache. A rule can also require encryption, and [results of scans](scanned). A
 //! [blob](blobs) is served if a manifest that is served references it.
 
 mod blobs;
@@ -49,7 +49,7 @@ enum Reach {
 enum Finding {
     /// A signature, attestation or SBOM, which needs no signature.
     Attachment,
-    /// The rule asks for no signature.
+    /// The rule asks for no signature, or it is a build cache.
     Exempt,
     Signed(Proof),
     /// With the reason.
@@ -319,7 +319,9 @@ impl TrustPolicy {
             Finding::Attachment
         } else if let Some(reason) = layers.plain_layer().filter(|_| rule.require_encryption) {
             Finding::Violation(reason)
-        } else if rule.trust.is_empty() {
+        } else if rule.trust.is_empty()
+            || (layers.claims_to_be_build_cache() && !self.classifier.is_runnable(context, &manifest).await)
+        {
             Finding::Exempt
         } else {
             let entries = if media_type::is_index(&manifest.media_type) && wanted != Wanted::ForBlob {

@@ -9,7 +9,7 @@ use dockless_contents::{Reader, part_name};
 use dockless_fetch::{Fetcher, RequestContext};
 use dockless_local::{Error, Freshness, Manifest, signature_tags};
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
-use dockless_oci::{Digest, ImageWalk, Index, Platform, Reference, RepositoryName, Tag};
+use dockless_oci::{Digest, ImageWalk, Index, IndexEntry, Platform, Reference, RepositoryName, Tag};
 use dockless_runtime::{BoxFuture, timeout};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
@@ -64,7 +64,12 @@ pub struct Progress {
 }
 
 impl Selection {
-    fn wants(&self, platform: Option<&Platform>) -> bool {
+    /// Whether an entry of an index is a selected platform, or the attestation of one.
+    fn wants(&self, index: &Index, digest: &Digest) -> bool {
+        let entry_of = |digest: &Digest| index.manifests.iter().find(|entry| entry.digest == *digest);
+        let entry = entry_of(digest);
+        let attested = entry.and_then(IndexEntry::attested).and_then(|image| entry_of(&image));
+        let platform = attested.or(entry).and_then(|entry| entry.platform.as_ref());
         self.platforms.is_empty() || self.platforms.iter().any(|wanted| may_be(platform, wanted))
     }
 
@@ -89,6 +94,8 @@ struct Found {
     walk: ImageWalk,
     /// The names of the entries of indexes, for messages.
     entries: HashMap<Digest, String>,
+    /// The attestations among them. Docker 29 also pulls their referrers.
+    attestations: BTreeSet<Digest>,
     blobs: Vec<PlannedBlob>,
     problems: Vec<String>,
 }
@@ -134,6 +141,7 @@ impl Prefetcher {
             let mut found = Found {
                 walk: ImageWalk::new(manifest.digest.clone()),
                 entries: HashMap::new(),
+                attestations: BTreeSet::new(),
                 blobs: Vec::new(),
                 problems: Vec::new(),
             };
@@ -179,10 +187,7 @@ impl Prefetcher {
         let index: Index = serde_json::from_slice(&manifest.bytes).unwrap_or_default();
         for part in parsed.facts.references.into_iter().filter(|part| !part.foreign) {
             if part.kind == ReferenceKind::Manifest {
-                let entry = index.manifests.iter().find(|entry| entry.digest == part.digest);
-                if selection.wants(entry.and_then(|entry| entry.platform.as_ref()))
-                    && found.walk.add(&part.digest)
-                {
+                if selection.wants(&index, &part.digest) && found.walk.add(&part.digest) {
                     found.entries.insert(part.digest.clone(), part_name(&index, &part.digest));
                 }
             } else if found.blobs.iter().all(|blob| blob.digest != part.digest) {
@@ -191,11 +196,16 @@ impl Prefetcher {
             }
         }
         let needs_signatures = self.policy.policy_rules(repository).iter().any(|rule| !rule.trust.is_empty());
-        if selection.referrers || needs_signatures {
+        let attestations = index.manifests.iter().filter(|entry| entry.attested().is_some());
+        found.attestations.extend(attestations.map(|entry| entry.digest.clone()));
+        let with_signatures = selection.referrers || needs_signatures;
+        if with_signatures || found.attestations.contains(&digest) {
             self.reader.gather_referrers(repository, &digest).await?;
             for referrer in self.reader.referrers(repository, &digest, &[], None)?.descriptors {
                 found.walk.add(&referrer.digest);
             }
+        }
+        if with_signatures {
             for tag in signature_tags(&digest) {
                 match self.fetch_manifest(context, &Reference::Tag(tag)).await {
                     Err(Error::ManifestUnknown) => {}

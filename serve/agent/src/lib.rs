@@ -304,6 +304,20 @@ impl Agent {
         uri: &Uri,
         endpoint: &Endpoint,
     ) -> Answer {
+        let answer = self.route(location, call, uri, endpoint).await;
+        match endpoint {
+            Endpoint::Referrers { .. } => dockless_v2::keep_pull_going(call, answer),
+            _ => answer,
+        }
+    }
+
+    async fn route(
+        &self,
+        location: Option<Location>,
+        call: &mut Call<'_>,
+        uri: &Uri,
+        endpoint: &Endpoint,
+    ) -> Answer {
         let is_read = *call.method == Method::GET || *call.method == Method::HEAD;
         match (location, endpoint) {
             // A copier or pusher asks what its target stores, which no cache can say.

@@ -27,6 +27,7 @@ use dockless_registry::{BlobContent, Error};
 use http::{Method, Response, StatusCode, header};
 
 pub use alias::read_in;
+pub use referrers::keep_pull_going;
 
 type Answer = Result<Response<ResponseBody>, ApiError>;
 
@@ -159,7 +160,8 @@ async fn dispatch(call: &mut Call<'_>, endpoint: &Endpoint, reading: bool) -> An
         (Endpoint::Catalog, _) if reading => lists::catalog(call).await,
         (Endpoint::Tags { repository }, _) if reading => lists::tags(call, repository).await,
         (Endpoint::Referrers { repository, digest }, _) if reading => {
-            referrers::list(call, repository, digest).await
+            let answer = referrers::list(call, repository, digest).await;
+            keep_pull_going(call, answer)
         }
         (Endpoint::Manifest { repository, reference }, _) if reading => {
             manifests::get(call, repository, reference).await

@@ -9,7 +9,7 @@ use dockless_oci::media_type::OCI_INDEX;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::access::Action;
 use dockless_registry::{Freshness, Meaning, ReferrersPage, STORED_HEADER};
-use http::{HeaderValue, StatusCode, header};
+use http::{HeaderValue, Response, StatusCode, header};
 
 use super::Answer;
 
@@ -42,6 +42,21 @@ pub(super) async fn list(call: &Call<'_>, repository: &RepositoryName, digest: &
         reply::set(headers, header::LINK, &link);
     }
     warn_if_stale(headers, freshness);
+    Ok(response)
+}
+
+/// Replaces the failure of an engine's request for referrers by an empty list.
+///
+/// Docker 29 asks for the signatures of each attestation, and gives up the whole pull if it gets no list. It verifies
+/// nothing with them. Signing tools and other nodes still get the error, so unknown never counts as unsigned.
+pub fn keep_pull_going(call: &Call<'_>, answer: Answer) -> Answer {
+    let status = answer.as_ref().map_or_else(|error| error.status, Response::status);
+    if !status.is_server_error() || !call.is_from_engine() {
+        return answer;
+    }
+    let mut response = reply::content(StatusCode::OK, OCI_INDEX, referrers_index(&[]).into());
+    reply::set(response.headers_mut(), header::CACHE_CONTROL, "no-store");
+    warn_if_stale(response.headers_mut(), Freshness::Stale);
     Ok(response)
 }
 

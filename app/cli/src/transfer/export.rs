@@ -289,11 +289,16 @@ impl Content {
                 for name in names.into_iter().flatten() {
                     let missing = plan.missing.iter().filter_map(|digest| digest.parse().ok());
                     let omitted = plan.omitted.iter().cloned().chain(missing).collect();
+                    let subject = match &name {
+                        Reference::Tag(tag) => signature_subject(tag),
+                        Reference::Digest(_) => facts.subject.clone(),
+                    };
                     self.name(
                         named(name),
                         Descriptor::new(media_type, digest.clone(), bytes.len() as u64),
                         &tags,
                         omitted,
+                        subject,
                     );
                 }
                 for blob in
@@ -336,13 +341,20 @@ impl Content {
         }
     }
 
-    fn name(&mut self, target: Target, manifest: Descriptor, tags: &Tags, omitted: Vec<Digest>) {
+    fn name(
+        &mut self,
+        target: Target,
+        manifest: Descriptor,
+        tags: &Tags,
+        omitted: Vec<Digest>,
+        subject: Option<Digest>,
+    ) {
         let pushed_ms = match &target.reference {
             Some(Reference::Tag(tag)) => tags.pushed_ms.get(tag).copied(),
             _ => None,
         };
         if self.named.insert(target.to_string()) {
-            self.images.push(NamedImage { target, manifest, pushed_ms, omitted: Some(omitted) });
+            self.images.push(NamedImage { target, manifest, pushed_ms, omitted: Some(omitted), subject });
         }
     }
 

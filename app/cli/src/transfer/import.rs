@@ -259,6 +259,7 @@ fn is_signature(bundle: &Bundle, image: &Image) -> bool {
 fn subject(bundle: &Bundle, image: &Image) -> Option<Digest> {
     match &image.reference {
         Some(Reference::Tag(tag)) => signature_subject(tag),
+        _ if bundle.subjects.contains_key(&image.manifest) => bundle.subjects.get(&image.manifest).cloned(),
         _ => bundle.manifest(&image.manifest).ok()??.1.facts.subject,
     }
 }

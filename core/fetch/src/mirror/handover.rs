@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use dockless_local::Error;
-use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_oci::{Digest, Index, Reference, RepositoryName, Tag};
 use serde_json::Value;
 
 use super::Mirror;
@@ -36,10 +36,22 @@ impl Mirror {
                 platforms.push(platform);
             }
         }
-        let mut images = Vec::new();
+        let mut used = Vec::new();
         for (image, platform) in self.platform_images(repository, successor).await? {
-            let is_used = platforms.iter().any(|used| is_same_platform(used, &platform));
-            if is_used && !self.has_references(repository, &image).await? {
+            if platforms.iter().any(|used| is_same_platform(used, &platform)) {
+                used.push(image);
+            }
+        }
+        // Each manifest counts towards a pull limit, and not every engine pulls attestations.
+        if self.has_attestation(repository, &previous)? {
+            let index = self.index(repository, successor)?;
+            let attestations =
+                Vec::from_iter(used.iter().flat_map(|image| index.attestations_of(image)).cloned());
+            used.extend(attestations);
+        }
+        let mut images = Vec::new();
+        for image in used {
+            if !self.has_references(repository, &image).await? {
                 // A pull limit may allow the index and refuse this, which must be known before a client gets the index.
                 self.fetcher
                     .find_manifest(&RequestContext::by_owner(repository), &Reference::Digest(image.clone()))
@@ -110,6 +122,23 @@ impl Mirror {
             return Ok(());
         }
         self.set_mirrored(repository, tag, successor.clone()).await
+    }
+
+    /// The entries of a cached manifest.
+    fn index(&self, repository: &RepositoryName, digest: &Digest) -> Result<Index, Error> {
+        let record = self.fetcher.local.view()?.manifest_record(repository, digest)?;
+        Ok(record.and_then(|record| serde_json::from_slice(&record.bytes).ok()).unwrap_or_default())
+    }
+
+    /// Whether a client has pulled an attestation in an index.
+    fn has_attestation(&self, repository: &RepositoryName, index: &Digest) -> Result<bool, Error> {
+        let view = self.fetcher.local.view()?;
+        for entry in self.index(repository, index)?.manifests {
+            if entry.attested().is_some() && view.manifest_head(repository, &entry.digest)?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Whether the repository has a manifest and everything that it references directly.

@@ -38,6 +38,8 @@ pub struct Bundle {
     pub(super) unpacked: HashMap<Digest, FileSlice>,
     /// By their digests, the indexes of which the files say which entries were left out on purpose.
     pub omitted: HashMap<Digest, Vec<Digest>>,
+    /// The manifest to which an entry belongs, where the index of the files says so.
+    pub subjects: HashMap<Digest, Digest>,
     /// Generated manifests, for formats without them.
     pub(super) made: HashMap<Digest, Bytes>,
     /// The images.
@@ -52,13 +54,14 @@ pub struct Bundle {
 
 impl Bundle {
     pub(super) fn new(files: Files, format: &'static str, locate: Locate) -> Self {
-        let (elsewhere, unpacked, omitted, made, images, unreadable) = Default::default();
+        let (elsewhere, unpacked, omitted, subjects, made, images, unreadable) = Default::default();
         Self {
             files,
             locate,
             elsewhere,
             unpacked,
             omitted,
+            subjects,
             made,
             images,
             unreadable,

@@ -1,12 +1,13 @@
 //! The names of images in OCI image layouts.
 
+use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
 use std::str::FromStr as _;
 
 use dockless_oci::descriptor::Descriptor;
-use dockless_oci::layout::{CONTAINERD_NAME, INDEX_FILE, Layout, REF_NAME, blob_path};
+use dockless_oci::layout::{CONTAINERD_NAME, CONTAINERD_SUBJECT, INDEX_FILE, Layout, REF_NAME, blob_path};
 use dockless_oci::target::Target;
-use dockless_oci::{Digest, Reference};
+use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::public_name::is_host;
 use dockless_registry::signature_subject;
 
@@ -24,6 +25,10 @@ const PUSHED_MS: &str = "dev.dockless.pushed-ms";
 /// every image, so it also tells that the name is exact.
 const OMITTED: &str = "dev.dockless.omitted";
 
+/// The annotation with the name of a signature or referrer in an archive. Engines would load one with a `ref.name` as an
+/// image.
+const ATTACHMENT_NAME: &str = "dev.dockless.name";
+
 /// An image in a layout.
 #[derive(Clone, Debug)]
 pub struct NamedImage {
@@ -35,6 +40,8 @@ pub struct NamedImage {
     pub pushed_ms: Option<u64>,
     /// The manifests in its index that the files lack on purpose; `None` if that is unknown.
     pub omitted: Option<Vec<Digest>>,
+    /// The manifest to which it belongs, if it is a signature or another referrer without a tag of an image.
+    pub subject: Option<Digest>,
 }
 
 impl NamedImage {
@@ -44,7 +51,7 @@ impl NamedImage {
     }
 
     /// Its entry in `index.json`.
-    pub(super) fn entry(&self) -> Descriptor {
+    pub(super) fn entry(&self, is_in_archive: bool) -> Descriptor {
         let (name, mut manifest) = (self.target.to_string(), self.manifest.clone());
         let annotations = manifest.annotations.get_or_insert_default();
         if self.is_for_engines() {
@@ -62,7 +69,13 @@ impl NamedImage {
         if let Some(pushed_ms) = self.pushed_ms {
             annotations.insert(PUSHED_MS.to_owned(), pushed_ms.to_string());
         }
-        annotations.insert(REF_NAME.to_owned(), name);
+        match &self.subject {
+            Some(subject) if is_in_archive => {
+                annotations.insert(CONTAINERD_SUBJECT.to_owned(), subject.to_string());
+                annotations.insert(ATTACHMENT_NAME.to_owned(), name);
+            }
+            _ => drop(annotations.insert(REF_NAME.to_owned(), name)),
+        }
         manifest
     }
 }
@@ -92,6 +105,7 @@ pub(super) fn read(files: Files, path: &Path) -> Result<Bundle, Error> {
         };
         let annotation = |name| manifest.annotations.as_ref()?.get(name).map(String::as_str);
         let exact = annotation(REF_NAME).filter(|_| is_earlier_export || annotation(OMITTED).is_some());
+        let exact = annotation(ATTACHMENT_NAME).or(exact);
         let (repository, reference) = match exact.and_then(|name| Target::from_str(name).ok()) {
             Some(target) => (Some(target.repository), target.reference),
             None => name(annotation(REF_NAME), annotation(CONTAINERD_NAME)),
@@ -100,17 +114,53 @@ pub(super) fn read(files: Files, path: &Path) -> Result<Bundle, Error> {
             let known = bundle.omitted.entry(manifest.digest.clone()).or_default();
             known.extend(omitted.split(',').filter_map(|digest| Digest::parse(digest).ok()));
         }
+        if let Some(subject) = annotation(CONTAINERD_SUBJECT).and_then(|digest| Digest::parse(digest).ok()) {
+            bundle.subjects.insert(manifest.digest.clone(), subject);
+        }
         let pushed_ms = annotation(PUSHED_MS).and_then(|text| text.parse().ok());
         bundle.images.push(Image { repository, reference, manifest: manifest.digest, pushed_ms });
     }
+    name_attachments(&mut bundle);
     Ok(bundle)
 }
 
+/// Puts each attestation and signature that docker has saved without a name into the repositories of its image.
+fn name_attachments(bundle: &mut Bundle) {
+    let mut repositories = HashMap::<Digest, BTreeSet<RepositoryName>>::new();
+    let is_unnamed =
+        |image: &Image| image.repository.is_none() && bundle.subjects.contains_key(&image.manifest);
+    let (mut waiting, mut images): (Vec<_>, Vec<_>) = bundle.images.iter().cloned().partition(is_unnamed);
+    if waiting.is_empty() {
+        return;
+    }
+    for image in &images {
+        // An unreadable manifest is reported when its image is imported.
+        let parsed = bundle.manifest(&image.manifest).ok().flatten();
+        let parts =
+            parsed.into_iter().flat_map(|(_, parsed)| parsed.facts.references).map(|part| part.digest);
+        for digest in parts.chain([image.manifest.clone()]) {
+            repositories.entry(digest).or_default().extend(image.repository.clone());
+        }
+    }
+    // A signature may belong to an attestation that comes after it.
+    while let Some(at) =
+        waiting.iter().position(|one| repositories.contains_key(&bundle.subjects[&one.manifest]))
+    {
+        let attachment = waiting.remove(at);
+        let names = repositories[&bundle.subjects[&attachment.manifest]].clone();
+        images
+            .extend(names.iter().map(|name| Image { repository: Some(name.clone()), ..attachment.clone() }));
+        repositories.insert(attachment.manifest.clone(), names.clone());
+        if names.is_empty() {
+            images.push(attachment);
+        }
+    }
+    images.append(&mut waiting);
+    bundle.images = images;
+}
+
 /// The name of an image. docker writes only the tag into `ref.name`.
-fn name(
-    ref_name: Option<&str>,
-    whole: Option<&str>,
-) -> (Option<dockless_oci::RepositoryName>, Option<Reference>) {
+fn name(ref_name: Option<&str>, whole: Option<&str>) -> (Option<RepositoryName>, Option<Reference>) {
     let has_repository = |name: &&str| name.contains([':', '/', '@']);
     let target = ref_name.filter(has_repository).or(whole).and_then(familiar);
     match target {
@@ -160,9 +210,10 @@ mod tests {
             manifest: Descriptor::new(media_type::OCI_MANIFEST, Digest::sha256(content), 1),
             pushed_ms: None,
             omitted: None,
+            subject: None,
         };
-        layout.add(&named(b"old").entry());
-        layout.add(&named(b"new").entry());
+        layout.add(&named(b"old").entry(false));
+        layout.add(&named(b"new").entry(false));
         let digests = Vec::from_iter(layout.into_images().map(|image| image.unwrap().digest));
         assert_eq!(digests, [Digest::sha256(b"new")]);
     }

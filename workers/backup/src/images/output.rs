@@ -94,7 +94,7 @@ impl Output {
 
     /// Adds an image to the index. If another image has the same name, that one loses it.
     pub fn add(&mut self, image: &NamedImage) {
-        self.layout.add(&image.entry());
+        self.layout.add(&image.entry(self.is_archive()));
     }
 
     /// Starts a file.

@@ -16,9 +16,6 @@ const BYTES_MAX: usize = 32 << 20;
 /// The manifests that are read before the limits are checked again.
 const READ_AT_ONCE: usize = 16;
 
-/// The annotation with which BuildKit names the platform that an attestation in an index is about.
-const ATTESTED: &str = "vnd.docker.reference.digest";
-
 /// A verified manifest.
 pub(super) struct Part {
     pub(super) manifest: Manifest,
@@ -193,10 +190,8 @@ impl Copier {
             return Err(SourceError::Refused(format!("the image has no platform {absent}")));
         }
         let is_kept = |entry: &IndexEntry| {
-            let attested = entry.annotations.as_ref().and_then(|annotations| annotations.get(ATTESTED));
-            platforms
-                .iter()
-                .any(|digest| **digest == entry.digest || attested.is_some_and(|one| one == digest.as_str()))
+            let attested = entry.attested();
+            platforms.iter().any(|digest| **digest == entry.digest || attested.as_ref() == Some(*digest))
         };
         let kept: Vec<bool> = index.manifests.iter().map(is_kept).collect();
         if !kept.contains(&false) || self.options.keeps_index {

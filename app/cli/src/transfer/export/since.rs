@@ -101,6 +101,7 @@ impl Earlier {
                 manifest,
                 pushed_ms: None,
                 omitted: exported.omitted.get(&old.manifest).cloned(),
+                subject: None,
             })
         });
         replaced.collect()
