@@ -10,7 +10,17 @@ jobs:
     # The image pins the compiler. The tests start engines and make network namespaces.
     container: { image: "rust:1.95.0-bookworm", options: --privileged --init --volume /tmp }
     timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix: { half: [code, clients] }
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/prepare
-      - run: .ci/run
+      - uses: actions/cache@v4
+        with:
+          path: /var/cache/dockless-ci
+          key: rust-1.95.0-${{ matrix.half }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'tests/clients/go.sum', 'tests/clients/*/package.json', 'xtask/src/test/*.rs') }}
+          restore-keys: rust-1.95.0-${{ matrix.half }}-
+      - run: .ci/run ${{ matrix.half }}
+      - name: Keep only the dependencies and clients in the cache
+        run: cargo clean --workspace --target-dir /var/cache/dockless-ci/target

@@ -1,5 +1,10 @@
-//! The debug build. It has no flags or variables of its own, so plain cargo commands share it.
+//! The two debug builds.
+//!
+//! The plain one is that of `cargo build`: unoptimised, and quick to make. The checked one is optimised a little, and
+//! compiled by clippy. It takes twice as long, and runs a seed of the simulator five times as fast. Variables select
+//! it, so that they also reach the cargo that nextest and the tests call.
 
+use std::ffi::OsString;
 use std::path::Path;
 
 use crate::program::Program;
@@ -10,6 +15,29 @@ use crate::workspace::{PRODUCT, PRODUCT_TESTS, Selection};
 pub(crate) enum Warnings {
     Allow,
     Deny,
+}
+
+/// The variables of the checked build. `.ci/run` sets them too.
+pub(crate) fn checked_variables(root: &Path) -> [(&'static str, OsString); 2] {
+    [
+        ("CARGO_PROFILE_DEV_OPT_LEVEL", "1".into()),
+        ("RUSTC_WORKSPACE_WRAPPER", root.join(".cargo/compile").into()),
+    ]
+}
+
+/// Whether the environment of this task selects the checked build.
+pub(crate) fn is_checked(root: &Path) -> bool {
+    let [_, (name, wrapper)] = checked_variables(root);
+    std::env::var_os(name) == Some(wrapper)
+}
+
+/// Runs this task again, for the checked build. A level in the environment is kept.
+pub(crate) fn rerun_checked(root: &Path, words: &[&str]) -> Result<(), String> {
+    let own = std::env::current_exe().map_err(|error| format!("the path of xtask: {error}"))?;
+    let [(level_name, level), (wrapper_name, wrapper)] = checked_variables(root);
+    let task = Program::new(&own.display().to_string(), "cargo xtask").arguments(words);
+    // The task has printed why it failed.
+    task.default_variable(level_name, level).variable(wrapper_name, wrapper).run().map_err(|_| String::new())
 }
 
 /// Builds the binary, and these programs of `tests/`.
@@ -38,8 +66,12 @@ pub(crate) fn tests_and_examples(root: &Path, selection: &Selection<'_>) -> Resu
 
 /// `-D warnings` would make it another build. cargo repeats the warnings of crates that it does not compile again.
 fn build(root: &Path, arguments: &[String], warnings: Warnings) -> Result<(), String> {
+    build_with(Program::cargo(root), arguments, warnings)
+}
+
+fn build_with(cargo: Program, arguments: &[String], warnings: Warnings) -> Result<(), String> {
     let mut warned = Vec::new();
-    let cargo = Program::cargo(root).arguments(["build", "--locked", "--keep-going", "--color=never"]);
+    let cargo = cargo.arguments(["build", "--locked", "--keep-going", "--color=never"]);
     if !cargo.arguments(arguments).lines(|line| warned.extend(warned_crate(line)))? {
         return Err("the build failed".to_owned());
     }
@@ -60,15 +92,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lint_of_clippy_fails_only_a_checked_build_also_when_nothing_is_compiled() {
+    #[ignore = "cargo xtask verify runs it: it needs clippy"]
+    fn lints_fail_only_a_build_that_denies_them_also_when_nothing_is_compiled() {
         let example = crate::verify::tests::ExampleCrate::new(
             "lint",
             "/// A number.\npub fn one() -> u8 {\n    dbg!(1)\n}\n",
         );
-        assert_eq!(build(example.folder(), &[], Warnings::Allow), Ok(()));
-        let refusal = build(example.folder(), &[], Warnings::Deny).unwrap_err();
-        assert_eq!(refusal, "these crates have warnings: example (lib)");
-        assert_eq!(build(example.folder(), &["--release".to_owned()], Warnings::Deny), Ok(()));
+        let build = |arguments: &[String], warnings| {
+            let mut cargo = Program::cargo(example.folder());
+            for (name, value) in example.variables() {
+                cargo = cargo.variable(name, value);
+            }
+            build_with(cargo, arguments, warnings)
+        };
+        assert_eq!(build(&[], Warnings::Allow), Ok(()));
+        assert_eq!(build(&[], Warnings::Deny).unwrap_err(), "these crates have warnings: example (lib)");
+        assert_eq!(build(&["--release".to_owned()], Warnings::Deny), Ok(()));
+    }
+
+    #[test]
+    fn ci_selects_the_checked_build() {
+        let script = std::fs::read_to_string(crate::root().join(".ci/run")).unwrap();
+        for (name, value) in checked_variables(Path::new("$PWD")) {
+            assert!(script.contains(&format!("export {name}={}\n", value.display())), "{name}");
+        }
     }
 
     #[test]

@@ -35,14 +35,15 @@ const USAGE: &str = "usage: cargo xtask <command>
                     the same for the crates that the changes since COMMIT, or since the upstream branch, can affect
   verify --quick    without the tests
   verify --clients  with the real clients
-  ci                the same without the tests of the short tier, which `.ci/run` has run before
+  ci [code|clients]  the same without the tests of the short tier, which `.ci/run` has run before; or one half of it
   fix               writes: clippy's fixes, format, generated pages
   tidy              layers, owners, names and documents, in a second
   test              the short tier: the crates' own tests, conformance, a few seeds, and one test of each feature
-  test --all        every test that needs no root
+  test --all [CRATE] [FILTER]...
+                    every test that needs no root, or some, in the optimised build that verify makes
   test [CRATE] [FILTER]...
-                    some of those. CRATE is a folder, such as swarm, or tests for the tests of the real binary;
-                    a FILTER is a part of the names of tests
+                    some of those, in the build of `cargo build`. CRATE is a folder, such as swarm, or tests for the
+                    tests of the real binary; a FILTER is a part of the names of tests
   test --clients [tests] [FILTER]...
                     with every real client; needs root, installs Debian packages and builds Go tools by name
   test --long [AREA [TEST]...]
@@ -78,8 +79,15 @@ fn main() -> ExitCode {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let root = root();
     let outcome = match words.as_slice() {
+        ["verify" | "ci" | "fix", ..] | ["test", "--all" | "--clients" | "--clients=all" | "--long", ..]
+            if !build::is_checked(&root) =>
+        {
+            build::rerun_checked(&root, &words)
+        }
         ["verify", rest @ ..] => verify::run(&root, rest, Share::All),
         ["ci"] => verify::run(&root, &["--clients"], Share::Rest),
+        ["ci", "code"] => verify::run(&root, &[], Share::Rest),
+        ["ci", "clients"] => test::run_clients(&root),
         ["fix"] => verify::fix(&root),
         ["tidy"] => tidy::run(&root),
         ["test", "--long", rest @ ..] => test::long::run(&root, rest),

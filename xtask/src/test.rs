@@ -65,6 +65,17 @@ pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
     runner.finish()
 }
 
+/// `cargo xtask ci clients`: only the tests with real clients.
+pub(crate) fn run_clients(root: &Path) -> Result<(), String> {
+    let (workspace, phases) = (Workspace::read(root)?, Phases::begin());
+    let build = || phases.run("build the product", || build::product(root, &["clients"], Warnings::Allow));
+    while_installing_clients(root, &phases, build)?;
+    let mut runner = Runner::new(root, &workspace);
+    phases.run("tests", || runner.run(&runner::CLIENTS, &[]))?;
+    phases.print();
+    runner.finish()
+}
+
 /// Installs the real clients beside `work`.
 pub(crate) fn while_installing_clients<T>(
     root: &Path,

@@ -16,8 +16,8 @@ use crate::{pages, tidy};
 const DENY: [&str; 6] = ["deny", "--workspace", "check", "bans", "licenses", "sources"];
 /// The supported version of `cargo-deny`.
 const DENY_SOURCE: &str = "cargo install --locked cargo-deny@0.20.2";
-/// The arguments for `cargo test` that select the test of `cargo deny`.
-const DENY_TEST: [&str; 5] = ["--locked", "--quiet", "--", "--ignored", "deny"];
+/// The arguments for `cargo test` that select the tests of the lints and of `cargo deny`.
+const TESTS_OF_CHECKS: [&str; 6] = ["--locked", "--quiet", "--", "--ignored", "::lints_", "deny"];
 
 /// The arguments for clippy. The client tests are disabled by default, so `--all-targets` leaves them out.
 const CLIPPY: [&[&str]; 2] = [
@@ -90,10 +90,10 @@ fn checks(
     phases.run("generated pages", || pages::check(root, &workspace.binary()))?;
     phases.run("build and lint the unit tests", || build::tests_and_examples(root, selection))?;
     if selection.has("xtask") {
-        phases.run("test of the bans", || {
+        phases.run("tests of the lints and bans", || {
             cargo(root, &["test", "--example=xtask"])
                 .arguments(selection.packages())
-                .arguments(DENY_TEST)
+                .arguments(TESTS_OF_CHECKS)
                 .run()
         })?;
     }

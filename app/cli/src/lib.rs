@@ -486,6 +486,8 @@ fn dispatch(command: Commands) -> Result<(), Failure> {
 /// Runs a command that speaks to a node, on this thread.
 fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    // Without the box, tokio's scheduler would be compiled once for each command.
+    let work: futures_util::future::LocalBoxFuture<'_, _> = Box::pin(work);
     runtime.map_err(|error| Failure::failed(format!("cannot start: {error}")))?.block_on(work)
 }
 

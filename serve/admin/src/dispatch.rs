@@ -181,3 +181,44 @@ pub fn answer<'a>(
         }
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use dockless_rest::declaration::Declaration;
+
+    use super::*;
+
+    #[test]
+    fn a_repository_may_be_called_like_a_part_of_the_path() {
+        for (method, path, request) in [
+            ("GET", "/repositories/a/tags/tags", op::ListTags::at("a/tags").route()),
+            ("DELETE", "/repositories/a/b/tags/v1", op::DeleteTag::at("a/b", "v1").route()),
+            ("HEAD", "/repositories/inspect/inspect/latest", op::Inspect::at("inspect", "latest").route()),
+        ] {
+            assert_eq!(Route::find(method, path), Ok(request));
+        }
+    }
+
+    #[test]
+    fn each_operation_is_found_by_its_own_path() {
+        for operation in Operation::ALL {
+            let Declaration { method, path, .. } = operation.declaration();
+            assert_eq!(Route::find(method.as_str(), path).map(|route| route.operation), Ok(*operation));
+        }
+    }
+
+    #[test]
+    fn unknown_paths_and_methods_are_refused() {
+        for path in [
+            "/",
+            "/x",
+            "/repositories/",
+            "/repositories/a",
+            "/repositories/a/other/b",
+            "/repositories/inspect/x",
+        ] {
+            assert_eq!(Route::find("GET", path), Err(RouteError::Unknown), "{path}");
+        }
+        assert_eq!(Route::find("PUT", "/repositories"), Err(RouteError::Method("GET, HEAD, DELETE")));
+    }
+}

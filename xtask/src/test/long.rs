@@ -86,7 +86,8 @@ pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
 
 /// High counts of seeds and kills, and large swarms of processes.
 fn faults(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), String> {
-    let skipped = [LOOKUPS, SEEDS, DENY, ARM64, UPGRADES, OLDEST].map(|name| ["--skip", name]).concat();
+    let skipped =
+        [LOOKUPS, SEEDS, DENY, ARM64, UPGRADES, OLDEST, SHORT_NAMES].map(|name| ["--skip", name]).concat();
     let filter = [&["--include-ignored"], &skipped[..], tests].concat();
     runner.run_selection(&Workspace::read(root)?.all(), Share::All, false, &filter)
 }

@@ -23,7 +23,7 @@ pub(super) const PRODUCT: SlowProgram = SlowProgram {
         "cli::images::images_and_signatures_are_exported_and_imported",
         "cluster::a_push_whose_requests_reach_different_nodes_succeeds",
         "copy::an_image_takes_its_platforms_referrers_and_signatures_along",
-        "deltas::a_mirror_on_a_slow_link_gets_a_delta_that_is_made_once",
+        "deltas::an_agent_gets_a_delta_from_its_servers",
         "encryption::commands::each_kind_of_key_restores_the_image_with_its_digest",
         "formats::data_in_the_first_format_is_read_completely",
         "guests::guests_share_a_layer_act_as_their_users_and_end_with_a_rotation",

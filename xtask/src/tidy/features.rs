@@ -29,7 +29,7 @@ pub(crate) fn check(tree: &Tree, crates: &[Crate]) -> Vec<Finding> {
         let sources = format!("{}/src/", one.folder);
         let has_tests =
             tree.rust().any(|(path, text)| path.starts_with(&sources) && text.contains("#[cfg(test)]"));
-        // xtask has to start before the other dependencies are compiled.
+        // xtask has to start before the other dependencies are compiled. It is a default member instead.
         if has_tests && one.folder != "xtask" && !has(one, PACKAGE) {
             findings.push(Finding::refuse(one.manifest(), format!("add {PACKAGE} to [dev-dependencies]")));
         }

@@ -1,9 +1,10 @@
 //! Each external check of `verify` rejects an example that violates a rule in this project's `clippy.toml`,
 //! `deny.toml`, `rustfmt.toml` or lints.
 //!
-//! Only `cargo xtask verify` runs the tests that need `cargo-deny`, because `cargo xtask test` must work with only
-//! Rust and a C compiler.
+//! Only `cargo xtask verify` runs these tests, which need clippy, rustfmt or `cargo-deny`, because
+//! `cargo xtask test` must work with only Rust and a C compiler.
 
+use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -39,6 +40,13 @@ impl ExampleCrate {
         &self.0
     }
 
+    /// The variables of a checked build in its own folder.
+    pub(crate) fn variables(&self) -> Vec<(&'static str, OsString)> {
+        let mut variables = Vec::from(crate::build::checked_variables(&self.0));
+        variables.push(("CARGO_TARGET_DIR", self.0.join("target").into()));
+        variables
+    }
+
     fn depends_on(self, line: &str) -> Self {
         let path = self.0.join("Cargo.toml");
         let manifest = fs::read_to_string(&path).unwrap();
@@ -62,7 +70,7 @@ impl ExampleCrate {
     fn cargo(&self, arguments: &[&str]) -> (bool, String) {
         let mut command = Command::new("cargo");
         command.current_dir(&self.0).args(arguments).env("RUSTDOCFLAGS", "-D warnings");
-        command.env("CARGO_TARGET_DIR", self.0.join("target"));
+        command.envs(self.variables());
         let output = command.output().unwrap();
         let printed = [output.stdout, output.stderr].concat();
         (output.status.success(), String::from_utf8_lossy(&printed).into_owned())
@@ -100,7 +108,8 @@ const BUILD: [&str; 1] = ["build"];
 const CORRECT: &str = "/// Adds one.\n#[must_use]\npub const fn next(number: u8) -> Option<u8> {\n    number.checked_add(1)\n}\n";
 
 #[test]
-fn a_correct_crate_passes() {
+#[ignore = "cargo xtask verify runs it: it needs clippy"]
+fn lints_accept_a_correct_crate() {
     let crate_ = ExampleCrate::new("correct", CORRECT);
     for arguments in [&["fmt", "--check"][..], &CLIPPY, &BUILD, &["doc", "--no-deps"]] {
         crate_.passes(arguments);
@@ -108,7 +117,8 @@ fn a_correct_crate_passes() {
 }
 
 #[test]
-fn clippy_rejects_banned_functions_and_constructs() {
+#[ignore = "cargo xtask verify runs it: it needs clippy"]
+fn lints_reject_banned_functions_and_constructs() {
     for (name, body, because) in [
         (
             "files",
@@ -144,7 +154,8 @@ fn clippy_rejects_banned_functions_and_constructs() {
 }
 
 #[test]
-fn wrong_formatting_and_broken_links_are_rejected() {
+#[ignore = "cargo xtask verify runs it: it needs rustfmt"]
+fn lints_reject_wrong_formatting_and_broken_links() {
     ExampleCrate::new("format", "/// Adds one.\npub  const fn next( ) { }\n")
         .is_rejected(&["fmt", "--check"], "Diff");
     let broken = ExampleCrate::new("link", "/// As [`Nothing`].\npub const fn next() {}\n");
