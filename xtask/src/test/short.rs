@@ -113,6 +113,22 @@ mod tests {
     }
 
     #[test]
+    fn only_named_tests_get_a_second_attempt() {
+        let settings: toml::Table = read(".config/nextest.toml").parse().unwrap();
+        for profile in settings["profile"].as_table().unwrap().values() {
+            assert!(profile.get("retries").is_none());
+            let overrides = profile.get("overrides").and_then(toml::Value::as_array).into_iter().flatten();
+            let filters = overrides.filter(|one| one.get("retries").is_some()).map(|one| &one["filter"]);
+            for term in filters.flat_map(|filter| filter.as_str().unwrap().split('|')) {
+                let name = term.trim().strip_prefix("test(=").and_then(|rest| rest.strip_suffix(')'));
+                let (module, test) = name.and_then(|name| name.rsplit_once("::")).expect("one test");
+                let source = read(&format!("tests/clients/{}.rs", module.replace("::", "/")));
+                assert!(source.contains(&format!("fn {test}(")), "there is no {term}");
+            }
+        }
+    }
+
+    #[test]
     fn each_feature_has_a_test_in_the_short_tier() {
         let main = read("tests/main.rs");
         let modules = main.lines().filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';'));
