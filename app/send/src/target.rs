@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use dockless_config::failure::{Failure, InvalidArgument};
-use dockless_engines::{TaggedName, choose_namespace};
+use dockless_engines::{TaggedName, choose_namespace, reported_failure};
 use dockless_oci::{Digest, Platform};
 
 use crate::codec::Codec;
@@ -185,10 +185,13 @@ impl<'a> Target<'a> {
         said: &[u8],
     ) -> Result<Digest, Failure> {
         let (engine, name) = (&self.program, &image.source.name);
-        // docker with the containerd image store exits with 0 all the same.
-        if String::from_utf8_lossy(said).contains("Error unpacking") {
+        if let Some(failure) = reported_failure(said) {
             self.discard(temporary);
-            return Err(Failure::failed(format!("docker cannot unpack the image: {}", message(said))));
+            return Err(Failure::failed(format!(
+                "{} cannot load the image: {}",
+                self.kind.name(),
+                message(failure.as_bytes())
+            )));
         }
         let id = if self.keeps_blobs { manifest.clone() } else { image.id() };
         let (inspect, tag, name) = match self.kind {

@@ -1,6 +1,7 @@
 //! Loading images into engines, and how engines with docker's API take them.
 
 pub(crate) mod archive;
+pub(crate) mod outcome;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,6 @@ use dockless_oci::manifest::{ReferenceFact, ReferenceKind};
 use dockless_oci::{Digest, Tag};
 use dockless_store::{Blob, BlobStore, StoreError};
 use http::Method;
-use serde::Deserialize;
 
 use super::socket::{OutgoingBody, Socket, SocketError};
 
@@ -114,22 +114,6 @@ pub(crate) async fn open(blobs: &dyn BlobStore, part: &ReferenceFact) -> Result<
     }
 }
 
-/// A line of the engine's response. May report an error although the status was 200.
-#[derive(Deserialize)]
-struct ResponseLine {
-    /// The same text as in `errorDetail`. Newer engines omit it.
-    #[serde(default)]
-    error: Option<String>,
-    #[serde(default, rename = "errorDetail")]
-    detail: Option<ErrorDetail>,
-}
-
-#[derive(Deserialize)]
-struct ErrorDetail {
-    #[serde(default)]
-    message: String,
-}
-
 /// Sends an archive with an image of this name.
 ///
 /// # Errors
@@ -137,9 +121,7 @@ struct ErrorDetail {
 pub(crate) async fn send(socket: &Socket, name: &str, archive: OutgoingBody) -> Result<(), LoadError> {
     let answer = socket.send(Method::POST, "/images/load?quiet=1", archive, LOAD_TIME_MAX).await?;
     let said = answer.accept().await?.collect(SAID_BYTES_MAX).await?;
-    let lines = serde_json::Deserializer::from_slice(&said).into_iter::<ResponseLine>();
-    match lines.map_while(Result::ok).find_map(|said| said.error.or(said.detail.map(|detail| detail.message)))
-    {
+    match outcome::reported_failure(&said) {
         None => Ok(()),
         Some(error) => Err(LoadError::Refused(format!("the engine did not load {name}: {error}"))),
     }

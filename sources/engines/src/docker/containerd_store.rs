@@ -231,7 +231,7 @@ impl Driver for DockerOverContainerd {
 /// docker 26 does not protect the layers that it unpacks from containerd's garbage collection, which runs whenever a tag is
 /// replaced or a container is removed.
 fn has_lost_a_snapshot(error: &str) -> bool {
-    error.contains("failed to unpack") && error.contains("snapshot") && error.ends_with("not found")
+    error.contains("unpack") && error.contains("snapshot") && error.ends_with("not found")
 }
 
 #[async_trait]

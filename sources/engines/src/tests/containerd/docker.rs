@@ -69,7 +69,9 @@ impl Docker {
             let archive = request.into_body().collect().await.unwrap().to_bytes();
             *self.loaded.lock().unwrap() = archive.into();
             if let Some(error) = self.load_errors.lock().unwrap().pop() {
-                return Response::new(serde_json::json!({"error": error}).to_string().into());
+                // Newer releases report this as ordinary output.
+                let key = if error.starts_with("Error unpacking") { "stream" } else { "error" };
+                return Response::new(serde_json::json!({ key: error }).to_string().into());
             }
             return Response::new(r#"{"stream":"Loaded image: team/app:1"}"#.into());
         }
@@ -346,6 +348,14 @@ async fn only_a_load_that_has_lost_a_snapshot_is_repeated() {
             "{result:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn an_image_that_docker_cannot_unpack_is_not_loaded() {
+    let (node, docker, _) = docker(false);
+    *docker.load_errors.lock().unwrap() = vec!["Error unpacking image team/app:1: no space left on device\n"];
+    let refused = node.load(&Pushed::new("a").await).await.unwrap_err();
+    assert!(refused.to_string().ends_with("no space left on device"), "{refused}");
 }
 
 /// Removes the file whose name ends with `hex`, at any depth.
