@@ -12,6 +12,7 @@
 //! `exclusive_`. nextest runs those one at a time.
 
 mod accounts;
+mod check;
 mod getting_started;
 mod groups;
 mod lazy_start;

@@ -1,4 +1,5 @@
 //! The commands that set up other programs of this machine, or mount on it.
+pub(crate) mod check;
 pub(crate) mod client_files;
 pub(crate) mod commit;
 pub(crate) mod kubernetes;

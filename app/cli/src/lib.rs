@@ -27,7 +27,7 @@ use dockless_runtime::disk::RealDisk;
 use self::accounts::{login, org, public, token, user};
 use self::admin_client::addresses;
 use self::disk::{backup, du, fsck, garbage_collect, gc, prune, storage};
-use self::host::{commit, kubernetes, mirror, mount, snapshotter, trust, volume};
+use self::host::{check, commit, kubernetes, mirror, mount, snapshotter, trust, volume};
 use self::images::{about, changes, files, history, inspect, ls, rm, scan, tag, tags};
 use self::members::{cluster, join, ndn, swarm};
 use self::node::{
@@ -189,6 +189,8 @@ enum Commands {
     Trust(trust::Trust),
     /// Let docker, podman, containerd and BuildKit on this machine pull through a node
     Mirror(mirror::Mirror),
+    /// Try whether docker, podman and containerd on this machine use a node
+    Check(check::Check),
     /// Fetch images of mirrored registries into the cache
     Prefetch(prefetch::Prefetch),
     /// Push and pull signed files of any kind
@@ -242,6 +244,7 @@ impl Commands {
                 | Self::Logout(_)
                 | Self::Client(_)
                 | Self::Mirror(_)
+                | Self::Check(_)
                 | Self::Snapshotter(_)
                 | Self::Ndn(_)
                 | Self::Receive(_)
@@ -469,7 +472,8 @@ fn dispatch(command: Commands) -> Result<(), Failure> {
         Commands::Token(token) => block_on(token.run()),
         Commands::Settings(settings) => block_on(settings.run()),
         Commands::Public(public) => block_on(public.run()),
-        Commands::Trust(trust) => block_on(trust.run()),
+        Commands::Trust(trust) => trust.run(),
+        Commands::Check(check) => block_on(Box::pin(check.run())),
         Commands::Mirror(mirror) => mirror.run(),
         Commands::Prefetch(prefetch) => block_on(prefetch.run()),
         Commands::Client(client) => block_on(client.run()),

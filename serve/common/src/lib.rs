@@ -10,6 +10,7 @@ pub mod connection;
 pub mod error;
 pub mod lists;
 pub mod objects;
+pub mod probe;
 pub mod query;
 pub mod readable;
 pub mod reply;

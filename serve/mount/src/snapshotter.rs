@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dockless_common::probe;
 use dockless_grpc::{Service, Status, decode};
 use dockless_oci::Digest;
 use dockless_runtime::{BoxFuture, Runtime, async_trait};
@@ -161,6 +162,8 @@ impl Shared {
             match self.provide(&request, &chain_id).await {
                 Ok(true) => return Err(Status::already_exists(format!("the node provides {chain_id}"))),
                 Ok(false) => {}
+                // Its purpose is to show whether the node answers.
+                Err(error) if request.labels.contains_key(probe::SNAPSHOT_LABEL) => return Err(error),
                 Err(error) => {
                     tracing::warn!(%chain_id, error = error.message(), "cannot mount a layer lazily; containerd pulls it completely")
                 }

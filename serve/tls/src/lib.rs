@@ -12,6 +12,7 @@ mod named;
 mod tests;
 mod validity;
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -107,6 +108,22 @@ struct Current {
     validity: Validity,
 }
 
+/// What is served on a connection to one address of the machine.
+#[derive(Debug)]
+struct ServedAt {
+    served: Arc<Served>,
+    address: IpAddr,
+}
+
+impl ResolvesServerCert for ServedAt {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        match hello.server_name() {
+            Some(_) => self.served.resolve(hello),
+            None => Some(self.served.for_address(self.address)),
+        }
+    }
+}
+
 impl ResolvesServerCert for Served {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         if hello.alpn().is_some_and(|mut offered| offered.any(|protocol| protocol == ACME_PROTOCOL)) {
@@ -123,6 +140,12 @@ impl Served {
 
     fn domain(&self, name: &str) -> Option<&Domain> {
         self.domains().iter().find(|domain| domain.name.eq_ignore_ascii_case(name))
+    }
+
+    /// The certificate for a client that asks for no name, and has connected to this address.
+    fn for_address(&self, address: IpAddr) -> Arc<CertifiedKey> {
+        let named = self.current.read().named.clone();
+        named.map_or_else(|| self.for_name(None), |named| named.for_address(address))
     }
 
     /// The certificate for a client that asks for this name, or for none.
@@ -208,6 +231,15 @@ impl Certificates {
     #[must_use]
     pub fn server_config(&self) -> Arc<ServerConfig> {
         self.config.clone()
+    }
+
+    /// [`Certificates::server_config`] for a connection with this local address.
+    #[must_use]
+    pub fn server_config_at(&self, address: IpAddr) -> Arc<ServerConfig> {
+        let mut config = ServerConfig::clone(&self.config);
+        config.cert_resolver =
+            Arc::new(ServedAt { served: self.served.clone(), address: address.to_canonical() });
+        Arc::new(config)
     }
 
     /// What clients must trust.
@@ -300,14 +332,22 @@ async fn load(runtime: &Runtime, source: &CertificateSource) -> Result<Current, 
             let (keys, names, entropy) = (keys.clone(), names.clone(), runtime.entropy.clone());
             let load = move || {
                 let authority = Authority::open_or_create(&*disk, &keys, &*clock, &*entropy)?;
+                let given_addresses = names.iter().filter_map(|name| name.parse().ok()).collect();
                 let names = machine_names(&*disk, &names);
                 let (usual, key) =
                     leaf::open_or_renew(&authority, &*disk, &keys, &names, &*clock, &*entropy)?;
                 let root = &usual.cert[1];
                 let (trust, validity) = (authority.trust(root), authority.validity(root));
                 let issued = Lru::new(ISSUED_MAX);
-                let named =
-                    NamedLeaves { authority, key, default_leaf: usual.clone(), clock, entropy, issued };
+                let named = NamedLeaves {
+                    authority,
+                    key,
+                    default_leaf: usual.clone(),
+                    given_addresses,
+                    clock,
+                    entropy,
+                    issued,
+                };
                 Ok(Current { key: usual, trust, named: Some(Arc::new(named)), validity })
             };
             runtime.blocking("certificate", load).await.map_err(lost)?

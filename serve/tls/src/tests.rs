@@ -89,7 +89,10 @@ fn accepts(
     let verifier = rustls::client::WebPkiServerVerifier::builder_with_provider(roots.into(), provider);
     let now =
         rustls::pki_types::UnixTime::since_unix_epoch(Duration::from_millis(simulation.clock().unix_ms()));
-    let chain = &certificates.served.for_name(Some(name)).cert;
+    let served = &certificates.served;
+    let key =
+        name.parse().map_or_else(|_| served.for_name(Some(name)), |address| served.for_address(address));
+    let chain = &key.cert;
     let name = name.try_into().unwrap();
     verifier.build().unwrap().verify_server_cert(&chain[0], &chain[1..], &name, &[], now).is_ok()
 }
@@ -106,7 +109,35 @@ fn the_authority_is_valid_for_any_name_and_its_constrained_copy_for_one() {
         assert_eq!(accepts(&simulation, &certificates, &constrained, name), name == "hub", "{name}");
     }
     assert_eq!(constrained_authority(&root, "hub"), Some(constrained));
-    assert_eq!(constrained_authority(&root, "127.0.0.1"), None);
+    assert_eq!(constrained_authority(&root, "a b"), None);
+}
+
+#[test]
+fn the_copy_for_an_address_is_valid_for_no_other_host() {
+    let simulation = Simulation::new(1);
+    simulation.clock().jump_wall(1_800_000_000_000);
+    let certificates = own(&simulation, &["hub"]);
+    let root = certificates.served.for_name(None).cert[1].clone();
+    let hosts = ["10.9.8.7", "10.9.8.6", "fd00::1", "hub"];
+    for trusted in ["10.9.8.7", "fd00::1"] {
+        let constrained = constrained_authority(&root, trusted).unwrap();
+        for host in hosts {
+            assert!(accepts(&simulation, &certificates, &root, host), "{host}");
+            assert_eq!(accepts(&simulation, &certificates, &constrained, host), host == trusted, "{host}");
+        }
+    }
+}
+
+#[test]
+fn a_client_behind_nat_or_a_proxy_gets_all_addresses() {
+    let simulation = Simulation::new(1);
+    for (given, local) in [(&["203.0.113.7"][..], "10.9.8.7"), (&[], "127.0.0.1")] {
+        let certificates = own(&simulation, given);
+        assert_eq!(
+            certificates.served.for_address(local.parse().unwrap()).cert[0].to_vec(),
+            leaf(&certificates)
+        );
+    }
 }
 
 #[test]

@@ -43,6 +43,8 @@ fn exclusive_ctr_runs_an_image_whose_layers_it_has_not_pulled() {
         machine.start("snapshotter", &setup[1], "test -S /run/dockless-snapshotter/snapshotter.sock");
     let _containerd =
         machine.start("containerd", "SSL_CERT_FILE=node/keys/authority.pem containerd", "ctr version");
+    let check = machine.shell(&block(page, "Check it")).ok();
+    contains_all(&check, &["containerd pulls through the snapshotter"]);
     let platform = format!("linux/{}", dockless_oci::Platform::own_architecture());
     let printed = machine.run(&fill(&block(page, "Run a container"), &[("linux/amd64", &platform)]));
     contains_all(&printed, &[GREETING]);

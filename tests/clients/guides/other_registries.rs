@@ -64,6 +64,7 @@ fn mirror() {
     push(&machine, "v1", &format!("{HUB}/grafana/grafana"));
     let serve = format!("SSL_CERT_FILE={HUB}.crt dockless serve");
     let trusting = |commands: &str| fill(commands, &[("dockless serve", &serve)]);
+    machine.serve(&serve);
     // dockerd reads the file at its start, which stands in for the reload.
     machine.run(&fill(&block(PAGE, "Let clients use it"), &[("--for docker", "--for docker --yes")]));
     machine.docker();

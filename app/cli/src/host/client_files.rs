@@ -44,6 +44,11 @@ impl Machine<'_> {
         self.root.join(absolute.strip_prefix("/").unwrap_or(absolute))
     }
 
+    /// Whether it is the machine on which this process runs, with all its users.
+    pub(crate) fn is_whole_and_real(&self) -> bool {
+        self.shared && self.root == Path::new("/")
+    }
+
     /// A path below `root` as the clients of the machine see it.
     pub(crate) fn as_seen(&self, path: &Path) -> String {
         Path::new("/").join(path.strip_prefix(self.root).unwrap_or(path)).display().to_string()

@@ -2,21 +2,29 @@
 
 mod buildkit;
 pub(super) mod clients;
+pub(super) mod config_path;
 pub(super) mod containerd;
-mod docker;
-mod podman;
+pub(super) mod docker;
+pub(super) mod podman;
 pub(super) mod trusted;
 
 use std::io::Write;
 
 use clap::{Args, Subcommand};
-use clients::{Client, Node};
+use clients::{Client, DEFAULT_NODE, Node};
 use dockless_config::failure::Failure;
 
-use super::client_files::edit::{self, Edits};
+use super::check::docker::Docker;
+use super::check::engine::Engine;
+use super::check::finding::Confirmation;
+use super::check::node::AskedNode;
+use super::check::trials::Trials;
+use super::client_files::edit::Edits;
 use super::client_files::record::Record;
 use super::client_files::setup::{SetupArgs, Subject};
 use super::client_files::{Machine, PlannedFile};
+use super::snapshotter::containerd::Config;
+use crate::block_on;
 use crate::terminal::output;
 
 /// `dockless mirror`.
@@ -37,23 +45,30 @@ enum MirrorAction {
 #[command(after_help = "\
 The node becomes the first mirror; other mirrors and certificates stay. The
 difference is shown first, and --undo puts back what was there:
-  docker      registry-mirrors in /etc/docker/daemon.json; for docker.io only
-  containerd  /etc/containerd/certs.d/REGISTRY/hosts.toml
+  docker      registry-mirrors in /etc/docker/daemon.json; for docker.io only.
+              With HTTPS and the containerd image store, also
+              /etc/docker/certs.d/docker.io/hosts.toml
+  containerd  REGISTRY/hosts.toml in its config_path, and /etc/containerd/config.toml
+              if containerd would not read that directory for pods
   podman      /etc/containers/registries.conf.d/dockless-mirror.conf, which
               skopeo, buildah and CRI-O read too
   buildkit    mirrors in /etc/buildkit/buildkitd.toml
 Without root the same files are written below $XDG_CONFIG_HOME or ~/.config.
 
+The node must answer. The command ends with \"Done\" once the engine has pulled a
+tiny image through it, and otherwise names the step that is missing.
+
 Example:
   dockless serve --upstream docker.io
   sudo dockless mirror setup --for docker && sudo systemctl reload docker
+  dockless check
   docker pull alpine")]
 struct Setup {
     /// The client to configure
     #[arg(long = "for", value_enum, value_name = "CLIENT")]
     client: Client,
     /// The node, as this machine reaches it
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:5000")]
+    #[arg(long, value_name = "URL", default_value = DEFAULT_NODE)]
     node: Node,
     /// A registry that the node mirrors, or `*` for an agent with that upstream; may be given several times
     #[arg(long, value_name = "HOST", default_value = "docker.io")]
@@ -79,40 +94,78 @@ impl Setup {
     fn run(&self, machine: &Machine<'_>, out: &mut dyn Write) -> Result<(), Failure> {
         let subject =
             Subject { command: "mirror", client: self.client.name(), next_step: self.client.next_step() };
-        self.files.run(machine, subject, |record| self.plan(machine, record), out)
+        if !self.files.undo {
+            self.validate()?;
+        }
+        if !self.files.is_live() {
+            let plan = |record: &Record| self.plan(machine, record, None);
+            return self.files.run(machine, subject, plan, || Ok(Confirmation::default()), out);
+        }
+        let node = block_on(AskedNode::ask(&self.node))?;
+        let docker = match self.client {
+            Client::Docker => block_on(async { Ok(Docker::find().await.ok()) })?,
+            _ => None,
+        };
+        let plan = |record: &Record| self.plan(machine, record, docker.as_ref());
+        self.files.run(machine, subject, plan, || block_on(Box::pin(self.confirm(machine, &node))), out)
     }
 
-    /// The files with which the client pulls through the node. Does not write them.
-    fn plan(&self, machine: &Machine<'_>, record: &Record) -> Result<Vec<PlannedFile>, Failure> {
+    /// Lets the engine pull a probe for each registry.
+    async fn confirm(&self, machine: &Machine<'_>, node: &AskedNode) -> Result<Confirmation, Failure> {
+        let Some(kind) = self.client.engine() else { return Ok(Confirmation::default()) };
+        let mut findings = Vec::new();
+        match Engine::find(kind, machine).await {
+            Ok(engine) => {
+                for registry in &self.registry {
+                    findings.push(Trials { machine, node, engine: &engine }.mirror(registry).await);
+                }
+            }
+            Err(absent) => findings.push(absent),
+        }
+        Ok(Confirmation::new(findings, super::check::command(&self.node, Some(kind))))
+    }
+
+    /// Refuses flags that the client cannot follow.
+    fn validate(&self) -> Result<(), Failure> {
         if self.fallback.is_some() && self.client != Client::Containerd {
             return Err(Failure::usage("`--fallback` works only with `--for containerd`"));
         }
+        if self.client == Client::Docker && self.registry.iter().any(|registry| registry.0 != "docker.io") {
+            return Err(Failure::usage("docker uses mirrors only for images of docker.io")
+                .hint("pull other images by their full name on the node"));
+        }
+        if self.client != Client::Containerd && self.registry.iter().any(clients::Registry::is_any) {
+            return Err(
+                Failure::usage("only containerd has a mirror for all registries").hint("name each one")
+            );
+        }
+        Ok(())
+    }
+
+    /// The files with which the client pulls through the node. Does not write them.
+    fn plan(
+        &self,
+        machine: &Machine<'_>,
+        record: &Record,
+        running: Option<&Docker>,
+    ) -> Result<Vec<PlannedFile>, Failure> {
         let fallback = self.fallback.as_ref().and_then(|fallback| {
             let left_out =
                 |error: &std::io::Error| output::note(&format!("{} is left out: {error}", fallback.url()));
             fallback.resolved().inspect_err(left_out).ok()
         });
         let mut edits = Edits::new(machine);
+        let mut hosts = machine.configuration(containerd::CERTIFICATES);
+        if self.client == Client::Containerd && machine.is_whole_and_real() {
+            let config = Config::current(machine)?;
+            config_path::repair(&mut edits, &config)?;
+            hosts = config.hosts_of(machine);
+        }
         for registry in &self.registry {
             match self.client {
-                Client::Docker if registry.0 != "docker.io" => {
-                    let message = "docker uses mirrors only for images of docker.io";
-                    return Err(
-                        Failure::usage(message).hint("pull other images by their full name on the node")
-                    );
-                }
-                Client::Podman | Client::Buildkit if registry.is_any() => {
-                    return Err(Failure::usage("only containerd has a mirror for all registries")
-                        .hint("name each one"));
-                }
-                Client::Docker => {
-                    let path = machine.configuration("docker/daemon.json");
-                    let text = docker::with_mirror(&edits.text(&path)?, &self.node.url());
-                    edits.set(&path, text.map_err(|why| edit::unsupported(&path, &why))?);
-                }
+                Client::Docker => docker::add(&mut edits, &self.node, running, record)?,
                 Client::Containerd => {
-                    let all = machine.configuration(containerd::CERTIFICATES);
-                    containerd::add(&mut edits, &all, (&self.node, fallback.as_ref()), registry, record)?
+                    containerd::add(&mut edits, &hosts, (&self.node, fallback.as_ref()), registry, record)?
                 }
                 Client::Podman => podman::add(&mut edits, &self.node, registry, record)?,
                 Client::Buildkit => buildkit::add(&mut edits, &self.node, registry)?,

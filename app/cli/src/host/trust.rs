@@ -15,14 +15,22 @@ use certificate::Authority;
 use clap::Args;
 use dockless_config::failure::{Exit, Failure};
 use dockless_runtime::Runtime;
+use dockless_runtime::disk::RealDisk;
 use files::Client;
 use other_clients::Usage;
 use serde::Serialize;
 
+use super::check::engine::Engine;
+use super::check::finding::Confirmation;
+use super::check::node::AskedNode;
+use super::check::trials::Trials;
 use super::client_files::record::{Record, Removal};
+use super::client_files::setup::absolute_root;
 use super::client_files::{self, Change, Machine, PlannedFile, whose_clients};
+use super::mirror::clients::Node;
 use super::mirror::trusted::MirrorFiles;
 use crate::admin_client::host::Host;
+use crate::block_on;
 use crate::terminal::output;
 
 /// `dockless trust HOST[:PORT]`.
@@ -39,11 +47,12 @@ Then these files are written, and recorded in /etc/dockless/trust, so that
       for nerdctl, `ctr --hosts-dir /etc/containerd/certs.d`, and Kubernetes
       nodes whose containerd has that directory as its config_path
   /etc/ssl/certs/dockless-HOST:PORT
-      for helm, oras, crane, apptainer and other programs written in Go; valid
-      for this host name only, and not written for an address
+      for `docker build`, helm, oras, crane, apptainer and other programs written
+      in Go; valid only for this host name, or for this address and loopback
 Without root the first three go below $XDG_CONFIG_HOME or ~/.config, where a
 rootless docker, podman and nerdctl look. For the programs that cannot be
-configured, such as curl, the flag is printed.")]
+configured, such as curl, the flag is printed. The command ends with \"Done\" once
+each engine that runs here has reached the node.")]
 pub(crate) struct Trust {
     /// The node's address, as used in image names; the default port is 5000
     #[arg(value_name = "HOST[:PORT]")]
@@ -66,9 +75,9 @@ pub(crate) struct Trust {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// Write below this directory instead of `/`, for example into the file system of an image
-    #[arg(long, value_name = "DIR", default_value = "/")]
-    root: PathBuf,
+    /// Write below this directory, for example into the file system of an image. No engine is tried then, also with `/`
+    #[arg(long, value_name = "DIR")]
+    root: Option<PathBuf>,
 }
 
 /// The output with `--json`.
@@ -79,6 +88,8 @@ struct Output<'a> {
     files: &'a [PlannedFile],
     flags: &'a [Usage],
     written: bool,
+    #[serde(flatten)]
+    confirmation: &'a Confirmation,
 }
 
 /// The output with `--undo --json`.
@@ -98,37 +109,56 @@ struct RemovedFile {
 
 impl Trust {
     /// Shows the changes, asks for confirmation, and writes them.
-    pub(crate) async fn run(&self) -> Result<(), Failure> {
-        let runtime = Runtime::real();
-        let root = std::path::absolute(&self.root);
-        let root = root.map_err(|error| Failure::usage(format!("`{}`: {error}", self.root.display())))?;
+    pub(crate) fn run(&self) -> Result<(), Failure> {
+        let root = absolute_root(self.root.as_deref())?;
         let (shared, user) = whose_clients(&root)?;
-        let machine = Machine { disk: &*runtime.disk, root: &root, shared, user };
+        let machine = Machine { disk: &RealDisk, root: &root, shared, user };
         let mut out = std::io::stdout();
         if self.undo {
             self.take_back(&machine, &mut out)
         } else {
-            self.trust(&runtime, &machine, &mut out).await
+            let authority = block_on(self.authority())?;
+            self.establish(&machine, &authority, &mut out)
         }
     }
 
-    /// Trusts the host.
-    async fn trust(
-        &self,
-        runtime: &Runtime,
-        machine: &Machine<'_>,
-        out: &mut dyn Write,
-    ) -> Result<(), Failure> {
+    /// The authority of the host, if clients would accept the host with it.
+    async fn authority(&self) -> Result<Authority, Failure> {
+        let runtime = &Runtime::real();
         let chain = served::certificates(runtime, &self.host).await?;
         let certificate = certificate::authority(&chain)?;
         let mut authority = certificate::describe(certificate)?;
         self.check_fingerprint(&authority)?;
         served::would_be_accepted(runtime, &self.host, &chain, certificate)?;
-        // Nodes of earlier releases send a certificate with further names, which the constraints refuse.
+        // Nodes of earlier releases, and those behind NAT, send a certificate with further names, which the constraints refuse.
         authority.constrained_pem = dockless_tls::constrained_authority(certificate, self.host.name())
             .filter(|constrained| served::would_be_accepted(runtime, &self.host, &chain, constrained).is_ok())
             .map(|constrained| dockless_tls::certificate_pem(&constrained));
-        self.establish(machine, &authority, out)
+        Ok(authority)
+    }
+
+    /// Lets those of `clients` that run here pull a probe.
+    async fn confirm(
+        &self,
+        machine: &Machine<'_>,
+        node: &AskedNode,
+        clients: &[Client],
+    ) -> Result<Confirmation, Failure> {
+        let mut findings = Vec::new();
+        for kind in clients.iter().filter_map(|client| client.engine()) {
+            match Engine::find(kind, machine).await {
+                Ok(Engine::Docker(docker)) if !docker.reads_files_of(machine) => {}
+                Ok(engine) => findings.push(Trials { machine, node, engine: &engine }.certificate().await),
+                // The files are written for all engines, whichever the machine has.
+                Err(_) => {}
+            }
+        }
+        Ok(Confirmation::new(findings, super::check::command(&node.address, None)))
+    }
+
+    /// The host under its shortest name, for which users log in.
+    fn node(&self) -> Node {
+        Node { https: true, host: self.host.names().last().unwrap_or_default() }
     }
 
     /// Shows the authority and the changes, asks for confirmation, and writes them.
@@ -138,6 +168,8 @@ impl Trust {
         authority: &Authority,
         out: &mut dyn Write,
     ) -> Result<(), Failure> {
+        let is_live = self.root.is_none() && !self.dry_run;
+        let node = if is_live { Some(block_on(AskedNode::ask(&self.node()))?) } else { None };
         let place = machine.record("trust", &self.host.to_string());
         let record = Record::read(machine, &place)?;
         let clients = if self.only.is_empty() { &Client::ALL[..] } else { &self.only };
@@ -157,21 +189,33 @@ impl Trust {
             record.unwrap_or_default().write(machine, &place, &changed)?;
             mirrors.write(machine, &files)?;
         }
+        let confirmation = match &node {
+            Some(node) => block_on(Box::pin(self.confirm(machine, node, clients)))?,
+            None => Confirmation::default(),
+        };
         if self.json {
-            let answer =
-                Output { host: self.host.to_string(), authority, files: &files, flags: &flags, written };
+            let host = self.host.to_string();
+            let answer = Output {
+                host,
+                authority,
+                files: &files,
+                flags: &flags,
+                written,
+                confirmation: &confirmation,
+            };
             say(out, &output::json_text(&answer)?);
-            return Ok(());
+            return confirmation.result();
         }
         say(out, &other_clients::shown(&flags));
-        say(
-            out,
-            &match (needed, written) {
-                (false, _) => "Nothing to do.\n".to_owned(),
-                (true, false) => "Nothing was written.\n".to_owned(),
-                (true, true) => format!("Done. `dockless trust --undo {}` takes it back.\n", self.host),
-            },
-        );
+        if written {
+            say(out, &format!("`dockless trust --undo {}` takes it back.\n", self.host));
+        }
+        if needed && self.dry_run {
+            say(out, "Nothing was written.\n");
+        } else {
+            let check = super::check::command(&self.node(), None);
+            say(out, &confirmation.text(written, &format!("No engine was tried; once one runs: {check}")));
+        }
         if !machine.shared {
             say(
                 out,
@@ -181,7 +225,7 @@ impl Trust {
                 ),
             );
         }
-        Ok(())
+        confirmation.result()
     }
 
     /// Undoes the changes for the host.

@@ -8,6 +8,7 @@ use dockless_common::auth::credentials::credentials;
 use dockless_common::connection::proxy::RequestOrigin;
 use dockless_common::connection::{Connection, Peer};
 use dockless_common::error::ApiError;
+use dockless_common::probe::{Audience, Probe};
 use dockless_common::query::Query;
 use dockless_common::reply;
 use dockless_common::swarm::SwarmAnswer;
@@ -19,7 +20,7 @@ use dockless_v2 as v2;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Version, header};
 
-use super::{Answer, Handler, Incoming, head};
+use super::{Answer, Handler, Incoming, head, loopback};
 
 /// What the repositories of object storage begin with. Agents cannot read them.
 pub const BUCKETS_PREFIX: &str = dockless_registry::access::Namespace::Buckets.prefix();
@@ -67,11 +68,17 @@ impl Handler {
         }
         if let Ok(endpoint) = v2::endpoint(path) {
             record.route = v2::route(&endpoint);
+            if let Some(probe) = endpoint.repository().and_then(Probe::named)
+                && probe.audience == Audience::Everybody
+            {
+                return Box::pin(self.answer_probe(probe, &endpoint, parts, origin)).await;
+            }
         }
         let namespace = query.get("ns").and_then(head::namespace);
         let mut call = self.call(query, parts, Caller::reader(), origin, body);
+        let public_url = if connection.admin { None } else { self.settings.public_url.as_deref() };
         call.realm =
-            challenge::realm(self.settings.public_url.as_deref().filter(|_| !connection.admin), origin);
+            challenge::realm(public_url, loopback::token_origin(parts, origin).as_ref().unwrap_or(origin));
         let is_for_member = self.facts.is_guest && !is_registry_api(path);
         let answered = if is_for_member {
             // Commands use another prefix for the same operations.
@@ -138,7 +145,7 @@ impl Handler {
         if parts.headers.contains_key(reply::AGENT) && self.access.token_realm().is_none() {
             return TOKEN_PATH.to_owned();
         }
-        self.realm(origin)
+        self.realm(loopback::token_origin(parts, origin).as_ref().unwrap_or(origin))
     }
 }
 

@@ -14,6 +14,7 @@ use dockless_common::call::{Call, Entrance};
 use dockless_common::connection::proxy::{Doubt, RequestOrigin};
 use dockless_common::connection::{Connection, Peer};
 use dockless_common::error::ApiError;
+use dockless_common::probe::Probe;
 use dockless_common::query::{Query, percent_decode};
 use dockless_common::reply;
 use dockless_common::telemetry::audit::AuditLog;
@@ -29,7 +30,7 @@ use dockless_v2 as v2;
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode, header};
 
-use super::{Answer, Handler, Incoming, head, ollama};
+use super::{Answer, Handler, Incoming, head, loopback, ollama};
 
 /// The `Via` header of a node that queries the registry configured under `beside`. Two such nodes would query each
 /// other without end.
@@ -43,7 +44,7 @@ impl Handler {
     pub(super) async fn answer(&self, mut request: Incoming<'_>) -> Answer {
         let Incoming { parts, connection, origin, .. } = request;
         head::check(parts)?;
-        if self.refuses_plain(connection) {
+        if self.refuses_plain(connection) && !loopback::is_token_request(parts, connection, origin) {
             return Err(head::plain_refused(origin));
         }
         if self.settings.protocols.torrents
@@ -175,6 +176,9 @@ impl Handler {
         }
         let endpoint = v2::endpoint(path)?;
         record.route = v2::route(&endpoint);
+        if let Some(probe) = endpoint.repository().and_then(Probe::named) {
+            return Box::pin(self.answer_probe(probe, &endpoint, parts, origin)).await;
+        }
         record.repository = endpoint.repository().cloned();
         let realm = self.realm_for(parts, origin);
         let wanted = v2::wanted(&endpoint, &parts.method, &query);

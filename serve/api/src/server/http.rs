@@ -190,7 +190,7 @@ impl Server {
         let Some(tls) = self.handler.tls.as_ref().filter(|_| policy.tls) else {
             return self.refuse_tls(stream).await;
         };
-        let handshake = TlsAcceptor::from(tls.server_config()).accept(stream);
+        let handshake = TlsAcceptor::from(tls.server_config_at(stream.local_addr()?.ip())).accept(stream);
         let limit = timeout(&*self.handler.runtime.clock, self.limits.header_timeout, handshake);
         match self.unless_forced(limit).await? {
             // The handshake was the whole answer to a challenge.

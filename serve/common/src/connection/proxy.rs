@@ -196,7 +196,7 @@ impl TrustedProxies {
 }
 
 /// Whether a request has forwarding headers, whoever wrote them.
-pub(crate) fn is_forwarded(headers: &HeaderMap) -> bool {
+pub fn is_forwarded(headers: &HeaderMap) -> bool {
     FORWARDING.iter().any(|name| headers.contains_key(*name))
 }
 

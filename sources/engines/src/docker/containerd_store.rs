@@ -11,12 +11,14 @@ use dockless_fetch::{Manifest, SourceError};
 use dockless_oci::Digest;
 use dockless_runtime::async_trait;
 use dockless_store::Blob;
+use http::Method;
 
 use super::super::driver::{Driver, EngineTraits, Image};
 use super::super::exports::{ExportRequest, ExportedBlobs};
+use super::super::load::outcome::is_not_unpacked;
 use super::super::load::{self, Load, LoadError, archive};
 use super::super::resources::Resources;
-use super::super::socket::Socket;
+use super::super::socket::{CALL_TIME_MAX, Socket, SocketError, empty};
 use super::super::spool::Spool;
 use super::api::{DockerInfo, Version};
 use super::names::Names;
@@ -216,22 +218,35 @@ impl Driver for DockerOverContainerd {
     async fn load(&self, name: &str, load: &Load) -> Result<(), LoadError> {
         // docker uses SHA-256 for all content. Images with other digests get new manifests.
         let archive = if load.is_sha256() { archive::layout } else { archive::saved };
+        let mut loaded = load::send(&self.socket, name, archive(name, load)).await;
         for _ in 1..LOADS_MAX {
-            match load::send(&self.socket, name, archive(name, load)).await {
-                Err(LoadError::Refused(error)) if has_lost_a_snapshot(&error) => {
+            match &loaded {
+                Err(LoadError::Refused(error)) if has_lost_a_snapshot(error) => {
                     tracing::info!(%error, "docker has deleted a layer while it unpacked an image; loading it again");
                 }
-                result => return result,
+                _ => break,
             }
+            loaded = load::send(&self.socket, name, archive(name, load)).await;
         }
-        load::send(&self.socket, name, archive(name, load)).await
+        // docker names an image before it unpacks it. With that name, the next attempt would count it as loaded.
+        if matches!(&loaded, Err(LoadError::Refused(error)) if is_not_unpacked(error))
+            && let Err(error) = remove_name(&self.socket, name).await
+        {
+            tracing::warn!(name, %error, "cannot remove an image that docker could not unpack; use `docker rmi`");
+        }
+        loaded
     }
+}
+
+async fn remove_name(socket: &Socket, name: &str) -> Result<(), SocketError> {
+    let path = format!("/images/{name}");
+    socket.send(Method::DELETE, &path, empty(), CALL_TIME_MAX).await?.accept().await.map(drop)
 }
 
 /// docker 26 does not protect the layers that it unpacks from containerd's garbage collection, which runs whenever a tag is
 /// replaced or a container is removed.
 fn has_lost_a_snapshot(error: &str) -> bool {
-    error.contains("unpack") && error.contains("snapshot") && error.ends_with("not found")
+    is_not_unpacked(error) && error.contains("snapshot") && error.ends_with("not found")
 }
 
 #[async_trait]

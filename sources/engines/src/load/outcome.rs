@@ -43,6 +43,11 @@ pub fn reported_failure(said: &[u8]) -> Option<String> {
     printed[start..].lines().next().map(str::to_owned)
 }
 
+/// Whether a failure is that of an image which docker has stored and named, but cannot unpack.
+pub(crate) fn is_not_unpacked(failure: &str) -> bool {
+    failure.contains(NOT_UNPACKED) || failure.contains("failed to unpack loaded image")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use super::record::{Record, Removal};
 use super::{Change, Machine, PlannedFile, diff, whose_clients};
+use crate::host::check::finding::Confirmation;
 use crate::terminal::{consent, output};
 
 #[derive(Args, Clone)]
@@ -26,9 +27,9 @@ pub(crate) struct SetupArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// Write below this directory instead of `/`, for example into the file system of an image
-    #[arg(long, value_name = "DIR", default_value = "/")]
-    root: PathBuf,
+    /// Write below this directory, for example into the file system of an image. Neither node nor engine is tried then, also with `/`
+    #[arg(long, value_name = "DIR")]
+    root: Option<PathBuf>,
 }
 
 /// What is set up.
@@ -44,9 +45,11 @@ pub(crate) struct Subject {
 
 /// The output with `--json`.
 #[derive(Serialize)]
-struct Output {
+struct Output<'a> {
     files: Vec<OutputFile>,
     written: bool,
+    #[serde(flatten)]
+    confirmation: Option<&'a Confirmation>,
 }
 
 #[derive(Serialize)]
@@ -59,7 +62,12 @@ enum OutputFile {
 impl SetupArgs {
     /// For this machine, without questions.
     pub(crate) fn unattended(undo: bool) -> Self {
-        Self { undo, yes: true, dry_run: false, json: false, root: "/".into() }
+        Self { undo, yes: true, dry_run: false, json: false, root: Some("/".into()) }
+    }
+
+    /// Whether the node and the engine are asked, and not only files written.
+    pub(crate) fn is_live(&self) -> bool {
+        self.root.is_none() && !self.undo
     }
 
     /// Calls `act` with the machine below `--root`.
@@ -67,25 +75,25 @@ impl SetupArgs {
         &self,
         act: impl FnOnce(&Machine<'_>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let root = std::path::absolute(&self.root);
-        let root = root.map_err(|error| Failure::usage(format!("`{}`: {error}", self.root.display())))?;
+        let root = absolute_root(self.root.as_deref())?;
         let (shared, user) = whose_clients(&root)?;
         act(&Machine { disk: &RealDisk, root: &root, shared, user })
     }
 
-    /// Writes the files of `plan` for a client, or takes them back.
+    /// Writes the files of `plan` for a client, or takes them back. `confirm` tries the client with the files in place.
     pub(crate) fn run(
         &self,
         machine: &Machine<'_>,
         subject: Subject,
         plan: impl FnOnce(&Record) -> Result<Vec<PlannedFile>, Failure>,
+        confirm: impl FnOnce() -> Result<Confirmation, Failure>,
         out: &mut dyn Write,
     ) -> Result<(), Failure> {
         let record = machine.record(subject.command, subject.client);
         if self.undo {
             self.take_back(machine, &record, subject, out)
         } else {
-            self.write(machine, &record, subject.next_step, plan, out)
+            self.write(machine, &record, subject.next_step, plan, confirm, out)
         }
     }
 
@@ -95,6 +103,7 @@ impl SetupArgs {
         place: &Path,
         next_step: &str,
         plan: impl FnOnce(&Record) -> Result<Vec<PlannedFile>, Failure>,
+        confirm: impl FnOnce() -> Result<Confirmation, Failure>,
         out: &mut dyn Write,
     ) -> Result<(), Failure> {
         let record = Record::read(machine, place)?.unwrap_or_default();
@@ -110,16 +119,16 @@ impl SetupArgs {
             consent("Write these files?", self.yes, "`--yes`")?;
             record.write(machine, place, &changed)?;
         }
+        let confirmation = if self.dry_run { Confirmation::default() } else { confirm()? };
         if self.json {
-            return self.answer(out, files.into_iter().map(OutputFile::Planned).collect(), written);
+            let files = files.into_iter().map(OutputFile::Planned).collect();
+            say(out, &output::json_text(&Output { files, written, confirmation: Some(&confirmation) })?);
+        } else if needed && self.dry_run {
+            say(out, "Nothing was written.\n");
+        } else {
+            say(out, &confirmation.text(written, next_step));
         }
-        let done = match (needed, written) {
-            (false, _) => "Nothing to do.\n".to_owned(),
-            (true, false) => "Nothing was written.\n".to_owned(),
-            (true, true) => format!("Done. {next_step}\n"),
-        };
-        say(out, &done);
-        Ok(())
+        confirmation.result()
     }
 
     fn take_back(
@@ -143,17 +152,20 @@ impl SetupArgs {
         }
         if self.json {
             let files = removals.into_iter().map(|(path, change)| OutputFile::TakenBack { path, change });
-            return self.answer(out, files.collect(), !self.dry_run);
+            let answer = Output { files: files.collect(), written: !self.dry_run, confirmation: None };
+            say(out, &output::json_text(&answer)?);
+            return Ok(());
         }
         let done = format!("Done. {next_step}\n");
         say(out, if self.dry_run { "Nothing was changed.\n" } else { &done });
         Ok(())
     }
+}
 
-    fn answer(&self, out: &mut dyn Write, files: Vec<OutputFile>, written: bool) -> Result<(), Failure> {
-        say(out, &output::json_text(&Output { files, written })?);
-        Ok(())
-    }
+/// The directory that `--root` names, or `/`.
+pub(crate) fn absolute_root(root: Option<&Path>) -> Result<PathBuf, Failure> {
+    let root = root.unwrap_or(Path::new("/"));
+    std::path::absolute(root).map_err(|error| Failure::usage(format!("`{}`: {error}", root.display())))
 }
 
 /// Writes text. It is not an error if the reader is gone.

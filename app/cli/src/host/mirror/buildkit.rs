@@ -4,14 +4,13 @@ use dockless_config::failure::Failure;
 use toml_edit::{Item, Table, value};
 
 use super::clients::{Node, Registry};
+use super::docker::CERTIFICATES;
 use crate::host::client_files::edit::{EditError, Edits, prepend, strings, table};
-
-/// BuildKit has no directory for certificates, so it is pointed to that of docker.
-pub(super) const CERTIFICATES: &str = "docker/certs.d";
 
 /// Makes the node the first mirror of a registry.
 pub(super) fn add(edits: &mut Edits<'_>, node: &Node, registry: &Registry) -> Result<(), Failure> {
     let machine = edits.machine;
+    // BuildKit has no directory for certificates, so it is pointed to that of docker.
     let authorities = machine.files(&machine.configuration(CERTIFICATES).join(&node.host), "crt")?;
     edits.toml(&machine.configuration("buildkit/buildkitd.toml"), |root| {
         let registries = table(root, "registry")?;

@@ -6,6 +6,11 @@ use std::str::FromStr;
 
 use dockless_config::failure::InvalidArgument;
 
+use crate::host::check::engine::Kind;
+
+/// Where a node of this machine listens unless it is told otherwise.
+pub(crate) const DEFAULT_NODE: &str = "http://127.0.0.1:5000";
+
 /// A client that can pull through a mirror.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub(super) enum Client {
@@ -29,15 +34,23 @@ impl Client {
         }
     }
 
+    /// The engine that can be tried. BuildKit pulls only during a build.
+    pub(super) fn engine(self) -> Option<Kind> {
+        match self {
+            Self::Docker => Some(Kind::Docker),
+            Self::Containerd => Some(Kind::Containerd),
+            Self::Podman => Some(Kind::Podman),
+            Self::Buildkit => None,
+        }
+    }
+
     /// How the client starts to use the new configuration.
     pub(super) fn next_step(self) -> &'static str {
         match self {
             Self::Docker => "Docker reads it after `systemctl reload docker`.",
-            Self::Containerd => {
-                "containerd reads it at once if `config_path` of its registry plugin is `/etc/containerd/certs.d`."
-            }
+            Self::Containerd => "containerd reads hosts.toml at once, and config.toml after a restart.",
             Self::Podman => "The next pull reads it.",
-            Self::Buildkit => "BuildKit reads it after a restart.",
+            Self::Buildkit => "BuildKit reads it after a restart; `dockless pulls` then shows its pulls.",
         }
     }
 }
@@ -45,8 +58,8 @@ impl Client {
 /// The address of a node, such as `http://127.0.0.1:5000`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Node {
-    pub(super) https: bool,
-    pub(super) host: String,
+    pub(crate) https: bool,
+    pub(crate) host: String,
 }
 
 impl FromStr for Node {
@@ -70,7 +83,7 @@ impl FromStr for Node {
 }
 
 impl Node {
-    pub(super) fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         format!("{}://{}", if self.https { "https" } else { "http" }, self.host)
     }
 
@@ -83,7 +96,7 @@ impl Node {
 
 /// A registry, as at the beginning of image names, or `*` for all.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Registry(pub(super) String);
+pub(crate) struct Registry(pub(crate) String);
 
 impl FromStr for Registry {
     type Err = InvalidArgument;
@@ -103,8 +116,13 @@ impl FromStr for Registry {
 }
 
 impl Registry {
-    pub(super) fn is_any(&self) -> bool {
+    pub(crate) fn is_any(&self) -> bool {
         self.0 == "*"
+    }
+
+    /// The registry itself, or for `*` one that has no configuration of its own.
+    pub(crate) fn example(&self) -> Self {
+        if self.is_any() { Self("dockless.invalid".to_owned()) } else { self.clone() }
     }
 
     /// The URL of the registry.
@@ -116,7 +134,7 @@ impl Registry {
     }
 
     /// The prefix of its repositories on the node.
-    pub(super) fn there(&self) -> String {
+    pub(crate) fn there(&self) -> String {
         self.0.replace(':', "_")
     }
 }

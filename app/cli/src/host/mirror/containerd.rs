@@ -9,9 +9,10 @@ use dockless_config::failure::Failure;
 use toml_edit::{Array, Item, Table, Value, value};
 
 use super::clients::{Node, Registry};
-use crate::host::client_files::Machine;
 use crate::host::client_files::edit::{EditError, Edits, parse, prepend, table};
 use crate::host::client_files::record::Record;
+use crate::host::client_files::{Machine, refused};
+use crate::host::snapshotter::containerd::Config;
 
 /// The directory with one directory for each host.
 pub(crate) const CERTIFICATES: &str = "containerd/certs.d";
@@ -66,6 +67,58 @@ pub(crate) fn add(
         }
         if node.https { of_node.add_to(table(hosts, &url)?) } else { Ok(()) }
     })
+}
+
+/// Adds a mirror after those that the file of a registry has.
+pub(super) fn append(
+    edits: &mut Edits<'_>,
+    all: &Path,
+    mirror: &Node,
+    registry: &Registry,
+) -> Result<(), Failure> {
+    let machine = edits.machine;
+    let certificates = Certificates::find(machine, &directory(machine, all, &mirror.host))?;
+    edits.toml(&file(machine, all, registry), |root| {
+        let host = table(table(root, "host")?, &mirror.url())?;
+        host["capabilities"] = value(Array::from_iter(["pull", "resolve"]));
+        if mirror.https { certificates.add_to(host) } else { Ok(()) }
+    })
+}
+
+/// The registries whose files below `all` name the node as a mirror.
+pub(crate) fn mirrored(machine: &Machine<'_>, all: &Path, node: &Node) -> Result<Vec<Registry>, Failure> {
+    if !machine.exists(all) {
+        return Ok(Vec::new());
+    }
+    let mut registries = Vec::new();
+    for entry in machine.disk.list(all).map_err(|error| refused("read", all, &error))? {
+        let name = entry.name.to_string_lossy();
+        let name = match name.strip_suffix('_').and_then(|name| name.rsplit_once('_')) {
+            Some((name, port)) => format!("{name}:{port}"),
+            None => name.replace(DEFAULT, "*"),
+        };
+        let Ok(registry) = name.parse::<Registry>() else { continue };
+        if !entry.is_dir || registry.server() == node.url() {
+            continue;
+        }
+        let path = all.join(&entry.name).join(FILE);
+        let document = parse(&path, &machine.text(&path)?.unwrap_or_default())?;
+        if document.get("host").is_some_and(|hosts| hosts.get(node.url()).is_some()) {
+            registries.push(registry);
+        }
+    }
+    registries.sort_by(|one, other| one.0.cmp(&other.0));
+    Ok(registries)
+}
+
+/// The directory in which the machine's containerd looks for hosts.
+pub(crate) fn hosts_in_use(machine: &Machine<'_>) -> PathBuf {
+    if machine.is_whole_and_real()
+        && let Ok(config) = Config::current(machine)
+    {
+        return config.hosts_of(machine);
+    }
+    machine.configuration(CERTIFICATES)
 }
 
 /// Adds an authority wherever the file `path` leads to a host: as the registry itself or as a mirror.

@@ -65,6 +65,23 @@ pub(super) fn add(
     })
 }
 
+/// The registries that have the node as a mirror.
+pub(crate) fn mirrored(machine: &Machine<'_>, node: &Node) -> Result<Vec<Registry>, Failure> {
+    let mut registries = Vec::new();
+    for path in files(machine)?.1 {
+        let mut document = parse(&path, &machine.text(&path)?.unwrap_or_default())?;
+        for table in tables(&mut document, "registry").map_err(|why| unsupported(&path, &why))?.iter_mut() {
+            let Ok(registry) = prefix(table).parse::<Registry>() else { continue };
+            let location = format!("{}/{}", node.host, registry.there());
+            let mirrors = tables(table, "mirror").map_err(|why| unsupported(&path, &why))?;
+            if mirrors.iter().any(|mirror| prefix(mirror) == location) && !registries.contains(&registry) {
+                registries.push(registry);
+            }
+        }
+    }
+    Ok(registries)
+}
+
 /// The drop-in file of Dockless, and all files in the order in which podman reads them.
 fn files(machine: &Machine<'_>) -> Result<(PathBuf, Vec<PathBuf>), Failure> {
     let system = machine.place(Path::new("/etc"));

@@ -1,6 +1,6 @@
 //! Keeps the files of `mirror setup` in step with `dockless trust`.
 //!
-//! containerd and BuildKit need the path of a mirror's authority in these files, and fail every pull if it is missing
+//! docker, containerd and BuildKit need the path of a mirror's authority in these files, and fail every pull if it is missing
 //! on the disk.
 
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use dockless_config::failure::Failure;
 use toml_edit::{Item, Table};
 
 use super::clients::Client;
-use super::{buildkit, containerd};
+use super::{buildkit, containerd, docker};
 use crate::host::client_files::edit::{Edits, strings};
 use crate::host::client_files::record::Record;
 use crate::host::client_files::{Change, Machine, PlannedFile};
@@ -20,7 +20,7 @@ pub(crate) struct MirrorFiles(Vec<(Client, PathBuf, Record)>);
 impl MirrorFiles {
     pub(crate) fn read(machine: &Machine<'_>) -> Result<Self, Failure> {
         let mut records = Vec::new();
-        for client in [Client::Containerd, Client::Buildkit] {
+        for client in [Client::Docker, Client::Containerd, Client::Buildkit] {
             let place = machine.record("mirror", client.name());
             records.extend(Record::read(machine, &place)?.map(|record| (client, place, record)));
         }
@@ -42,16 +42,16 @@ impl MirrorFiles {
         let mut edits = Edits::new(machine);
         for (client, _, record) in &self.0 {
             let is_buildkit = *client == Client::Buildkit;
-            let directory = machine.configuration(if is_buildkit {
-                buildkit::CERTIFICATES
-            } else {
-                containerd::CERTIFICATES
-            });
+            let directory = match client {
+                Client::Containerd => containerd::hosts_in_use(machine),
+                _ => machine.configuration(docker::CERTIFICATES),
+            };
             let authorities = added.iter().filter_map(|path| {
                 let host = path.strip_prefix(&directory).ok()?.to_str()?.strip_suffix("/ca.crt")?;
                 Some((host, machine.as_seen(path)))
             });
-            for path in record.paths().filter(|path| machine.exists(path)) {
+            let names_hosts = |path: &&Path| is_buildkit || path.ends_with("hosts.toml");
+            for path in record.paths().filter(names_hosts).filter(|path| machine.exists(path)) {
                 edits.toml(path, |root| {
                     removed.iter().for_each(|authority| forget(root, &machine.as_seen(authority)));
                     authorities.clone().try_for_each(|(host, authority)| match is_buildkit {

@@ -9,29 +9,32 @@ use toml_edit::{Array, DocumentMut, Item, value};
 
 use crate::host::client_files::Machine;
 use crate::host::client_files::edit::{parse, strings};
+use crate::host::mirror::containerd::CERTIFICATES;
 
 pub(crate) const CONFIG: &str = "/etc/containerd/config.toml";
 /// The name of the snapshotter in containerd.
-pub(super) const NAME: &str = "dockless";
+pub(crate) const NAME: &str = "dockless";
 /// The CRI plugin up to version 2 of the configuration, and its part for images afterwards.
-pub(super) const CRI: &str = "io.containerd.grpc.v1.cri";
-pub(super) const IMAGES: &str = "io.containerd.cri.v1.images";
+pub(crate) const CRI: &str = "io.containerd.grpc.v1.cri";
+pub(crate) const IMAGES: &str = "io.containerd.cri.v1.images";
+/// The transfer service.
+pub(super) const TRANSFER: &str = "io.containerd.transfer.v1.local";
 
 /// A configuration of containerd.
-pub(super) struct Config {
+pub(crate) struct Config {
     document: DocumentMut,
     /// Why containerd did not say what it makes of the file, which is then taken as it is.
-    pub(super) unchecked: Option<String>,
+    pub(crate) unchecked: Option<String>,
 }
 
 impl Config {
     /// The configuration in the machine's file.
-    pub(super) fn current(machine: &Machine<'_>) -> Result<Self, Failure> {
+    pub(crate) fn current(machine: &Machine<'_>) -> Result<Self, Failure> {
         Self::of(machine, &machine.text(&machine.place(Path::new(CONFIG)))?.unwrap_or_default())
     }
 
     /// The configuration if the file had this text.
-    pub(super) fn of(machine: &Machine<'_>, text: &str) -> Result<Self, Failure> {
+    pub(crate) fn of(machine: &Machine<'_>, text: &str) -> Result<Self, Failure> {
         let path = machine.place(Path::new(CONFIG));
         let mut document = parse(&path, text)?;
         // containerd reads a copy, which is not beside the files that it imports. A dumped file imports itself.
@@ -63,18 +66,18 @@ impl Config {
     }
 
     /// Whether containerd 2 or later reads it. Only that maps the owners of a mount.
-    pub(super) fn is_of_containerd_2(&self) -> bool {
+    pub(crate) fn is_of_containerd_2(&self) -> bool {
         self.get(&["version"]).and_then(Item::as_integer).is_some_and(|version| version >= 3)
     }
 
     /// The directory in which containerd tells kubelet that the snapshots of this snapshotter are.
-    pub(super) fn snapshots(&self) -> PathBuf {
+    pub(crate) fn snapshots(&self) -> PathBuf {
         let root = self.text(&["root"]).unwrap_or("/var/lib/containerd");
         Path::new(root).join(format!("io.containerd.snapshotter.v1.{NAME}"))
     }
 
     /// The socket of containerd.
-    pub(super) fn socket(&self) -> &Path {
+    pub(crate) fn socket(&self) -> &Path {
         let address = self.text(&["plugins", "io.containerd.server.v1.grpc", "address"]);
         Path::new(
             address.or_else(|| self.text(&["grpc", "address"])).unwrap_or("/run/containerd/containerd.sock"),
@@ -82,12 +85,12 @@ impl Config {
     }
 
     /// The socket at which containerd expects this snapshotter.
-    pub(super) fn plugin_socket(&self) -> Option<&Path> {
+    pub(crate) fn plugin_socket(&self) -> Option<&Path> {
         self.text(&["proxy_plugins", NAME, "address"]).map(Path::new)
     }
 
     /// The snapshotter of pods.
-    pub(super) fn snapshotter(&self) -> &str {
+    pub(crate) fn snapshotter(&self) -> &str {
         self.of_images("snapshotter")
             .and_then(Item::as_str)
             .filter(|name| !name.is_empty())
@@ -95,26 +98,73 @@ impl Config {
     }
 
     /// Whether it tells the snapshotter which image a layer belongs to.
-    pub(super) fn names_images(&self) -> bool {
+    pub(crate) fn names_images(&self) -> bool {
         self.of_images("disable_snapshot_annotations").and_then(Item::as_bool) == Some(false)
     }
 
-    pub(super) fn discards_layers(&self) -> bool {
+    pub(crate) fn discards_layers(&self) -> bool {
         self.of_images("discard_unpacked_layers").and_then(Item::as_bool) == Some(true)
     }
 
     /// The image that every pod needs.
-    pub(super) fn sandbox_image(&self) -> Option<&str> {
+    pub(crate) fn sandbox_image(&self) -> Option<&str> {
         self.text(&["plugins", IMAGES, "pinned_images", "sandbox"])
             .or_else(|| self.text(&["plugins", CRI, "sandbox_image"]))
     }
 
-    /// The directory with the mirrors of registries.
-    pub(super) fn hosts_directory(&self) -> Option<&str> {
-        let list = [IMAGES, CRI]
+    /// Whether the transfer service unpacks images for this snapshotter.
+    pub(super) fn unpacks_for_snapshotter(&self) -> bool {
+        let is_ours = |name: Option<&Item>| name.and_then(Item::as_str) == Some(NAME);
+        let list = self.get(&["plugins", TRANSFER, "unpack_config"]).and_then(Item::as_array_of_tables);
+        list.is_some_and(|list| list.iter().any(|entry| is_ours(entry.get("snapshotter"))))
+    }
+
+    /// Whether the CRI plugin is disabled.
+    pub(crate) fn is_without_pods(&self) -> bool {
+        strings(self.get(&["disabled_plugins"])).iter().any(|plugin| ["cri", CRI, IMAGES].contains(plugin))
+    }
+
+    /// The directories with the mirrors of registries, separated by colons.
+    fn config_path(&self) -> Option<&str> {
+        [IMAGES, CRI]
             .into_iter()
-            .find_map(|plugin| self.text(&["plugins", plugin, "registry", "config_path"]));
-        list?.split(':').next()
+            .find_map(|plugin| self.text(&["plugins", plugin, "registry", "config_path"]))
+    }
+
+    /// The first of them.
+    pub(crate) fn hosts_directory(&self) -> Option<&str> {
+        self.config_path()?.split(':').next()
+    }
+
+    /// The same, or else the usual one.
+    pub(crate) fn hosts_of(&self, machine: &Machine<'_>) -> PathBuf {
+        match self.hosts_directory() {
+            Some(directory) if machine.shared => machine.place(Path::new(directory)),
+            _ => machine.configuration(CERTIFICATES),
+        }
+    }
+
+    /// Whether it has mirrors in the deprecated form.
+    pub(crate) fn has_inline_mirrors(&self) -> bool {
+        let mirrors = |plugin| self.get(&["plugins", plugin, "registry", "mirrors"])?.as_table_like();
+        [IMAGES, CRI].into_iter().filter_map(mirrors).any(|mirrors| !mirrors.is_empty())
+    }
+
+    /// Whether this release can pull the images of pods with its transfer service.
+    pub(crate) fn has_transfer_pulls(&self) -> bool {
+        self.of_images("use_local_image_pull").is_some()
+    }
+
+    /// Whether it is known not to. Settings that the transfer service lacks have that effect too.
+    pub(crate) fn pulls_locally(&self) -> bool {
+        self.of_images("use_local_image_pull").and_then(Item::as_bool) != Some(false)
+            || self.names_images()
+            || self.discards_layers()
+    }
+
+    /// Whether it reads `hosts.toml` files for the images of pods.
+    pub(crate) fn reads_hosts(&self) -> bool {
+        self.config_path().is_some_and(|list| !list.contains(':') || self.pulls_locally())
     }
 }
 

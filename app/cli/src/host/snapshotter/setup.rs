@@ -8,12 +8,19 @@ use dockless_oci::Platform;
 use serde_json::{Map, Value, json};
 use toml_edit::{Item, Table, value};
 
-use super::containerd::{CONFIG, CRI, Config, IMAGES, NAME};
+use super::containerd::{CONFIG, CRI, Config, IMAGES, NAME, TRANSFER};
 use super::images::PodImages;
+use crate::block_on;
+use crate::host::check::docker::daemon_json;
+use crate::host::check::engine::{Engine, Kind};
+use crate::host::check::finding::{Confirmation, Finding};
+use crate::host::check::node::AskedNode;
+use crate::host::check::trials::Trials;
 use crate::host::client_files::edit::{EditError, Edits, prepend, table, unsupported};
 use crate::host::client_files::record::Record;
 use crate::host::client_files::setup::{SetupArgs, Subject};
 use crate::host::client_files::{Machine, PlannedFile};
+use crate::host::mirror::clients::{DEFAULT_NODE, Node};
 use crate::terminal::{consent, output};
 
 /// `dockless snapshotter setup`.
@@ -26,7 +33,10 @@ what was there:
               that lack layers, so that kubelet pulls them again
   docker      also switches /etc/docker/daemon.json to the containerd image store
               (docker 24 or later); earlier images are hidden until --undo. Its pulls
-              are not lazy, because `docker save` would lose their layers")]
+              are not lazy, because `docker save` would lose their layers
+
+The node must answer. Once the snapshotter runs and containerd has restarted,
+`dockless check` pulls a tiny image through both.")]
 pub(crate) struct Setup {
     /// Who uses the snapshotter
     #[arg(long = "for", value_enum, value_name = "CLIENT", default_value = "containerd")]
@@ -34,6 +44,9 @@ pub(crate) struct Setup {
     /// The socket of the snapshotter
     #[arg(long, value_name = "PATH", default_value = super::SOCKET)]
     socket: PathBuf,
+    /// The node of this machine
+    #[arg(long, value_name = "URL", default_value = DEFAULT_NODE)]
+    node: Option<Node>,
     #[command(flatten)]
     files: SetupArgs,
 }
@@ -51,7 +64,12 @@ enum Client {
 impl Setup {
     /// For all pods of this machine, without questions.
     pub(crate) fn for_pods(undo: bool) -> Self {
-        Self { client: Client::Kubernetes, socket: super::SOCKET.into(), files: SetupArgs::unattended(undo) }
+        Self {
+            client: Client::Kubernetes,
+            socket: super::SOCKET.into(),
+            node: None,
+            files: SetupArgs::unattended(undo),
+        }
     }
 
     pub(crate) fn run(&self) -> Result<(), Failure> {
@@ -60,6 +78,10 @@ impl Setup {
     }
 
     fn apply(&self, machine: &Machine<'_>) -> Result<(), Failure> {
+        let node = match &self.node {
+            Some(node) if self.files.is_live() => Some(block_on(AskedNode::ask_with_either_scheme(node))?),
+            _ => None,
+        };
         let before = Config::current(machine)?;
         let files = self.plan(machine, Edits::new(machine), self.client, &before)?;
         let is_for_pods = self.client == Client::Kubernetes;
@@ -71,7 +93,11 @@ impl Setup {
             Client::Docker => "Start `dockless snapshotter`, then restart containerd and docker.",
             _ => "Start `dockless snapshotter`, then restart containerd.",
         };
-        self.files.run(machine, subject(next_step), |_| Ok(files), &mut std::io::stdout())?;
+        let confirm = || match &node {
+            Some(node) => block_on(Box::pin(self.confirm(machine, node))),
+            None => Ok(Confirmation::default()),
+        };
+        self.files.run(machine, subject(next_step), |_| Ok(files), confirm, &mut std::io::stdout())?;
         if is_for_pods && before.discards_layers() && before.snapshotter() != NAME {
             output::note(
                 "containerd has `discard_unpacked_layers`: run this command again after its restart. Until then, pods \
@@ -79,6 +105,19 @@ impl Setup {
             );
         }
         images.map_or(Ok(()), |images| self.remove_unusable(&images, NAME))
+    }
+
+    /// Lets the engine pull a probe through the snapshotter.
+    async fn confirm(&self, machine: &Machine<'_>, node: &AskedNode) -> Result<Confirmation, Failure> {
+        let kind = if self.client == Client::Docker { Kind::Docker } else { Kind::Containerd };
+        let finding = match Engine::find(kind, machine).await {
+            Ok(engine) => Trials { machine, node, engine: &engine }.snapshotter().await,
+            Err(absent) => Some(Finding {
+                fix: Some(format!("start `dockless snapshotter`, then {}", kind.name())),
+                ..absent
+            }),
+        };
+        Ok(Confirmation::new(Vec::from_iter(finding), crate::host::check::command(&node.address, Some(kind))))
     }
 
     fn undo(&self, machine: &Machine<'_>) -> Result<(), Failure> {
@@ -105,6 +144,7 @@ impl Setup {
         if let Some(images) = images.as_ref().filter(|_| !self.files.dry_run) {
             images.complete_sandbox(&after, after.snapshotter())?;
         }
+        let unconfirmed = || Ok(Confirmation::default());
         match (original, &images) {
             // containerd cannot remove a container whose snapshotter it does not know.
             (Some(original), _) if is_in_use => {
@@ -112,11 +152,11 @@ impl Setup {
                 edits.set(&path, original.to_owned());
                 writing.undo = false;
                 let plan = |_: &_| self.plan(machine, edits, Client::Containerd, &after);
-                writing.run(machine, subject("Restart containerd."), plan, out)?;
+                writing.run(machine, subject("Restart containerd."), plan, unconfirmed, out)?;
             }
             // Only the images are left from an earlier undo.
             (_, Some(images)) if record.is_none() && !images.unusable(after.snapshotter())?.is_empty() => {}
-            _ => self.files.run(machine, done, |_| Ok(Vec::new()), out)?,
+            _ => self.files.run(machine, done, |_| Ok(Vec::new()), unconfirmed, out)?,
         }
         if was_for_pods {
             output::note(
@@ -189,7 +229,7 @@ impl Setup {
             .toml(&path, |config| with_snapshotter(config, socket, for_pods, before.is_of_containerd_2()))?;
         self.check(&Config::of(machine, &edits.text(&path)?)?, before, for_pods)?;
         if client == Client::Docker {
-            let path = machine.place(Path::new("/etc/docker/daemon.json"));
+            let path = if machine.shared { daemon_json(machine) } else { "/etc/docker/daemon.json".into() };
             let text = with_image_store(&edits.text(&path)?).map_err(|why| unsupported(&path, &why))?;
             edits.set(&path, text);
         }
@@ -206,6 +246,9 @@ impl Setup {
             Some(why) => why.clone(),
             None if new.plugin_socket() != Some(&self.socket) => {
                 format!("it has another proxy plugin {NAME}")
+            }
+            None if new.is_of_containerd_2() && !new.unpacks_for_snapshotter() => {
+                format!("its transfer service would not unpack images for {NAME}")
             }
             None if for_pods && new.snapshotter() != NAME => {
                 format!("pods would still use {}", new.snapshotter())
@@ -228,7 +271,7 @@ fn with_snapshotter(
     config: &mut Table,
     socket: &str,
     for_pods: bool,
-    maps_owners: bool,
+    is_containerd_2: bool,
 ) -> Result<(), EditError> {
     if config.is_empty() {
         config["version"] = value(2);
@@ -239,12 +282,12 @@ fn with_snapshotter(
         plugin[key] = value(text);
     }
     // Otherwise containerd copies the image for each user namespace.
-    if maps_owners {
+    if is_containerd_2 {
         prepend(plugin, "capabilities", "remap-ids")?;
     }
-    // Version 1 has no transfer service.
-    if version > 1 {
-        allow_unpacking(table(table(config, "plugins")?, "io.containerd.transfer.v1.local")?)?;
+    // Only containerd 2 takes the settings of the transfer service from a file of version 1.
+    if version > 1 || is_containerd_2 {
+        allow_unpacking(table(table(config, "plugins")?, TRANSFER)?)?;
     }
     if for_pods {
         let plugins = table(config, "plugins")?;

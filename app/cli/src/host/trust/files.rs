@@ -8,8 +8,10 @@ use dockless_oci::Digest;
 use super::certificate::Authority;
 use super::other_clients::{self, Usage};
 use crate::admin_client::host::Host;
+use crate::host::check::engine::Kind;
 use crate::host::client_files::record::Record;
 use crate::host::client_files::{Change, Machine, PlannedFile};
+use crate::host::mirror::containerd::hosts_in_use;
 use crate::host::mirror::trusted::MirrorFiles;
 
 /// A client whose configuration can be written.
@@ -21,13 +23,23 @@ pub(crate) enum Client {
     Podman,
     /// containerd (nerdctl, ctr --hosts-dir, and Kubernetes nodes)
     Containerd,
-    /// helm, oras, crane, apptainer and other programs written in Go
+    /// `docker build`, helm, oras, crane, apptainer and other programs written in Go
     Go,
 }
 
 impl Client {
     /// All clients.
     pub(super) const ALL: [Self; 4] = [Self::Docker, Self::Podman, Self::Containerd, Self::Go];
+
+    /// The engine that can be tried.
+    pub(super) fn engine(self) -> Option<Kind> {
+        match self {
+            Self::Docker => Some(Kind::Docker),
+            Self::Podman => Some(Kind::Podman),
+            Self::Containerd => Some(Kind::Containerd),
+            Self::Go => None,
+        }
+    }
 
     /// The absolute directories in which this client searches for certificates of hosts.
     fn directories(self, machine: &Machine<'_>) -> Vec<PathBuf> {
@@ -42,7 +54,14 @@ impl Client {
             _ => &user.config,
         });
         let shared = machine.shared.then(|| Path::new("/etc").join(folder));
-        shared.into_iter().chain(own.map(|own| own.join(folder))).collect()
+        let mut directories = Vec::from_iter(shared.into_iter().chain(own.map(|own| own.join(folder))));
+        if self == Self::Containerd && machine.is_whole_and_real() {
+            let in_use = hosts_in_use(machine);
+            if !directories.contains(&in_use) {
+                directories.push(in_use);
+            }
+        }
+        directories
     }
 }
 
@@ -103,8 +122,8 @@ pub(super) fn usages(
     let plain = files.iter().filter(|file| file.content == authority.pem).min_by_key(is_private);
     let file = plain.or(constrained).ok_or_else(|| {
         Failure::failed(format!(
-            "programs written in Go cannot be configured for {host}: that needs root, a host name instead of an address, \
-             and a node of this release with its own authority"
+            "programs written in Go cannot be configured for {host}: that needs root, a node of this release with its own \
+             authority, and a host name if the node is on loopback or behind NAT"
         ))
         .hint("leave out `--only go`, and use the flags that are printed")
     })?;

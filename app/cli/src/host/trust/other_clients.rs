@@ -1,4 +1,4 @@
-//! helm, oras, crane, apptainer and curl, which have no settings for single hosts.
+//! `docker build`, helm, oras, crane, apptainer and curl, which have no settings for single hosts.
 
 use std::path::{Path, PathBuf};
 
@@ -12,12 +12,13 @@ use crate::host::client_files::Machine;
 const GO_DIRECTORY: &str = "/etc/ssl/certs";
 
 /// How each program is given the file of an authority, and whether it is written in Go.
-const USAGES: [(&str, &str, bool); 5] = [
+const USAGES: [(&str, &str, bool); 6] = [
     ("helm", "helm COMMAND --ca-file FILE", true),
     ("oras", "oras COMMAND --ca-file FILE", true),
     ("crane", "SSL_CERT_FILE=FILE crane COMMAND", true),
     ("apptainer", "SSL_CERT_FILE=FILE apptainer COMMAND", true),
     ("curl", "curl --cacert FILE", false),
+    ("docker build", "SSL_CERT_FILE=FILE docker build", true),
 ];
 
 /// A program that needs the authority on its command line.
@@ -58,7 +59,7 @@ pub(super) fn usages(file: &str, is_go_configured: bool) -> Vec<Usage> {
 pub(super) fn shown(usages: &[Usage]) -> String {
     let mut text = String::new();
     if usages.len() < USAGES.len() {
-        text.push_str("helm, oras, crane and apptainer need no flag.\n");
+        text.push_str("docker build, helm, oras, crane and apptainer need no flag.\n");
     }
     text.push_str("Give these programs the authority with each command:\n");
     usages.iter().for_each(|usage| text.push_str(&format!("  {}\n", usage.command)));

@@ -32,6 +32,8 @@ struct Docker {
     loaded: Mutex<Vec<u8>>,
     /// The errors of the next loads.
     load_errors: Mutex<Vec<&'static str>>,
+    /// The paths of deletions.
+    deleted: Mutex<Vec<String>>,
 }
 
 impl Docker {
@@ -65,6 +67,10 @@ impl Docker {
                 r#"{"message":"client version 1.41 is too old. Minimum supported API version is 1.44"}"#;
             return Response::builder().status(400).body(old.into()).unwrap();
         };
+        if request.method() == http::Method::DELETE {
+            self.deleted.lock().unwrap().push(path);
+            return Response::new("[]".into());
+        }
         if path == "/images/load" {
             let archive = request.into_body().collect().await.unwrap().to_bytes();
             *self.loaded.lock().unwrap() = archive.into();
@@ -143,6 +149,7 @@ fn docker(in_place: bool) -> (Node, Arc<Docker>, App) {
         saves: AtomicUsize::new(0),
         loaded: Mutex::default(),
         load_errors: Mutex::default(),
+        deleted: Mutex::default(),
     };
     if in_place {
         for (digest, bytes) in &*node.fake.blobs.lock().unwrap() {
@@ -356,6 +363,11 @@ async fn an_image_that_docker_cannot_unpack_is_not_loaded() {
     *docker.load_errors.lock().unwrap() = vec!["Error unpacking image team/app:1: no space left on device\n"];
     let refused = node.load(&Pushed::new("a").await).await.unwrap_err();
     assert!(refused.to_string().ends_with("no space left on device"), "{refused}");
+    assert_eq!(*docker.deleted.lock().unwrap(), ["/images/docker.io/team/app:1"]);
+    // After another error, the name still has its earlier image.
+    *docker.load_errors.lock().unwrap() = vec!["unexpected EOF"];
+    node.load(&Pushed::new("a").await).await.unwrap_err();
+    assert_eq!(docker.deleted.lock().unwrap().len(), 1);
 }
 
 /// Removes the file whose name ends with `hex`, at any depth.
