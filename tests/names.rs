@@ -270,5 +270,12 @@ async fn a_short_name_works_at_a_member_without_the_upstream() {
 
     pull(&member.client(), "library/app", "1", &all[0].image).await;
     member.client().get("/v2/you/private/manifests/1").send().await.expect(404);
+    // A push under another spelling would be hidden by the cache.
+    for host in ["docker.io", "index.docker.io", "registry-1.docker.io"] {
+        for node in [&mirror, &member] {
+            let path = format!("/v2/{host}/library/app/blobs/uploads/");
+            node.client().post(&path).send().await.expect_error(403, "DENIED");
+        }
+    }
     assert_eq!(stored(&member), BTreeSet::from([all[0].name.to_owned()]));
 }

@@ -23,7 +23,7 @@ use dockless_common::reply;
 use dockless_oci::endpoint::{Endpoint, EndpointError, parse_path};
 use dockless_oci::{Digest, ErrorCode, RepositoryName};
 use dockless_registry::access::Action;
-use dockless_registry::{BlobContent, Error};
+use dockless_registry::{BlobContent, Error, RequestContext};
 use http::{Method, Response, StatusCode, header};
 
 pub use alias::read_in;
@@ -141,7 +141,12 @@ pub async fn answer_resolved(
 
 /// Refuses a push to a repository that holds copies of another registry: the next look there would undo it.
 pub fn check_not_mirrored(call: &Call<'_>, repository: &RepositoryName) -> Result<(), ApiError> {
-    Ok(call.registry.check_not_mirrored(repository)?)
+    call.registry.check_not_mirrored(repository)?;
+    // A pull of an alias such as `index.docker.io/app` gets the cache's image, and would never see the push.
+    match call.gate().upstream_name(&RequestContext::anonymous(repository)) {
+        Some(full) if full.explicit => Ok(call.registry.check_not_mirrored(&full.repository)?),
+        _ => Ok(()),
+    }
 }
 
 /// Sends content that is no blob of its own, whole or in ranges.
