@@ -278,6 +278,7 @@ impl Handler {
         }
         self.locate_for_ollama(&mut response, &parts, &origin, record.route);
         self.set_common_headers(&mut response, &parts, &record);
+        explain_in_status_line(&mut response, &parts);
         close::discard_body(&mut response, &parts, &mut body, connection, &self.runtime).await;
         if parts.version < Version::HTTP_2
             && self.draining.load(Ordering::Relaxed)
@@ -390,5 +391,20 @@ impl Handler {
         if parts.uri.path() == "/v2/" && self.registry.settings().announces_signature_api() {
             headers.insert("x-registry-supports-signatures", HeaderValue::from_static("1"));
         }
+    }
+}
+
+/// Engines show no body of a 503, and containerd begins a pull with a `HEAD`, which has none. They print the status line.
+fn explain_in_status_line(response: &mut Response<ResponseBody>, parts: &Parts) {
+    let is_body_shown = parts.method != Method::HEAD && response.status().is_client_error();
+    if is_body_shown || !parts.uri.path().starts_with("/v2/") {
+        return;
+    }
+    let Some(message) = response.headers().get(reply::ERROR).and_then(|text| text.to_str().ok()) else {
+        return;
+    };
+    let usual = response.status().canonical_reason().unwrap_or_default();
+    if let Ok(reason) = hyper::ext::ReasonPhrase::try_from(format!("{usual}: {message}")) {
+        response.extensions_mut().insert(reason);
     }
 }

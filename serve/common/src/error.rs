@@ -88,12 +88,22 @@ impl ApiError {
         let mut response = reply::json(self.status, self.body.to_json());
         let headers = response.headers_mut();
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        if [StatusCode::FORBIDDEN, StatusCode::SERVICE_UNAVAILABLE].contains(&self.status)
+            && let Some(first) = self.body.errors.first()
+        {
+            let plain = |letter: char| if letter == ' ' || letter.is_ascii_graphic() { letter } else { '?' };
+            let message: String = first.message.chars().take(HEADER_CHARS_MAX).map(plain).collect();
+            reply::set(headers, reply::ERROR, &message);
+        }
         for (name, value) in self.headers {
             headers.append(name, value);
         }
         response
     }
 }
+
+/// The length of a message in a header. It is in the status line too, and proxies accept about 4 KiB for both.
+const HEADER_CHARS_MAX: usize = 600;
 
 /// Shorthand for the table below.
 fn plain(status: StatusCode, code: ErrorCode, message: &str) -> ApiError {
