@@ -35,6 +35,9 @@ use tokio::net::UnixStream;
 
 pub(crate) use answer::{Decoded, Received};
 
+/// The node gives its own commands no fallback for a tag.
+const USER_AGENT: HeaderValue = HeaderValue::from_static(concat!("dockless/", env!("CARGO_PKG_VERSION")));
+
 /// The maximum size of a response. Pages of lists stay below 1 MiB; a manifest can have 4 MiB, and twice that in JSON.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
@@ -188,6 +191,7 @@ impl AdminClient {
     ) -> Result<Response<Incoming>, Failure> {
         let mut request = request.map_err(|error| Failure::failed(error.to_string()))?;
         request.headers_mut().extend(self.headers.clone());
+        request.headers_mut().insert(header::USER_AGENT, USER_AGENT);
         self.reconnect().await?;
         let lost = |error: hyper::Error| {
             let reason =
@@ -230,6 +234,7 @@ impl AdminClient {
             .body(Full::new(body).map_err(|never| match never {}).boxed_unsync())
             .map_err(|error| Failure::failed(error.to_string()))?;
         request.headers_mut().extend(self.headers.clone());
+        request.headers_mut().insert(header::USER_AGENT, USER_AGENT);
         self.reconnect().await?;
         let (clock, has_time_limit) = (self.runtime.clock.clone(), self.has_time_limit);
         let whole = async {

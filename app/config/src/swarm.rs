@@ -78,9 +78,9 @@ pub struct Swarm {
     #[schemars(with = "Vec<String>")]
     #[serde(deserialize_with = "super::patterns::repositories")]
     pub engines: Vec<Pattern>,
-    /// Where this node is, such as a site or a rack. Members in the same zone are preferred as sources. One member
-    /// fetches content from other zones on behalf of its whole zone. Replicas are placed in different zones.
-    /// Letters, digits, `-`, `.` and `_`.
+    /// Where this node is, such as a site or a rack. Members in the same zone are preferred as sources, also by agents
+    /// and guests. One member fetches content from other zones on behalf of its whole zone. Replicas are placed in
+    /// different zones. Letters, digits, `-`, `.` and `_`.
     pub zone: String,
     /// The limit on bytes per second that this node sends to other members, for example `20MiB`; at least 1 MiB.
     /// Its own clients are not limited.

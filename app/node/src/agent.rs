@@ -87,6 +87,9 @@ impl AgentParts {
                 Follower::open(runtime.clone(), named.clone(), (&agent.servers, ca), &login, file).await;
             (servers, follower) = (Some(named), Some(opened.map_err(unusable)?));
         }
+        if let Some(servers) = &servers {
+            servers.set_zone(&settings.swarm.zone);
+        }
         let upstreams =
             Arc::new(Upstreams::new(runtime.clone(), metrics, via, cluster.map(|source| source as _)));
         upstreams.configure(settings.upstreams(&*runtime.disk)?)?;

@@ -48,6 +48,7 @@ pub(super) struct AgentServer {
     /// The URLs of its listeners, and the names that the operator has declared.
     listeners: Vec<String>,
     names: Vec<String>,
+    zone: String,
     configured_token: Mutex<Option<AgentToken>>,
     /// By id, what each other server has said, and when it was last asked.
     others: Mutex<BTreeMap<String, (Server, Duration)>>,
@@ -67,6 +68,7 @@ impl AgentServer {
             tls: services.tls.clone(),
             listeners: listeners.to_vec(),
             names: settings.tls.names.clone(),
+            zone: settings.swarm.zone.clone(),
             configured_token: settings.cluster_agent_token(&*runtime.disk)?.into(),
             others: Mutex::default(),
         });
@@ -159,7 +161,7 @@ impl AgentServer {
         let urls = urls.await.unwrap_or_default();
         let has_tls = urls.iter().any(|url| url.starts_with("https:"));
         let authority = self.tls.as_ref().filter(|_| has_tls).map(|tls| tls.trust().pem);
-        Server { id: self.jobs.workers().own.id, urls, authority }
+        Server { id: self.jobs.workers().own.id, urls, authority, zone: self.zone.clone() }
     }
 }
 

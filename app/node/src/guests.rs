@@ -121,6 +121,7 @@ pub(super) struct Guests {
     swarm: Option<Arc<Swarm>>,
     cluster: Arc<Cluster>,
     registry: Registry,
+    zone: String,
     /// Those that have greeted last, the latest first, each with the time.
     recent: Mutex<Vec<(Duration, KnownGuest)>>,
 }
@@ -131,8 +132,9 @@ impl Guests {
         swarm: Option<Arc<Swarm>>,
         cluster: Arc<Cluster>,
         registry: Registry,
+        zone: String,
     ) -> Arc<Self> {
-        Arc::new(Self { runtime, swarm, cluster, registry, recent: Mutex::default() })
+        Arc::new(Self { runtime, swarm, cluster, registry, zone, recent: Mutex::default() })
     }
 
     /// The token for guests; `None` if the node is no member.
@@ -194,7 +196,7 @@ impl GuestApi for Guests {
             return refusal(StatusCode::SERVICE_UNAVAILABLE, "this node is no member now");
         };
         json(&Welcome {
-            own: KnownMember { upstreams: self.registry.upstream_names(), ..own },
+            own: KnownMember { upstreams: self.registry.upstream_names(), zone: self.zone.clone(), ..own },
             members: members.take(MEMBERS_MAX).collect(),
             guests: self.meet(guest, addresses),
         })

@@ -120,6 +120,7 @@ pub(super) async fn start(
         (!settings.agent.is_on()).then(|| swarm.clone()),
         cluster.clone(),
         registry.for_clients(),
+        settings.swarm.zone.clone(),
     );
     let api = Api {
         swarm: swarm.clone(),

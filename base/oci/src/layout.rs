@@ -58,6 +58,11 @@ impl Layout {
         self.manifests.push(serde_json::to_value(manifest).expect("strings and integers always serialise"));
     }
 
+    /// The [`REF_NAME`] of each image that has one.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.manifests.iter().filter_map(|image| image["annotations"][REF_NAME].as_str())
+    }
+
     /// The images. An invalid entry does not hide the others.
     pub fn into_images(self) -> impl Iterator<Item = Result<Descriptor, serde_json::Error>> {
         self.manifests.into_iter().map(serde_json::from_value)

@@ -33,6 +33,9 @@ impl Resolver {
             if self.fetcher.sources.is_mirrored(repository) {
                 return self.mirror.refresh_tag(repository, tag).await;
             }
+            if self.local.follows_cluster().is_err() {
+                return Ok(Freshness::Unconfirmed);
+            }
             Ok(freshness)
         })
     }

@@ -23,6 +23,7 @@ use crate::scans::{ScanResults, ScanScope};
 use crate::stored::Stored;
 use crate::stored::name_cache::NameCache;
 use crate::stored::usage::RecentUsage;
+use crate::unconfirmed::UnconfirmedAnswers;
 
 /// The number of promised blobs that are remembered: those of about a thousand pushes.
 const PROMISED_MAX: usize = 20_000;
@@ -38,6 +39,7 @@ const PULLED_MAX: usize = 10_000;
 pub struct Views {
     pub jobs: Arc<Jobs>,
     pub pulls: Arc<Pulls>,
+    pub unconfirmed: Arc<UnconfirmedAnswers>,
     pub mirror: Arc<Mirror>,
     pub reader: Arc<Reader>,
     pub classifier: Arc<Classifier>,
@@ -105,6 +107,7 @@ impl Views {
     pub fn new(shared: Arc<SharedViews>, fetcher: &Arc<Fetcher>, metrics: &MetricRegistry) -> Self {
         let (local, jobs) = (&fetcher.local, shared.jobs.clone());
         let pulls = Arc::new(Pulls::new(&fetcher.sources.labels(), metrics));
+        let unconfirmed = Arc::new(UnconfirmedAnswers::new(local.runtime.clock.clone(), metrics));
         let mirror = Arc::new(Mirror::new(fetcher.clone()));
         let stored = Arc::new(Stored {
             local: local.clone(),
@@ -153,6 +156,18 @@ impl Views {
             tag_orders: shared.tag_orders.clone(),
             gathered: shared.gathered.clone(),
         });
-        Self { jobs, pulls, mirror, reader, classifier, scans, holders, stored, contents, shared }
+        Self {
+            jobs,
+            pulls,
+            unconfirmed,
+            mirror,
+            reader,
+            classifier,
+            scans,
+            holders,
+            stored,
+            contents,
+            shared,
+        }
     }
 }

@@ -44,6 +44,13 @@ pub enum Permission {
 /// The `User-Agent` of replication rules. What they read does not count as pulled.
 pub const REPLICATION_AGENT: &str = "dockless-replication";
 
+/// The header with which a node says why it could not confirm its answer.
+pub const UNCONFIRMED_HEADER: &str = "dockless-unconfirmed";
+
+/// The header of a 503 for a tag that has a newer image than the node can get. A cache must not serve its own copy of
+/// the tag then.
+pub const SUPERSEDED_HEADER: &str = "dockless-superseded";
+
 /// The `Via` of requests to a registry that is being moved in. A node that moves one in refuses them, because the old
 /// address may lead to itself or to another member by now.
 pub const MOVE_IN_VIA: &str = "1.1 dockless-move-in";

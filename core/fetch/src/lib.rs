@@ -32,7 +32,8 @@ pub use deltas::{
 };
 pub use endpoint::{
     BlobUpload, CopyEndpoint, DELETED_HEADER, Deletion, EXPIRED_HEADER, MOVE_IN_VIA, PUSHED_HEADER,
-    Permission, REPLICATION_AGENT, STORED_HEADER, TagPast, WITH_EARLIER, deletion_placeholder,
+    Permission, REPLICATION_AGENT, STORED_HEADER, SUPERSEDED_HEADER, TagPast, UNCONFIRMED_HEADER,
+    WITH_EARLIER, deletion_placeholder,
 };
 pub use engine_image::EngineImage;
 pub use fetcher::Fetcher;

@@ -24,7 +24,7 @@ use dockless_meta::command::{PutManifest, TagCondition};
 use dockless_meta::event::Event;
 use dockless_meta::{Command, OrphanBlob, Unused, UnusedCause, View};
 use dockless_oci::manifest::ReferenceKind;
-use dockless_oci::{Digest, RepositoryName};
+use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::{Job, ProblemKind, Runtime, Shutdown, timeout};
 use dockless_spans::Layers;
 use futures_util::future::join_all;
@@ -259,6 +259,21 @@ impl GarbageCollector {
         let (now_ms, pause_ms) =
             (self.local.runtime.clock.unix_ms(), millis(push_pause(&self.local.settings)));
         self.wanted.promised_at(repository, digest).is_some_and(|at_ms| at_ms + pause_ms > now_ms)
+    }
+
+    /// Whether one of these was deleted from a repository so recently that a running push may have uploaded it before.
+    pub fn was_just_deleted(&self, repository: &RepositoryName, digests: &[Digest]) -> Result<bool, Error> {
+        let since_ms =
+            self.local.runtime.clock.unix_ms().saturating_sub(millis(push_pause(&self.local.settings)));
+        let view = self.local.view()?;
+        // The upload may have gone to another member of a swarm.
+        for digest in digests {
+            let change = view.change(repository, &Reference::Digest(digest.clone()))?;
+            if change.is_some_and(|change| change.target.is_none() && change.stamp.time_ms >= since_ms) {
+                return Ok(true);
+            }
+        }
+        Ok(view.has_removed_since(repository, digests, since_ms)?)
     }
 
     /// Those of `content` that `gc --now` would keep here for a push. A push that asks for the others afterwards

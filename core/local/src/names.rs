@@ -16,7 +16,7 @@ use crate::error::Error;
 pub enum Freshness {
     /// It is, according to the nodes that answered.
     Current,
-    /// No other node answered, so there may be a newer one.
+    /// Nodes that may know a newer one did not answer.
     Unconfirmed,
     /// The upstream registry did not answer, so there may be a newer one.
     Stale,
@@ -35,11 +35,13 @@ pub enum Copies {
 
 /// The newest image of a tag, which a member that is away may be the only one to have.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AwaitedImage {
-    /// The tag has moved to it.
-    Tagged(Digest),
-    /// The member has only announced a push.
-    Announced,
+pub struct AwaitedImage {
+    /// The image, if the tag has moved to it here. Otherwise the member has only announced its push.
+    pub newest: Option<Digest>,
+    /// The name of that member.
+    pub holder: String,
+    /// Whether it has been away for `swarm.absent_after`.
+    pub is_overdue: bool,
 }
 
 /// What the engines of a swarm have under a tag that nobody has pushed.

@@ -577,6 +577,45 @@ impl View {
         Ok(CommandChanges { index, time_ms, changes })
     }
 
+    /// Whether one of these blobs or manifests was removed from a repository at or after `since_ms`, as far as the events
+    /// of the latest ten thousand commands tell.
+    ///
+    /// # Errors
+    /// If the events cannot be read.
+    pub fn has_removed_since(
+        &self,
+        repository: &RepositoryName,
+        digests: &[Digest],
+        since_ms: u64,
+    ) -> Result<bool, LedgerError> {
+        const PAGE: u64 = 250;
+        const PAGES_MAX: usize = 40;
+        let is_removal = |event: &Event| match event {
+            Event::BlobUnlinked { repository: of, digest }
+            | Event::ManifestDeleted { repository: of, digest, .. } => {
+                of == repository && digests.contains(digest)
+            }
+            _ => false,
+        };
+        let mut until = self.index + 1;
+        for _ in 0..PAGES_MAX {
+            let from = until.saturating_sub(PAGE);
+            let (first, end) = (key::of_index(from), key::of_index(until));
+            for row in self.tables.range(Table::Events, &first, Some(&end), PAGE as usize)?.iter().rev() {
+                let EventsRow { events, time_ms, .. } = rows::event::decode(&row.value)?;
+                // Imports have the times of their first pushes, so an earlier time does not end the search.
+                if time_ms >= Some(since_ms) && events.iter().any(is_removal) {
+                    return Ok(true);
+                }
+            }
+            if from == 0 {
+                break;
+            }
+            until = from;
+        }
+        Ok(false)
+    }
+
     /// The tags and manifests of a repository that were put, set or removed after command `after`; in a swarm also the
     /// tags that were set to the same manifest again. `None` if that cannot be told: the events are gone, or there are more than `limit` of all repositories.
     ///

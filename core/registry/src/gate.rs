@@ -4,6 +4,7 @@
 //! node's own work uses an [`InternalRegistry`](crate::InternalRegistry) instead.
 
 mod copy;
+mod currency;
 pub(crate) mod decrypted;
 mod deltas;
 mod images;
@@ -26,6 +27,7 @@ use crate::push::{PutDone, PutRequest};
 use crate::registry::Registry;
 use crate::settings::{PolicyMode, PolicyRule, holds_data};
 
+pub use self::currency::Currency;
 pub use self::names::Meaning;
 pub use self::read_back::ReadBack;
 
@@ -136,7 +138,7 @@ impl<'a> Gate<'a> {
         self.with_purpose(Purpose::ReadBack(parts))
     }
 
-    /// For a pull of a tag that has a `StandIn`. The trust policy checks that image under the tag.
+    /// For a pull of a tag that gives its previous image. The trust policy checks that image under the tag.
     #[must_use]
     pub fn with_stand_in(self, stand_in: Option<&'a Digest>) -> Self {
         Self { stand_in, ..self }

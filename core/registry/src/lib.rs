@@ -38,7 +38,7 @@ mod tests;
 pub use accounts::LedgerAccounts;
 pub use delete::{Deleter, Removed};
 pub use gate::decrypted::{DECRYPTED_PREFIX, Decrypted};
-pub use gate::{Gate, Meaning, MemberRegistry, ReadBack};
+pub use gate::{Currency, Gate, Meaning, MemberRegistry, ReadBack};
 pub use immutable::conflicts::TagConflict;
 pub use immutable::{Attestation, ReceivedChange, TagGuard};
 pub use internal::InternalRegistry;
@@ -70,19 +70,19 @@ pub use dockless_access::{
 pub use dockless_contents::scans::ScanScope;
 pub use dockless_contents::{
     Author, Authors, BACKUP_JOB, ChangesPage, Checked, Classifier, ClientInfo, Completeness, Contents,
-    Delivery, DiskContent, DiskUsage, ImageSummary, ListOrder, ListQuery, Listed, MOVE_JOB, NotInBucket,
-    PULLS_MAX, PastChange, Pull, PullCount, PulledContent, REFERRERS_PAGE_BYTES_MAX, REGISTRY_ID_FILE,
-    ReferrersPage, RepositorySize, RepositoryView, Resolver, SearchTerms, Settled, StandIn, Stored,
-    TaggedImage, jobs, kind, scans,
+    Delivery, DiskContent, DiskUsage, Doubt, ImageSummary, ListOrder, ListQuery, Listed, MOVE_JOB,
+    NotInBucket, PULLS_MAX, PastChange, Pull, PullCount, PulledContent, REFERRERS_PAGE_BYTES_MAX,
+    REGISTRY_ID_FILE, ReferrersPage, RepositorySize, RepositoryView, Resolver, SearchTerms, Settled, Stored,
+    Superseded, TagUse, TaggedImage, UnconfirmedAnswer, UnconfirmedAnswers, jobs, kind, scans,
 };
 pub use dockless_fetch::{
     ArrivingFile, BlobSender, BlobStream, BlobUpload, CopyEndpoint, DELETED_HEADER, DELTA_BASES_MAX,
     DELTA_BYTES_MAX, DELTA_MEDIA_TYPE, DELTA_SUFFIX, Deletion, DeltaAnswer, DeltaRequest, EXPIRED_HEADER,
     IncomingLayer, LayerDelta, LinkMemory, LinkSamples, LinkSpeed, MOVE_IN_VIA, PUSHED_HEADER, Permission,
-    PushedLayers, REPLICATION_AGENT, RequestContext, SIMILAR_SUFFIX, STORED_HEADER, Source, SourceBlob,
-    SourceError, SourceKind, SourceReport, SourceStatus, SourceTraits, StreamedBlob, TagPast, Upstream,
-    UpstreamName, WITH_EARLIER, conformance, deletion_placeholder, fits_unconfirmed, public_name,
-    similar_layers, whole_windows,
+    PushedLayers, REPLICATION_AGENT, RequestContext, SIMILAR_SUFFIX, STORED_HEADER, SUPERSEDED_HEADER,
+    Source, SourceBlob, SourceError, SourceKind, SourceReport, SourceStatus, SourceTraits, StreamedBlob,
+    TagPast, UNCONFIRMED_HEADER, Upstream, UpstreamName, WITH_EARLIER, conformance, deletion_placeholder,
+    fits_unconfirmed, public_name, similar_layers, whole_windows,
 };
 pub use dockless_index::{self as index, INDEX_BYTES_MAX};
 pub use dockless_local::gc::eviction::ReplicaHolders;

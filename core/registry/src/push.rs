@@ -294,18 +294,25 @@ impl Pusher {
         if missing.is_empty() {
             return Ok(0);
         }
-        // The client has skipped such a blob, and does not mean to push a sparse image.
+        // A client that has skipped or uploaded such content does not mean to push a sparse image.
         let was_skipped = |(digest, kind): &(Digest, ReferenceKind)| {
             *kind == ReferenceKind::Blob && self.gc.is_promised(repository, digest)
         };
-        if missing.iter().any(was_skipped) {
-            return Err(Error::ManifestBlobUnknown(missing.into_iter().map(|(digest, _)| digest).collect()));
+        let digests: Vec<Digest> = missing.iter().map(|(digest, _)| digest.clone()).collect();
+        if missing.iter().any(was_skipped) || self.was_just_deleted(repository, &digests).await? {
+            return Err(Error::ManifestBlobUnknown(digests));
         }
         self.local.statistics.references_missing.inc_by(missing.len() as u64);
         let first: Vec<&str> =
             missing.iter().take(MISSING_LOGGED_MAX).map(|(digest, _)| digest.as_str()).collect();
         tracing::info!(%repository, %digest, count = missing.len(), first = %first.join(","), "a pushed manifest references missing content; pulls fail until that is pushed");
         Ok(missing.len())
+    }
+
+    async fn was_just_deleted(&self, repository: &RepositoryName, digests: &[Digest]) -> Result<bool, Error> {
+        let (gc, repository, digests) = (self.gc.clone(), repository.clone(), digests.to_vec());
+        let search = move || gc.was_just_deleted(&repository, &digests);
+        self.local.runtime.blocking("look for deletions", search).await?
     }
 }
 

@@ -356,6 +356,11 @@ impl Registry {
         pulls
     }
 
+    /// The tags that were served, and the pushes that were acknowledged, without confirmation.
+    pub fn unconfirmed_answers(&self) -> &dockless_contents::UnconfirmedAnswers {
+        &self.views.unconfirmed
+    }
+
     /// The pulls of a manifest from this node, or those of all images of a repository. `HEAD` requests do not count.
     pub fn pull_count(&self, repository: &RepositoryName, digest: Option<&Digest>) -> PullCount {
         self.views.shared.pull_counts.get(repository, digest)

@@ -50,6 +50,27 @@ pub struct Pulls {
     pub pulls: Vec<PullRow>,
     /// The same, grouped by image and client.
     pub images: Vec<ImagePull>,
+    /// The tags that were served, and the pushes that were acknowledged, without confirmation.
+    #[serde(default)]
+    pub unconfirmed: Vec<UnconfirmedRow>,
+}
+
+/// An answer that the node could not confirm.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct UnconfirmedRow {
+    /// When it was given, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// The repository of the request.
+    pub repository: RepositoryName,
+    /// Null for a push by digest.
+    pub tag: Option<Tag>,
+    /// The manifest that was served or stored.
+    pub digest: Digest,
+    /// `members_away`, `cut_off`, `upstream_down` or `previous_image` for a pull, and `one_copy` for a push.
+    pub reason: String,
+    /// The client.
+    #[serde(flatten)]
+    pub client: PullClient,
 }
 
 /// One pull of a manifest or blob.

@@ -25,6 +25,9 @@ pub struct Server {
     pub urls: Vec<String>,
     /// The certificate that clients must trust, in PEM format.
     pub authority: Option<String>,
+    /// Its `swarm.zone`; empty without one.
+    #[serde(default)]
+    pub zone: String,
 }
 
 /// What an agent knows about a tag or digest of a mirrored repository, for one whose upstream is down.

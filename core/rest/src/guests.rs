@@ -38,6 +38,9 @@ pub struct KnownMember {
     pub name: String,
     /// Its names or addresses, with ports.
     pub addresses: Vec<String>,
+    /// Its `swarm.zone`; empty without one.
+    #[serde(default)]
+    pub zone: String,
     /// The registries that it mirrors, as their repositories begin.
     #[serde(default)]
     pub upstreams: Vec<String>,

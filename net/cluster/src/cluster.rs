@@ -724,6 +724,7 @@ impl Cluster {
             id: node.key,
             name: node.name,
             addresses: node.addresses,
+            zone: String::new(),
             upstreams: Vec::new(),
         };
         [member.node.clone()].into_iter().chain(member.others().into_values()).map(known).collect()

@@ -80,6 +80,7 @@ pub(crate) async fn run(member: Arc<Member>) {
             .lacks_only_lost_blobs
             .store(missing.is_subset(&member.copies.damaged()), Ordering::Relaxed);
         member.missing.store(missing.len() as u64, Ordering::Relaxed);
+        member.copies.note_uncopied(&missing);
         if check.is_none() {
             member.compared.store(until, Ordering::Relaxed);
         }
@@ -151,6 +152,18 @@ impl BlobCopies {
         let Ok(holders) = view.blob_holders(digest, None, HOLDERS_CHECKED_MAX) else { return true };
         holders.len() == HOLDERS_CHECKED_MAX
             || holders.iter().any(|repository| view.referenced_by(repository, digest) != Ok(None))
+    }
+
+    /// Takes what a round of copying has left. Damaged blobs are a problem of their own.
+    fn note_uncopied(&self, uncopied: &BTreeSet<Digest>) {
+        let damaged = self.damaged();
+        let lacks_layers = uncopied.difference(&damaged).any(|digest| self.is_needed(digest));
+        let mut since = self.member.lacks_layers_since.lock();
+        if lacks_layers {
+            since.get_or_insert(self.member.runtime.clock.monotonic());
+        } else {
+            *since = None;
+        }
     }
 
     /// Copies blobs that this node lacks; returns those that no node could give. Each shows that `job` is at work.

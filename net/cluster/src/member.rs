@@ -131,6 +131,7 @@ impl Member {
             check_cursor: directory.join("check-cursor"),
             changing_members: tokio::sync::Mutex::default(),
             missing: AtomicU64::new(0),
+            lacks_layers_since: Mutex::default(),
             compared: AtomicU64::new(0),
             filling: Filling::default(),
             visible: Visible::default(),

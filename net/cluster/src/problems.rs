@@ -1,5 +1,8 @@
 //! The problems of a member of a cluster. The ledger itself reports a missing quorum.
 
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
 use dockless_runtime::{Impact, Problem, ProblemKind};
 
 use crate::cluster::Cluster;
@@ -11,6 +14,16 @@ const FILLING: ProblemKind = ProblemKind {
     effect: "other members may have the only copies of some images and volumes",
     remedy: "keep their disks until this node is ready; `dockless cluster status` shows what is left to copy",
 };
+
+const LACKING: ProblemKind = ProblemKind::warning(
+    "copies",
+    "this member cannot copy all layers of its cluster",
+    "some images have fewer copies than there are members",
+    "check the free space on its disk, and its connections to the other members",
+);
+
+/// A copy that fails is usually made at one of the next attempts.
+const LACKING_AFTER: Duration = Duration::from_secs(15);
 
 const LOST: ProblemKind = ProblemKind::warning(
     "members",
@@ -45,6 +58,12 @@ impl Cluster {
         if member.is_filling() && member.is_admitted() {
             problems
                 .push(FILLING.with("this new member is still copying the blobs and volumes of its cluster"));
+        }
+        let lacks_layers_since = *member.lacks_layers_since.lock();
+        if lacks_layers_since.is_some_and(|since| member.runtime.clock.monotonic() >= since + LACKING_AFTER) {
+            problems.push(
+                LACKING.with(format!("blobs left to copy: {}", member.missing.load(Ordering::Relaxed))),
+            );
         }
         let failed = member.survey.failed_surveys.lock().clone();
         let others = member.others();

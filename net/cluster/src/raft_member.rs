@@ -129,6 +129,8 @@ pub(crate) struct RaftMember {
     pub(crate) keyring: Arc<Keyring>,
     /// Blobs that this node still has to copy.
     pub(crate) missing: AtomicU64,
+    /// Since when each round of copying has left a blob of an image behind.
+    pub(crate) lacks_layers_since: Mutex<Option<Duration>>,
     /// The number of the last entry whose blobs are counted in `missing`.
     pub(crate) compared: AtomicU64,
     pub(crate) filling: Filling,

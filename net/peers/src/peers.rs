@@ -11,6 +11,7 @@ mod hung_disk;
 pub(crate) mod lists;
 pub(crate) mod liveness;
 mod ownership;
+pub(crate) mod redial;
 pub(crate) mod senders;
 pub(crate) mod stamps;
 pub(crate) mod status;
@@ -40,6 +41,7 @@ pub(crate) use self::gaps::{Gap, ListGaps};
 pub(crate) use self::liveness::Asked;
 pub(crate) use self::liveness::GONE_AFTER;
 pub(crate) use self::liveness::Liveness;
+pub(crate) use self::redial::Redials;
 pub(crate) use self::senders::RecentSenders;
 pub(crate) use self::stamps::Stamps;
 pub(crate) use self::status::NodeStatuses;
@@ -76,6 +78,7 @@ pub struct Peers {
     pub join: Arc<JoinState>,
     pub statuses: NodeStatuses,
     pub liveness: Liveness,
+    pub redials: Redials,
     pub received: Received,
     /// The sum of `received`.
     pub received_total: Counter,

@@ -15,7 +15,8 @@ use dockless_exchange::Pieces;
 use dockless_meta::Member as Identity;
 use dockless_peers::{
     Clocks, DanglingTags, Departures, ExpiringStream, Guest, ListGaps, Liveness, Locator, MemberClient,
-    NodeStatuses, Peers, Received, Role, Sent, Settings, Sharing, Stamps, State, announce_provider_records,
+    NodeStatuses, Peers, Received, Redials, Role, Sent, Settings, Sharing, Stamps, State,
+    announce_provider_records,
 };
 use dockless_registry::{Access, InternalRegistry, Source, TagGuard};
 use dockless_runtime::metric::{Counter, Gauge};
@@ -293,6 +294,7 @@ impl Connection {
             join: self.joining.join.clone(),
             statuses: NodeStatuses::new(self.rules_hash.clone()),
             liveness: Liveness::default(),
+            redials: Redials::default(),
             received: self.received.clone(),
             received_total: self.received_total.clone(),
             recent_senders: dockless_peers::RecentSenders::default(),

@@ -210,6 +210,8 @@ impl Heartbeats {
         if let Err(PeerError::Timeout(_) | PeerError::Connect(_)) = answer {
             statuses.note_silence(node);
             client.close_idle(&node);
+            // The probe tells a busy line from a member that is down.
+            self.peers.probe(&node);
             return None;
         }
         statuses.note_heard(&node);

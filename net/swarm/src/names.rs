@@ -4,9 +4,12 @@
 //! of the [`leases`] still holds. [`serve`] answers the lookups of others, and [`absence`] decides between 404 and 503.
 //! A pull by digest asks nobody, so [`deletions`] are announced. [`links`] finds blobs that no manifest references yet.
 //! [`long_lists`] are read by jobs, and [`completeness`] decides whether a list may be served. [`inventory`] finds
-//! what is left of a repository that is being deleted.
+//! what is left of a repository that is being deleted. [`absent_holders`] are tried before a tag is answered without
+//! them, and one that alone has the newest image of a tag is [`awaited`].
 
 mod absence;
+mod absent_holders;
+mod awaited;
 mod comparison;
 mod completeness;
 mod deletions;
@@ -31,6 +34,8 @@ use dockless_runtime::Lru;
 use dockless_transport::Member;
 
 use self::absence::{Coverage, Evidence};
+use self::absent_holders::{ANNOUNCED_WITHIN, GivenUp, READ_WITHIN};
+use self::awaited::Announcements;
 use self::leases::Leases;
 use self::long_lists::{Arrival, LongLists};
 use self::recent::{DONE_WITHIN, RecentQueries};
@@ -77,16 +82,28 @@ pub(crate) struct NameResolver {
     long_lists: Arc<LongLists>,
     leases: Leases,
     evidence: Evidence,
+    announcements: Announcements,
+    given_up: GivenUp,
     /// When the referrers of a manifest were last gathered from all their holders.
     referrers_listed: Lru<(RepositoryName, Digest), Duration>,
 }
 
 impl NameResolver {
     pub(crate) fn new(peers: Arc<Peers>, locator: Arc<Locator>) -> Arc<Self> {
-        let (asked, leases, evidence, referrers_listed) = Default::default();
         let merged = Arc::<Positions>::default();
         let long_lists = LongLists::new(peers.clone(), merged.clone());
-        Arc::new(Self { peers, locator, asked, merged, long_lists, leases, evidence, referrers_listed })
+        Arc::new(Self {
+            peers,
+            locator,
+            asked: RecentQueries::default(),
+            merged,
+            long_lists,
+            leases: Leases::default(),
+            evidence: Evidence::default(),
+            announcements: Announcements::default(),
+            given_up: GivenUp::default(),
+            referrers_listed: Lru::default(),
+        })
     }
 
     /// See [`dockless_registry::Names::refresh`].
@@ -103,9 +120,14 @@ impl NameResolver {
         let begun = self.peers.runtime.clock.monotonic();
         let leasing =
             if matches!(names, Some([Reference::Tag(_)])) { Leasing::Takes } else { Leasing::Never };
-        let answers = self
+        self.dial_lost_holders(repository, names.unwrap_or_default()).await;
+        let mut answers = self
             .look_up_names(LookupRequest { leasing, ..LookupRequest::new(repository, names, Purpose::Read) })
             .await;
+        if let Some(names @ [tag @ Reference::Tag(_)]) = names {
+            Box::pin(self.await_late_holders(repository, names, "", begun + READ_WITHIN, &mut answers)).await;
+            self.settle_announcement(repository, tag, &answers.found);
+        }
         if names.is_none() {
             // Only without replication has the lookup waited for all that were late.
             let needs_all = self.peers.sharing.settings.copies == 1;
@@ -132,7 +154,13 @@ impl NameResolver {
         repository: &RepositoryName,
         names: &[Reference],
     ) -> Result<(), NamesError> {
-        let answers = self.look_up_names(LookupRequest::new(repository, Some(names), Purpose::Change)).await;
+        let deadline = self.peers.runtime.clock.monotonic() + ANNOUNCED_WITHIN;
+        self.dial_lost_holders(repository, names).await;
+        let mut answers =
+            self.look_up_names(LookupRequest::new(repository, Some(names), Purpose::Change)).await;
+        if let Some(Reference::Tag(_)) = names.first() {
+            Box::pin(self.await_late_holders(repository, names, "&changing", deadline, &mut answers)).await;
+        }
         self.asked.begins_change(repository, names, self.peers.runtime.clock.monotonic());
         self.peers.check_clock(&answers.clocks)?;
         match answers.unmerged {

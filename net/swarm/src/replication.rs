@@ -8,6 +8,7 @@ mod acknowledge;
 mod census;
 mod expiries;
 mod offer;
+mod own_layers;
 mod receive;
 mod release;
 mod spread;
@@ -196,18 +197,26 @@ impl Replication {
             replaced.extend(absent.values().map(|member| (member.node, member.session_ms)));
         }
         let moved = Vec::from_iter(absent.values().chain([newcomer]).map(|one| (one.node, one.position)));
-        self.state.tracker.lock().begin_refill(&moved, self.peers.runtime.clock.monotonic() + CHECK_EVERY);
+        self.state.tracker.lock().begin_refill(
+            newcomer.node,
+            &moved,
+            self.peers.runtime.clock.monotonic() + CHECK_EVERY,
+        );
         Ok(())
     }
 
-    /// The number of repositories for which [`Replication::refill`] has not ended.
-    pub(crate) fn refilling(&self) -> usize {
+    /// The number of repositories for which [`Replication::refill`] has not ended, and one that `newcomer` may read, with
+    /// its last error.
+    pub(crate) fn refilling(&self, newcomer: Option<&Member>) -> (usize, Option<String>) {
         let tracker = self.state.tracker.lock();
-        tracker
-            .repositories
-            .values()
-            .filter(|tracked| tracked.refill_to.is_some() && !tracked.is_exempt)
-            .count()
+        let pending =
+            || tracker.repositories.iter().filter(|(_, one)| one.refill.is_some() && !one.is_exempt);
+        let example = pending().find(|(name, _)| self.peers.sharing.may_read(newcomer, name));
+        let example = example.map(|(name, tracked)| match tracked.problem() {
+            Some(problem) => format!("{name} ({problem})"),
+            None => name.to_string(),
+        });
+        (pending().count(), example)
     }
 
     /// For how long no other member has offered anything.
@@ -414,6 +423,9 @@ impl Replication {
     ) {
         let was_leaving = self.state.is_leaving();
         let confirmation = self.replicate_to(&member, &repository, parts, earlier).await;
+        if let Ok(Confirmation { lacking_here, parts: None, .. }) = &confirmation {
+            self.fetch_lacking(&repository, lacking_here);
+        }
         let now = self.peers.runtime.clock.monotonic();
         {
             let mut tracker = self.state.tracker.lock();

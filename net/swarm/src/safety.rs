@@ -124,6 +124,12 @@ impl Safety {
         self.locator.replicas().partners().into_keys().collect()
     }
 
+    /// Whether a storage member is silent, but not yet known to be down.
+    fn may_return(&self, member: &Member) -> bool {
+        let is_silent = member.connected && !member.is_cache && !self.peers.answers(member);
+        is_silent && !self.peers.is_down(&member.node)
+    }
+
     /// Counts regularly, until the node leaves the swarm.
     pub(crate) async fn keep_counting(self: Arc<Self>) {
         loop {
@@ -176,7 +182,10 @@ impl Safety {
             let mut left = self.replication.under_replicated(None)?;
             left.retain(|one| one.replicas.others == 0);
             let now = clock.monotonic();
-            if now > until || !left.iter().any(|one| one.is_copying) {
+            let is_interrupted = || self.peers.connected().iter().any(|member| self.may_return(member));
+            let is_worth_waiting =
+                left.iter().any(|one| one.is_copying) || !left.is_empty() && is_interrupted();
+            if now > until || !is_worth_waiting {
                 return Ok(left.into_iter().map(|one| one.repository).collect());
             }
             self.replication.hurry(left.iter().map(|one| &one.repository));

@@ -192,8 +192,12 @@ impl Swarm {
     async fn enter(&self, token: Token, entry: Entry) -> Result<(), SwarmError> {
         let _changing = self.connection.changing.lock().await;
         if let Some(running) = self.connection.running() {
-            // Joining the same swarm again changes nothing.
-            return if running.token.secret == token.secret { Ok(()) } else { Err(SwarmError::Joined) };
+            if running.token.secret != token.secret {
+                return Err(SwarmError::Joined);
+            }
+            // The addresses of all members may have changed.
+            running.peers.discovery.bootstrap(token.addresses).await;
+            return Ok(());
         }
         if let Err(error) = self.connection.run(token.clone(), entry).await {
             self.connection.accounts.leave().await?;

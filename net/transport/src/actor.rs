@@ -79,6 +79,9 @@ const TICKS_PER_SWEEP: u32 = 30;
 const RETRY_MIN: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_secs(300);
 
+/// The maximum while few members are lost. With more, it grows by a second for each.
+const RETRY_FEW_MAX: Duration = Duration::from_secs(10);
+
 /// A node that reaches fewer members repeatedly searches for more members.
 const FEW: usize = 20;
 
@@ -361,6 +364,11 @@ impl Actor {
             }
             // An error means that it has ended already.
             Command::Disconnect(node) => drop(self.swarm.disconnect_peer_id(peer_of(&node))),
+            Command::Bootstrap(names) => {
+                self.settings.bootstrap.retain(|known| !names.contains(known));
+                self.settings.bootstrap.extend(names);
+                self.bootstrap = Retry::at_once();
+            }
             Command::Reach(contact, done) => self.reach(&contact, done),
             Command::Closest(key, found) => {
                 self.closest.insert(kademlia.get_closest_peers(key), found);
@@ -669,8 +677,11 @@ impl Actor {
         let nobody = self.swarm.connected_peers().next().is_none();
         let neighbours = self.missing_neighbours();
         self.retries.retain(|node, _| neighbours.contains(node) || lost.iter().any(|(lost, _)| lost == node));
+        let latest = now + RETRY_FEW_MAX.max(Duration::from_secs(lost.len() as u64));
         for (node, addresses) in lost {
-            if self.retries.entry(node).or_insert_with(Retry::at_once).is_due(now, &self.runtime) {
+            let retry = self.retries.entry(node).or_insert_with(Retry::at_once);
+            if retry.is_due(now, &self.runtime) {
+                retry.at = retry.at.min(latest);
                 self.dial(&peer_of(&node), addresses.into_iter().map(multiaddr).collect());
             }
         }

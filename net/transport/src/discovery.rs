@@ -281,6 +281,11 @@ impl Discovery {
         self.links.command(Command::Disconnect(node)).await;
     }
 
+    /// Looks for members at further names or addresses, until the node leaves or restarts.
+    pub async fn bootstrap(&self, names: Vec<String>) {
+        self.links.command(Command::Bootstrap(names)).await;
+    }
+
     /// Announces that this node has a key. This is valid for 24 hours.
     pub async fn provide(&self, key: &[u8]) {
         self.links.command(Command::Provide(key.to_vec())).await;

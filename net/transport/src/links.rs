@@ -58,6 +58,8 @@ pub enum Command {
     Closest(Vec<u8>, oneshot::Sender<Vec<NodeId>>),
     /// End the connection to a member, which no longer carries anything.
     Disconnect(NodeId),
+    /// Look for members at these names or addresses too.
+    Bootstrap(Vec<String>),
     /// Connect to a member, and drop the sender when it has described itself or cannot be reached.
     Reach(Contact, oneshot::Sender<()>),
 }
@@ -111,6 +113,13 @@ impl MemberTable {
         // With a full queue, the guest tries another member.
         let _ = self.guests.try_send(acceptor.accept(hello, Some(address)).await?);
         Ok(())
+    }
+
+    /// A ping to a member has taken this long.
+    pub fn on_round_trip(&self, node: NodeId, took: std::time::Duration) {
+        if let Some(member) = self.shared.members().get_mut(&node) {
+            member.round_trip = Some(took);
+        }
     }
 
     /// A member has answered a ping, or its last connection has ended.

@@ -109,6 +109,7 @@ pub fn check<'a>(node: &'a Node<'_>, engines: Engines) -> BoxFuture<'a, Result<V
         found.extend(node.tls.into_iter().flat_map(|tls| tls.problems()).map(|why| CERTIFICATE.with(why)));
         found.extend(registry.retention().retention_problem().map(|why| RETENTION.with(why)));
         found.extend(registry.collector().deletion_problem().map(|why| DELETION.with(why)));
+        found.extend(registry.unconfirmed_answers().problem());
         let volumes = registry.volumes().into_iter().flat_map(|volumes| volumes.problems());
         found.extend(volumes.map(|why| VOLUMES.with(why)));
         found.extend(node.swarm.into_iter().flat_map(|swarm| swarm.api.problems()));

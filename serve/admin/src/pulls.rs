@@ -5,8 +5,8 @@ use dockless_common::error::ApiError;
 use dockless_common::query::Query;
 use dockless_oci::Tag;
 use dockless_oci::manifest::ReferenceKind;
-use dockless_registry::{ClientInfo, Error, Principal, Pull, PulledContent, PulledImage};
-use dockless_rest::activity::{ImagePull, PullClient, PullRow, Pulls};
+use dockless_registry::{ClientInfo, Error, Principal, Pull, PulledContent, PulledImage, UnconfirmedAnswer};
+use dockless_rest::activity::{ImagePull, PullClient, PullRow, Pulls, UnconfirmedRow};
 use dockless_rest::operations as op;
 use http::Response;
 
@@ -23,7 +23,19 @@ pub(super) async fn pulls(node: &Node<'_>, query: &Query) -> Result<Response<Res
     json::<op::ListPulls>(&Pulls {
         pulls: pulls.iter().take(n).map(pull_row).collect(),
         images: images.iter().take(n).map(image_pull).collect(),
+        unconfirmed: node.registry.unconfirmed_answers().list(n).into_iter().map(unconfirmed_row).collect(),
     })
+}
+
+fn unconfirmed_row((at_ms, answer): (u64, UnconfirmedAnswer)) -> UnconfirmedRow {
+    UnconfirmedRow {
+        at_ms,
+        client: client(&answer.principal, &answer.client),
+        repository: answer.repository,
+        tag: answer.tag,
+        digest: answer.digest,
+        reason: answer.doubt.name().to_owned(),
+    }
 }
 
 fn pull_row(pull: &Pull) -> PullRow {

@@ -174,7 +174,9 @@ pub(super) async fn set_tag(
             call.gate().for_report().look_up(&call.context(source), &reference).await?.0.digest
         }
         (None, Some(from)) => {
-            registry.contents().stored_tag(source, &from).await?.ok_or(Error::ManifestUnknown)?.digest
+            let image = registry.contents().stored_tag(source, &from).await?.ok_or(Error::ManifestUnknown)?;
+            registry.contents().refuse_superseded(source, &from).await?;
+            image.digest
         }
         _ => {
             return Err(wrong(

@@ -9,7 +9,7 @@ use dockless_common::auth::credentials::credentials;
 use dockless_common::call::Call;
 use dockless_oci::endpoint::Endpoint;
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_registry::{Credentials, DELTA_SUFFIX, SIMILAR_SUFFIX};
+use dockless_registry::{Credentials, DELTA_SUFFIX, SIMILAR_SUFFIX, SUPERSEDED_HEADER};
 use futures_util::future::Either;
 use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
 
@@ -63,6 +63,10 @@ impl Agent {
             is_guest && caller.is_anonymous && known.is_some() && copies::tag(endpoint).is_some();
         let answer = match self.ask_cluster(call, uri, is_permitted || may_log_in).await {
             Ok(answer) if !answer.status().is_server_error() => answer,
+            // The copy of the tag is known to be outdated.
+            Ok(answer) if answer.headers().contains_key(SUPERSEDED_HEADER) => {
+                return forward::relay(call, answer).await;
+            }
             failed => {
                 let is_layer_refused = described_layer(endpoint)
                     .is_some_and(|layer| self.is_refused(call, copy, &layer, DEPTH_MAX));

@@ -2,10 +2,10 @@
 //! been checked.
 
 use dockless_common::call::Call;
-use dockless_common::reply;
+use dockless_common::{reply, unconfirmed};
 use dockless_oci::endpoint::Endpoint;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_registry::Registry;
+use dockless_registry::{Doubt, Registry};
 use http::{HeaderMap, HeaderValue, header};
 
 use crate::Answer;
@@ -45,10 +45,8 @@ pub(crate) async fn serve_stale(
     digest: &Digest,
 ) -> Answer {
     let mut response = serve_digest(call, endpoint, copy, digest).await?;
-    if tag(endpoint).is_some() {
-        let warning =
-            "110 - \"the registry does not answer: this is the newest version that this agent has\"";
-        response.headers_mut().append(header::WARNING, HeaderValue::from_static(warning));
+    if let Some(tag) = tag(endpoint) {
+        unconfirmed::mark(call, &mut response, Doubt::Upstream, copy, Some(&tag), digest);
     }
     Ok(response)
 }

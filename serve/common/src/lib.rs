@@ -17,3 +17,4 @@ pub mod reply;
 pub mod settings;
 pub mod swarm;
 pub mod telemetry;
+pub mod unconfirmed;

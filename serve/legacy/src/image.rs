@@ -37,6 +37,9 @@ pub(super) async fn find(
     let read = |context: RequestContext| -> BoxFuture<'_, _> {
         Box::pin(async move {
             registry.resolver().refresh(&context.repository, reference).await?;
+            if let Reference::Tag(tag) = reference {
+                registry.contents().refuse_superseded(&context.repository, tag).await?;
+            }
             let manifest = call.gate().manifest(&context, reference, call.client()).await?.0;
             Ok((manifest, context))
         })

@@ -8,7 +8,7 @@ use dockless_oci::index::referrers_index;
 use dockless_oci::media_type::OCI_INDEX;
 use dockless_oci::reference::ReferenceError;
 use dockless_oci::{Reference, RepositoryName};
-use dockless_registry::{Decrypted, Error};
+use dockless_registry::{Currency, Decrypted, Error, TagUse};
 use http::{HeaderValue, Method, StatusCode, header};
 
 use super::{Answer, blobs, conditions, lists, manifests};
@@ -48,7 +48,11 @@ async fn manifest(call: &Call<'_>, decrypted: &Decrypted<'_>, reference: &str) -
         ReferenceError::Digest(error) => ApiError::digest(reference, error),
         ReferenceError::Tag(_) => Error::ManifestUnknown.into(),
     })?;
-    let freshness = call.registry.resolver().refresh(&decrypted.context().repository, &reference).await?;
+    // The decrypted view has no fallback.
+    let doubt = match call.gate().currency(decrypted.context(), &reference, TagUse::Write).await? {
+        Currency::Refused(superseded) => return Err(manifests::refusal(superseded)),
+        currency => currency.doubt(),
+    };
     let (manifest, delivery) = decrypted.manifest(&reference, call.client()).await?;
     let mut response = match conditions::not_modified(call, &manifest.digest) {
         Some(response) => response,
@@ -58,5 +62,13 @@ async fn manifest(call: &Call<'_>, decrypted: &Decrypted<'_>, reference: &str) -
         response.body_mut().track(delivery);
     }
     reply::set_digest(response.headers_mut(), &manifest.digest);
-    Ok(manifests::warned(response, freshness))
+    manifests::mark(
+        call,
+        &mut response,
+        doubt,
+        &decrypted.context().repository,
+        &reference,
+        &manifest.digest,
+    );
+    Ok(response)
 }

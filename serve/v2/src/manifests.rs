@@ -4,14 +4,14 @@ use dockless_common::body::request::RequestBodyError;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
-use dockless_common::reply;
+use dockless_common::{reply, unconfirmed};
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::reference::ReferenceError;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName, Tag};
 use dockless_registry::access::Action;
 use dockless_registry::{
-    Copies, DELETED_HEADER, EXPIRED_HEADER, Error, Freshness, PUSHED_HEADER, PutDone, PutRequest,
-    RequestContext, STORED_HEADER, StandIn, TAGS_PER_PUT_MAX, WITH_EARLIER,
+    Copies, Currency, DELETED_HEADER, Doubt, EXPIRED_HEADER, Error, PUSHED_HEADER, PutDone, PutRequest,
+    RequestContext, STORED_HEADER, SUPERSEDED_HEADER, Superseded, TAGS_PER_PUT_MAX, TagUse, WITH_EARLIER,
 };
 use dockless_runtime::BoxFuture;
 use http::{HeaderValue, Method, Response, StatusCode, header};
@@ -46,87 +46,83 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
         if is_push && !call.registry.contents().was_pushed(repository, wanted).await? {
             return Err(Error::ManifestUnknown.into());
         }
+        let tag_use = if is_push { TagUse::Write } else { tag_use(call) };
         let read = |context: RequestContext| -> BoxFuture<'_, _> {
             Box::pin(async move {
-                let (currency, client) = (Currency::of(call, &context, wanted).await?, call.client());
-                let head =
-                    gate.with_stand_in(currency.image()).manifest_head(&context, wanted, &client).await?;
-                Ok((head, currency))
+                let currency = match gate.currency(&context, wanted, tag_use).await? {
+                    Currency::Refused(superseded) => return Ok(Err(superseded)),
+                    currency => currency,
+                };
+                let (gate, client) = (gate.with_stand_in(currency.stand_in()), call.client());
+                let head = gate.manifest_head(&context, wanted, &client).await?;
+                Ok(Ok((head, currency.doubt())))
             })
         };
-        let (head, currency) = match meant::read(call, repository, Some(wanted), read).await {
+        let found = meant::read(call, repository, Some(wanted), read).await;
+        let (head, doubt) = match found.and_then(|found| found.map_err(refusal)) {
             // These clients give up on 503, so no push would succeed while members of a swarm are away.
             Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE && is_push => {
                 return Err(Error::ManifestUnknown.into());
             }
             found => found.map_err(|error| call.challenge_to_read_back(repository, error))?,
         };
-        if let Some(response) = conditions::not_modified(call, &head.digest) {
-            return Ok(currency.warned(with_headers(call, response, &reference, &head.digest)));
-        }
-        let mut response = reply::empty(StatusCode::OK);
-        reply::set(response.headers_mut(), header::CONTENT_TYPE, &head.media_type);
-        response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(head.size));
-        return Ok(currency.warned(with_headers(call, response, &reference, &head.digest)));
+        let response = conditions::not_modified(call, &head.digest).unwrap_or_else(|| {
+            let mut response = reply::empty(StatusCode::OK);
+            reply::set(response.headers_mut(), header::CONTENT_TYPE, &head.media_type);
+            response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(head.size));
+            response
+        });
+        let mut response = with_headers(call, response, &reference, &head.digest);
+        mark(call, &mut response, doubt, repository, &reference, &head.digest);
+        return Ok(response);
     }
     let read = |context: RequestContext| -> BoxFuture<'_, _> {
         Box::pin(async move {
-            let currency = Currency::of(call, &context, wanted).await?;
+            let currency = match gate.currency(&context, wanted, tag_use(call)).await? {
+                Currency::Refused(superseded) => return Ok(Err(superseded)),
+                currency => currency,
+            };
             let found =
-                gate.with_stand_in(currency.image()).manifest(&context, wanted, call.client()).await?;
-            Ok((found, currency))
+                gate.with_stand_in(currency.stand_in()).manifest(&context, wanted, call.client()).await?;
+            Ok(Ok((found, currency.doubt())))
         })
     };
     let found = meant::read(call, repository, Some(wanted), read).await;
-    let ((manifest, delivery), currency) =
-        found.map_err(|error| call.challenge_to_read_back(repository, error))?;
-    if let Some(response) = conditions::not_modified(call, &manifest.digest) {
-        return Ok(currency.warned(with_headers(call, response, &reference, &manifest.digest)));
-    }
-    let mut response = reply::content(StatusCode::OK, &manifest.media_type, manifest.bytes);
-    if let Some(warning) = &delivery.warning {
-        let text = warning.replace(|one: char| !one.is_ascii() || matches!(one, '"' | '\\'), "?");
-        reply::set(response.headers_mut(), header::WARNING, &format!("299 - \"{text}\""));
-    }
-    response.body_mut().track(delivery);
-    Ok(currency.warned(with_headers(call, response, &reference, &manifest.digest)))
-}
-
-/// Whether a pull gets the newest image of its tag.
-struct Currency {
-    freshness: Freshness,
-    stand_in: Option<StandIn>,
-}
-
-impl Currency {
-    async fn of(call: &Call<'_>, context: &RequestContext, wanted: &Reference) -> Result<Self, Error> {
-        let (registry, repository) = (call.registry, &context.repository);
-        let freshness = registry.resolver().refresh(repository, wanted).await?;
-        let agent = call.header(header::USER_AGENT);
-        let stand_in = match registry.contents().stand_in(repository, wanted, agent) {
-            Some(search) => search.await?,
-            None => None,
-        };
-        Ok(Self { freshness, stand_in })
-    }
-
-    fn image(&self) -> Option<&Digest> {
-        self.stand_in.as_ref()?.image.as_ref()
-    }
-
-    fn warned(&self, mut response: Response<ResponseBody>) -> Response<ResponseBody> {
-        let text = match &self.stand_in {
-            // Mirrors match on "this is the previous one".
-            Some(StandIn { image: Some(_) }) => {
-                "110 - \"only a member that is away has the newest image of this tag: this is the previous one\""
-            }
-            Some(StandIn { image: None }) if self.freshness == Freshness::Current => {
-                "110 - \"a member that is away may have a newer image for this tag\""
-            }
-            _ => return warned(response, self.freshness),
-        };
-        response.headers_mut().append(header::WARNING, HeaderValue::from_static(text));
+    let ((manifest, delivery), doubt) =
+        found.map_err(|error| call.challenge_to_read_back(repository, error))?.map_err(refusal)?;
+    let response = conditions::not_modified(call, &manifest.digest).unwrap_or_else(|| {
+        let mut response = reply::content(StatusCode::OK, &manifest.media_type, manifest.bytes);
+        if let Some(warning) = &delivery.warning {
+            let text = warning.replace(|one: char| !one.is_ascii() || matches!(one, '"' | '\\'), "?");
+            reply::set(response.headers_mut(), header::WARNING, &format!("299 - \"{text}\""));
+        }
+        response.body_mut().track(delivery);
         response
+    });
+    let mut response = with_headers(call, response, &reference, &manifest.digest);
+    mark(call, &mut response, doubt, repository, &reference, &manifest.digest);
+    Ok(response)
+}
+
+fn tag_use(call: &Call<'_>) -> TagUse {
+    TagUse::of_client(call.header(header::USER_AGENT))
+}
+
+pub(super) fn refusal(superseded: Superseded) -> ApiError {
+    ApiError::from(Error::from(superseded)).with(header::HeaderName::from_static(SUPERSEDED_HEADER), "true")
+}
+
+/// Marks the response for a tag if there is a doubt.
+pub(super) fn mark(
+    call: &Call<'_>,
+    response: &mut Response<ResponseBody>,
+    doubt: Option<Doubt>,
+    repository: &RepositoryName,
+    reference: &Reference,
+    digest: &Digest,
+) {
+    if let (Some(doubt), Reference::Tag(tag)) = (doubt, reference) {
+        unconfirmed::mark(call, response, doubt, repository, Some(tag), digest);
     }
 }
 
@@ -200,21 +196,6 @@ fn precedes_push(call: &Call<'_>, repository: &RepositoryName, reference: &Refer
         && !call.registry.is_mirrored_by_any(repository)
 }
 
-/// Adds a warning if nobody could be asked for a newer version of a tag (RFC 7234, section 5.5).
-pub(super) fn warned(mut response: Response<ResponseBody>, freshness: Freshness) -> Response<ResponseBody> {
-    let text = match freshness {
-        Freshness::Current => return response,
-        Freshness::Unconfirmed | Freshness::Partial => {
-            "110 - \"no other member of the swarm answers: this is the newest version that this node knows\""
-        }
-        Freshness::Stale => {
-            "110 - \"the upstream registry does not answer or deliver: this is the newest version that this node has\""
-        }
-    };
-    response.headers_mut().append(header::WARNING, HeaderValue::from_static(text));
-    response
-}
-
 fn with_headers(
     call: &Call<'_>,
     mut response: Response<ResponseBody>,
@@ -276,9 +257,7 @@ pub(super) async fn put(call: &mut Call<'_>, repository: &RepositoryName, refere
         reply::set(response.headers_mut(), header::WARNING, &text);
     }
     if done.copies == Copies::OnlyHere {
-        let text = "299 - \"no other member of the swarm has this image yet: keep the node running until \
-                    `dockless swarm safe` succeeds\"";
-        response.headers_mut().append(header::WARNING, HeaderValue::from_static(text));
+        unconfirmed::mark(call, &mut response, Doubt::OneCopy, repository, done.tags.first(), &done.digest);
     }
     Ok(response)
 }

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{RequestError, UpstreamSetupError};
 use crate::login::secret;
+use crate::nearness::Reached;
 use crate::servers::Servers;
 
 /// The time limit for a server, which may ask the others first.
@@ -146,7 +147,8 @@ impl Follower {
         };
         if let Some(list) = replies.values().filter_map(|reply| reply.list.as_ref()).max_by_key(overlap) {
             self.learn(&list[..list.len().min(SERVERS_MAX)], &replies).await;
-            self.order(|origin| replies.get(origin).is_some_and(|reply| reply.list.is_some()));
+            let preferred = self.preferred(list, &replies).await;
+            self.order(|origin| preferred.contains(origin));
             self.save().await;
             self.servers.contact.reached();
             return Following::Yes;
@@ -160,6 +162,35 @@ impl Follower {
         self.servers.contact.reached();
         let is_refusal = |reply: &Reply| reply.id.is_some() && reply.status == StatusCode::UNAUTHORIZED;
         if replies.values().any(is_refusal) { Following::Refused } else { Following::Yes }
+    }
+
+    /// The nearest of the addresses at which a member of the cluster has answered.
+    async fn preferred(&self, list: &[Server], replies: &BTreeMap<String, Reply>) -> Vec<String> {
+        let mut reached = Vec::new();
+        for origin in BTreeSet::from_iter(self.configured.iter().chain(self.learned.origins.values())) {
+            let id = match replies.get(origin) {
+                Some(reply) if reply.list.is_some() => reply.id.as_ref(),
+                _ => continue,
+            };
+            let server = list.iter().find(|server| Some(&server.id) == id);
+            if !self.learned.left.contains(origin) {
+                reached.push(Reached { origin, zone: server.map_or("", |server| &server.zone) });
+            }
+        }
+        if reached.len() > 1 {
+            // The list may have waited for other servers. A request without the token is refused at once.
+            join_all(reached.iter().map(|server| self.measure(server.origin))).await;
+        }
+        self.servers.nearness.preferred(reached)
+    }
+
+    async fn measure(&self, origin: &str) {
+        let sent_at = self.runtime.clock.monotonic();
+        if self.ask(origin, None).await.is_ok() {
+            self.servers
+                .nearness
+                .note_response(origin, self.runtime.clock.monotonic().saturating_sub(sent_at));
+        }
     }
 
     async fn learn(&mut self, list: &[Server], replies: &BTreeMap<String, Reply>) {
@@ -226,7 +257,13 @@ impl Follower {
         let learned = self.learned.origins.values().filter(|origin| !self.configured.contains(origin));
         let (mut first, mut others): (Vec<_>, Vec<_>) = configured.cloned().partition(&works);
         if first.is_empty() {
-            first = learned.cloned().collect();
+            let (near, far): (Vec<_>, Vec<_>) = learned.cloned().partition(&works);
+            if near.is_empty() {
+                first = far;
+            } else {
+                first = near;
+                others.splice(..0, far);
+            }
         } else {
             others.splice(..0, learned.cloned());
         }

@@ -18,6 +18,7 @@ mod follower;
 mod limits;
 mod login;
 mod members;
+mod nearness;
 mod parts;
 mod public;
 mod remote;

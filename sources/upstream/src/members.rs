@@ -22,6 +22,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header
 use parking_lot::Mutex;
 
 use crate::error::{RequestError, UpstreamSetupError};
+use crate::nearness::Reached;
 use crate::servers::{Chunks, Clients, Servers};
 use crate::upstream::CLUSTER;
 
@@ -238,7 +239,7 @@ impl Members {
         welcomes.extend(second.into_iter().flatten());
         let members = merge(&welcomes);
         self.servers.contact.reached();
-        self.servers.replace(reached(&members, true), reached(&members, false));
+        self.order(&members);
         let mut list: Vec<KnownMember> = members.iter().map(|one| one.member.clone()).collect();
         list.sort_by(|one, other| one.id.cmp(&other.id));
         *self.status.lock() = GuestStatus { members, ..GuestStatus::default() };
@@ -252,6 +253,22 @@ impl Members {
         )
     }
 
+    /// The nearest members are asked first, and those that did not answer last.
+    fn order(&self, members: &[MemberOfGuest]) {
+        let answered = members.iter().filter(|one| one.reached);
+        let answered =
+            answered.filter_map(|one| Some((origin(one.member.addresses.first()?)?, &one.member.zone)));
+        let answered = Vec::from_iter(answered);
+        let candidates = answered.iter().map(|(origin, zone)| Reached { origin, zone });
+        let preferred = self.servers.nearness.preferred(candidates.collect());
+        let unreached = reached(members, false);
+        let mut others = reached(members, true);
+        others.retain(|origin| !preferred.contains(origin));
+        others.extend(unreached.iter().cloned());
+        *self.servers.unreached.lock() = unreached;
+        self.servers.replace(preferred, others);
+    }
+
     /// The welcome from the first of `addresses` that answers, which then is the first address of its member.
     async fn greet_at(&self, addresses: &[String], body: &Bytes) -> Result<Welcome, RequestError> {
         let (clock, Clients { pooled, unpooled }) = (&*self.runtime.clock, &self.servers.clients());
@@ -262,7 +279,11 @@ impl Members {
             async move {
                 clock.sleep(NEXT_AFTER * place).await;
                 self.servers.check_token()?;
+                let sent_at = clock.monotonic();
                 let mut answer = pooled.send(greeting(pooled)).await?;
+                if let Some(origin) = origin(address) {
+                    self.servers.nearness.note_response(&origin, clock.monotonic().saturating_sub(sent_at));
+                }
                 if answer.status() != StatusCode::OK {
                     // Only a handshake can prove that the token was replaced.
                     answer = unpooled.send(greeting(unpooled)).await?;
@@ -323,7 +344,11 @@ fn reached(members: &[MemberOfGuest], is_reached: bool) -> Vec<String> {
 }
 
 fn origins<'a>(addresses: impl Iterator<Item = &'a String>) -> Vec<String> {
-    addresses.filter_map(|address| Servers::origin(&format!("https://{address}"))).collect()
+    addresses.filter_map(|address| origin(address)).collect()
+}
+
+fn origin(address: &str) -> Option<String> {
+    Servers::origin(&format!("https://{address}"))
 }
 
 fn name_there(copy: &RepositoryName) -> Option<&str> {

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dockless_fetch::{SUPERSEDED_HEADER, UNCONFIRMED_HEADER};
 use dockless_http::{Client, ClientOptions, DownloadError, SendError, TlsConfig};
 use dockless_runtime::{Runtime, timeout};
 use futures_util::future::Either;
@@ -19,6 +20,7 @@ use reqwest::{Body, ClientBuilder, Response, Url};
 
 use crate::contact::{LastContact, Outcome};
 use crate::error::{RequestError, UpstreamSetupError};
+use crate::nearness::Nearness;
 
 /// The time limit for connecting. Servers are near, and the next one is waiting.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
@@ -38,6 +40,13 @@ const PAUSES_MAX: u32 = 4;
 /// How long a server may take to begin its response to a read, unless it is the last attempt.
 const READ_MAX: Duration = Duration::from_secs(10);
 
+/// The same for a member of a swarm, which may wait 20 seconds for another one. A guest notices by its greetings that a
+/// member is gone.
+const READ_OF_GUEST_MAX: Duration = Duration::from_secs(25);
+
+/// How long no other server is asked about an unconfirmed tag, after none could confirm one.
+const UNCONFIRMED_HOLDS: Duration = Duration::from_secs(5);
+
 /// The same for other requests with a short body. The last one of an upload waits until the blob is copied.
 const ANSWER_MAX: Duration = Duration::from_secs(10 * 60);
 
@@ -56,6 +65,12 @@ pub struct Servers {
     runtime: Runtime,
     /// Scheme, host and port of each, in the order in which they are asked; not empty.
     origins: Mutex<Vec<String>>,
+    /// Those that did not answer the last greeting of a guest.
+    pub(crate) unreached: Mutex<Vec<String>>,
+    pub(crate) nearness: Nearness,
+    /// When all servers last failed to confirm a tag.
+    unconfirmed_at: Mutex<Option<Duration>>,
+    read_max: Duration,
     clients: Mutex<Clients>,
     pub(crate) contact: LastContact,
     /// Whether the token of this guest was replaced. Whoever still takes it may be an excluded machine.
@@ -125,7 +140,7 @@ impl Servers {
         ca: Option<&[u8]>,
     ) -> Result<Arc<Self>, UpstreamSetupError> {
         let origins: Option<Vec<String>> = addresses.iter().map(|address| Self::origin(address)).collect();
-        Self::build(runtime, origins.unwrap_or_default(), Arc::default(), Clients::trusting(ca)?)
+        Self::build(runtime, origins.unwrap_or_default(), Arc::default(), Clients::trusting(ca)?, READ_MAX)
     }
 
     /// The members of a guest, which `tls` recognises at any address.
@@ -136,7 +151,7 @@ impl Servers {
         is_replaced: Arc<AtomicBool>,
     ) -> Result<Arc<Self>, UpstreamSetupError> {
         let clients = Clients::new(Some(tls), || Ok(dockless_http::client_with(tls.clone())))?;
-        Self::build(runtime, origins, is_replaced, clients)
+        Self::build(runtime, origins, is_replaced, clients, READ_OF_GUEST_MAX)
     }
 
     fn build(
@@ -144,6 +159,7 @@ impl Servers {
         mut origins: Vec<String>,
         is_replaced: Arc<AtomicBool>,
         clients: Clients,
+        read_max: Duration,
     ) -> Result<Arc<Self>, UpstreamSetupError> {
         if origins.is_empty() {
             return Err(UpstreamSetupError::Servers);
@@ -156,10 +172,19 @@ impl Servers {
         Ok(Arc::new(Self {
             runtime,
             origins: origins.into(),
+            unreached: Mutex::default(),
+            nearness: Nearness::default(),
+            unconfirmed_at: Mutex::default(),
+            read_max,
             clients: clients.into(),
             contact: LastContact::default(),
             is_replaced,
         }))
+    }
+
+    /// Prefers the servers with this `swarm.zone`.
+    pub fn set_zone(&self, zone: &str) {
+        self.nearness.set_zone(zone);
     }
 
     pub(crate) fn clients(&self) -> Clients {
@@ -242,8 +267,15 @@ impl Servers {
         body: Either<Bytes, Chunks>,
     ) -> Result<Response, RequestError> {
         let is_stream = matches!(body, Either::Right(_));
-        let result = self.try_each(method, target, headers, body).await;
+        let mut result = self.try_each(method, target, headers, body).await;
+        if method.is_safe()
+            && result.as_ref().is_ok_and(is_unconfirmed)
+            && let Some(confirmed) = Box::pin(self.ask_the_others(method, target, headers)).await
+        {
+            result = Ok(confirmed);
+        }
         match &result {
+            Ok(answer) if is_superseded(answer) => self.contact.set(Outcome::Answered),
             Ok(answer) if is_temporary(answer.status()) => {
                 self.note_failure(&RequestError::Status(answer.status()))
             }
@@ -254,6 +286,35 @@ impl Servers {
             Err(error) => self.note_failure(error),
         }
         result
+    }
+
+    /// Repeats a read at the other servers, because the preferred one may be cut off from them. The first that confirms
+    /// its answer is preferred from then on.
+    async fn ask_the_others(&self, method: &Method, target: &str, headers: &HeaderMap) -> Option<Response> {
+        let (clock, client) = (&*self.runtime.clock, &self.clients().unpooled);
+        if self.unconfirmed_at.lock().is_some_and(|at| clock.monotonic() < at + UNCONFIRMED_HOLDS) {
+            return None;
+        }
+        let mut others = self.origins.lock().clone();
+        // Behind a load balancer, a new connection leads to another server.
+        if others.len() > 1 {
+            others.remove(0);
+        }
+        others.retain(|origin| !self.unreached.lock().contains(origin));
+        let mut asking = stream::FuturesUnordered::new();
+        for origin in &others {
+            let request = client.request(method.clone(), url(origin, target)?).headers(headers.clone());
+            asking.push(async move { (origin, timeout(clock, CONNECT_MAX, client.send(request)).await) });
+        }
+        while let Some((origin, sent)) = asking.next().await {
+            let Ok(Ok(answer)) = sent else { continue };
+            if is_superseded(&answer) || !is_unconfirmed(&answer) && !answer.status().is_server_error() {
+                drop(Attempt { servers: self, origin, is_answered: true });
+                return Some(answer);
+            }
+        }
+        *self.unconfirmed_at.lock() = Some(clock.monotonic());
+        None
     }
 
     async fn try_each(
@@ -288,7 +349,7 @@ impl Servers {
             let request = client.request(method.clone(), url).headers(headers.clone());
             let mut attempt = Attempt { servers: self, origin, is_answered: false };
             let is_read = *method == Method::GET || *method == Method::HEAD;
-            let limit = if is_read && number + 1 < attempts { READ_MAX } else { ANSWER_MAX };
+            let limit = if is_read && number + 1 < attempts { self.read_max } else { ANSWER_MAX };
             let sent = match &body {
                 Either::Left(bytes) => timeout(clock, limit, client.send(request.body(bytes.clone()))).await,
                 Either::Right(chunks) => Ok(client.send(request.body(shared_body(chunks.clone()))).await),
@@ -302,7 +363,9 @@ impl Servers {
                     }
                     last = Ok(answer);
                 }
-                Ok(Ok(answer)) if !is_repeatable || !is_temporary(answer.status()) => {
+                Ok(Ok(answer))
+                    if !is_repeatable || !is_temporary(answer.status()) || is_superseded(&answer) =>
+                {
                     attempt.is_answered = true;
                     return Ok(answer);
                 }
@@ -333,6 +396,16 @@ fn url(origin: &str, target: &str) -> Option<Url> {
 fn is_full(answer: &Response) -> bool {
     answer.status() == StatusCode::PAYLOAD_TOO_LARGE
         && answer.headers().contains_key(http::header::RETRY_AFTER)
+}
+
+/// Whether the server could not ask the other members. An outage of an upstream registry is the same for all.
+fn is_unconfirmed(answer: &Response) -> bool {
+    answer.headers().get(UNCONFIRMED_HEADER).is_some_and(|reason| reason != "upstream_down")
+}
+
+/// The server has waited for the member with the newest image of a tag, and no other would do better.
+fn is_superseded(answer: &Response) -> bool {
+    answer.headers().contains_key(SUPERSEDED_HEADER)
 }
 
 fn is_temporary(status: StatusCode) -> bool {

@@ -160,7 +160,12 @@ impl CopyEndpoint for LocalRegistry {
             Reference::Tag(tag) => match self.registry.contents().stored_tag(repository, tag).await {
                 // An absent member must not hold up every image. The next comparison finds its signatures.
                 Err(Error::Unavailable(_)) if !is_stored && signature_subject(tag).is_some() => Ok(None),
-                stored => Ok(stored.map_err(failed)?.map(|image| image.digest)),
+                stored => {
+                    if !self.is_target {
+                        self.registry.contents().refuse_superseded(repository, tag).await.map_err(failed)?;
+                    }
+                    Ok(stored.map_err(failed)?.map(|image| image.digest))
+                }
             },
             Reference::Digest(digest) => {
                 let is_pushed = self.registry.contents().has_manifest(repository, digest).await;

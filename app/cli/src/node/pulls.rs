@@ -3,7 +3,7 @@
 use clap::Args;
 use dockless_config::failure::Failure;
 use dockless_oci::manifest::ReferenceKind;
-use dockless_rest::activity::{self, ImagePull, PullClient};
+use dockless_rest::activity::{self, ImagePull, PullClient, UnconfirmedRow};
 use dockless_rest::operations as op;
 use dockless_runtime::Runtime;
 
@@ -17,6 +17,8 @@ use crate::terminal::output::{self, Table};
 Each line is one image pull, without the layers that the client already had.
 FROM is the source: the node's own `memory` or `store`, or a container engine.
 It also says how many bytes deltas have saved on a slow link.
+A second table has the tags that were served, and the pushes that were
+acknowledged, without confirmation by other members or the upstream registry.
 The node remembers the latest 1000 requests until it stops; --json prints each
 of them, too.")]
 pub(crate) struct Pulls {
@@ -36,13 +38,43 @@ impl Pulls {
         if self.node.json {
             return output::json(&answer);
         }
-        let images = &answer.images;
-        if images.is_empty() {
+        let now_ms = Runtime::real().clock.unix_ms();
+        if answer.images.is_empty() {
             output::note("no pulls since the node was started");
-            return Ok(());
+        } else {
+            output::text(&shown(&answer.images, now_ms))?;
         }
-        output::text(&shown(images, Runtime::real().clock.unix_ms()))
+        if !answer.unconfirmed.is_empty() {
+            output::text(&format!("\n{}", unconfirmed(&answer.unconfirmed, now_ms)))?;
+        }
+        Ok(())
     }
+}
+
+fn unconfirmed(rows: &[UnconfirmedRow], now_ms: u64) -> String {
+    let mut table = Table::new(&[">AGO", "UNCONFIRMED", "DIGEST", "WHY", "CLIENT"]);
+    for row in rows {
+        let why = match row.reason.as_str() {
+            "members_away" => "pulled while members were away",
+            "cut_off" => "pulled while cut off from the cluster",
+            "upstream_down" => "pulled while the upstream was down",
+            "previous_image" => "pulled the previous image",
+            "one_copy" => "pushed with one copy",
+            other => other,
+        };
+        let image = match &row.tag {
+            Some(tag) => format!("{}:{tag}", row.repository),
+            None => row.repository.to_string(),
+        };
+        table.row(vec![
+            output::elapsed(now_ms.saturating_sub(row.at_ms) / 1000),
+            image,
+            output::digits(&row.digest).to_string(),
+            why.to_owned(),
+            client(&row.client),
+        ]);
+    }
+    table.render()
 }
 
 /// The text output at the time `now_ms`.

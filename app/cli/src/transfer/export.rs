@@ -175,6 +175,9 @@ impl Export {
         let Written { output, digests } = &mut *files.state.lock().await;
         content.finish(output, saved == 0).map_err(failed(&self.to))?;
         content.note_gaps(digests);
+        if self.all {
+            content.note_earlier_tags(output, &self.to);
+        }
         let images = content.images.iter().filter(|image| content.is_asked_for(&image.target));
         if self.node.json {
             let row = |image: &NamedImage| json!({ "image": image.target.to_string(), "digest": image.manifest.digest });
@@ -339,6 +342,23 @@ impl Content {
         if self.plans.iter().any(|(_, _, plan)| plan.is_of_cache) {
             output::note(super::copy::ONLY_CACHED);
         }
+    }
+
+    /// Names the tags of earlier exports that the registry no longer has, because an import brings them back.
+    fn note_earlier_tags(&self, files: &Output, path: &Path) {
+        const NAMED_MAX: usize = 5;
+        let earlier = files.names().filter(|name| !name.contains('@') && !self.named.contains(*name));
+        let earlier = Vec::from_iter(earlier);
+        if earlier.is_empty() {
+            return;
+        }
+        output::note(&format!(
+            "`{}` keeps {} that the registry no longer has, such as {}. An import brings them back; export to an \
+             empty directory to leave them out",
+            path.display(),
+            output::count(earlier.len() as u64, "tag"),
+            earlier[..earlier.len().min(NAMED_MAX)].join(", ")
+        ));
     }
 
     fn name(

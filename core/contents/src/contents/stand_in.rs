@@ -1,4 +1,8 @@
-//! The previous image of a tag, for pulls while the only member with the newest one is away.
+//! Tags whose newest image is only on a member that is away.
+//!
+//! A deployment may be waiting for that image, so the previous one is not served in its place: a pull waits a while and
+//! then fails. Only after `swarm.absent_after` do pulls fall back to the previous image. Whatever stores its result
+//! never does, because the old image would stay under the new name for good.
 
 use std::time::Duration;
 
@@ -20,11 +24,45 @@ const EARLIER_MAX: usize = 8;
 /// How long a pull waits for a replica holder.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
-/// A pull of a tag does not get the newest image.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StandIn {
-    /// What it gets; `None` if the tag has not moved here yet.
-    pub image: Option<Digest>,
+/// What a client does with the image of a tag.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TagUse {
+    /// It runs the image.
+    Pull,
+    /// It copies, tags or signs it.
+    Write,
+}
+
+impl TagUse {
+    /// By the `User-Agent` of a request. The node's own commands, rules and mirrors begin with `dockless`.
+    #[must_use]
+    pub fn of_client(user_agent: Option<&str>) -> Self {
+        let writers = ["dockless", "cosign", "crane", "notation", "oras", "regclient", "skopeo"];
+        let agent = user_agent.unwrap_or_default();
+        if writers.iter().any(|name| agent.starts_with(name)) { Self::Write } else { Self::Pull }
+    }
+}
+
+/// A tag has a newer image than any member that answers.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the newest image of {repository}:{tag} is only on {holder}, which does not answer: start that member, push the \
+     tag again, or use the previous image, {previous}"
+)]
+pub struct Superseded {
+    repository: RepositoryName,
+    tag: Tag,
+    holder: String,
+    /// The latest earlier image that a member has whole.
+    pub previous: Digest,
+    /// Whether pulls fall back to it by now.
+    pub is_overdue: bool,
+}
+
+impl From<Superseded> for Error {
+    fn from(superseded: Superseded) -> Self {
+        Self::Unavailable(superseded.to_string())
+    }
 }
 
 /// What one member has whole.
@@ -38,27 +76,35 @@ pub(super) enum Candidate {
 }
 
 impl Contents {
-    /// Looks for an earlier image that a member has whole. `None` at once in the usual case, in which the member that
-    /// set the tag answers.
-    pub fn stand_in<'a>(
-        &'a self,
-        repository: &'a RepositoryName,
-        reference: &'a Reference,
-        user_agent: Option<&str>,
-    ) -> Option<BoxFuture<'a, Result<Option<StandIn>, Error>>> {
-        let Reference::Tag(tag) = reference else { return None };
-        let awaited = self.fetcher.names.0.as_ref()?.awaited_image(repository, tag)?;
-        // A replication rule would move the tag of its target back.
-        if self.fetcher.sources.is_mirrored(repository)
-            || user_agent == Some(dockless_fetch::REPLICATION_AGENT)
-        {
-            return None;
+    /// `None` if a member that answers has the newest image of a tag, or none has an earlier one. In the usual case that
+    /// is known at once, because the member that set the tag answers.
+    pub async fn superseded(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+    ) -> Result<Option<Superseded>, Error> {
+        let awaited = self.fetcher.names.0.as_ref().and_then(|names| names.awaited_image(repository, tag));
+        let Some(AwaitedImage { newest, holder, is_overdue }) = awaited else { return Ok(None) };
+        if self.fetcher.sources.is_mirrored(repository) {
+            return Ok(None);
         }
-        Some(Box::pin(async move {
-            let AwaitedImage::Tagged(newest) = awaited else { return Ok(Some(StandIn { image: None })) };
-            let earlier = self.earlier_whole_image(repository, tag, &newest).await?;
-            Ok(earlier.map(|image| StandIn { image: Some(image) }))
-        }))
+        let previous = match newest {
+            Some(newest) => {
+                let search: BoxFuture<'_, _> = Box::pin(self.earlier_whole_image(repository, tag, &newest));
+                search.await?
+            }
+            None => self.local.view()?.tag(repository, tag)?,
+        };
+        let (repository, tag) = (repository.clone(), tag.clone());
+        Ok(previous.map(|previous| Superseded { repository, tag, holder, previous, is_overdue }))
+    }
+
+    /// For whatever stores the image of a tag under another name.
+    pub async fn refuse_superseded(&self, repository: &RepositoryName, tag: &Tag) -> Result<(), Error> {
+        match self.superseded(repository, tag).await? {
+            Some(superseded) => Err(superseded.into()),
+            None => Ok(()),
+        }
     }
 
     async fn earlier_whole_image(

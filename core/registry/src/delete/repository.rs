@@ -125,7 +125,14 @@ impl Removal<'_> {
         let blobs = deleter.local.view()?.blobs_of(repository, DELETED_AT_ONCE)?;
         if !blobs.is_empty() {
             let results = join_all(blobs.iter().map(|digest| deleter.unlink_blob(repository, digest))).await;
-            self.blobs.extend(deleted(blobs, results)?);
+            let unlinked = deleted(blobs, results)?;
+            // The manifest of a push whose layers were uploaded here may go to another member, which must refuse it.
+            if let Some(member) = self.member
+                && !unlinked.is_empty()
+            {
+                self.write_tombstones(member, &unlinked).await?;
+            }
+            self.blobs.extend(unlinked);
             return Ok(true);
         }
         self.delete_elsewhere(ReferenceKind::Blob).await

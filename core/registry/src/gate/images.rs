@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use dockless_access::Principal;
-use dockless_contents::ClientInfo;
+use dockless_contents::{ClientInfo, TagUse};
 use dockless_fetch::RequestContext;
 use dockless_local::{BlobBody, BlobContent, Error};
 use dockless_oci::{Digest, Index, Platform, Reference, media_type};
@@ -12,7 +12,7 @@ use dockless_runtime::BoxFuture;
 use dockless_spans::{IfUnindexed, ImageRecord, LayerPart, LazyImage};
 use dockless_trust::encryption::{self, CONFIG_BYTES_MAX};
 
-use super::Gate;
+use super::{Currency, Gate};
 use crate::layers::is_image_config;
 
 /// The most layers of an image. Engines allow 128.
@@ -34,7 +34,9 @@ impl<'a> Gate<'a> {
                 None => (context, reference.clone()),
             };
             self.require(&context.repository, self.permission)?;
-            self.registry.views.reader.refresh(&context.repository, &reference).await?;
+            if let Currency::Refused(superseded) = self.currency(context, &reference, TagUse::Write).await? {
+                return Err(superseded.into());
+            }
             let mut manifest = self.manifest(context, &reference, ClientInfo::default()).await?.0;
             if media_type::is_index(&manifest.media_type) {
                 let architecture = architecture.unwrap_or(Platform::own_architecture());

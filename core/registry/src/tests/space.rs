@@ -260,3 +260,21 @@ fn the_scrub_goes_on_behind_a_blob_that_cannot_be_opened() {
     let status = machine.run(machine.registry.stored().scrub_status()).unwrap();
     assert_eq!((status.blobs, status.finished_ms.is_some()), (2, true));
 }
+
+#[test]
+fn the_scrub_repeats_after_thirty_days() {
+    let settings =
+        Settings::from(StorageSettings { data_directory: Some(DATA.into()), ..Default::default() });
+    let machine = Machine::durable(Simulation::new(7), settings);
+    machine.push_blob("a", b"x");
+    let began_after = |days: i64| {
+        machine.simulation.clock().jump_wall(days * 86_400_000);
+        machine.simulation.run_for(Duration::from_secs(700));
+        let status = machine.run(machine.registry.stored().scrub_status()).unwrap();
+        assert!(status.finished_ms.is_some());
+        status.began_ms
+    };
+    let first = began_after(0);
+    assert_eq!(began_after(29), first);
+    assert!(began_after(2) > first);
+}

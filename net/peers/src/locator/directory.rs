@@ -5,11 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_meta::{NodeId, Stamp};
-use dockless_oci::{Reference, RepositoryName, Tag};
+use dockless_oci::{Reference, RepositoryName};
 use dockless_overlay::placement::WINDOW;
 use dockless_overlay::table::{NEIGHBOURS, closest};
 use dockless_overlay::{Claim, DIRECTORY_MEMBERS, Handover, LEASE, Listing, Neighbour, Position, Query};
-use dockless_registry::AwaitedImage;
 use dockless_transport::Member;
 
 use super::Locator;
@@ -40,9 +39,6 @@ pub(super) fn checksum(key: Position, members: &[(NodeId, Position)]) -> u64 {
         .filter_map(|node| node.0.first_chunk())
         .fold(0, |sum, bytes| sum ^ u64::from_be_bytes(*bytes))
 }
-
-/// How much the clocks of two members usually differ at most.
-const CLOCKS_DIFFER_MS: u64 = 1_000;
 
 impl Locator {
     /// The members that keep directories, including this node if it does.
@@ -96,28 +92,6 @@ impl Locator {
         let is_there =
             writer.map_or(!self.peers.departures.has_left(&announcement.node), |one| one.is_reachable());
         is_there.then_some(announcement)
-    }
-
-    /// The newest image of a tag, if a member that does not answer has set it or was about to.
-    pub fn awaited_image(&self, repository: &RepositoryName, tag: &Tag) -> Option<AwaitedImage> {
-        let is_away =
-            |node: &NodeId| self.peers.discovery.member(node).is_some_and(|one| !self.peers.answers(&one));
-        let view = self.peers.registry.stored().view().ok()?;
-        let change = view.change(repository, &Reference::Tag(tag.clone())).ok()??;
-        let image = change.target?;
-        let (key, now_ms) = (position(repository), self.peers.runtime.clock.unix_ms());
-        let announcement = self.directory.lock().announcement(key, repository, tag.as_str(), now_ms);
-        // An announcement has the time of this node, and comes just before its change.
-        let is_later = |one: &Stamp| {
-            one.time_ms
-                > change.stamp.time_ms + if one.node == change.stamp.node { CLOCKS_DIFFER_MS } else { 0 }
-        };
-        if announcement.is_some_and(|one| is_later(&one) && is_away(&one.node))
-            && view.manifest_head(repository, &image).ok()?.is_some()
-        {
-            return Some(AwaitedImage::Announced);
-        }
-        is_away(&change.stamp.node).then_some(AwaitedImage::Tagged(image))
     }
 
     /// After a change, the time until which other members may serve what it replaced.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dockless_meta::NodeId;
+use dockless_transport::Member;
 use parking_lot::Mutex;
 
 use super::Peers;
@@ -72,6 +73,15 @@ impl Peers {
     pub fn is_only_storage_member(&self) -> bool {
         self.own_status(None).is_established
             && self.discovery.select(|one| (!one.is_cache).then_some(())).is_empty()
+    }
+
+    /// The other storage member, if there are two, which both keep everything.
+    pub fn only_partner(&self) -> Option<Member> {
+        if self.is_cache() || self.sharing.settings.copies == 1 || self.join.record().is_filling {
+            return None;
+        }
+        let mut others = self.discovery.select(|one| (!one.is_cache).then(|| one.clone()));
+        if others.len() == 1 { others.pop() } else { None }
     }
 
     /// The storage members that are away and still cast doubt, and when each was last seen.

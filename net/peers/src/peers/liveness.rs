@@ -24,8 +24,15 @@ pub const GONE_AFTER: Duration = Duration::from_secs(10);
 /// A member is not probed within this time after anything arrived from it.
 const QUIET_AFTER: Duration = Duration::from_secs(1);
 
-/// The time limit of one probe.
-const PROBE_MAX: Duration = Duration::from_secs(5);
+/// After this long, it is known to be down. A line that is full of other traffic delays packets by seconds.
+pub const DOWN_AFTER: Duration = Duration::from_secs(20);
+
+/// The time limit of a probe that needs a new connection. Within the existing one, a second probe would only queue up
+/// behind the first, so that waits for [`DOWN_AFTER`].
+pub(super) const PROBE_MAX: Duration = Duration::from_secs(5);
+
+/// Members of all releases answer it with 404.
+pub(super) const PROBE_PATH: &str = "/peer/v1/probe";
 
 /// How often a waiting request looks at its member.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -164,6 +171,15 @@ impl Peers {
         is_silent || self.misses(node, Asked::Content) > 0
     }
 
+    /// Whether a member has answered no probe for [`DOWN_AFTER`]. If so, it is probed again.
+    pub fn is_down(&self, node: &NodeId) -> bool {
+        let is_down = self.silence(node) >= DOWN_AFTER;
+        if is_down {
+            self.probe(node);
+        }
+        is_down
+    }
+
     /// Finds out whether a member is there, unless it was just heard.
     pub fn probe(&self, node: &NodeId) {
         let (contact, clock) = (self.contact(node), self.runtime.clock.clone());
@@ -172,10 +188,9 @@ impl Peers {
         }
         let (client, member) = (self.client.clone(), self.member(node));
         self.spawn("probe a member", async move {
-            // Members of all releases answer it with 404.
-            let request = request(Method::HEAD, "/peer/v1/probe", Bytes::new());
+            let request = request(Method::HEAD, PROBE_PATH, Bytes::new());
             let answer = if member.connected && compat::has_directories(&member) {
-                client.ask_over_libp2p(&member.node, request, PROBE_MAX).await
+                client.ask_over_libp2p(&member.node, request, DOWN_AFTER).await
             } else {
                 client.ask(&member.node, request, PROBE_MAX).await
             };
@@ -217,7 +232,7 @@ impl Peers {
     }
 }
 
-fn is_response<T>(answer: &Result<T, PeerError>) -> bool {
+pub(super) fn is_response<T>(answer: &Result<T, PeerError>) -> bool {
     matches!(answer, Ok(_) | Err(PeerError::Status(_)))
 }
 

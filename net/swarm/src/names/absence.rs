@@ -133,8 +133,11 @@ impl NameResolver {
             return Ok(());
         }
         // A node without connections lists what it has, as it serves the tags that it has.
-        let lists_own_copy = name.is_none() && view.usage(repository)?.manifests > 0;
-        if !lists_own_copy && (!self.is_answered(&coverage) || self.is_joining(&coverage)) {
+        let has_images = view.usage(repository)?.manifests > 0;
+        drop(view);
+        let lists_own_copy = name.is_none() && has_images;
+        let is_alone = !self.is_answered(&coverage) || self.is_joining(&coverage);
+        if is_alone && !lists_own_copy && !(has_images && self.answers_for_both(repository).await) {
             return Err(NamesError::NotConnected);
         }
         let mut is_doubtful =
@@ -150,6 +153,14 @@ impl NameResolver {
             return Err(NamesError::HoldersUnreachable);
         }
         Ok(())
+    }
+
+    /// Whether this is one of two servers, and the other one is off. Each has all that the other has confirmed.
+    async fn answers_for_both(&self, repository: &RepositoryName) -> bool {
+        match self.peers.only_partner() {
+            Some(partner) => self.locator.has_replica(repository) && self.peers.confirm_gone(&partner).await,
+            None => false,
+        }
     }
 
     /// Whether another member has answered a lookup, or none had to.

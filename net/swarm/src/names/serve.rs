@@ -113,6 +113,9 @@ impl NameResolver {
         for name in names {
             self.note_writer(node, repository, name);
             self.locator.announce(repository, name, node);
+            if let Reference::Tag(_) = name {
+                self.note_announced_tag(node, repository, name, names);
+            }
             // A manifest that comes with a tag is not being deleted. With replication, the holders of a tag get its
             // changes anyway.
             let is_expected = match name {

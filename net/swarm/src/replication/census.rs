@@ -10,6 +10,7 @@ use dockless_registry::Error;
 use dockless_transport::Member;
 
 use super::Replication;
+use super::offer::lacks;
 use super::tracker::Tracked;
 
 /// The number of names that are searched for a deletion, in a repository of which this node has no manifest.
@@ -61,7 +62,14 @@ impl Replication {
         let answers = |one: &Member| one.is_reachable() && answered.is_none_or(|all| all.contains(&one.node));
         let (has_receiver, mut missing) = (members.values().any(answers), Vec::new());
         for (repository, tracked) in &self.state.tracker.lock().repositories {
-            let count = |share| self.count(repository, tracked, share, &members, answers);
+            let confirmed = tracked.confirmed(&members, tracked.changed, Parts::NONE);
+            let mut lacking = confirmed.flat_map(|(_, confirmation)| &confirmation.lacking_here);
+            let lacking = if tracked.is_holder && tracked.own_parts.is_none() {
+                lacking.find(|blob| lacks(&view, repository, blob))
+            } else {
+                None
+            };
+            let count = |share| self.count(repository, tracked, share, &members, answers, lacking.is_some());
             let Some(replicas) = tracked.shares().into_iter().map(count).reduce(Replicas::fewest) else {
                 continue;
             };
@@ -84,6 +92,7 @@ impl Replication {
                 is_copying: has_receiver && !tracked.is_settled,
                 problem: image
                     .map(|image| format!("layers of {image} are missing"))
+                    .or_else(|| lacking.map(|blob| format!("this node lacks the layer {blob}")))
                     .or_else(|| tracked.problem()),
             });
         }
@@ -97,10 +106,11 @@ impl Replication {
         share: Parts,
         members: &Members,
         answers: impl Fn(&Member) -> bool,
+        lacks_layer: bool,
     ) -> Replicas {
         let confirmed = Vec::from_iter(tracked.confirmed(members, tracked.changed, share));
         let whole = || confirmed.iter().filter(|(_, confirmation)| confirmation.incomplete.is_empty());
-        let is_complete = || self.state.senders(repository).is_empty();
+        let is_complete = || !lacks_layer && self.state.senders(repository).is_empty();
         // A node that is no replica holder may have pulled only some layers.
         let is_whole_here = whole().count() == confirmed.len()
             && match tracked.own_parts {

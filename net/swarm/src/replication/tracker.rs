@@ -16,7 +16,7 @@ use super::{CONFIRMED_EVERY, RETRY_MAX};
 /// After this many failures in a row, such as a full disk, the next member gets a replica as well.
 const FAILURES_MAX: u32 = 2;
 
-/// After this many, which take two minutes, a new member no longer waits for the replica.
+/// After this many, which take two minutes, a new member no longer waits for the replica of another one.
 const REFILL_FAILURES_MAX: u32 = 8;
 
 /// The number of running offers from which only those for waiting pushes are started.
@@ -43,8 +43,7 @@ pub(super) struct Tracked {
     pub(super) restamped: u64,
     /// That of the last push that gave up waiting for a second copy.
     pub(super) overdue: Option<u64>,
-    /// That up to which all replica holders must confirm before a new member is ready.
-    pub(super) refill_to: Option<u64>,
+    pub(super) refill: Option<Refill>,
     pub(super) due: Option<Duration>,
     pub(super) replicas: BTreeMap<NodeId, Replica>,
     pub(super) is_holder: bool,
@@ -64,6 +63,13 @@ pub(super) struct Tracked {
     pub(super) located_at: Option<Duration>,
     /// When a member last reported that it is still copying.
     pub(super) copying_at: Option<Duration>,
+}
+
+/// What the replica holders must confirm before new members are ready.
+pub(super) struct Refill {
+    /// The ledger index up to which they must.
+    index: u64,
+    newcomers: BTreeSet<NodeId>,
 }
 
 /// The replica on one member.
@@ -91,6 +97,8 @@ pub(super) struct Confirmation {
     pub(super) parts: Option<Parts>,
     /// Manifests with blobs that neither node has.
     pub(super) incomplete: BTreeSet<Digest>,
+    /// Some of the blobs that the member has, and this node lacked then.
+    pub(super) lacking_here: BTreeSet<Digest>,
 }
 
 impl Confirmation {
@@ -161,10 +169,13 @@ impl Tracker {
     }
 
     /// Like [`Tracker::schedule_affected`], for a new member that waits for the result. Earlier failures no longer count.
-    pub(super) fn begin_refill(&mut self, moved: &[(NodeId, Position)], at: Duration) {
+    pub(super) fn begin_refill(&mut self, newcomer: NodeId, moved: &[(NodeId, Position)], at: Duration) {
         for repository in self.affected(moved) {
             let tracked = self.schedule(&repository, at);
-            (tracked.is_settled, tracked.refill_to) = (false, Some(tracked.changed));
+            let mut newcomers = tracked.refill.take().map(|earlier| earlier.newcomers).unwrap_or_default();
+            newcomers.insert(newcomer);
+            tracked.refill = Some(Refill { index: tracked.changed, newcomers });
+            tracked.is_settled = false;
             for replica in tracked.replicas.values_mut() {
                 (replica.failures, replica.is_refused, replica.retry_at) = (0, false, Duration::ZERO);
             }
@@ -244,6 +255,7 @@ impl Tracked {
         let (mut is_full, mut is_waiting, mut is_within) = (true, false, true);
         let mut is_refilled = true;
         for (share, ranking) in shares {
+            let mut awaits_newcomer = false;
             let plan = placement::plan(ranking, copies, |node| {
                 let Some(member) = members.get(node) else { return CopyState::Own };
                 let replica = self.replicas.entry(*node).or_default();
@@ -251,10 +263,13 @@ impl Tracked {
                 if confirmation.is_some_and(|confirmation| confirmation.covers(member, self.changed)) {
                     return CopyState::Proven;
                 }
-                is_refilled &= !member.is_reachable()
-                    || replica.is_refused
-                    || replica.failures >= REFILL_FAILURES_MAX
-                    || confirmation.zip(self.refill_to).is_some_and(|(one, index)| one.covers(member, index));
+                if let Some(refill) = &self.refill
+                    && !replica.is_refused
+                    && !confirmation.is_some_and(|one| one.covers(member, refill.index))
+                {
+                    awaits_newcomer |= refill.newcomers.contains(node);
+                    is_refilled &= !member.is_reachable() || replica.failures >= REFILL_FAILURES_MAX;
+                }
                 if !member.is_reachable() || replica.failures >= FAILURES_MAX {
                     return CopyState::Unavailable;
                 }
@@ -263,6 +278,10 @@ impl Tracked {
                 }
                 CopyState::Awaited
             });
+            // An interruption or a full disk ends the wait for a new member only if others have all replicas.
+            if awaits_newcomer && (!plan.is_full || plan.is_waiting) {
+                is_refilled = false;
+            }
             plan.chosen.iter().for_each(|node| *wanted.entry(*node).or_default() |= share);
             if share == whole.0 {
                 self.is_holder = plan.is_replica_holder;
@@ -284,7 +303,7 @@ impl Tracked {
                 }
             }
         }
-        self.refill_to.take_if(|_| is_refilled);
+        self.refill.take_if(|_| is_refilled);
         self.is_handed_over = is_full && !self.is_holder && !is_waiting;
         (self.is_settled, self.writer) = (!is_waiting, placement.writer);
         self.reach = (is_full && is_within).then_some((key, placement.ranking.horizon));

@@ -1,4 +1,4 @@
-//! Whether a new storage member has its share. It cannot know what it lacks, so it asks the others what they still copy.
+//! Whether a new storage member has its share. It asks the others what they still copy, and then counts its own layers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,16 +36,21 @@ impl Default for Newcomers {
 struct Progress {
     /// The repositories that the responding member still copies; `None` until it knows.
     pending: Option<usize>,
+    /// One of them, with its last error.
+    #[serde(default)]
+    example: Option<String>,
     /// The storage members that answer it, including the one that asks.
     members: usize,
 }
 
 /// What a new member knows about its share.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Share {
     Complete,
-    /// The largest number of repositories that one member still copies.
-    Arriving(usize),
+    /// The largest number of repositories that one member still copies, and one of them.
+    Arriving(usize, Option<String>),
+    /// The members are done, but this layer is not on the disk, for this reason.
+    Lacking(String),
     /// Not all members have told.
     Unknown,
     /// No member answers.
@@ -76,8 +81,10 @@ impl Safety {
         });
         let members =
             self.peers.connected().into_iter().filter(|one| !one.is_cache && self.peers.answers(one));
+        let (pending, example) = self.replication.refilling(member);
         Response::json(&Progress {
-            pending: is_planned.then(|| self.replication.refilling()),
+            pending: is_planned.then_some(pending),
+            example,
             members: members.count(),
         })
     }
@@ -94,6 +101,8 @@ impl Safety {
     /// Asks the connected members.
     pub(crate) async fn ask_for_share(&self) -> Share {
         let mut members = self.peers.connected();
+        // A member that is silent for a moment may have more for this node.
+        let is_interrupted = members.iter().any(|member| self.may_return(member));
         members.retain(|member| member.connected && self.peers.answers(member));
         let Some(met_ms) = members.iter().map(|member| member.session_ms).min() else {
             return Share::Unreached;
@@ -107,10 +116,12 @@ impl Safety {
             async move { self.peers.client.json::<Progress>(&node, path, HEARTBEAT_EVERY).await }
         };
         let has_settled = clock.unix_ms() > met_ms + JOINED_WITHIN.as_millis() as u64;
-        let (mut pending, mut expected, mut is_known) = (0, 0, true);
+        let (mut pending, mut expected, mut is_known) = (0, 0, !is_interrupted);
+        let mut named = None;
         for answer in join_all(members.iter().map(ask)).await {
             match answer {
-                Ok(Some(Progress { pending: Some(count), members })) => {
+                Ok(Some(Progress { pending: Some(count), example, members })) => {
+                    named = named.or(example);
                     (pending, expected) = (pending.max(count), expected.max(members));
                 }
                 Ok(None) => {
@@ -120,13 +131,17 @@ impl Safety {
             }
         }
         if pending > 0 {
-            return Share::Arriving(pending);
+            return Share::Arriving(pending, named.map(|text| text.replace(char::is_control, " ")));
         }
         // Members that this node never reaches, or whose accounts it cannot get, must not keep it unready for ever.
-        if is_known && (has_settled || self.has_met_all(&members, expected).await) {
-            Share::Complete
-        } else {
-            Share::Unknown
+        if !is_known || !has_settled && !self.has_met_all(&members, expected).await {
+            return Share::Unknown;
+        }
+        // Members of earlier releases report that they are done when they give up.
+        match self.replication.complete_own_layers().await {
+            Ok(None) => Share::Complete,
+            Ok(Some(layer)) => Share::Lacking(layer),
+            Err(_) => Share::Unknown,
         }
     }
 

@@ -44,6 +44,7 @@ impl Swarm {
             id: member.node.to_string(),
             addresses: member.addresses.iter().map(ToString::to_string).collect(),
             name: member.name,
+            zone: member.zone,
             upstreams: Vec::new(),
         };
         [own].into_iter().chain(others).map(known).collect()

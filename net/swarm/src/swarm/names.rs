@@ -91,7 +91,7 @@ impl Names for Swarm {
     }
 
     fn awaited_image(&self, repository: &RepositoryName, tag: &Tag) -> Option<AwaitedImage> {
-        self.connection.running()?.locator.awaited_image(repository, tag)
+        self.connection.running()?.names.awaited_image(repository, tag)
     }
 
     fn is_spread(&self, repository: &RepositoryName) -> bool {

@@ -46,6 +46,9 @@ const FILLING: ProblemKind = ProblemKind {
     remedy: "wait, or start the other members; see `dockless swarm status`",
 };
 
+/// Its details name repositories.
+const LACKING: ProblemKind = ProblemKind { summary: Some("this new member waits for replicas"), ..FILLING };
+
 const EXCLUDED: ProblemKind = ProblemKind {
     summary: Some("this machine is excluded from its swarm"),
     effect: "it serves old images and accounts, and its pushes reach nobody",
@@ -76,13 +79,14 @@ impl Swarm {
         problems.extend(
             self.connection.failed_reconnection.lock().as_ref().map(|(_, why)| DISCONNECTED.with(why)),
         );
-        match *self.connection.joining.share.lock() {
+        match &*self.connection.joining.share.lock() {
             _ if !self.connection.is_filling() => {}
-            Share::Arriving(count) => {
-                problems.push(
-                    FILLING.with(format_args!("this new member waits for replicas of {count} repositories")),
-                );
+            Share::Arriving(count, example) => {
+                let example =
+                    example.as_ref().map(|example| format!(", such as {example}")).unwrap_or_default();
+                problems.push(LACKING.with(format_args!("{count} repositories{example}")));
             }
+            Share::Lacking(layer) => problems.push(LACKING.with(layer)),
             Share::Unknown => {
                 problems.push(FILLING.with("this new member has not learned its share of the replicas yet"))
             }

@@ -170,7 +170,12 @@ impl Swarm {
                 }
                 names.sort_unstable();
                 names.dedup();
-                let elsewhere = names.iter().filter(|name| !running.has_whole(name)).cloned().collect();
+                let mut elsewhere = Vec::new();
+                for name in &names {
+                    if !running.has_whole(name).await? {
+                        elsewhere.push(name.clone());
+                    }
+                }
                 Response::json(&SwarmRepositories { repositories: names, elsewhere })
             }
             Operation::LocateInSwarm => {
@@ -298,7 +303,7 @@ impl Running {
     }
 
     /// Whether this node has all of a repository that needs a backup.
-    fn has_whole(&self, repository: &RepositoryName) -> bool {
+    async fn has_whole(&self, repository: &RepositoryName) -> Result<bool, dockless_registry::Error> {
         let (peers, replicas) = (&self.peers, self.locator.replicas());
         let is_stored = peers
             .registry
@@ -309,8 +314,14 @@ impl Running {
             1 => self.locator.has_replica(repository),
             _ => replicas.role_in(repository).is_holder && !replicas.is_spread(repository),
         };
-        peers.registry.is_mirrored(repository)
-            || is_stored && (is_holder || !peers.sharing.is_shared(repository))
+        if peers.registry.is_mirrored(repository) || is_stored && !peers.sharing.is_shared(repository) {
+            return Ok(true);
+        }
+        let is_arriving = !replicas.senders(repository).is_empty() || peers.join.record().is_filling;
+        Ok(is_stored
+            && is_holder
+            && !is_arriving
+            && self.replication.missing_layers(repository).await?.is_empty())
     }
 
     /// The members that have a manifest or blob with this digest, including this node.

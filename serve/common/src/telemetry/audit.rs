@@ -1,4 +1,4 @@
-//! The audit log: a line of JSON for each change, each login and each refused attempt.
+//! The audit log: a line of JSON for each change, each login, each refused attempt and each unconfirmed tag.
 //!
 //! A response is sent only after its entry was queued, and the queue is bounded: when the disk does not keep up, changes
 //! wait.
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_oci::{RepositoryName, Tag};
-use dockless_registry::{Caller, DeletedTags};
+use dockless_registry::{Caller, DeletedTags, Doubt};
 use dockless_runtime::disk::{self, DiskFile, OpenMode};
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::{Disk, Lru, ProblemKind, Runtime};
@@ -18,7 +18,7 @@ use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::auth::credentials::credentials;
-use crate::telemetry::description::{Facts, RETENTION};
+use crate::telemetry::description::{Facts, RETENTION, UNCONFIRMED};
 use crate::telemetry::details::Details;
 use crate::telemetry::recent::{Class, RecentEvents};
 use crate::telemetry::record::RequestRecord;
@@ -129,7 +129,8 @@ impl<'a> Entry<'a> {
     }
 
     fn class(&self) -> Class {
-        let is_change = self.result != REFUSED && self.event.is_none();
+        let is_read = ["GET", "HEAD"].contains(&self.method);
+        let is_change = self.result != REFUSED && self.event.is_none() && !is_read;
         if is_change && !["upload", "objects"].contains(&self.route) { Class::Change } else { Class::Routine }
     }
 
@@ -432,6 +433,9 @@ pub fn entry<'a>(
     if let Some(DeletedTags { tags, more }) = response.extensions().get() {
         entry.details.extend(Details::of_deleted(tags, *more).0);
     }
+    if let Some(doubt) = response.extensions().get::<Doubt>() {
+        entry.details.insert(UNCONFIRMED.to_owned(), doubt.name().into());
+    }
     Some(entry)
 }
 
@@ -461,7 +465,10 @@ fn result(
     }
     let status = response.status();
     let reads = [Method::GET, Method::HEAD, Method::OPTIONS].contains(&record.method);
+    // An air-gapped mirror answers every pull without its upstream registry.
+    let is_unconfirmed = response.extensions().get::<Doubt>().is_some_and(|doubt| *doubt != Doubt::Upstream);
     match status {
+        _ if is_unconfirmed => Some(DONE),
         StatusCode::UNAUTHORIZED => (!is_negotiation(record, headers, response)).then_some(REFUSED),
         StatusCode::FORBIDDEN | StatusCode::TOO_MANY_REQUESTS => Some(REFUSED),
         // A node that is read-only, a tag that is immutable, a disk that is full.

@@ -14,6 +14,9 @@ use crate::query::percent_decode;
 /// The user of the deletions by retention rules.
 pub(super) const RETENTION: &str = "(retention)";
 
+/// The detail that says why an answer was not confirmed.
+pub(super) const UNCONFIRMED: &str = "unconfirmed";
+
 /// The tags that a sentence names.
 const NAMED_MAX: usize = 5;
 
@@ -109,6 +112,10 @@ impl Facts<'_> {
             (Some("logout"), _) => single(Kind::Logout, ("log", "logged"), "out"),
             (Some(_), _) => single(Kind::Login, ("log", "logged"), "in"),
             _ if self.user == RETENTION => self.deleted_tags().map(Change::Delete),
+            _ if ["GET", "HEAD"].contains(&self.method) && self.details.contains_key(UNCONFIRMED) => {
+                let image = self.image(path.rsplit('/').next().unwrap_or_default());
+                single(Kind::ImageUnconfirmed, ("pull", "pulled"), &format!("{image}, which may be outdated"))
+            }
             _ if ["GET", "HEAD"].contains(&self.method) => {
                 single(Kind::Read, ("read", "read"), self.repository.unwrap_or(&path))
             }
@@ -136,6 +143,9 @@ impl Facts<'_> {
     fn words(&self, change: Change<'_>) -> (Kind, Verb, String) {
         let (repository, organisation) = (self.repository(), self.organisation.unwrap_or("an organisation"));
         match change {
+            Change::Push(image) if self.details.contains_key(UNCONFIRMED) => {
+                (Kind::ImagePush, ("push", "pushed"), format!("{image}, with one copy"))
+            }
             Change::Push(image) => (Kind::ImagePush, ("push", "pushed"), image),
             Change::Tag(image) => (Kind::ImageTag, ("set", "set"), format!("the tag {image}")),
             Change::Delete(image) => (Kind::ImageDelete, DELETE, self.deleted_tags().unwrap_or(image)),

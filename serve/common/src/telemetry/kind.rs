@@ -32,6 +32,7 @@ kinds! {
     ImageTag = "image.tag", "New tags";
     ImageDelete = "image.delete", "Deletions of images";
     ImageScan = "image.scan", "Requested scans";
+    ImageUnconfirmed = "image.unconfirmed", "Unconfirmed pulls";
     RepositoryDelete = "repository.delete", "Deletions of repositories";
     RepositoryVisibility = "repository.visibility", "Changes of visibility";
     BlobUpload = "blob.upload", "Uploads of blobs";

@@ -92,6 +92,11 @@ impl Output {
         self.archive.is_some()
     }
 
+    /// The names of the images in the index, including those of earlier exports.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.layout.names()
+    }
+
     /// Adds an image to the index. If another image has the same name, that one loses it.
     pub fn add(&mut self, image: &NamedImage) {
         self.layout.add(&image.entry(self.is_archive()));

@@ -1,0 +1,126 @@
+//! Dials lost members when a request needs them. The attempts in the background may be many seconds apart.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_meta::NodeId;
+use dockless_runtime::{Lru, timeout};
+use dockless_transport::Member;
+use http::Method;
+use tokio::sync::watch;
+
+use super::Peers;
+use super::liveness::{GONE_AFTER, PROBE_MAX, PROBE_PATH, is_response};
+use crate::client::request;
+
+/// The minimum time between two dials of one member.
+const DIALLED_EVERY: Duration = Duration::from_secs(2);
+
+/// A request waits for the first sign of life for this many of the member's last round trips, within the limits below.
+/// A new connection takes three.
+const ROUND_TRIPS: u32 = 6;
+const GRACE_MIN: Duration = Duration::from_millis(50);
+const GRACE_MAX: Duration = Duration::from_secs(1);
+
+/// The same if this process has never been connected to the member.
+const GRACE_UNMEASURED: Duration = Duration::from_millis(250);
+
+/// How long a request waits for the connection to a member that has answered. An earlier attempt may have to time out.
+const CONNECTED_WITHIN: Duration = Duration::from_secs(12);
+const RETRY_AFTER: Duration = Duration::from_millis(250);
+
+/// More than a node knows.
+const REMEMBERED_MAX: usize = 2_048;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Probing,
+    /// The member has answered the probe.
+    Connecting,
+    Ended,
+}
+
+/// The dials of lost members.
+pub struct Redials {
+    /// The latest one of each member, and when it began.
+    latest: Lru<NodeId, (Duration, watch::Receiver<Stage>)>,
+    /// When one last got no answer, in milliseconds since 1970.
+    failed_ms: Lru<NodeId, u64>,
+}
+
+impl Default for Redials {
+    fn default() -> Self {
+        Self { latest: Lru::new(REMEMBERED_MAX), failed_ms: Lru::new(REMEMBERED_MAX) }
+    }
+}
+
+impl Peers {
+    /// Dials a lost member, unless that was just done. Returns when it is connected, or after a few round trips without
+    /// a sign of it.
+    pub async fn redial(self: &Arc<Self>, member: &Member) {
+        let clock = &*self.runtime.clock;
+        let (began, mut stage) = self.current_dial(member.node);
+        let grace = match member.round_trip {
+            Some(round_trip) => (round_trip * ROUND_TRIPS).clamp(GRACE_MIN, GRACE_MAX),
+            None => GRACE_UNMEASURED,
+        };
+        let left = (began + grace).saturating_sub(clock.monotonic());
+        // The stage below tells how it went.
+        let _ =
+            timeout(clock, left, async { stage.wait_for(|now| *now != Stage::Probing).await.is_ok() }).await;
+        if *stage.borrow() == Stage::Connecting {
+            // An error means that the node is leaving its swarm.
+            let _ = stage.wait_for(|now| *now == Stage::Ended).await;
+        }
+    }
+
+    /// Whether a member has been tried in vain since it was last seen. A node that has just started has tried nobody.
+    pub async fn confirm_gone(self: &Arc<Self>, member: &Member) -> bool {
+        if member.is_reachable() {
+            return self.silence(&member.node) >= GONE_AFTER;
+        }
+        let has_failed = || self.redials.failed_ms.get(&member.node) >= Some(member.seen_ms);
+        if !has_failed() {
+            let (_, mut stage) = self.current_dial(member.node);
+            // An error means that the node is leaving its swarm.
+            let _ = stage.wait_for(|now| *now != Stage::Probing).await;
+        }
+        has_failed()
+    }
+
+    fn current_dial(self: &Arc<Self>, node: NodeId) -> (Duration, watch::Receiver<Stage>) {
+        let now = self.runtime.clock.monotonic();
+        if let Some((began, stage)) = self.redials.latest.get(&node)
+            && (now < began + DIALLED_EVERY || *stage.borrow() == Stage::Connecting)
+        {
+            return (began, stage);
+        }
+        let (progress, stage) = watch::channel(Stage::Probing);
+        self.redials.latest.insert(node, (now, stage.clone()));
+        let peers = self.clone();
+        self.spawn("dial a lost member", async move {
+            let probe = request(Method::HEAD, PROBE_PATH, Bytes::new());
+            if is_response(&peers.client.ask(&node, probe, PROBE_MAX).await) {
+                progress.send_replace(Stage::Connecting);
+                peers.connect_again(&node).await;
+            } else {
+                peers.redials.failed_ms.insert(node, peers.runtime.clock.unix_ms());
+            }
+            progress.send_replace(Stage::Ended);
+        });
+        (now, stage)
+    }
+
+    async fn connect_again(&self, node: &NodeId) {
+        let clock = &*self.runtime.clock;
+        let until = clock.monotonic() + CONNECTED_WITHIN;
+        while clock.monotonic() < until {
+            if self.discovery.reach(node).await.is_some() {
+                self.heard(node);
+                return self.statuses.note_heard(node);
+            }
+            clock.sleep(RETRY_AFTER).await;
+        }
+    }
+}

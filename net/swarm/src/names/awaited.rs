@@ -1,0 +1,128 @@
+//! Finds tags whose newest image may be only on a member that does not answer.
+
+use dockless_meta::{NodeId, Stamp};
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_overlay::Findings;
+use dockless_peers::label;
+use dockless_registry::AwaitedImage;
+use dockless_runtime::Lru;
+
+use super::NameResolver;
+
+/// How much the clocks of two members usually differ at most.
+const CLOCKS_DIFFER_MS: u64 = 1_000;
+
+const REMEMBERED_MAX: usize = 10_000;
+
+/// A member has said that it is about to change a tag.
+#[derive(Clone)]
+struct Announcement {
+    /// The member, and the time of this node.
+    stamp: Stamp,
+    /// The latest change of the tag that this node knew then.
+    before: Option<Stamp>,
+    /// The image, if it was announced with the tag.
+    image: Option<Digest>,
+    /// The member has left the last lookup of the tag unanswered, although it may be connected.
+    is_unanswered: bool,
+}
+
+/// The last announcement for each tag.
+pub(super) struct Announcements(Lru<(RepositoryName, Reference), Announcement>);
+
+impl Default for Announcements {
+    fn default() -> Self {
+        Self(Lru::new(REMEMBERED_MAX))
+    }
+}
+
+impl NameResolver {
+    fn latest_stamp(&self, repository: &RepositoryName, name: &Reference) -> Option<Stamp> {
+        Some(self.peers.registry.stored().view().ok()?.change(repository, name).ok()??.stamp)
+    }
+
+    pub(super) fn note_announced_tag(
+        &self,
+        node: NodeId,
+        repository: &RepositoryName,
+        tag: &Reference,
+        names: &[Reference],
+    ) {
+        let image = match names {
+            [_, Reference::Digest(image)] => Some(image.clone()),
+            _ => None,
+        };
+        let stamp = Stamp { time_ms: self.peers.runtime.clock.unix_ms(), node };
+        let announcement =
+            Announcement { stamp, before: self.latest_stamp(repository, tag), image, is_unanswered: false };
+        self.announcements.0.insert((repository.clone(), tag.clone()), announcement);
+    }
+
+    /// Forgets an announcement whose member has answered after its push ended, which may have failed.
+    pub(super) fn settle_announcement(&self, repository: &RepositoryName, tag: &Reference, found: &Findings) {
+        let key = (repository.clone(), tag.clone());
+        let Some(announcement) = self.announcements.0.get(&key) else { return };
+        let writer = announcement.stamp.node;
+        let has_answered = found.answered.contains(&writer);
+        if has_answered && !self.locator.writers(repository).contains(&writer) {
+            self.announcements.0.remove(&key);
+            return;
+        }
+        let is_unanswered = !has_answered && found.silent.contains(&writer);
+        if is_unanswered != announcement.is_unanswered {
+            self.announcements.0.insert(key, Announcement { is_unanswered, ..announcement });
+        }
+    }
+
+    /// The announcement of a change of a tag, unless `latest`, which has set it to `image`, is that change or a later one.
+    fn unfinished_change(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        latest: Stamp,
+        image: &Digest,
+    ) -> Option<Announcement> {
+        // A push that waits for a replica was not acknowledged if no other member has its tag.
+        if self.peers.sharing.settings.required_copies() > 1
+            || self.peers.registry.settings().storage.is_immutable(repository, tag)
+        {
+            return None;
+        }
+        let announcement = self.announcements.0.get(&(repository.clone(), Reference::Tag(tag.clone())))?;
+        if announcement.image.as_ref() == Some(image) {
+            return None;
+        }
+        // On a slow line, an announcement can arrive after its change, or before the writer's previous change.
+        let is_same_writer = announcement.stamp.node == latest.node;
+        let margin_ms = if is_same_writer { CLOCKS_DIFFER_MS } else { 0 };
+        let is_other_change =
+            announcement.before == Some(latest) || is_same_writer && announcement.image.is_some();
+        (is_other_change && announcement.stamp.time_ms > latest.time_ms + margin_ms).then_some(announcement)
+    }
+
+    /// See [`dockless_registry::Names::awaited_image`].
+    pub(crate) fn awaited_image(&self, repository: &RepositoryName, tag: &Tag) -> Option<AwaitedImage> {
+        let peers = &self.peers;
+        let change =
+            peers.registry.stored().view().ok()?.change(repository, &Reference::Tag(tag.clone())).ok()??;
+        let image = change.target?;
+        let is_long_ago = |time_ms: u64| {
+            let passed_ms = peers.runtime.clock.unix_ms().saturating_sub(time_ms);
+            u128::from(passed_ms) >= peers.sharing.settings.absent_after.as_millis()
+        };
+        if let Some(announcement) = self.unfinished_change(repository, tag, change.stamp, &image)
+            && let Some(writer) = peers.discovery.member(&announcement.stamp.node)
+            && (announcement.is_unanswered || !peers.answers(&writer))
+        {
+            let since_ms = if writer.connected { announcement.stamp.time_ms } else { writer.seen_ms };
+            return Some(AwaitedImage {
+                newest: None,
+                holder: label(&writer),
+                is_overdue: is_long_ago(since_ms),
+            });
+        }
+        let holder = peers.discovery.member(&change.stamp.node).filter(|one| !peers.answers(one))?;
+        let is_overdue = !holder.connected && is_long_ago(holder.seen_ms);
+        Some(AwaitedImage { newest: Some(image), holder: label(&holder), is_overdue })
+    }
+}

@@ -1,0 +1,90 @@
+//! Counts the layers that this node should have and has, in its own ledger.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use dockless_oci::{Digest, RepositoryName};
+use dockless_peers::LocalReplicas as _;
+use dockless_peers::ledger::blobs_of;
+use dockless_registry::{Error, RequestContext};
+
+use super::Replication;
+use super::offer::BATCH;
+
+impl Replication {
+    /// The first layers that the images of a repository lack here. Reads all its manifests.
+    pub(crate) async fn missing_layers(
+        self: &Arc<Self>,
+        repository: &RepositoryName,
+    ) -> Result<BTreeSet<Digest>, Error> {
+        let (this, repository) = (self.clone(), repository.clone());
+        self.peers.runtime.blocking("count the layers", move || this.read_missing_layers(&repository)).await?
+    }
+
+    fn read_missing_layers(&self, repository: &RepositoryName) -> Result<BTreeSet<Digest>, Error> {
+        let view = self.peers.registry.stored().view()?;
+        let (mut missing, mut after) = (BTreeSet::new(), None);
+        while missing.len() < BATCH {
+            let page = view.manifests(repository, after.as_ref(), BATCH)?;
+            for manifest in &page {
+                for blob in blobs_of(&view, repository, manifest)? {
+                    // An image that has expired needs no replica.
+                    if view.blob(repository, &blob)?.is_none()
+                        && self.offer_of(&view, repository, manifest)?.is_some()
+                    {
+                        missing.insert(blob);
+                    }
+                }
+            }
+            after = page.last().cloned();
+            if after.is_none() {
+                break;
+            }
+        }
+        Ok(missing)
+    }
+
+    /// As a replica holder, fetches layers that a member has confirmed. That member may make no offer of its own.
+    pub(super) fn fetch_lacking(&self, repository: &RepositoryName, layers: &BTreeSet<Digest>) {
+        if layers.is_empty() || !self.state.role_in(repository).is_holder {
+            return;
+        }
+        let (registry, context, layers) =
+            (self.peers.registry.clone(), RequestContext::by_owner(repository), layers.clone());
+        self.peers.spawn("fetch lacking layers", async move {
+            for layer in &layers {
+                if let Err(error) = registry.replicate_layer(&context, layer).await {
+                    return tracing::debug!(%layer, %error, "fetching a layer of a replica failed; the status names it");
+                }
+            }
+        });
+    }
+
+    /// Fetches the layers that this node lacks as a replica holder. Returns a sentence about the first that it cannot
+    /// get although the swarm needs this copy.
+    pub(crate) async fn complete_own_layers(self: &Arc<Self>) -> Result<Option<String>, Error> {
+        self.track_changes(true)?;
+        let members = self.locator.present();
+        let tracked = Vec::from_iter(self.state.tracker.lock().repositories.keys().cloned());
+        for repository in tracked.iter().filter(|name| !self.state.is_spread(name)) {
+            let copies = self.peers.sharing.settings.copies;
+            let ranking = self.locator.placement(repository, &members)?.ranking.nodes;
+            if !ranking.iter().take(copies).any(|node| *node == self.peers.discovery.id()) {
+                continue;
+            }
+            let context = RequestContext::by_owner(repository);
+            for layer in self.missing_layers(repository).await? {
+                let error = match self.peers.registry.replicate_layer(&context, &layer).await {
+                    // No member has it, so none can lose it.
+                    Ok(()) | Err(Error::BlobUnknown) => continue,
+                    Err(error) => error,
+                };
+                // Another member may have taken the place of this one.
+                if self.names.links(&layer, Some(repository)).await.len() < copies {
+                    return Ok(Some(format!("{repository}@{layer}: {error}")));
+                }
+            }
+        }
+        Ok(None)
+    }
+}
