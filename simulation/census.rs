@@ -81,10 +81,29 @@ impl Census {
         self.holders(repository, image).filter(is_named).collect()
     }
 
-    /// Checks that the images with tags in `state` had their replicas. A change that was not acknowledged may
+    /// A tag whose certain image only one member has.
+    pub(crate) fn image_on_one_disk(&self, history: &History) -> Option<String> {
+        self.stores.values().flat_map(|store| &store.tags).find_map(|(name, image)| {
+            let Name::Tag(repository, _) = *name else { return None };
+            let holders = Vec::from_iter(self.holders(repository, *image));
+            let is_certain = history.readable(None, *name) == [Seen::Image(*image)].into();
+            (is_certain && holders.len() < 2).then(|| format!("{name:?} is only on {holders:?}"))
+        })
+    }
+
+    /// Checks that the images in `state` had their replicas. A change that was not acknowledged may
     /// still take effect after the count.
     pub(crate) fn check(&self, state: &State, history: &History) -> Checked {
         for (name, seen) in state {
+            if let (Name::Manifest(repository, image), Seen::Present) = (*name, *seen)
+                && history.is_pinned(*name)
+                && self.holders(repository, image).count() < self.wanted
+            {
+                return Err(format!(
+                    "the status hides missing replicas: {name:?} is not on {} members",
+                    self.wanted
+                ));
+            }
             if let (Name::Tag(repository, tag), Seen::Image(image)) = (*name, *seen) {
                 let replicas = self.replicas(repository, tag, image);
                 let came_later = history.is_undecided(*name, *seen)

@@ -17,6 +17,7 @@ use crate::plan::{APP, EXPIRING, FrontKind, IMMUTABLE, Setup};
 /// The first images are independent of each other, apart from one layer. Then come a referrer and an index.
 pub(crate) const PLAIN_IMAGES: usize = 4;
 pub(crate) const IMAGES: usize = 6;
+pub(crate) const REFERRER: usize = 4;
 pub(crate) const INDEX: usize = 5;
 
 /// The image in the index.
@@ -352,13 +353,11 @@ impl Users {
         }
         if image.manifest.media_type.contains("index") {
             let platform = &self.images[1].manifest;
-            self.send(
-                host,
-                "PUT",
-                &format!("/v2/{repository}/manifests/{}", platform.digest),
-                Some(platform),
-            )
-            .await;
+            let target = format!("/v2/{repository}/manifests/{}", platform.digest);
+            let response = self.send(host, "PUT", &target, Some(platform)).await;
+            if response.status >= 500 || response.status == 413 {
+                return response;
+            }
         }
         self.send(host, "PUT", &format!("/v2/{repository}/manifests/{tag}"), Some(&image.manifest)).await
     }

@@ -1,5 +1,7 @@
 //! Breaks the members of a group, and repairs them.
 
+use std::net::IpAddr;
+
 use bytes::Bytes;
 
 use crate::Checked;
@@ -7,7 +9,7 @@ use crate::bucket::Bucket;
 use crate::group::Group;
 use crate::host::Caller;
 use crate::network::Obstacles;
-use crate::plan::{BucketFault, Fault};
+use crate::plan::{BucketFault, Fault, Kind};
 use crate::process::Process;
 use crate::reached::Rare;
 
@@ -62,12 +64,22 @@ impl Group {
     }
 
     fn split_off(&self, side: &[usize]) {
+        let cuts = self.ways_across(side);
+        self.wires.change(|ways| ways.cuts.extend(cuts));
+    }
+
+    /// Other traffic fills the line between these machines and the rest. That breaks no member.
+    pub(crate) fn queue_line(&self, side: &[usize]) {
+        let queued = self.ways_across(side);
+        self.wires.change(|ways| ways.queued.extend(queued));
+    }
+
+    fn ways_across(&self, side: &[usize]) -> Vec<(IpAddr, IpAddr)> {
         let (inside, outside): (Vec<_>, Vec<_>) =
             (0..self.machines.len()).partition(|one| side.contains(one));
         let pairs =
             inside.iter().flat_map(|one| outside.iter().flat_map(move |other| [(one, other), (other, one)]));
-        let cuts = pairs.map(|(from, to)| (self.host(*from).name(), self.host(*to).name()));
-        self.wires.change(|ways| ways.cuts.extend(cuts));
+        pairs.map(|(from, to)| (self.host(*from).name(), self.host(*to).name())).collect()
     }
 
     /// From now on, packets pass only between machines of one of these sides.
@@ -107,6 +119,14 @@ impl Group {
     /// Ends all faults, and waits until the members say that they have recovered.
     pub(crate) async fn heal(&self) -> Checked {
         self.repair().await?;
+        let settled = self.settle().await;
+        if settled.is_ok() || self.setup.kind == Kind::Swarm {
+            return settled;
+        }
+        // After a failed write to its disk, a member of a cluster passes its health check until the next change.
+        for host in self.members() {
+            self.restart_if_failed(host).await?;
+        }
         self.settle().await
     }
 }

@@ -131,8 +131,11 @@ impl Front {
             (Seen::Image(one), Seen::Incomplete(other)) if one == other => !self.is_proxy(),
             // A mirror keeps the old image while it cannot download the new one, and must say so.
             (Seen::Image(_), Seen::Incomplete(_)) if self.kind == FrontKind::Mirror => {
-                let target = format!("/v2/up.lan/{repository}/manifests/{tag}");
-                users.send(&self.host, "GET", &target, None).await.header("warning").is_some()
+                let before = self.host.unconfirmed().await.unwrap().len();
+                users
+                    .send(&self.host, "GET", &format!("/v2/up.lan/{repository}/manifests/{tag}"), None)
+                    .await;
+                self.host.unconfirmed().await.unwrap().len() > before
             }
             _ => own == of_source,
         }

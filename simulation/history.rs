@@ -6,7 +6,7 @@ use dockless_testkit::Response;
 use serde_json::Value;
 
 use crate::Checked;
-use crate::change::{Change, PLAIN_IMAGES, Right};
+use crate::change::{Change, PLAIN_IMAGES, REFERRER, Right};
 use crate::observation::{Name, Seen, State};
 use crate::plan::{EXPIRING, IMMUTABLE, Kind, Setup, TAGS};
 use crate::reached::Rare;
@@ -28,6 +28,8 @@ pub(crate) struct History {
     released: BTreeSet<Name>,
     /// The images that may have gone by a collection, which leaves no tombstone.
     collected: BTreeSet<Name>,
+    /// Whether a broken member has been away for `swarm.absent_after`.
+    has_absentee: bool,
     /// Whether the team may be missing, so that a change of its members makes a new one.
     has_removed_team: bool,
 }
@@ -75,6 +77,7 @@ impl History {
             has_collected: false,
             released: BTreeSet::new(),
             collected: BTreeSet::new(),
+            has_absentee: false,
             has_removed_team: false,
         }
     }
@@ -88,6 +91,7 @@ impl History {
         }
         let register = |agreed: Seen| Register { agreed, writes: Vec::new() };
         self.registers = state.iter().map(|(name, seen)| (*name, register(*seen))).collect();
+        self.has_absentee = false;
         let suspects = std::mem::take(&mut self.suspects);
         self.skipped.extend(suspects.into_iter().filter(|_| self.setup.kind == Kind::Cluster));
     }
@@ -106,6 +110,16 @@ impl History {
 
     pub(crate) fn on_collection(&mut self) {
         self.has_collected = true;
+    }
+
+    pub(crate) fn on_long_absence(&mut self) {
+        self.has_absentee = true;
+    }
+
+    /// Whether the last push of a tag may be only on a broken member, which makes pulls fail or fall back.
+    pub(crate) fn may_await_holder(&self, name: Name) -> bool {
+        let mut open = self.registers.get(&name).into_iter().flat_map(Register::open);
+        self.setup.kind == Kind::Swarm && open.any(|write| !self.is_healthy(write.member))
     }
 
     /// A member of a swarm collects for itself, so its backup may have images without a tag that the others have collected.
@@ -177,6 +191,9 @@ impl History {
                     (Name::Tag(repository, tag), Seen::Image(image), is_done),
                     (manifest, Seen::Present, is_done),
                 ];
+                if image == REFERRER {
+                    writes.push((Name::Referrer(repository), Seen::Present, is_done));
+                }
                 if self.registers[&manifest]
                     .open()
                     .any(|one| one.value == Seen::Absent && !self.has_seen(member, one))
@@ -243,14 +260,24 @@ impl History {
         open.any(|write| write.value == value && !write.is_acknowledged)
     }
 
+    /// Whether a manifest must stay, with or without a tag, so that a deployment may be pinned to it.
+    pub(crate) fn is_pinned(&self, name: Name) -> bool {
+        let is_certain = |register| self.allowed(name, register) == [Seen::Present].into();
+        !self.released.contains(&name) && self.registers.get(&name).is_some_and(is_certain)
+    }
+
     fn may_expire(&self, name: Name) -> bool {
         match name {
             Name::Tag(repository, _) => {
                 repository == EXPIRING && self.setup.has_retention && self.has_collected
             }
-            // The pulls by tag show that those with a tag stay.
-            Name::Manifest(..) => {
-                self.has_collected || self.setup.kind == Kind::Swarm && self.released.contains(&name)
+            // The pulls by tag show that those with a tag stay. One that has only lost its tag to another image stays too:
+            // deployments may be pinned to its digest, and no run lasts for `gc.untagged_after`.
+            Name::Manifest(repository, _) => {
+                let is_released = self.released.contains(&name);
+                let has_rule = repository == EXPIRING && self.setup.has_retention;
+                self.has_collected && (is_released || has_rule)
+                    || self.setup.kind == Kind::Swarm && is_released
             }
             _ => false,
         }
@@ -377,14 +404,32 @@ impl History {
         let readable = if is_awaited { self.readable(member, name) } else { past.clone() };
         match seen {
             Seen::Unavailable => Ok(()),
-            Seen::Previous(image) if self.earlier.contains(&(name, Seen::Image(image))) => Ok(()),
-            Seen::Incomplete(_) if readable.len() > 1 => Ok(()),
+            Seen::Image(_)
+                if self.has_absentee
+                    && self.may_await_holder(name)
+                    && self.earlier.contains(&(name, seen)) =>
+            {
+                Ok(())
+            }
+            Seen::Incomplete(image)
+                if past.contains(&Seen::Image(image)) && self.may_be_deleted(name, image) =>
+            {
+                Ok(())
+            }
             _ if readable.contains(&seen) => Ok(()),
             _ if past.contains(&seen) => {
                 Err(format!("a read is stale: {name:?} is {seen:?}, not one of {readable:?}"))
             }
             _ => Err(format!("a read is wrong: {name:?} is {seen:?}, not one of {past:?}")),
         }
+    }
+
+    /// Whether a change may have taken the layers of an image that a tag has named.
+    fn may_be_deleted(&self, tag: Name, image: usize) -> bool {
+        let Name::Tag(repository, _) = tag else { return false };
+        let manifest = Name::Manifest(repository, image);
+        let mut writes = self.registers.get(&manifest).into_iter().flat_map(|register| &register.writes);
+        writes.any(|write| write.value == Seen::Absent) || self.may_expire(manifest)
     }
 
     /// Checks a list that a member has called complete during faults.

@@ -209,6 +209,13 @@ impl Host {
         self.disk.borrow().kill();
     }
 
+    /// The reasons of the unconfirmed answers that `dockless pulls` lists, newest first.
+    pub(crate) async fn unconfirmed(&self) -> Checked<Vec<String>> {
+        let pulls = self.must("GET", "pulls?n=1000", Value::Null).await?;
+        let rows = pulls["unconfirmed"].as_array().unwrap().iter();
+        Ok(rows.map(|row| row["reason"].as_str().unwrap().to_owned()).collect())
+    }
+
     /// Its connections stay silent until the next start, and its disk loses some of what was not synced.
     pub(crate) fn cut_power(&self) {
         self.interface.wires.change(|obstacles| obstacles.off.extend([self.name()]));

@@ -27,8 +27,12 @@ const CONNECT_MAX: Duration = Duration::from_secs(3);
 const PING_EVERY: Duration = Duration::from_secs(15);
 const SILENCE_MAX: Duration = Duration::from_secs(35);
 
-/// The product backs off to five minutes.
-const RETRY_EVERY: Duration = Duration::from_secs(4);
+/// The product backs off to this while few members are lost.
+const RETRY_EVERY: Duration = Duration::from_secs(10);
+const RETRY_ALONE_EVERY: Duration = Duration::from_secs(4);
+
+/// The time limit for the handshake of a connection that stays.
+const LINK_MAX: Duration = Duration::from_secs(10);
 
 /// The first byte from a guest. That from a member is the 0 of a length.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -129,12 +133,19 @@ impl Node {
         hello: Hello,
         is_multiplexed: bool,
     ) -> io::Result<(T, PeerStream)> {
+        let limit = if hello.purpose == Purpose::Link {
+            LINK_MAX
+        } else if is_multiplexed {
+            SILENCE_MAX
+        } else {
+            CONNECT_MAX
+        };
         let asking = async {
             let mut stream = self.interface.open(address, is_multiplexed).await?;
             send(&mut stream, &hello).await?;
             Ok((receive(&mut stream).await?, stream))
         };
-        timeout(&*self.runtime.clock, CONNECT_MAX, asking).await.map_err(|_| ErrorKind::TimedOut)?
+        timeout(&*self.runtime.clock, limit, asking).await.map_err(|_| ErrorKind::TimedOut)?
     }
 
     async fn open(&self, node: NodeId, address: SocketAddr, is_multiplexed: bool) -> io::Result<PeerStream> {
@@ -195,8 +206,9 @@ impl Node {
                 lost.chain(self.settings.bootstrap.iter().flat_map(|name| name.parse())).collect();
             addresses.sort_unstable();
             addresses.dedup();
+            let is_alone = self.connected().is_empty();
             addresses.into_iter().for_each(|address| self.spawn(self.clone().connect(address)));
-            self.runtime.clock.sleep(RETRY_EVERY).await;
+            self.runtime.clock.sleep(if is_alone { RETRY_ALONE_EVERY } else { RETRY_EVERY }).await;
         }
     }
 
@@ -215,9 +227,10 @@ impl Node {
         let end = self.connections().entry(node).or_default().1.clone();
         self.connections().entry(node).or_default().0 += 1;
         self.table.on_connection(node, hello.address, &hello.description);
+        let address = hello.address;
         let pinging: BoxFuture<'static, ()> = Box::pin(async move {
             let (mut input, mut output) = tokio::io::split(stream);
-            let pings = try_join(this.ping(&mut output), this.listen(node, &mut input));
+            let pings = try_join(this.ping(&mut output), this.listen(node, address, &mut input));
             select(Box::pin(end.notified()), Box::pin(pings)).await;
             let left = this.connections().entry(node).and_modify(|(count, _)| *count -= 1).or_default().0;
             if left == 0 {
@@ -234,11 +247,17 @@ impl Node {
         }
     }
 
-    async fn listen(self: &Arc<Self>, node: NodeId, input: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
+    async fn listen(
+        self: &Arc<Self>,
+        node: NodeId,
+        address: SocketAddr,
+        input: &mut (impl AsyncRead + Unpin),
+    ) -> io::Result<()> {
         loop {
             let ping = timeout(&*self.runtime.clock, SILENCE_MAX, receive::<Vec<SocketAddr>>(input)).await;
             let others = ping.map_err(|_| ErrorKind::TimedOut)??;
             self.table.on_state(node, true);
+            self.table.on_round_trip(node, self.interface.round_trip_to(address.ip()));
             others.into_iter().for_each(|address| self.spawn(self.clone().connect(address)));
         }
     }
@@ -283,6 +302,11 @@ impl Links for SimulatedLinks {
             Command::Closest(_, found) => {
                 let members = node.table.members().into_iter();
                 drop(found.send(members.filter(|one| one.connected).map(|one| one.node).collect()));
+            }
+            Command::Bootstrap(names) => {
+                for address in names.iter().flat_map(|name| name.parse()) {
+                    node.spawn(node.clone().connect(address));
+                }
             }
             Command::Reach(contact, done) => self.node.spawn(async move {
                 for address in contact.addresses {

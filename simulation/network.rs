@@ -24,6 +24,9 @@ const ATTEMPTS_MAX: usize = 60;
 
 const SLOW_LINK: Duration = Duration::from_millis(400);
 
+/// The queue of a router whose line is full of other traffic, in each direction.
+const QUEUED_LINE: Duration = Duration::from_millis(1_700);
+
 type Accepted = (Box<dyn Duplex>, SocketAddr);
 
 /// The network of all machines.
@@ -44,6 +47,8 @@ pub(crate) struct Obstacles {
     pub(crate) off: BTreeSet<IpAddr>,
     /// Machines whose packets are delayed by [`SLOW_LINK`].
     pub(crate) slow: BTreeSet<IpAddr>,
+    /// Packets from the first machine to the second wait for [`QUEUED_LINE`].
+    pub(crate) queued: BTreeSet<(IpAddr, IpAddr)>,
 }
 
 struct State {
@@ -68,6 +73,16 @@ struct Pipe {
 }
 
 impl Obstacles {
+    fn delay(&self, from: IpAddr, to: IpAddr) -> Duration {
+        if self.queued.contains(&(from, to)) {
+            QUEUED_LINE
+        } else if self.slow.contains(&from) || self.slow.contains(&to) {
+            SLOW_LINK
+        } else {
+            Duration::ZERO
+        }
+    }
+
     fn let_pass(&self, from: IpAddr, to: IpAddr) -> bool {
         !self.cuts.contains(&(from, to)) && !self.off.contains(&from) && !self.off.contains(&to)
     }
@@ -146,6 +161,12 @@ pub(crate) struct Interface {
 }
 
 impl Interface {
+    /// What a ping would measure.
+    pub(crate) fn round_trip_to(&self, other: IpAddr) -> Duration {
+        let obstacles = &self.wires.state.lock().obstacles;
+        Duration::from_millis(2) + obstacles.delay(self.address, other) + obstacles.delay(other, self.address)
+    }
+
     /// A stream that `is_multiplexed` in an existing connection passes firewalls.
     pub(crate) async fn open(&self, to: SocketAddr, is_multiplexed: bool) -> io::Result<Box<dyn Duplex>> {
         let (Self { wires, address: from }, ip) = (self, to.ip());
@@ -259,8 +280,7 @@ impl AsyncWrite for Stream {
             return Poll::Pending;
         }
         let count = bytes.len().min(room).min(WINDOW_BYTES / 8);
-        let is_slow = obstacles.slow.contains(&pipe.from) || obstacles.slow.contains(&pipe.to);
-        let latency = if is_slow { latency + SLOW_LINK } else { latency };
+        let latency = latency + obstacles.delay(pipe.from, pipe.to);
         let start = pipe.packets.back().map(|(arrival, _)| *arrival).unwrap_or_default().max(now + latency);
         if count > 0 {
             let arrival = start + Duration::from_secs(count as u64) / *bytes_per_second;

@@ -30,8 +30,6 @@ pub(crate) enum Seen {
     Present,
     /// The image was pulled whole.
     Image(usize),
-    /// This image was pulled whole, with the warning that the member with the newest one is away.
-    Previous(usize),
     /// By the trust policy.
     Refused,
     /// The manifest of this image came, but a blob or its platform is unknown.
@@ -59,6 +57,7 @@ impl Scope {
                 | Action::Interrupted(change, ..)
                 | Action::Demand(change)
                 | Action::PushAtFront(change)
+                | Action::DeployAcross(_, change)
                 | Action::PushAndLoseDisk(change) => scope.add(change),
                 Action::Together(change, _, _, other) => {
                     other.into_iter().chain([change]).for_each(|one| scope.add(one))
@@ -128,7 +127,6 @@ impl Observer<'_> {
             }
             _ => return unexpected(&target, &response),
         };
-        let is_previous = response.header("warning").is_some_and(|text| text.contains("the previous one"));
         if number == INDEX {
             let target =
                 format!("/v2/{repository}/manifests/{}", self.users.images[PLATFORM].manifest.digest);
@@ -150,18 +148,16 @@ impl Observer<'_> {
                 _ => return unexpected(&target, &response),
             }
         }
-        Ok(if is_previous { Seen::Previous(number) } else { Seen::Image(number) })
+        Ok(Seen::Image(number))
     }
 
-    /// The `field` of a list; `None` if the member has said that it may be incomplete.
+    /// The `field` of a list; `None` if the member refuses it.
     async fn list(&self, target: &str, field: &str) -> Checked<Option<Vec<Value>>> {
         let response = self.users.send(self.host, "GET", target, None).await;
         match response.status {
-            200 if response.header("warning").is_none() => {
-                Ok(Some(response.json()[field].as_array().cloned().unwrap_or_default()))
-            }
+            200 => Ok(Some(response.json()[field].as_array().cloned().unwrap_or_default())),
             404 => Ok(Some(Vec::new())),
-            200 | 503.. => Ok(None),
+            503.. => Ok(None),
             _ => unexpected(target, &response),
         }
     }

@@ -69,6 +69,10 @@ impl Group {
         .await
     }
 
+    pub(crate) async fn says_ready(&self, number: usize) -> bool {
+        is_ready(self.host(number)).await.is_ok()
+    }
+
     /// Returns as soon as all members are ready.
     pub(crate) async fn await_readiness(&self) -> Checked {
         self.eventually(async || {

@@ -14,6 +14,9 @@ pub(crate) const EXPIRING: &str = "team/builds";
 /// Of a machine before it joins.
 pub(crate) const HOME: &str = "home/lab";
 
+/// Gets indexes and referrers during faults. Nothing is deleted there.
+pub(crate) const ARTIFACTS: &str = "team/artifacts";
+
 /// Those of the last two refuse pushes or pulls, if their settings are drawn.
 const REPOSITORIES: [&str; 6] = [APP, "other/db", IMMUTABLE, EXPIRING, "team/small", "team/signed"];
 pub(crate) const TAGS: [&str; 3] = ["v1", "v2", "latest"];
@@ -114,6 +117,15 @@ pub(crate) enum BucketFault {
     LateDeletions,
 }
 
+/// The state of the line between two sites.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Line {
+    /// Other traffic delays each packet by seconds.
+    Queued,
+    /// It works again after the members have lost each other.
+    JustBack,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     Change(Change),
@@ -123,6 +135,8 @@ pub(crate) enum Action {
     Together(Change, u64, usize, Option<Change>),
     /// The healthy members must take this push, and answer.
     Demand(Change),
+    /// A member at the other site pulls this push at once.
+    DeployAcross(Line, Change),
     Pull(&'static str, &'static str),
     PullAtFront(&'static str, &'static str),
     PushAtFront(Change),
@@ -150,6 +164,8 @@ pub(crate) enum Action {
     ReplaceDisks {
         count: usize,
         is_forgotten_first: bool,
+        /// Hits each new member while it fills.
+        hindrance: Option<Fault>,
     },
     /// The member loses its disk as soon as it has acknowledged the push.
     PushAndLoseDisk(Change),
@@ -300,7 +316,7 @@ const FAULTS: &[Generator] = &[
     |draw| Action::Wait { seconds: draw.pick(&[5, 40]) },
     |_| Action::Weeks,
     |draw| {
-        let replace = Action::ReplaceDisks { count: 1, is_forgotten_first: true };
+        let replace = Action::ReplaceDisks { count: 1, is_forgotten_first: true, hindrance: None };
         draw.pick(&[Action::BackUp, Action::BackUp, Action::Restore, replace])
     },
 ];
@@ -315,7 +331,7 @@ const BUCKET_FAULTS: &[Generator] = &[|draw| {
 impl Setup {
     fn draw(random: &mut Random) -> Self {
         let (is_swarm, has_faults) = (!random.one_in(4), !random.one_in(3));
-        let members = if is_swarm { 3 + random.below(3) } else { 3 };
+        let members = if is_swarm { 2 + random.below(4) } else { 3 };
         let has_cache = members > 3 && random.one_in(2);
         let later = if has_faults { Logins::Always } else { Logins::Later };
         Self {
@@ -323,7 +339,7 @@ impl Setup {
             kind: if is_swarm { Kind::Swarm } else { Kind::Cluster },
             has_faults,
             members,
-            copies: 2 + random.below(2),
+            copies: (2 + random.below(2)).min(members),
             acknowledge: 1 + random.below(2),
             has_cache,
             has_retention_at_cache: has_cache && random.one_in(2),

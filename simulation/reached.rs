@@ -32,12 +32,16 @@ pub(crate) enum Rare {
     DamagedFile,
     AnswersBesideFaults,
     TooFewReplicasReported,
+    TwoMembers,
+    QueuedLine,
+    LineJustBack,
+    HinderedNewMember,
     ShortNameWithoutUpstream,
     PrivateImageBesideOpenMember,
 }
 
 impl Rare {
-    pub(crate) const ALL: [Self; 28] = [
+    pub(crate) const ALL: [Self; 32] = [
         Self::Cluster,
         Self::FiveVoters,
         Self::Agent,
@@ -64,6 +68,10 @@ impl Rare {
         Self::DamagedFile,
         Self::AnswersBesideFaults,
         Self::TooFewReplicasReported,
+        Self::TwoMembers,
+        Self::QueuedLine,
+        Self::LineJustBack,
+        Self::HinderedNewMember,
         Self::ShortNameWithoutUpstream,
         Self::PrivateImageBesideOpenMember,
     ];

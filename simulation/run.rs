@@ -1,6 +1,7 @@
 //! Carries out a plan, and checks the promises.
 
 mod demands;
+mod lines;
 mod maintenance;
 
 use std::collections::BTreeSet;
@@ -80,13 +81,7 @@ impl Run {
     /// Forms the group of a plan.
     pub(crate) async fn begin(simulation: &Simulation, plan: &Plan) -> Checked<Self> {
         let (Plan { seed, setup, steps }, world) = (plan, simulation.runtime());
-        // By default, a node accepts a manifest whose layers were removed during its push.
-        let removes_beside_push = steps
-            .iter()
-            .any(|step| matches!(step.1, Action::Together(.., Some(Change::RemoveRepository(_)))));
-        let configuration = if removes_beside_push { "manifests.require_blobs = true\n" } else { "" };
-        let (group, users) =
-            (Group::found(simulation, setup, *seed, configuration).await?, Users::new(setup));
+        let (group, users) = (Group::found(simulation, setup, *seed, "").await?, Users::new(setup));
         for number in 1..setup.members {
             group.join(number).await?;
         }
@@ -94,6 +89,7 @@ impl Run {
         let single =
             if setup.has_faults { None } else { Some(SingleNode::start(&world, setup, *seed).await?) };
         Rare::Cluster.note_if(setup.kind == Kind::Cluster);
+        Rare::TwoMembers.note_if(setup.members == 2);
         Rare::FiveVoters.note_if(setup.kind == Kind::Cluster && setup.members == 5);
         let mut run = Self {
             front: setup.front.map(|kind| Front::new(&group, kind, *seed)),
@@ -146,6 +142,10 @@ impl Run {
     }
 
     fn inflict(&mut self, at: usize, fault: Fault) {
+        // To a member whose clock jumps, the others have been away for that long.
+        if matches!(fault, Fault::ClockAhead { seconds: 600.. }) {
+            self.history.on_long_absence();
+        }
         self.group.inflict(at, fault);
         self.note_faults();
     }
@@ -192,11 +192,13 @@ impl Run {
                 // Garbage collection begins an hour after the start.
                 if seconds > 600 {
                     self.history.on_collection();
+                    self.history.on_long_absence();
                 }
                 self.wait(seconds).await;
             }
             Action::Weeks if !std::mem::replace(&mut self.have_weeks_passed, true) => {
-                self.group.calendar.jump_wall(WEEKS_MS)
+                self.history.on_long_absence();
+                self.group.calendar.jump_wall(WEEKS_MS);
             }
             Action::Join if !is_member => self.join(at, None).await?,
             Action::JoinWithImage(image) if !is_member => self.join(at, Some(image)).await?,
@@ -205,6 +207,7 @@ impl Run {
             }
             Action::Demand(push) => self.demand_answers(at, push).await?,
             _ if !is_member => {}
+            Action::DeployAcross(line, push) => self.deploy_across(at, line, push).await?,
             Action::Fault(fault) => self.inflict(at, fault),
             Action::Restart => {
                 self.history.suspect([at]);

@@ -14,6 +14,7 @@ mod replication;
 mod rules;
 mod safety;
 mod shortened;
+mod sites;
 mod uploads;
 
 use std::time::Duration;
@@ -22,16 +23,15 @@ use bytes::Bytes;
 use dockless_testkit::Response;
 use serde_json::{Value, json};
 
-use crate::change::{Change, INDEX, PLATFORM, Upload, Users};
+use crate::change::{Change, INDEX, PLATFORM, REFERRER, Upload, Users};
 use crate::group::Group;
 use crate::host::{Caller, shown};
 use crate::observation::{Observer, Seen};
 use crate::plan::{APP, Fault, Kind, Setup};
 use crate::run::simulate;
 
-/// The numbers of an image, and of its referrer.
+/// The image that has a referrer.
 const IMAGE: usize = 0;
-const REFERRER: usize = 4;
 
 struct Scene {
     group: Group,

@@ -4,8 +4,8 @@
 
 use dockless_runtime::simulation::Random;
 
-use super::{APP, Action, Draw, Fault, FrontKind, Kind, Logins, Plan, Step, TAGS};
-use crate::change::{Change, Upload};
+use super::{APP, ARTIFACTS, Action, Draw, Fault, FrontKind, Kind, Line, Logins, Plan, Step, TAGS};
+use crate::change::{Change, INDEX, REFERRER, Upload};
 
 /// Longer than `swarm.absent_after` and the pause of a push; than the hour of background collection; than `gc.grace`.
 const MINUTES: u64 = 11 * 60;
@@ -49,6 +49,13 @@ impl Draw<'_> {
             Change::DeleteManifest { repository, image, by_rest },
             Change::RemoveRepository(repository),
         ])
+    }
+
+    /// A tag gets an image, and then another across the line between two sites.
+    fn deployment(&mut self) -> Vec<Step> {
+        let (near, tag) = (self.random.below(self.setup.members - 1), self.pick(&TAGS));
+        let deploy = Action::DeployAcross(self.pick(&[Line::Queued, Line::JustBack]), self.push_to(tag));
+        vec![Step(self.pair().0, Action::Change(self.push_to(tag))), Step(near, deploy)]
     }
 
     fn absence(&mut self) -> Fault {
@@ -150,7 +157,8 @@ const WITH_FAULTS: &[Sequence] = &[
     |draw| vec![Step(draw.member(), Action::PushAndLoseDisk(draw.plain_push()))],
     |draw| {
         let (one, count) = (draw.pair().0, 1 + draw.random.below(3));
-        let replace = Action::ReplaceDisks { count, is_forgotten_first: draw.flag() };
+        let hindrance = draw.pick(&[None, Some(Fault::Isolate), Some(Fault::FullDisk { free: 300 << 10 })]);
+        let replace = Action::ReplaceDisks { count, is_forgotten_first: draw.flag(), hindrance };
         vec![Step(one, Action::Change(draw.plain_push())), Step(one, replace)]
     },
     |draw| {
@@ -158,6 +166,20 @@ const WITH_FAULTS: &[Sequence] = &[
         vec![Step(one, Action::Change(draw.plain_push())), Step(one, Action::Damage(draw.image()))]
     },
     |draw| vec![Step(draw.pair().0, Action::Exclude)],
+    // An image, its referrer and an index are pushed beside a fault, or interrupted by one.
+    |draw| {
+        let (broken, other) = draw.pair();
+        let push = |tag, image| Change::Push { repository: ARTIFACTS, tag, image, upload: Upload::Whole };
+        let (after_ms, crash) = (draw.random.below(60) as u64, draw.crash());
+        let mut late = [push("v2", REFERRER), push("latest", INDEX)];
+        late.rotate_left(draw.random.below(2));
+        vec![
+            Step(broken, Action::Change(push("v1", 0))),
+            Step(draw.pick(&[broken, other]), Action::Interrupted(late[0], after_ms, crash, broken)),
+            Step(other, Action::Change(late[1])),
+            Step(other, Action::Pull(ARTIFACTS, "latest")),
+        ]
+    },
     |draw| vec![Step(draw.setup.members, Action::JoinWithImage(draw.image()))],
 ];
 
@@ -197,6 +219,10 @@ impl Plan {
         if takes_images && draw.setup.has_faults && draw.random.one_in(3) {
             let join = Step(draw.setup.members, Action::JoinWithImage(draw.image()));
             parts.insert(draw.random.below(parts.len() + 1), vec![join]);
+        }
+        if draw.setup.kind == Kind::Swarm && draw.setup.has_faults && draw.random.one_in(4) {
+            let steps = draw.deployment();
+            parts.insert(draw.random.below(parts.len() + 1), steps);
         }
         Self { steps: parts.concat(), ..self }
     }

@@ -11,7 +11,7 @@ use crate::census::Census;
 use crate::change::Change;
 use crate::host::shown;
 use crate::observation::{Name, Seen};
-use crate::plan::{Kind, TAGS};
+use crate::plan::{Fault, Kind, TAGS};
 use crate::reached::Rare;
 
 /// How long they may take to notice the faults and to elect a leader.
@@ -74,7 +74,7 @@ impl Run {
         let is_held = |name: &Name| {
             match *name {
             Name::Tag(repository, _) if self.group.setup.kind == Kind::Swarm => {
-                self.history.readable(None, *name).iter().all(|value| {
+                !self.history.may_await_holder(*name) && self.history.readable(None, *name).iter().all(|value| {
                     matches!(value, Seen::Image(image) if census.holders(repository, *image).any(|one| healthy.contains(&one)))
                 })
             }
@@ -143,17 +143,32 @@ impl Run {
         group.within(NOTICED_WITHIN, reported).await
     }
 
-    /// A broken member of a cluster has the last push, or else says that it is not ready.
+    /// A broken member of a cluster has the last push, or else says that it is not ready. One that is cut off from all
+    /// others marks the old tags that it serves, in a swarm too.
     async fn demand_honest_readiness(&self, push: Change) -> Checked {
-        let (Change::Push { repository, tag, .. }, Kind::Cluster) = (push, self.group.setup.kind) else {
-            return Ok(());
-        };
+        let Change::Push { repository, tag, .. } = push else { return Ok(()) };
+        let is_cluster = self.group.setup.kind == Kind::Cluster;
         let current = self.history.readable(None, Name::Tag(repository, tag));
         let healthy = self.group.healthy();
         for number in self.group.numbers().filter(|number| !healthy.contains(number)) {
             let host = self.group.host(number);
             let is_honest = async || {
-                if !host.is_up() || self.group.shows_safety(host).await.is_err() {
+                let faults = Vec::from_iter(
+                    self.group.faults.borrow().iter().filter(|(at, _)| *at == number).copied(),
+                );
+                if host.is_up() && faults == [(number, Fault::Isolate)] {
+                    let marked = host.unconfirmed().await?.len();
+                    if let seen @ Seen::Image(_) = self.observer(host).pull(repository, tag).await?
+                        && !current.contains(&seen)
+                        && host.unconfirmed().await?.len() == marked
+                    {
+                        return Err(format!(
+                            "an old tag is served in silence: {tag} is {seen:?} at {}",
+                            host.name()
+                        ));
+                    }
+                }
+                if !is_cluster || !host.is_up() || self.group.shows_safety(host).await.is_err() {
                     return Ok(());
                 }
                 match self.observer(host).pull(repository, tag).await? {

@@ -1,6 +1,8 @@
 //! The steps of the operator: machines join and go, and disks are replaced. Nobody pulls before a disk is destroyed,
 //! because a pull makes a further copy.
 
+use std::time::Duration;
+
 use dockless_meta::UnusedCause;
 use dockless_oci::RepositoryName;
 use dockless_oci::manifest::ReferenceKind;
@@ -11,7 +13,7 @@ use crate::census::Census;
 use crate::change::{Change, Upload};
 use crate::host::Host;
 use crate::observation::Seen;
-use crate::plan::{APP, Action, HOME, Kind, Logins};
+use crate::plan::{APP, Action, Fault, HOME, Kind, Logins};
 use crate::reached::Rare;
 
 impl Run {
@@ -50,7 +52,7 @@ impl Run {
                 self.calm().await?;
                 self.group.leave(at).await?;
             }
-            Action::ReplaceDisks { count, is_forgotten_first } => {
+            Action::ReplaceDisks { count, is_forgotten_first, hindrance } => {
                 Rare::DisksReplacedInTurn.note_if(count > 1);
                 let members = Vec::from_iter(self.group.numbers());
                 let in_turn = members.iter().cycle().skip_while(|number| **number != at).take(count);
@@ -66,6 +68,11 @@ impl Run {
                         self.group.await_safety(*number).await?;
                     }
                     self.group.replace_disk(*number, is_forgotten_first).await?;
+                    if let Some(fault) =
+                        hindrance.filter(|_| is_storage && self.group.setup.kind == Kind::Swarm)
+                    {
+                        self.hinder(*number, fault).await?;
+                    }
                 }
             }
             Action::Restore => {
@@ -81,6 +88,26 @@ impl Run {
         }
         self.forget_deleted_images().await;
         self.heal_faults().await
+    }
+
+    /// A fault hits a new member. Whenever it says that it is ready, each image must be on two disks.
+    async fn hinder(&self, at: usize, fault: Fault) -> Checked {
+        Rare::HinderedNewMember.note();
+        self.group.world.clock.sleep(Duration::from_millis(500 * (self.turn as u64 % 5))).await;
+        self.group.inflict(at, fault);
+        self.wait(8).await;
+        self.group.wires.change(|ways| ways.cuts.clear());
+        // Longer than a member repeats a replica that fails before it turns to another.
+        for pause in [1, 3, 150] {
+            self.wait(pause).await;
+            if self.group.says_ready(at).await {
+                let census = Census::take(&self.group, &self.users.images, &self.scope);
+                if let Some(image) = census.image_on_one_disk(&self.history) {
+                    return Err(format!("a new member is ready too early: {image}"));
+                }
+            }
+        }
+        self.group.repair().await
     }
 
     /// An image whose last tag was deleted gets no new replicas, so it goes with the last member that has it. The single
@@ -107,14 +134,15 @@ impl Run {
         }
     }
 
-    /// A push that waits for a second copy survives the loss of the first.
+    /// A push that waits for a second copy survives the loss of the first, unless `dockless pulls` marks it.
     async fn push_and_lose_disk(&mut self, at: usize, push: Change) -> Checked {
         self.calm().await?;
+        let marked = self.group.host(at).unconfirmed().await?.len();
         let response = self.users.change(self.group.host(at), push).await;
         self.history.record(Some(at), push, &response);
         let setup = &self.group.setup;
         let waits = setup.kind == Kind::Cluster || self.group.acknowledge != Some(1) || setup.is_cache(at);
-        if response.status == 201 && waits && response.header("warning").is_none() {
+        if response.status == 201 && waits && self.group.host(at).unconfirmed().await?.len() == marked {
             Rare::DiskLostAfterPush.note();
             self.group.replace_disk(at, true).await?;
         }

@@ -29,7 +29,7 @@ fn members_that_are_all_new_do_not_wait_for_one_that_left_before_them() {
         Step(3, set(APP, "v2", 3)),
         Step(2, revoke("carol")),
         Step(0, revoke("bob")),
-        Step(1, Action::ReplaceDisks { count: 3, is_forgotten_first: false }),
+        Step(1, Action::ReplaceDisks { count: 3, is_forgotten_first: false, hindrance: None }),
         Step(1, push("v1", 0, Upload::Chunks)),
     ];
     let setup = Setup { logins: Logins::Always, has_retention: true, has_policy: true, ..super::swarm(4, 2) };

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{APP, Change, Fault, IMAGE, Kind, PLATFORM, Setup, Upload, play, shown, swarm};
+use super::{APP, Change, Fault, IMAGE, Kind, Observer, PLATFORM, Seen, Setup, Upload, play, shown, swarm};
 
 const PUSH: Change = Change::Push { repository: APP, tag: "v1", image: IMAGE, upload: Upload::Whole };
 
@@ -61,4 +61,46 @@ fn layers_of_a_refused_push_that_are_lost_with_their_node_hold_up_nothing() {
         scene.group.settle().await.unwrap();
         scene.pull(1, "v1", IMAGE).await;
     });
+}
+
+#[test]
+fn a_manifest_is_refused_at_any_member_if_its_layers_were_removed_during_the_push() {
+    for kind in [Kind::Swarm, Kind::Cluster] {
+        for receiver in [0, 1] {
+            play(Setup::plain(kind, 3, 3), "", async move |scene| {
+                scene.push(0, APP, "v1", IMAGE).await;
+                let (image, first) = (&scene.users.images[PLATFORM], scene.group.host(0));
+                for blob in image.blobs() {
+                    let target = format!("/v2/{APP}/blobs/uploads/?digest={}", blob.digest);
+                    scene.users.send(first, "POST", &target, Some(blob)).await.expect(201);
+                }
+                scene.users.change(first, Change::RemoveRepository(APP)).await.expect(200);
+                let (host, target) = (scene.group.host(receiver), format!("/v2/{APP}/manifests/v2"));
+                let pushed = scene.users.send(host, "PUT", &target, Some(&image.manifest)).await;
+                pushed.expect_error(400, "MANIFEST_BLOB_UNKNOWN");
+                assert_eq!(Observer { users: &scene.users, host }.pull(APP, "v2").await, Ok(Seen::Absent));
+            });
+        }
+    }
+}
+
+#[test]
+fn a_deletion_is_remembered_for_ninety_days() {
+    for (days, expected) in [(89, Seen::Absent), (91, Seen::Image(IMAGE))] {
+        play(swarm(2, 2), "", async move |scene| {
+            scene.push(0, APP, "v1", IMAGE).await;
+            scene.group.settle().await.unwrap();
+            scene.stop(1).await;
+            let deletion = Change::DeleteTag { repository: APP, tag: "v1", by_rest: false };
+            scene.users.change(scene.group.host(0), deletion).await.expect(202);
+            scene.stop(0).await;
+            scene.group.calendar.jump_wall(days * 86_400_000);
+            // A node forgets old deletions when it starts.
+            scene.start(0).await;
+            scene.wait(5).await;
+            scene.group.heal().await.unwrap();
+            let observer = Observer { users: &scene.users, host: scene.group.host(0) };
+            assert_eq!(observer.pull(APP, "v1").await, Ok(expected), "after {days} days");
+        });
+    }
 }

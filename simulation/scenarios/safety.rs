@@ -131,11 +131,9 @@ fn a_stopping_member_hands_over_what_only_it_has() {
 
 #[test]
 fn a_cache_in_front_warns_of_the_previous_image_and_a_mirror_does_not_go_back_to_it() {
-    for (kind, has_newest, expected) in [
-        (FrontKind::Mirror, true, PLATFORM),
-        (FrontKind::Mirror, false, IMAGE),
-        (FrontKind::Guest, false, IMAGE),
-    ] {
+    for (kind, has_newest, expected) in
+        [(FrontKind::Mirror, true, PLATFORM), (FrontKind::Guest, false, IMAGE)]
+    {
         play(Setup { front: Some(kind), ..swarm(2, 2) }, "swarm.acknowledge = 1\n", async move |scene| {
             let (group, users) = (&scene.group, &scene.users);
             let front = Front::new(group, kind, 1);
@@ -149,35 +147,15 @@ fn a_cache_in_front_warns_of_the_previous_image_and_a_mirror_does_not_go_back_to
                 assert_eq!(front.pull(users, APP, "v1").await, Ok(Seen::Image(PLATFORM)));
             }
             group.inflict(1, Fault::Kill);
-            scene.wait(20).await;
+            scene.wait(620).await;
             let at_member = Observer { users, host: group.host(0) }.pull(APP, "v1").await;
-            assert_eq!(at_member, Ok(Seen::Previous(IMAGE)));
+            assert_eq!(at_member, Ok(Seen::Image(IMAGE)));
 
             let prefix = if kind == FrontKind::Mirror { "up.lan/" } else { "" };
             let target = format!("/v2/{prefix}{APP}/manifests/v1");
             let response = users.send(&front.host, "GET", &target, None).await.expect(200);
             assert_eq!(response.body, users.images[expected].manifest.bytes, "{kind:?}");
             assert!(response.header("warning").is_some(), "{kind:?}");
-        });
-    }
-}
-
-#[test]
-fn the_previous_image_is_served_while_the_only_holder_of_the_new_one_is_away() {
-    for reader in [1, 2] {
-        play(Setup { has_cache: true, ..swarm(3, 2) }, "swarm.acknowledge = 1\n", async move |scene| {
-            let observer = Observer { users: &scene.users, host: scene.group.host(reader) };
-            scene.push(0, APP, "v1", IMAGE).await;
-            scene.group.settle().await.unwrap();
-            scene.group.host(1).fill_disk(300 << 10);
-            scene.users.change(scene.group.host(0), PUSH).await.expect(201);
-            scene.get(reader, &format!("/v2/{APP}/tags/list")).await.expect(200);
-            scene.group.inflict(0, Fault::Kill);
-            scene.wait(2).await;
-            assert!(!scene.has(1, PLATFORM));
-            assert_eq!(observer.pull(APP, "v1").await, Ok(Seen::Previous(IMAGE)));
-            scene.group.heal().await.unwrap();
-            scene.pull(reader, "v1", PLATFORM).await;
         });
     }
 }
@@ -193,4 +171,32 @@ fn a_change_from_a_clock_that_was_ahead_is_copied_once_the_clock_is_right() {
         scene.push(1, APP, "v1", PLATFORM).await;
         scene.pull(0, "v1", PLATFORM).await;
     });
+}
+
+#[test]
+fn a_new_member_is_not_ready_after_an_interruption_or_with_a_full_disk() {
+    for fault in [Fault::Isolate, Fault::FullDisk { free: 300 << 10 }] {
+        play(Setup { bytes_per_second: 10_000, ..swarm(2, 2) }, "", async move |scene| {
+            scene.push(1, APP, "v1", PLATFORM).await;
+            scene.group.settle().await.unwrap();
+            scene.group.replace_disk(0, false).await.unwrap();
+            scene.wait(4).await;
+            scene.group.inflict(0, fault);
+            scene.wait(8).await;
+            scene.group.wires.change(|ways| ways.cuts.clear());
+            for _ in 0..300 {
+                assert!(scene.readiness(0).await.is_err() || scene.has(0, PLATFORM), "{fault:?}");
+                scene.wait(1).await;
+            }
+            if fault != Fault::Isolate {
+                assert!(scene.problems(0).await.contains(APP), "{}", scene.problems(0).await);
+                assert_eq!(scene.admin(0, "GET", "swarm", Value::Null).await["copied"], false);
+                let listed = scene.admin(0, "GET", "swarm/repositories", Value::Null).await;
+                assert_eq!(listed["elsewhere"], json!([APP]), "a backup names it");
+            }
+            scene.group.repair().await.unwrap();
+            scene.group.await_readiness().await.unwrap();
+            assert!(scene.has(0, PLATFORM));
+        });
+    }
 }

@@ -1,5 +1,5 @@
 //! Proves that the simulator can fail: applies each patch of `simulation/planted/` in turn, and demands that a seed
-//! finds it.
+//! finds it. A patch with a line `Test: WORDS` must be found by `cargo xtask test WORDS` instead.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,11 @@ pub(super) fn run(root: &Path, names: &[&str]) -> Result<(), String> {
     let (mut lines, mut missed) = (Vec::new(), 0);
     for patch in patches(root, names)? {
         apply(root, &patch, &[])?;
-        let found = first_failure(root);
+        let text = fs::read_to_string(&patch).unwrap_or_default();
+        let found = match text.lines().find_map(|line| line.strip_prefix("Test: ")) {
+            Some(words) => failed_test(root, words),
+            None => first_failure(root),
+        };
         apply(root, &patch, &["--reverse"])?;
         let found = found?;
         missed += usize::from(found.is_none());
@@ -61,6 +65,18 @@ fn first_failure(root: &Path) -> Result<Option<String>, String> {
             }
         })?;
     if passed || failure.is_some() { Ok(failure) } else { Err("the simulator did not run".to_owned()) }
+}
+
+/// The summary of a run in which a test has failed.
+fn failed_test(root: &Path, words: &str) -> Result<Option<String>, String> {
+    let mut summary = None;
+    let passed =
+        Program::cargo(root).arguments(["xtask", "test"]).arguments(words.split(' ')).lines(|line| {
+            if line.contains(" passed, ") && line.ends_with(" failed") && !line.ends_with(" 0 failed") {
+                summary = Some(line.to_owned());
+            }
+        })?;
+    if passed || summary.is_some() { Ok(summary) } else { Err(format!("`test {words}` did not run")) }
 }
 
 #[cfg(test)]
