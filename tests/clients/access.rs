@@ -219,7 +219,7 @@ fn docker_logs_in_and_shows_errors() {
     contains_all(&pull(&private).fails(), &["denied"]);
     contains_all(&docker_login("alice", "wrong").fails(), &["unauthorized"]);
     docker_login("bob", "builder").ok();
-    contains_all(&pull(&private).fails(), &["denied"]);
+    contains_all(&pull(&private).fails(), &["bob may not pull"]);
     docker_login("alice", "wonderland").ok();
     node.sends(stored.total(), || pull(&private).ok());
     let pushed = node.image("alice/pushed:v1");
@@ -227,7 +227,7 @@ fn docker_logs_in_and_shows_errors() {
     engine.docker(sandbox).words("push").arg(&pushed).ok();
     node.holds_pushed("alice/pushed", "v1");
     docker_login("bob", "builder").ok();
-    contains_all(&engine.docker(sandbox).words("push").arg(&pushed).fails(), &["denied"]);
+    contains_all(&engine.docker(sandbox).words("push").arg(&pushed).fails(), &["bob may not"]);
 }
 
 #[test]

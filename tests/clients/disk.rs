@@ -188,18 +188,18 @@ fn docker_and_podman_say_what_is_full_and_push_again_when_there_is_room() {
         for output in engines.push(&BUILT, &names(space)) {
             contains_all(&output.fails(), &[why]);
         }
-        assert_eq!(node.get(&format!("/v2/{space}/docker/tags/list")).status, 404, "nothing was tagged");
+        assert_eq!(node.get(&format!("/v2/{space}/docker/manifests/v1")).status, 404, "nothing was tagged");
         assert_eq!(
             std::fs::read_dir(node.data().join("store/uploads")).unwrap().count(),
             0,
             "nothing half done"
         );
     };
-    refused("small", "denied: the quota of small/** is used up");
+    refused("small", "the quota of small/** is used up");
 
     // Both begin to push, and the disk is full before they end.
     let other = fill(&disk, 3 << 20);
-    refused("large", "denied: the disk of the registry is full");
+    refused("large", "the disk of the registry is full");
     std::fs::remove_file(other).unwrap();
     for output in engines.push(&BUILT, &names("large")) {
         output.ok();

@@ -4,16 +4,6 @@ use crate::inside::layout::GREETING;
 use crate::inside::tool::contains_all;
 use crate::inside::{Dockerd, Flavour, Layout, Node, Sandbox};
 
-/// The docker clients of this machine: Debian's, and another one that is earlier in `PATH`.
-fn clients() -> Vec<String> {
-    let mut clients = vec!["/usr/bin/docker".to_owned()];
-    let other = "/usr/local/bin/docker".to_owned();
-    if std::path::Path::new(&other).exists() {
-        clients.push(other);
-    }
-    clients
-}
-
 fn run(engine: &Dockerd, sandbox: &Sandbox, image: &str) -> String {
     engine.docker(sandbox).words("run --rm --network none").arg(image).ok()
 }
@@ -21,19 +11,15 @@ fn run(engine: &Dockerd, sandbox: &Sandbox, image: &str) -> String {
 /// Pulls an image by tag and by digest, each into an emptied store, and runs it.
 fn pull_and_run(flavour: Flavour) {
     let (node, sandbox) = (Node::start(), Sandbox::new());
-    let mut engine = Dockerd::start(&sandbox, None);
+    let engine = Dockerd::start(&sandbox, None);
     let mut layout = Layout::new(sandbox.path("layout"));
     let stored = layout.runnable("v1", flavour, 3);
     node.push("run/app", "v1", &layout, &stored);
-    for client in clients() {
-        engine = engine.spoken_to_by(&client);
-        for image in [node.image("run/app:v1"), node.image(&format!("run/app@{}", stored.digest))] {
-            engine.empty(&sandbox);
-            let output =
-                node.sends(stored.total(), || engine.docker(&sandbox).words("pull").arg(&image).ok());
-            contains_all(&output, &[&format!("Digest: {}", stored.digest)]);
-            assert_eq!(run(&engine, &sandbox, &image).trim(), GREETING, "{image}");
-        }
+    for image in [node.image("run/app:v1"), node.image(&format!("run/app@{}", stored.digest))] {
+        engine.empty(&sandbox);
+        let output = node.sends(stored.total(), || engine.docker(&sandbox).words("pull").arg(&image).ok());
+        contains_all(&output, &[&format!("Digest: {}", stored.digest)]);
+        assert_eq!(run(&engine, &sandbox, &image).trim(), GREETING, "{image}");
     }
 }
 
@@ -64,23 +50,20 @@ fn the_image_for_this_platform_is_pulled_from_an_index() {
 #[test]
 fn a_built_image_is_pushed_and_pulled_unchanged() {
     let (node, sandbox) = (Node::start(), Sandbox::new());
-    let mut engine = Dockerd::start(&sandbox, None);
-    for (number, client) in clients().iter().enumerate() {
-        engine = engine.spoken_to_by(client);
-        let name = format!("built/app{number}");
-        let image = node.image(&format!("{name}:v1"));
-        engine.build(&sandbox, &image, 30 + number as u64);
-        let mut output = String::new();
-        let received = node.received_by(|| output = engine.docker(&sandbox).words("push").arg(&image).ok());
-        let (digest, total) = node.holds_pushed(&name, "v1");
-        assert!(received >= total, "{received} of {total} bytes were received");
-        contains_all(&output, &[&format!("v1: digest: {digest} size: ")]);
-        for image in [image, node.image(&format!("{name}@{digest}"))] {
-            engine.empty(&sandbox);
-            let output = node.sends(total, || engine.docker(&sandbox).words("pull").arg(&image).ok());
-            contains_all(&output, &[&format!("Digest: {digest}")]);
-            assert_eq!(run(&engine, &sandbox, &image).trim(), GREETING, "{image}");
-        }
+    let engine = Dockerd::start(&sandbox, None);
+    let name = "built/app";
+    let image = node.image(&format!("{name}:v1"));
+    engine.build(&sandbox, &image, 30);
+    let mut output = String::new();
+    let received = node.received_by(|| output = engine.docker(&sandbox).words("push").arg(&image).ok());
+    let (digest, total) = node.holds_pushed(name, "v1");
+    assert!(received >= total, "{received} of {total} bytes were received");
+    contains_all(&output, &[&format!("v1: digest: {digest} size: ")]);
+    for image in [image, node.image(&format!("{name}@{digest}"))] {
+        engine.empty(&sandbox);
+        let output = node.sends(total, || engine.docker(&sandbox).words("pull").arg(&image).ok());
+        contains_all(&output, &[&format!("Digest: {digest}")]);
+        assert_eq!(run(&engine, &sandbox, &image).trim(), GREETING, "{image}");
     }
 }
 
@@ -106,7 +89,7 @@ fn an_unknown_image_is_reported() {
     let (node, sandbox) = (Node::start(), Sandbox::new());
     let engine = Dockerd::start(&sandbox, None);
     let output = engine.docker(&sandbox).words("pull").arg(node.image("no/such:v1")).fails();
-    contains_all(&output, &["manifest for", "not found: manifest unknown"]);
+    contains_all(&output, &["no/such:v1", "not found"]);
 }
 
 #[test]

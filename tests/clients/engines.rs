@@ -4,6 +4,7 @@
 mod changes;
 mod clients;
 mod containerd;
+mod containerd_store;
 mod copies;
 mod debian;
 mod failures;
@@ -15,4 +16,3 @@ mod relay;
 mod requests;
 mod saves;
 mod terms;
-mod trixie;

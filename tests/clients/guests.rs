@@ -115,7 +115,12 @@ fn section_a_registry_for_a_team() {
             }
             ["docker", ..] if comment.trim() == "refused" => {
                 let refusal = machine.docker(&arguments).fails();
-                assert!(refusal.contains("denied") || refusal.contains("unauthorized"), "{refusal}");
+                assert!(
+                    ["denied", "unauthorized", "may not", "is wrong"]
+                        .iter()
+                        .any(|words| refusal.contains(words)),
+                    "{refusal}"
+                );
             }
             ["docker", ..] => drop(machine.docker(&arguments).ok()),
             ["poweroff"] => {

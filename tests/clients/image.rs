@@ -69,7 +69,7 @@ fn in_docker_the_container_serves_images_of_that_docker() {
     let engine = routed(&sandbox, &network);
     let docker = |words: &str| engine.docker(&sandbox).words(words);
     let context = sandbox.context(5);
-    let build = docker("build --quiet --tag you/app:1 --file").env("DOCKER_BUILDKIT", "0");
+    let build = docker("build --quiet --tag you/app:1 --file");
     let id = build.arg(context.join("Containerfile")).arg(&context).ok();
     contains_all(&docker("load --input").arg(archive()).ok(), &["Loaded image: dockless:latest"]);
 

@@ -25,6 +25,7 @@ mod crane;
 mod disk;
 mod distribution;
 mod docker;
+mod durability;
 mod encryption;
 mod engines;
 mod extra;

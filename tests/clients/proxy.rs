@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use dockless_testkit::process::{Options, free_port};
 
 use crate::inside::tool::{Tool, contains_all};
-use crate::inside::{Dockerd, Flavour, Layout, Node, Sandbox};
+use crate::inside::{Dockerd, DockerdOptions, Flavour, Layout, Node, Sandbox};
 
 /// nginx in front of a node, with its own certificate.
 struct Nginx {
@@ -106,7 +106,8 @@ fn through(settings: &str) {
     password(sandbox.podman().words("login").arg(&cert_dir)).ok();
     node.sends(stored.total(), || sandbox.podman().words("pull --quiet").arg(&cert_dir).arg(&remote).ok());
 
-    let engine = Dockerd::start(&sandbox, None);
+    let environment = &[("SSL_CERT_FILE", nginx.certificate.to_str().unwrap())];
+    let engine = Dockerd::with(&sandbox, &DockerdOptions { environment, ..DockerdOptions::default() });
     password(engine.docker(&sandbox).words("login")).ok();
     let image = format!("{}/proxied/app:v1", nginx.host);
     node.sends(stored.total(), || engine.docker(&sandbox).words("pull").arg(&image).ok());

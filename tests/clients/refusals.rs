@@ -27,17 +27,17 @@ fn pushes(node: &Node) -> (String, String) {
 fn a_too_large_layer_is_rejected() {
     let node = node("DOCKLESS_UPLOADS_BYTES_MAX", "1MiB");
     let (docker, podman) = pushes(&node);
-    contains_all(&docker, &["denied: the upload is larger than this registry accepts"]);
+    contains_all(&docker, &["the upload is larger than this registry accepts"]);
     assert!(!docker.contains("Retrying"), "docker must not retry: {docker}");
     contains_all(&podman, &["denied: the upload is larger than this registry accepts"]);
-    assert_eq!(node.get("/v2/refused/app/tags/list").status, 404, "nothing was tagged");
+    assert_eq!(node.get("/v2/refused/app/manifests/v1").status, 404, "nothing was tagged");
 }
 
 #[test]
 fn a_read_only_node_rejects_pushes() {
     let node = Node::with(&Options { arguments: vec!["--read-only".to_owned()], ..Options::default() });
     let (docker, podman) = pushes(&node);
-    contains_all(&docker, &["unsupported: the registry is read-only at present"]);
+    contains_all(&docker, &["the registry is read-only at present"]);
     assert!(!docker.contains("Retrying"), "docker must not retry: {docker}");
     contains_all(&podman, &["unsupported: the registry is read-only at present"]);
 }
@@ -46,7 +46,7 @@ fn a_read_only_node_rejects_pushes() {
 fn a_full_disk_rejects_pushes() {
     let node = node("DOCKLESS_LIMITS_DISK_FREE_MIN", "1000000GiB");
     let (docker, podman) = pushes(&node);
-    contains_all(&docker, &["denied: the disk of the registry is full"]);
+    contains_all(&docker, &["the disk of the registry is full"]);
     assert!(!docker.contains("Retrying"), "docker must not retry: {docker}");
     contains_all(&podman, &["denied: the disk of the registry is full"]);
 }
@@ -58,7 +58,7 @@ fn an_exhausted_quota_rejects_pushes() {
     std::fs::write(&file, "[[storage.quotas]]\nrepositories = 'refused/**'\nbytes = '1MiB'\n").unwrap();
     let node = node("DOCKLESS_CONFIG", file.to_str().unwrap());
     let (docker, podman) = pushes(&node);
-    contains_all(&docker, &["denied: the quota of refused/** is used up"]);
+    contains_all(&docker, &["the quota of refused/** is used up"]);
     assert!(!docker.contains("Retrying"), "docker must not retry: {docker}");
     contains_all(&podman, &["denied: the quota of refused/** is used up"]);
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::guides::{Machine, block, fill};
 use crate::inside::layout::GREETING;
 use crate::inside::tool::{Tool, contains_all};
-use crate::inside::{Containerd, Dockerd, DockerdOptions, Flavour, Layout, Node, Sandbox};
+use crate::inside::{Containerd, Dockerd, Flavour, Layout, Node, Sandbox};
 
 const GUIDE: &str = "docs/guides/send.md";
 
@@ -32,12 +32,9 @@ impl Server {
         Self::new("docker", Some(Dockerd::start(&sandbox, None)), None, sandbox)
     }
 
-    fn docker_with_containerd_store() -> Self {
-        let sandbox = Sandbox::trixie();
-        let config = sandbox.write("daemon.json", r#"{"features":{"containerd-snapshotter":true}}"#);
-        let arguments = &["--config-file", &config.display().to_string()];
-        let docker = Dockerd::with(&sandbox, &DockerdOptions { arguments, ..DockerdOptions::default() });
-        Self::new("docker", Some(docker), None, sandbox)
+    fn classic_docker() -> Self {
+        let sandbox = Sandbox::new();
+        Self::new("docker", Some(Dockerd::classic(&sandbox)), None, sandbox)
     }
 
     fn podman() -> Self {
@@ -142,11 +139,7 @@ impl Laptop {
     /// Builds `app:1`, and removes the earlier build.
     fn build(&self, version: &str) {
         self.sandbox.write("app/version", version);
-        self.docker
-            .docker(&self.sandbox)
-            .env("DOCKER_BUILDKIT", "0")
-            .words("build --quiet --tag app:1 app")
-            .ok();
+        self.docker.docker(&self.sandbox).words("build --quiet --tag app:1 app").ok();
         self.docker.docker(&self.sandbox).words("image prune --force").ok();
     }
 
@@ -203,13 +196,13 @@ fn only_what_is_missing_travels(server: Server) {
 }
 
 #[test]
-fn docker_gets_only_what_it_lacks() {
-    only_what_is_missing_travels(Server::docker());
+fn docker_with_the_classic_store_gets_only_what_it_lacks() {
+    only_what_is_missing_travels(Server::classic_docker());
 }
 
 #[test]
 fn docker_with_the_containerd_store_gets_only_what_it_lacks() {
-    only_what_is_missing_travels(Server::docker_with_containerd_store());
+    only_what_is_missing_travels(Server::docker());
 }
 
 #[test]
@@ -262,7 +255,7 @@ fn an_image_of_the_node_arrives_for_the_platform_of_the_target() {
     let send = |server: &Server, image: &str| {
         server.reached_by(node.command("send").env("PATH", "/usr/bin").arg(image), "cat")
     };
-    let (older, newer) = (Server::docker(), Server::docker_with_containerd_store());
+    let (older, newer) = (Server::classic_docker(), Server::docker());
     for server in [&older, &newer] {
         // The lower layers of the second image differ only in their compression.
         for (image, layers) in [("app:multi", 3), ("app:zstd", 1)] {
@@ -318,7 +311,7 @@ fn the_guide_reaches_two_servers_and_a_room() {
     let (url, podman) = (line.split(' ').nth(2).unwrap(), Server::podman());
     assert!(url.starts_with("http://192.168.77.1:"), "{log}");
     servers[0].shell("docker rmi app:1").ok();
-    for visitor in [&servers[0], &Server::docker_with_containerd_store(), &podman] {
+    for visitor in [&servers[0], &Server::classic_docker(), &podman] {
         let line = line.replace("docker", &format!("env {} {}", visitor.environment, visitor.engine));
         machine.run(&line);
         assert_eq!(visitor.run("app:1", ""), GREETING);

@@ -232,7 +232,9 @@ fn images_of_an_engine_are_served_and_loaded_only_when_signed() {
     let node = Node::with(&options);
     node.get("/v2/built/manifests/1").expect_error(403, "DENIED");
     dockless(&sandbox, &node, "sign built:1 --key release.key").ok();
-    let config = node.get("/v2/built/manifests/1").expect(200).json()["config"]["digest"].take();
+    let index = node.get("/v2/built/manifests/1").expect(200).json();
+    let image = format!("/v2/built/manifests/{}", index["manifests"][0]["digest"].as_str().unwrap());
+    let config = node.get(&image).expect(200).json()["config"]["digest"].take();
     let node = node.restarted(&options);
     node.get(&format!("/v2/built/blobs/{}", config.as_str().unwrap())).expect(200);
 

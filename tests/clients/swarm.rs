@@ -7,3 +7,4 @@ mod engines;
 mod extra;
 pub(crate) mod members;
 mod nat;
+mod pair;

@@ -1,6 +1,7 @@
 //! `cargo xtask test`: the tiers of tests, and one line at the end that says how many passed.
 
 mod conda;
+mod engines;
 pub(crate) mod long;
 pub(crate) mod node_packages;
 pub(crate) mod packages;
@@ -18,6 +19,7 @@ use std::path::{Path, PathBuf};
 use crate::build::{self, Warnings};
 use crate::phases::Phases;
 use crate::workspace::{PRODUCT_TESTS, Selection, Workspace};
+use engines::Series;
 pub(crate) use runner::Runner;
 pub(crate) use short::Share;
 
@@ -89,6 +91,7 @@ pub(crate) fn while_installing_clients<T>(
             phases.run("install clients: Debian", packages::install)?;
             phases.run("install clients: Go and Python", || tools::build(root, &target))?;
             phases.run("install clients: conda", || conda::install_clients(&target.join("tools")))?;
+            phases.run("install clients: docker 28", || Series::Docker28.install(&target.join("tools")))?;
             phases.run("install clients: npm", || node_packages::install(root, &target))?;
             phases.run("install clients: Debian 13", || trixie::make(&target.join("tools")))
         });

@@ -1,7 +1,6 @@
 //! Changes in docker are visible to the next request, because names are not cached.
 
 use std::collections::BTreeSet;
-use std::fs;
 
 use super::machine::{Machine, ServedImage, repositories, serve, tags, until};
 use crate::inside::Node;
@@ -18,7 +17,7 @@ fn the_next_pull_sees_every_change_of_an_image() {
     let node = serve(&[one.engine.host()], &[]);
     let image = node.image("app:1");
     is_gone(&node, "app", "1");
-    contains_all(&other.docker("pull").arg(&image).fails(), &["manifest unknown"]);
+    contains_all(&other.docker("pull").arg(&image).fails(), &["not found"]);
     let pulled = || {
         other.docker("pull").arg(&image).ok();
         assert_eq!(other.id(&image), one.id("app:1"));
@@ -44,7 +43,7 @@ fn the_next_pull_sees_every_change_of_an_image() {
     one.docker("save app:1 --output").arg(&archive).ok();
     one.docker("rmi app:1").ok();
     is_gone(&node, "app", "1");
-    contains_all(&other.docker("pull").arg(&image).fails(), &["manifest unknown"]);
+    contains_all(&other.docker("pull").arg(&image).fails(), &["not found"]);
     assert_eq!(tags(&node, "app"), ["two"]);
     // The image still has other names.
     let _ = node.get(&format!("/v2/app/manifests/{}", retagged.digest)).expect(200);
@@ -53,7 +52,8 @@ fn the_next_pull_sees_every_change_of_an_image() {
     node.get("/v2/app/tags/list").expect_error(404, "NAME_UNKNOWN");
     one.docker("load --input").arg(&archive).ok();
     assert_eq!(pulled(), retagged);
-    assert_eq!(fs::read_dir(node.data().join("engines")).map_or(0, Iterator::count), 0, "layers were copied");
+    let copied = one.sandbox.tool("find").arg(node.data()).words("-path */engines/* -type f").ok();
+    assert_eq!(copied, "", "layers were copied");
 }
 
 #[test]

@@ -37,7 +37,7 @@ fn other_clients_pull_images_of_docker() {
         let copy = copy.arg(format!("docker://{image}")).arg(format!("dir:{}", folder.display()));
         node.sends(shown.total(), || copy.ok());
         let manifest = std::fs::read(folder.join("manifest.json")).unwrap();
-        assert_eq!(Digest::sha256(&manifest), shown.digest);
+        assert_eq!(Digest::sha256(&manifest), shown.manifest);
     }
 
     let containerd = Containerd::start(&sandbox);

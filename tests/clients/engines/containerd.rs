@@ -5,7 +5,7 @@ use std::process::Command;
 use super::machine::{Machine, repositories, serve, tags, until};
 use crate::inside::layout::GREETING;
 use crate::inside::tool::{ToolOutput, contains_all};
-use crate::inside::{Containerd, Dockerd, DockerdOptions, Flavour, Layout, Node, Sandbox, Stored};
+use crate::inside::{Containerd, Flavour, Layout, Node, Sandbox, Stored};
 
 /// Imports all images of a layout into a namespace, as tags of a repository.
 fn import(engine: &Containerd, sandbox: &Sandbox, namespace: &str, layout: &Layout, repository: &str) {
@@ -134,12 +134,8 @@ fn pushed_images_are_loaded_into_containerd_1_7_unchanged() {
 }
 
 #[test]
-fn pushed_images_keep_their_digest_in_docker_26() {
-    let sandbox = Sandbox::trixie();
-    let config = sandbox.write("daemon.json", r#"{"features": {"containerd-snapshotter": true}}"#);
-    let arguments = &["--config-file", &config.display().to_string()];
-    let docker = Dockerd::with(&sandbox, &DockerdOptions { arguments, ..DockerdOptions::default() });
-    let one = Machine { engine: docker, sandbox };
+fn pushed_images_keep_their_digest_in_dockers_containerd_store() {
+    let one = Machine::new();
     let node = serve(&[one.engine.host()], &["--engine-load"]);
     let mut layout = Layout::new(one.sandbox.path("layout"));
     let index = crate::multi_arch(&mut layout);

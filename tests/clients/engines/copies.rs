@@ -20,7 +20,7 @@ fn an_image_is_built_by_one_docker_and_run_by_another() {
     let output = node.sends(shown.total(), || other.docker("pull").arg(&image).ok());
     contains_all(&output, &[&format!("Digest: {}", shown.digest), "Downloaded newer image"]);
     assert_eq!(other.id(&image), one.id("hello:1"));
-    assert_eq!(shown.config.0, one.id("hello:1"), "the config has changed");
+    one.has("hello:1", &shown);
     other.runs(&image);
 
     let output = node.sends(0, || other.docker("pull").arg(&image).ok());
@@ -32,7 +32,7 @@ fn an_image_is_built_by_one_docker_and_run_by_another() {
     let new = more.total() - shown.layers[0].1;
     assert!(new < LITTLE_BYTES);
     let output = node.sends(new, || other.docker("pull").arg(&image).ok());
-    contains_all(&output, &["Already exists", "Pull complete"]);
+    contains_all(&output, &["Pull complete"]);
     assert_eq!(other.id(&image), one.id("hello:2"));
     other.runs(&image);
     contains_all(&node.command("pulls").ok(), &["hello:2", &format!("engine {}", one.engine.host())]);
@@ -94,4 +94,22 @@ fn a_docker_on_another_host_pulls_after_trusting_the_node() {
     assert_eq!(id.trim(), one.id("hello:1"));
     let output = engine.docker(&there.sandbox).words("run --rm --network none").arg(&image).ok();
     assert_eq!(output.trim(), crate::inside::layout::GREETING);
+}
+
+#[test]
+fn layers_of_the_classic_store_are_read_in_place_and_keep_their_image_id() {
+    let (one, other) = (Machine::classic(), Machine::classic());
+    let node = serve(&[one.engine.host()], &[]);
+    one.build("base:1", 4);
+    one.build_on("base:1", "hello:1", "on top");
+    let (image, shown) = (node.image("hello:1"), ServedImage::of(&node, "hello", "1"));
+    one.has("hello:1", &shown);
+    node.sends(shown.total(), || other.docker("pull").arg(&image).ok());
+    other.has(&image, &shown);
+    other.runs(&image);
+    let engines = node.command("engines").ok();
+    assert!(engines.contains("overlay2") && !engines.contains("exported"), "{engines}");
+    let (second, listed) =
+        (serve(&[other.engine.host()], &[]), format!("127.0.0.1_{}/hello", node.address().port()));
+    assert_eq!(ServedImage::of(&second, &listed, "1"), shown);
 }

@@ -12,12 +12,13 @@ use serde_json::Value;
 
 use crate::inside::layout::GREETING;
 use crate::inside::tool::Tool;
-use crate::inside::{Dockerd, DockerdOptions, Node, Sandbox};
+use crate::inside::{Dockerd, DockerdOptions, ImageStore, Node, Sandbox};
 
 /// A docker and its sandbox.
 pub(super) struct Machine {
     pub(super) engine: Dockerd,
     pub(super) sandbox: Sandbox,
+    store: ImageStore,
 }
 
 impl Machine {
@@ -25,9 +26,13 @@ impl Machine {
         Self::with(&DockerdOptions::default())
     }
 
+    pub(super) fn classic() -> Self {
+        Self::with(&DockerdOptions { store: ImageStore::Classic, ..DockerdOptions::default() })
+    }
+
     pub(super) fn with(options: &DockerdOptions<'_>) -> Self {
         let sandbox = Sandbox::new();
-        Self { engine: Dockerd::with(&sandbox, options), sandbox }
+        Self { engine: Dockerd::with(&sandbox, options), sandbox, store: options.store }
     }
 
     /// Runs the docker client.
@@ -56,12 +61,22 @@ impl Machine {
         fs::write(&file, text).unwrap();
         let build = self.docker("build --quiet --network none --file").arg(file);
         let build = if name.is_empty() { build } else { build.arg("--tag").arg(name) };
-        build.env("DOCKER_BUILDKIT", "0").arg(context).ok().trim().to_owned()
+        build.arg(context).ok().trim().to_owned()
     }
 
     /// The id of an image.
     pub(super) fn id(&self, image: &str) -> String {
         self.docker("image inspect --format {{.Id}}").arg(image).ok().trim().to_owned()
+    }
+
+    /// Checks that a name is that of a served image. The two stores take different digests for its id.
+    #[track_caller]
+    pub(super) fn has(&self, image: &str, served: &ServedImage) {
+        let expected = match self.store {
+            ImageStore::Containerd => served.digest.as_str(),
+            ImageStore::Classic => &served.config.0,
+        };
+        assert_eq!(self.id(image), expected, "{image}");
     }
 
     /// Runs an image and checks its output.
@@ -91,10 +106,12 @@ pub(super) fn options(engines: &[&str], further: &[&str]) -> Options {
     Options { arguments, ..Options::default() }
 }
 
-/// An image as served by a node: the digest of the manifest, and the config and layers with their sizes.
+/// An image as served by a node: the digest of the manifest or index, and the config and layers with their sizes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct ServedImage {
     pub(super) digest: Digest,
+    /// The same, or that of the image in the index.
+    pub(super) manifest: Digest,
     pub(super) config: (String, u64),
     pub(super) layers: Vec<(String, u64)>,
 }
@@ -104,10 +121,14 @@ impl ServedImage {
     pub(super) fn of(node: &Node, repository: &str, reference: &str) -> Self {
         let (digest, bytes) = node.manifest(repository, reference);
         let manifest: Value = serde_json::from_slice(&bytes).unwrap();
+        // BuildKit makes an index of the image and its attestation.
+        if let Some(image) = manifest["manifests"][0]["digest"].as_str() {
+            return Self { digest, ..Self::of(node, repository, image) };
+        }
         let part =
             |value: &Value| (value["digest"].as_str().unwrap().to_owned(), value["size"].as_u64().unwrap());
         let layers = manifest["layers"].as_array().unwrap().iter().map(part).collect();
-        Self { digest, config: part(&manifest["config"]), layers }
+        Self { manifest: digest.clone(), digest, config: part(&manifest["config"]), layers }
     }
 
     /// The total size of the config and the layers.

@@ -2,7 +2,6 @@
 
 use super::machine::{Machine, ServedImage, serve};
 use crate::inside::Flavour;
-use crate::inside::tool::contains_all;
 
 #[test]
 fn all_spellings_of_a_name_are_accepted() {
@@ -19,7 +18,7 @@ fn all_spellings_of_a_name_are_accepted() {
     for (seed, (name, spellings)) in named.into_iter().enumerate() {
         one.build(name, 10 + seed as u64);
         let first = ServedImage::of(&node, spellings[0], "1");
-        assert_eq!(first.config.0, one.id(name), "{name}");
+        one.has(name, &first);
         for spelling in spellings {
             assert_eq!(ServedImage::of(&node, spelling, "1"), first, "{spelling}");
             assert_eq!(ServedImage::of(&node, spelling, first.digest.as_str()), first, "{spelling}");
@@ -84,7 +83,7 @@ fn as_a_mirror_the_node_serves_only_images_that_it_has() {
         assert_eq!(other.id(name), one.id(name));
         other.runs(name);
     }
-    contains_all(&other.docker("pull nobody/has:1").fails(), &["registry-1.docker.io", "127.0.0.1:9"]);
+    other.docker("pull nobody/has:1").fails();
     // Pushed images are served, too.
     let mut layout = crate::inside::Layout::new(one.sandbox.path("layout"));
     let stored = layout.runnable("v1", Flavour::Docker, 1);

@@ -78,7 +78,7 @@ fn pulled(sandbox: &Sandbox, version: &str) {
     let other = Machine::new();
     let image = node.image("ghcr.io/x/y:2");
     node.sends(shown.total(), || other.docker("pull").arg(&image).ok());
-    assert_eq!(other.id(&image), shown.config.0);
+    other.has(&image, &shown);
     other.runs(&image);
     let image = node.image(&format!("app@{}", shown.digest));
     client.podman().words("pull --quiet --tls-verify=false").arg(&image).ok();

@@ -52,8 +52,7 @@ impl Fixture {
             for answer in [&head, &get] {
                 assert_eq!(answer.header("docker-content-digest"), Some(self.shown.digest.as_str()));
                 assert_eq!(answer.content_length(), Some(get.body.len() as u64));
-                let media_type = "application/vnd.oci.image.manifest.v1+json";
-                assert_eq!(answer.header("content-type"), Some(media_type));
+                assert_eq!(answer.header("content-type"), get.json()["mediaType"].as_str());
             }
             assert_eq!(Digest::sha256(&get.body), self.shown.digest);
         }

@@ -11,14 +11,14 @@ use futures_util::future::join_all;
 use super::machine::{Machine, ServedImage, serve, until};
 use super::relay::Relay;
 use crate::inside::tool::contains_all;
-use crate::inside::{DockerdOptions, Node};
+use crate::inside::{DockerdOptions, ImageStore, Node};
 
 /// The number of concurrent clients.
 const CLIENTS: usize = 20;
 
-/// A docker whose storage is not accessible to the node.
+/// A docker whose classic store is not accessible to the node.
 fn machine() -> Machine {
-    Machine::with(&DockerdOptions { hidden: true, ..DockerdOptions::default() })
+    Machine::with(&DockerdOptions { hidden: true, store: ImageStore::Classic, ..DockerdOptions::default() })
 }
 
 /// All files below a directory.
@@ -80,7 +80,7 @@ fn twenty_clients_share_one_export() {
     contains_all(&node.command("engines").ok(), &["answers", "layers are exported by the engine"]);
     // Another docker pulls from the spool. The lower image needs no export either.
     let shown = ServedImage::of(&node, "app", "1");
-    let other = Machine::new();
+    let other = Machine::classic();
     node.sends(shown.total(), || other.docker("pull").arg(node.image("app:1")).ok());
     assert_eq!(other.id(&node.image("app:1")), machine.id("app:1"));
     other.runs(&node.image("app:1"));

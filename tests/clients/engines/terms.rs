@@ -93,6 +93,6 @@ fn images_that_are_not_shared_are_unknown() {
     }
     let node = shared("open/*");
     let other = Machine::new();
-    contains_all(&other.docker("pull").arg(node.image("secret/app:1")).fails(), &["manifest unknown"]);
+    contains_all(&other.docker("pull").arg(node.image("secret/app:1")).fails(), &["not found"]);
     other.docker("pull").arg(node.image("open/app:1")).ok();
 }

@@ -39,14 +39,15 @@ fn a_team_member_pushes_until_the_account_is_disabled() {
     machine.run(&block(ACCOUNTS, "Share with a team"));
     let to_site = push("registry.lan:5000/acme/web/site:1");
     machine.as_user("bob", &bob, &[of_alice[0].clone(), to_site.clone()]);
-    contains_all(&machine.shell(&push("registry.lan:5000/acme/other:1")).fails(), &["denied"]);
+    contains_all(&machine.shell(&push("registry.lan:5000/acme/other:1")).fails(), &["bob may not push here"]);
 
     contains_all(&machine.run(&block(ACCOUNTS, "Set rules for an organisation")), &["builds", "releases"]);
     machine.run(&push("registry.lan:5000/acme/web/site:v1"));
     contains_all(&machine.shell("dockless rm acme/web/site:v1").fails(), &["immutable"]);
 
     machine.run(&block(ACCOUNTS, "Take access away"));
-    contains_all(&machine.shell(&to_site).fails(), &["unauthorized"]);
+    let again = machine.shell(&push("registry.lan:5000/acme/web/site:2")).fails();
+    contains_all(&again, &["password or token is wrong"]);
     machine.run("docker logout registry.lan:5000; docker pull registry.lan:5000/acme/web/site:1");
     machine.shell("docker pull registry.lan:5000/alice/app:1").fails();
 }
@@ -77,7 +78,7 @@ fn tokens_log_in_until_they_are_revoked() {
 
     let revoke = fill(&block(TOKENS, "Revoke a token"), &[("ID", robot["id"].as_str().unwrap())]);
     contains_all(&machine.run(&revoke), &["laptop", "acme+ci"]);
-    contains_all(&machine.shell(&of_robot[2]).fails(), &["unauthorized"]);
+    contains_all(&machine.shell(&of_robot[2]).fails(), &["password or token is wrong"]);
 }
 
 /// The key set of an issuer with one key.

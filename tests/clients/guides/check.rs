@@ -1,8 +1,6 @@
 //! `dockless check`, and the setups that end with its trials.
 
 use super::{Machine, block, commands};
-use crate::inside::Daemon;
-use crate::inside::sandbox::tools;
 use crate::inside::tool::contains_all;
 
 const PAGE: &str = "docs/guides/check.md";
@@ -17,16 +15,6 @@ fn is_done(machine: &Machine, setup: &str) -> bool {
 #[track_caller]
 fn failure(machine: &Machine, command: &str) -> String {
     machine.shell(&format!("! {command} 2>&1")).ok()
-}
-
-/// Starts the docker of Debian 13, whose `docker build` uses BuildKit.
-fn docker_with_buildx(machine: &Machine) -> Daemon {
-    let programs = tools().join("trixie/usr").display().to_string();
-    machine.run(&format!(
-        "ln -s {programs}/sbin/dockerd {programs}/bin/docker {programs}/bin/containerd bin
-         mkdir docker/cli-plugins; ln -s \"$(command -v docker-buildx)\" docker/cli-plugins"
-    ));
-    machine.start("dockerd", "dockerd --bridge=none --iptables=false", "docker version")
 }
 
 #[test]
@@ -113,7 +101,7 @@ fn docker_builds_with_a_login_at_an_address() {
     machine.serve("dockless serve --accounts --listen 0.0.0.0:5000");
     machine.run("echo the-password-of-you | dockless user add you --password-stdin");
     machine.run("dockless trust 192.168.77.3:5000 --yes");
-    let _docker = docker_with_buildx(&machine);
+    machine.docker();
     machine.run("mkdir app; printf 'FROM scratch\\nCOPY Dockerfile /\\n' >app/Dockerfile");
     for host in ["127.0.0.1:5000", "192.168.77.3:5000"] {
         machine

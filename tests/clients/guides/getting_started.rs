@@ -47,7 +47,7 @@ fn another_docker_pulls_what_was_never_pushed() {
     let commands = block("docs/guides/engines.md", "Serve what docker has");
     let printed =
         machine.run(&fill(&commands, &[("docker pull", &format!("docker -H {} pull", other.host()))]));
-    contains_all(&printed, &[PULLED, "answers", "overlay2", "engine unix:///var/run/docker.sock"]);
+    contains_all(&printed, &[PULLED, "answers", "over containerd", "engine unix:///var/run/docker.sock"]);
     let images = other.docker(&sandbox).words("images --quiet --no-trunc").ok();
     assert_eq!(images, machine.image_id("you/app:1"), "the images differ");
 }
@@ -62,5 +62,5 @@ fn the_container_serves_the_images_of_its_docker() {
     let (start, check) = commands.split_at(commands.find("docker pull").unwrap());
     contains_all(&machine.run(start), &["Loaded image: dockless:latest"]);
     machine.until("docker exec dockless dockless healthcheck");
-    contains_all(&machine.run(check), &[PULLED, "answers", "overlay2"]);
+    contains_all(&machine.run(check), &[PULLED, "answers", "over containerd"]);
 }

@@ -1,12 +1,10 @@
 //! The guides on mounted images and on the snapshotter.
 
 use std::fs;
-use std::os::unix::fs::symlink;
 
 use super::sample::push;
 use super::{Machine, block, commands, fill};
 use crate::inside::layout::GREETING;
-use crate::inside::sandbox::tools;
 use crate::inside::tool::contains_all;
 
 #[test]
@@ -29,10 +27,6 @@ fn exclusive_ctr_runs_an_image_whose_layers_it_has_not_pulled() {
     let (page, machine) = ("docs/guides/snapshotter.md", Machine::new());
     machine.serve("dockless serve");
     let image = push(&machine, "you/app:1", 2);
-    for program in ["containerd", "containerd-shim-runc-v2", "ctr"] {
-        let path = tools().join("trixie/usr/bin").join(program).canonicalize().unwrap();
-        symlink(path, machine.sandbox.path("bin").join(program)).unwrap();
-    }
     let original = "version = 2\ndisabled_plugins = ['io.containerd.grpc.v1.cri']\n";
     fs::create_dir_all(machine.sandbox.path("etc/containerd")).unwrap();
     let config = machine.sandbox.write("etc/containerd/config.toml", original);

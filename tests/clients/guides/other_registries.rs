@@ -54,7 +54,7 @@ fn pull(machine: &Machine, image: &str) -> String {
     machine.shell(&format!("{copy} docker://{image} dir:pulled; cat digest")).ok()
 }
 
-/// Only the node trusts the certificate of the Hub, so docker cannot go around it.
+/// docker's proxy refuses all connections, so it cannot go around the node.
 #[test]
 fn mirror() {
     const PAGE: &str = "docs/guides/mirror.md";
@@ -67,7 +67,7 @@ fn mirror() {
     machine.serve(&serve);
     // dockerd reads the file at its start, which stands in for the reload.
     machine.run(&fill(&block(PAGE, "Let clients use it"), &[("--for docker", "--for docker --yes")]));
-    machine.docker();
+    machine.docker_with(&["--https-proxy=http://127.0.0.1:9", "--no-proxy=127.0.0.1"]);
     contains_all(&machine.run(&trusting(&block(PAGE, "Start"))), &[&v1]);
     contains_all(&machine.run("docker pull alpine"), &[&v1]);
 

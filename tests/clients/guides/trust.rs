@@ -26,7 +26,7 @@ fn docker_pulls_only_the_signed_image() {
 
 /// The line in which a page shows docker's error.
 fn printed_refusal(page: &str) -> String {
-    super::read_page(page).lines().find(|line| line.starts_with("denied: ")).unwrap().to_owned()
+    super::read_page(page).lines().find(|line| line.starts_with("the trust policy ")).unwrap().to_owned()
 }
 
 #[test]

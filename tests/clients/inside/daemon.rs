@@ -10,6 +10,7 @@ use std::time::Duration;
 use dockless_testkit::wait::blocking::{eventually, let_pass};
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::engines::{self, ImageStore};
 use super::sandbox::Sandbox;
 use super::tool::Tool;
 
@@ -82,6 +83,7 @@ pub(crate) struct DockerdOptions<'a> {
     pub(crate) environment: &'a [(&'a str, &'a str)],
     /// Whether its data directory is hidden from other processes. The data is then lost when dockerd ends.
     pub(crate) hidden: bool,
+    pub(crate) store: ImageStore,
 }
 
 impl DockerdOptions<'_> {
@@ -107,8 +109,6 @@ impl DockerdOptions<'_> {
 pub(crate) struct Dockerd {
     daemon: Option<Daemon>,
     socket: String,
-    /// The program that is used as docker client.
-    client: String,
 }
 
 impl Dockerd {
@@ -116,6 +116,12 @@ impl Dockerd {
     #[track_caller]
     pub(crate) fn start(sandbox: &Sandbox, network: Option<&str>) -> Self {
         Self::with(sandbox, &DockerdOptions { network, ..DockerdOptions::default() })
+    }
+
+    /// Starts a dockerd with the classic image store.
+    #[track_caller]
+    pub(crate) fn classic(sandbox: &Sandbox) -> Self {
+        Self::with(sandbox, &DockerdOptions { store: ImageStore::Classic, ..DockerdOptions::default() })
     }
 
     /// Starts a dockerd with the data of an earlier one in this sandbox.
@@ -131,13 +137,13 @@ impl Dockerd {
             &socket,
             "--bridge=none",
             "--iptables=false",
+            options.store.argument(),
         ]);
         command.args(options.arguments).envs(options.environment.iter().copied());
-        command.env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").env("DOCKER_CONFIG", sandbox.path("docker"));
-        let ready =
-            || sandbox.tool("/usr/bin/docker").words(&format!("-H {socket} version")).run().succeeded();
+        command.env("PATH", engines::search_path()).env("DOCKER_CONFIG", sandbox.path("docker"));
+        let ready = || sandbox.tool("docker").words(&format!("-H {socket} version")).run().succeeded();
         let daemon = Daemon::start(command, sandbox.path("dockerd.log"), ready);
-        Self { daemon: Some(daemon), socket: socket.clone(), client: "/usr/bin/docker".to_owned() }
+        Self { daemon: Some(daemon), socket: socket.clone() }
     }
 
     /// Stops it gracefully and waits for its end.
@@ -155,23 +161,16 @@ impl Dockerd {
         self.daemon.as_ref().unwrap().signal(Signal::CONT);
     }
 
-    /// Uses another program as docker client.
-    pub(crate) fn spoken_to_by(mut self, client: &str) -> Self {
-        client.clone_into(&mut self.client);
-        self
-    }
-
     /// Runs the docker client.
     pub(crate) fn docker(&self, sandbox: &Sandbox) -> Tool {
-        sandbox.tool(&self.client).words("-H").arg(&self.socket)
+        sandbox.tool("docker").words("-H").arg(&self.socket)
     }
 
     /// Builds the runnable image of `seed` with this name.
     #[track_caller]
     pub(crate) fn build(&self, sandbox: &Sandbox, image: &str, seed: u64) {
         let context = sandbox.context(seed);
-        // Uses the builder of the daemon, because Debian does not have the plugin for the other one.
-        let build = self.docker(sandbox).env("DOCKER_BUILDKIT", "0").words("build --quiet --file");
+        let build = self.docker(sandbox).words("build --quiet --file");
         build.arg(context.join("Containerfile")).arg("--tag").arg(image).arg(&context).ok();
     }
 
@@ -180,7 +179,7 @@ impl Dockerd {
         &self.socket
     }
 
-    /// Removes all images, so that the next pull needs the registry.
+    /// Removes all images and the build cache, so that the next pull needs the registry.
     #[track_caller]
     pub(crate) fn empty(&self, sandbox: &Sandbox) {
         let images = self.docker(sandbox).words("images --quiet --no-trunc").ok();
@@ -190,6 +189,9 @@ impl Dockerd {
         if !images.is_empty() {
             let remove = self.docker(sandbox).words("rmi --force");
             images.into_iter().fold(remove, Tool::arg).ok();
+        }
+        if !engines::are_old() {
+            self.docker(sandbox).words("builder prune --all --force").ok();
         }
         assert_eq!(self.docker(sandbox).words("images --all --quiet").ok(), "", "the store is not empty");
     }
@@ -281,7 +283,7 @@ impl Containerd {
         );
         let config = sandbox.write("containerd.toml", &config);
         let mut command = sandbox.command("containerd");
-        command.arg("--config").arg(config).env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
+        command.arg("--config").arg(config).env("PATH", engines::search_path());
         let ready = || sandbox.tool("ctr").arg("--address").arg(&socket).arg("version").run().succeeded();
         let daemon = Daemon::start(command, sandbox.path("containerd.log"), ready);
         Self { _daemon: daemon, socket: socket.clone() }

@@ -94,6 +94,11 @@ impl Node {
         line.parse().unwrap()
     }
 
+    /// The id of the process.
+    pub(crate) fn id(&self) -> u32 {
+        self.process.id()
+    }
+
     pub(crate) fn signal(&self, signal: rustix::process::Signal) {
         self.process.signal(signal);
     }
@@ -216,6 +221,11 @@ impl Node {
     pub(crate) fn holds_pushed(&self, name: &str, tag: &str) -> (Digest, u64) {
         let (digest, bytes) = self.manifest(name, tag);
         let manifest: Value = serde_json::from_slice(&bytes).unwrap();
+        if let Some(children) = manifest["manifests"].as_array() {
+            let sizes =
+                children.iter().map(|child| self.holds_pushed(name, child["digest"].as_str().unwrap()).1);
+            return (digest, sizes.sum());
+        }
         let layers = manifest["layers"].as_array().into_iter().flatten();
         let mut total = 0;
         for descriptor in layers.chain([&manifest["config"]]) {

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::fs;
 use std::io::Read as _;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -12,7 +13,7 @@ use super::layout::{Files, GREETING, busybox, folder};
 use super::network::Network;
 use super::tar::{self, Entry};
 use super::tool::Tool;
-use super::trixie;
+use super::{engines, trixie};
 
 /// podman as root with cgroup v1, and without raising limits that are not permitted in a container.
 const CONTAINERS_CONF: &str = "\
@@ -43,6 +44,13 @@ impl Sandbox {
         fs::write(sandbox.path("containers.conf"), CONTAINERS_CONF).unwrap();
         // podman and buildah fail if the configured file does not exist.
         fs::write(sandbox.path("auth.json"), "{}").unwrap();
+        if !engines::are_old() {
+            let plugins = sandbox.path("docker/cli-plugins");
+            fs::create_dir(&plugins).unwrap();
+            for plugin in ["docker-buildx", "docker-compose"] {
+                symlink(engines::programs().join(plugin), plugins.join(plugin)).unwrap();
+            }
+        }
         sandbox.empty_storage();
         sandbox
     }
@@ -124,7 +132,7 @@ impl Sandbox {
     /// The environment variables that point programs to this sandbox.
     pub(crate) fn environment(&self) -> [(&'static str, OsString); 9] {
         [
-            ("PATH", format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", tools().display()).into()),
+            ("PATH", engines::search_path().into()),
             ("LANG", "C".into()),
             ("HOME", self.path("home").into()),
             ("TMPDIR", self.path("tmp").into()),

@@ -1,5 +1,5 @@
-//! containerd and docker of Debian 13 with `dockless snapshotter`, and soci-snapshotter with the SOCI view. They run in
-//! this machine's mount namespace, where the snapshotters mount.
+//! containerd and docker with `dockless snapshotter`, and the soci-snapshotter of Debian 13 with the SOCI view. They run
+//! in this machine's mount namespace, where the snapshotters mount.
 
 use std::process::Command;
 
@@ -7,14 +7,11 @@ use rustix::process::Signal;
 
 use super::*;
 use crate::inside::Daemon;
+use crate::inside::engines::{programs, search_path};
 use crate::inside::sandbox::tools;
 
 fn trixie(program: &str) -> PathBuf {
     tools().join("trixie/usr").join(program)
-}
-
-fn search_path() -> String {
-    format!("/usr/sbin:{}:/usr/bin:/sbin:/bin", trixie("bin").display())
 }
 
 /// A containerd whose configuration `dockless snapshotter setup` has extended.
@@ -45,9 +42,9 @@ impl<'a> Engine<'a> {
             (config, false)
         );
         setup(&format!("--for {client}"));
-        let mut command = Command::new(trixie("bin/containerd"));
+        let mut command = Command::new(programs().join("containerd"));
         command.arg("--config").arg(path).env("PATH", search_path());
-        // The transfer service of containerd 1.7 knows no plain HTTP.
+        // containerd's transfer service prefers HTTPS.
         command.env("SSL_CERT_FILE", node.data().join("keys/authority.pem"));
         let containerd = Daemon::start(command, sandbox.path("containerd.log"), || {
             sandbox.path("containerd.sock").exists()
@@ -58,16 +55,12 @@ impl<'a> Engine<'a> {
     /// In a namespace of this test's own, because the names of containers are global.
     fn client(&self, program: &str) -> Tool {
         let namespace = self.sandbox.path("").file_name().unwrap().to_owned();
-        let client = self
-            .sandbox
-            .tool(trixie(program).to_str().unwrap())
-            .arg("--address")
-            .arg(self.sandbox.path("containerd.sock"));
+        let client = self.sandbox.tool(program).arg("--address").arg(self.sandbox.path("containerd.sock"));
         client.arg("--namespace").arg(namespace)
     }
 
     fn ctr(&self, words: &str) -> Tool {
-        self.client("bin/ctr").words(words)
+        self.client("ctr").words(words)
     }
 
     fn pull(&self, snapshotter: &str, image: &str) {
@@ -265,7 +258,7 @@ fn docker_with_the_containerd_store_lists_and_saves_its_images() {
     push(&node, "app", &image);
     let (_running, _engine) = (snapshotter(&node, &sandbox), Engine::start(&sandbox, &node, "docker"));
     let host = format!("unix://{}", sandbox.path("docker.sock").display());
-    let mut command = Command::new(trixie("sbin/dockerd"));
+    let mut command = Command::new(programs().join("dockerd"));
     command.args(["--bridge=none", "--iptables=false", "-H", &host]).env("PATH", search_path());
     for (flag, name) in [
         ("--config-file", "etc/docker/daemon.json"),
@@ -276,8 +269,7 @@ fn docker_with_the_containerd_store_lists_and_saves_its_images() {
     ] {
         command.arg(flag).arg(sandbox.path(name));
     }
-    let docker =
-        |words: &str| sandbox.tool(trixie("bin/docker").to_str().unwrap()).args(["-H", &host]).words(words);
+    let docker = |words: &str| sandbox.tool("docker").args(["-H", &host]).words(words);
     let _dockerd =
         Daemon::start(command, sandbox.path("dockerd.log"), || docker("version").run().succeeded());
     assert_eq!(
@@ -315,7 +307,7 @@ fn soci_snapshotter_starts_an_image_from_the_soci_view() {
     let (engine, name) = (Engine::start(&sandbox, &node, "containerd"), node.image("app:1"));
     let before = node.counter("dockless_http_sent_bytes_total");
     engine
-        .client("bin/soci")
+        .client(trixie("bin/soci").to_str().unwrap())
         .words("image rpull --plain-http --soci-index-digest")
         .arg(index().as_str().unwrap())
         .arg(&name)

@@ -58,7 +58,7 @@ fn docker() {
             engine.docker(&sandbox).words("tag").arg(image).words("base").ok();
         } else {
             let context = one_layer_more(&sandbox, "base");
-            let build = engine.docker(&sandbox).env("DOCKER_BUILDKIT", "0").words("build --quiet --file");
+            let build = engine.docker(&sandbox).words("build --quiet --file");
             build.arg(context.join("Containerfile")).arg("--tag").arg(image).arg(&context).ok();
         }
         engine.docker(&sandbox).words("push").arg(image).ok();

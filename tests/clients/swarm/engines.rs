@@ -65,6 +65,11 @@ impl Builder {
         Self { docker: Dockerd::start(&sandbox, None), sandbox }
     }
 
+    fn classic() -> Self {
+        let sandbox = Sandbox::new();
+        Self { docker: Dockerd::classic(&sandbox), sandbox }
+    }
+
     fn arguments(&self) -> Vec<String> {
         let config = self.sandbox.write("offers.toml", "swarm.engines = ['**']\n").display().to_string();
         ["--engine", self.docker.host(), "--config", &config].map(str::to_owned).to_vec()
@@ -106,8 +111,8 @@ fn the_latest_build_wins_and_a_pulled_copy_never_answers() {
 }
 
 #[test]
-fn a_build_travels_compressed_and_outlasts_its_machine() {
-    let (builder, visitor) = (Builder::new(), Builder::new());
+fn a_build_of_the_classic_store_travels_compressed_and_outlasts_its_machine() {
+    let (builder, visitor) = (Builder::classic(), Builder::classic());
     let built = builder.build(1);
     let mut swarm = Swarm::with(&[Vec::new(), Vec::new(), builder.arguments()]);
     let size = builder.docker.docker(&builder.sandbox).words("image inspect --format {{.Size}} app").ok();

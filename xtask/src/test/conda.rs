@@ -8,14 +8,7 @@ use crate::program::Program;
 /// Installs the clients below `tools`. Two versions of cosign need two environments.
 pub(crate) fn install_clients(tools: &Path) -> Result<(), String> {
     let (clients, cosign3) = (tools.join("conda-clients"), tools.join("conda-cosign3"));
-    let packages = [
-        "apptainer=1.4",
-        "traefik=3",
-        "ollama=0.24.0=cpu*",
-        "cosign=2",
-        "kubernetes-helm=3",
-        "docker-buildx=0.34",
-    ];
+    let packages = ["apptainer=1.4", "traefik=3", "ollama=0.24.0=cpu*", "cosign=2", "kubernetes-helm=3"];
     install(&clients, &packages)?;
     install(&cosign3, &["cosign=3"])?;
     link(&clients.join("bin/cosign"), &tools.join("cosign"))?;
@@ -38,6 +31,6 @@ pub(super) fn install(folder: &Path, packages: &[&str]) -> Result<(), String> {
     fs::write(&stamp, wanted).map_err(|error| format!("{}: {error}", stamp.display()))
 }
 
-fn link(program: &Path, name: &Path) -> Result<(), String> {
+pub(super) fn link(program: &Path, name: &Path) -> Result<(), String> {
     Program::new("ln", "coreutils").arguments(["--symbolic", "--force"]).arguments([program, name]).run()
 }

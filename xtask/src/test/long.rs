@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use super::engines::{self, Series};
 use super::releases::{self, OLDEST, RELEASES};
 use super::runner::{self, PRODUCT_TESTS, Runner};
 use super::{Share, packages, target, tools, while_installing_clients};
@@ -40,6 +41,12 @@ const VOLUMES: &str = "volumes::";
 /// The tests of the area `clients`.
 const CLIENTS: [&str; 3] = ["large::", "engines::debian::", "distribution_3"];
 
+/// The client tests that also run with Debian 12's docker and containerd.
+const OLD_ENGINES: [&str; 5] = ["docker::", "containerd::", "engines::", "send::", "trust::"];
+
+/// Those among them that need containerd's image store in docker.
+const CONTAINERD_STORE: &str = "containerd_store";
+
 /// The client tests of the area `kubernetes`. The test of the chart without Kubernetes has this in its name, too, but is
 /// not ignored.
 const KUBERNETES: &str = "kubernetes::";
@@ -49,7 +56,7 @@ const ARM64: &str = "arm64::";
 
 type Area = fn(&Path, &mut Runner<'_>, &[&str]) -> Result<(), String>;
 
-const AREAS: [(&str, Area); 10] = [
+const AREAS: [(&str, Area); 11] = [
     ("faults", faults),
     ("simulation", simulation),
     ("upgrades", upgrades),
@@ -57,6 +64,7 @@ const AREAS: [(&str, Area); 10] = [
     ("discovery", discovery),
     ("volumes", volumes),
     ("clients", clients),
+    ("engines", other_engines),
     ("installs", installs),
     ("kubernetes", kubernetes),
     ("platforms", platforms),
@@ -157,6 +165,31 @@ fn clients(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), S
     while_installing_clients(root, &Phases::begin(), || tools::build_distribution(root, &target(root)?))?;
     let tests = if tests.is_empty() { &CLIENTS[..] } else { tests };
     runner.run(&runner::CLIENTS, &[&["--ignored"], tests].concat())
+}
+
+/// The client tests with other engines than CI's: `[SERIES [TEST]...]`.
+fn other_engines(root: &Path, runner: &mut Runner<'_>, words: &[&str]) -> Result<(), String> {
+    let chosen = match words.first() {
+        None => vec![Series::Docker29, Series::Docker20],
+        Some(word) => match Series::ALL.into_iter().find(|series| series.name() == *word) {
+            Some(series) => vec![series],
+            None => return Err(format!("{word} is no series of docker; there are 20, 28 and 29")),
+        },
+    };
+    while_installing_clients(root, &Phases::begin(), || Ok(()))?;
+    for series in chosen {
+        series.install(&target(root)?.join("tools"))?;
+        runner.set(engines::VARIABLE, series.name());
+        let mut filter = words.get(1..).unwrap_or_default().to_vec();
+        if series == Series::Docker20 {
+            if filter.is_empty() {
+                filter.extend(OLD_ENGINES);
+            }
+            filter.extend(["--skip", CONTAINERD_STORE]);
+        }
+        runner.run(&runner::CLIENTS, &filter)?;
+    }
+    Ok(())
 }
 
 /// The container image and the Debian package as they ship, and `cargo install`. `DOCKLESS_IMAGE` and

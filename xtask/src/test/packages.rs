@@ -6,7 +6,7 @@ use super::conda;
 use crate::program::Program;
 
 /// What the tests start, by the file that shows it is there, and the package that brings it.
-const PACKAGES: [(&str, &str); 48] = [
+const PACKAGES: [(&str, &str); 49] = [
     ("/usr/bin/docker", "docker.io"),
     ("/usr/sbin/dockerd", "docker.io"),
     ("/usr/bin/podman", "podman"),
@@ -30,6 +30,7 @@ const PACKAGES: [(&str, &str); 48] = [
     ("/usr/bin/openssl", "openssl"),
     ("/usr/bin/htpasswd", "apache2-utils"),
     ("/usr/bin/curl", "curl"),
+    ("/usr/bin/strace", "strace"),
     ("/usr/sbin/debootstrap", "debootstrap"),
     ("/usr/bin/ssh", "openssh-client"),
     ("/usr/sbin/sshd", "openssh-server"),
@@ -135,9 +136,48 @@ fn missing(exists: impl Fn(&str) -> bool) -> Vec<&'static str> {
     packages
 }
 
+/// Where this machine gets its own Debian from: the newer ones are there too.
+pub(super) fn mirror() -> Result<String, String> {
+    if let Some(mirror) = main_archive(&sources()?) {
+        return Ok(mirror);
+    }
+    // Nothing is said of an archive whose lists were never fetched, or were removed to save space.
+    Program::new("apt-get", "a Debian system").arguments(["update", "--quiet"]).run()?;
+    main_archive(&sources()?).ok_or_else(|| {
+        "none of apt's sources on this machine is Debian's archive; newer engines come from it".to_owned()
+    })
+}
+
+/// apt's own account of its sources, however they are written down: a label and an address in each line.
+fn sources() -> Result<String, String> {
+    Program::new("apt-get", "a Debian system")
+        .arguments(["indextargets", "--format", "$(LABEL) $(REPO_URI)", "Created-By: Packages"])
+        .output()
+}
+
+/// The address of Debian's archive among these lines; security updates and backports have other labels.
+fn main_archive(lines: &str) -> Option<String> {
+    let mut sources = lines.lines().filter_map(|line| line.rsplit_once(' '));
+    sources.find(|(label, _)| *label == "Debian").map(|(_, address)| address.to_owned())
+}
+
 #[cfg(test)]
 mod tests {
-    use super::missing;
+    use super::{main_archive, missing};
+
+    #[test]
+    fn the_archive_is_found_among_other_sources() {
+        let lines = "Tools Inc. https://tools.example/apt/\nDebian Backports http://mirror.example/backports/\n\
+                     Debian-Security http://mirror.example/security/\nDebian http://mirror.example/debian/\n\
+                     Debian http://other.example/debian/\n";
+        assert_eq!(main_archive(lines).as_deref(), Some("http://mirror.example/debian/"));
+    }
+
+    #[test]
+    fn an_archive_of_which_nothing_was_fetched_is_none() {
+        assert_eq!(main_archive(" http://mirror.example/debian/\n"), None);
+        assert_eq!(main_archive(""), None);
+    }
 
     #[test]
     fn a_missing_program_asks_for_its_package_once() {

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use super::packages;
 use crate::program::Program;
 
 /// The name of the folder among the tools, and of the release.
@@ -45,7 +46,7 @@ pub(crate) fn make(tools: &Path) -> Result<(), String> {
     Program::new("debootstrap", "the Debian package of that name")
         .arguments(["--variant=minbase", "--force-check-gpg", "--download-only"])
         .arguments([format!("--include={PACKAGES}").as_str(), NAME])
-        .arguments([root.as_os_str(), mirror()?.as_ref()])
+        .arguments([root.as_os_str(), packages::mirror()?.as_ref()])
         .run()?;
     unpack(&root)?;
     for folder in [ARCHIVES, "var/lib/apt/lists", "debootstrap"] {
@@ -73,48 +74,4 @@ fn unpack(root: &Path) -> Result<(), String> {
             .output()?;
     }
     Ok(())
-}
-
-/// Where this machine gets its own Debian from: the newer one is there too.
-fn mirror() -> Result<String, String> {
-    if let Some(mirror) = main_archive(&sources()?) {
-        return Ok(mirror);
-    }
-    // Nothing is said of an archive whose lists were never fetched, or were removed to save space.
-    Program::new("apt-get", "a Debian system").arguments(["update", "--quiet"]).run()?;
-    main_archive(&sources()?).ok_or_else(|| {
-        "none of apt's sources on this machine is Debian's archive; a Debian 13 is made from it".to_owned()
-    })
-}
-
-/// apt's own account of its sources, however they are written down: a label and an address in each line.
-fn sources() -> Result<String, String> {
-    Program::new("apt-get", "a Debian system")
-        .arguments(["indextargets", "--format", "$(LABEL) $(REPO_URI)", "Created-By: Packages"])
-        .output()
-}
-
-/// The address of Debian's archive among these lines; security updates and backports have other labels.
-fn main_archive(lines: &str) -> Option<String> {
-    let mut sources = lines.lines().filter_map(|line| line.rsplit_once(' '));
-    sources.find(|(label, _)| *label == "Debian").map(|(_, address)| address.to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::main_archive;
-
-    #[test]
-    fn the_archive_is_found_among_other_sources() {
-        let lines = "Tools Inc. https://tools.example/apt/\nDebian Backports http://mirror.example/backports/\n\
-                     Debian-Security http://mirror.example/security/\nDebian http://mirror.example/debian/\n\
-                     Debian http://other.example/debian/\n";
-        assert_eq!(main_archive(lines).as_deref(), Some("http://mirror.example/debian/"));
-    }
-
-    #[test]
-    fn an_archive_of_which_nothing_was_fetched_is_none() {
-        assert_eq!(main_archive(" http://mirror.example/debian/\n"), None);
-        assert_eq!(main_archive(""), None);
-    }
 }

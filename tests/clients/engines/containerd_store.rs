@@ -1,17 +1,13 @@
-//! The engines of Debian 13: docker 26 with containerd's image store, and containerd 1.7. Their images keep their
-//! exact bytes.
+//! docker with containerd's image store, and containerd 1.7. Their images keep their exact bytes.
 
 use super::machine::{Machine, ServedImage, repositories, serve, tags};
+use crate::inside::engines::docker_version;
 use crate::inside::tool::contains_all;
-use crate::inside::{Containerd, Dockerd, DockerdOptions, Flavour, Layout, Node, Sandbox, Stored};
+use crate::inside::{Containerd, DockerdOptions, Flavour, Layout, Node, Sandbox, Stored};
 
-/// A docker 26 with containerd's image store, which may be hidden from the node.
+/// A docker whose data may be hidden from the node.
 fn machine(hidden: bool) -> Machine {
-    let sandbox = Sandbox::trixie();
-    let config = sandbox.write("daemon.json", r#"{"features": {"containerd-snapshotter": true}}"#);
-    let arguments = &["--config-file", &config.display().to_string()];
-    let engine = Dockerd::with(&sandbox, &DockerdOptions { arguments, hidden, ..Default::default() });
-    Machine { engine, sandbox }
+    Machine::with(&DockerdOptions { hidden, ..Default::default() })
 }
 
 /// A repository with an index tagged `multi` and an image tagged `single`.
@@ -71,10 +67,9 @@ fn is_copied(node: &Node, upstream: &Upstream, reference: &str, stored: &Stored)
     copied.is_copy_of(&upstream.layout, stored);
 }
 
-/// Pulls images into docker 26, stops upstream, and checks that the node serves them from that docker.
+/// Pulls images into docker, stops upstream, and checks that the node serves them from that docker.
 fn keeps_what_it_pulled(hidden: bool) {
     let one = machine(hidden);
-    // Not zstd, because docker 26 deletes such layers after unpacking them.
     let upstream = Upstream::start(&one.sandbox, Flavour::Docker);
     for tag in ["multi", "single"] {
         let image = upstream.image(tag);
@@ -88,18 +83,18 @@ fn keeps_what_it_pulled(hidden: bool) {
     assert_eq!(tags(&node, Upstream::NAME), ["multi", "single"]);
     answers_the_original(&node, &upstream);
     let engines = node.command("engines").ok();
-    contains_all(&engines, &["docker 26", "over containerd", "answers"]);
+    contains_all(&engines, &[&format!("docker {}", docker_version()), "over containerd", "answers"]);
     assert_eq!(engines.contains("exported"), hidden, "{engines}");
 
     is_copied(&node, &upstream, ":single", &upstream.single);
     let (own, _) = upstream.images();
     is_copied(&node, &upstream, &format!("@{}", own.digest), own);
-    let older = Machine::new();
+    let older = Machine::classic();
     let image = node.image("team/app:multi");
     let printed = node.sends(own.total(), || older.docker("pull").arg(&image).ok());
     contains_all(&printed, &[&format!("Digest: {}", upstream.index.digest)]);
     older.runs(&image);
-    // Another docker 26 pulls the image and serves it with the same digest.
+    // Another docker pulls the image and serves it with the same digest.
     let other = machine(false);
     node.sends(own.total(), || other.docker("pull").arg(&image).ok());
     assert_eq!(other.id(&image), upstream.index.digest.as_str());
@@ -113,17 +108,17 @@ fn keeps_what_it_pulled(hidden: bool) {
 }
 
 #[test]
-fn images_of_docker_26_are_served_unchanged() {
+fn images_of_docker_are_served_unchanged() {
     keeps_what_it_pulled(false);
 }
 
 #[test]
-fn exported_images_of_docker_26_are_served_unchanged() {
+fn exported_images_of_docker_are_served_unchanged() {
     keeps_what_it_pulled(true);
 }
 
 #[test]
-fn images_built_by_docker_26_are_served_with_its_digest() {
+fn images_built_by_docker_are_served_with_its_digest() {
     let one = machine(false);
     let node = serve(&[one.engine.host()], &[]);
     one.build("base:1", 3);
@@ -136,11 +131,11 @@ fn images_built_by_docker_26_are_served_with_its_digest() {
     node.get("/v2/app/manifests/1").expect_error(404, "MANIFEST_UNKNOWN");
     one.docker("load --input").arg(&archive).ok();
     assert_eq!(ServedImage::of(&node, "app", "1"), shown);
-    let older = Machine::new();
+    let older = Machine::classic();
     let image = node.image("app:1");
     let printed = node.sends(shown.total(), || older.docker("pull").arg(&image).ok());
     contains_all(&printed, &[&format!("Digest: {}", shown.digest)]);
-    assert_eq!(older.id(&image), shown.config.0);
+    older.has(&image, &shown);
     older.runs(&image);
 }
 
