@@ -21,18 +21,19 @@ impl Scene {
         (self.group.world.clock.monotonic() - began).as_secs()
     }
 
-    /// Member 0 takes a push that no other gets whole, and stops.
-    async fn lose_the_only_holder(&self, readers: &[usize]) {
-        self.push(0, APP, "v1", IMAGE).await;
+    /// Member 0 or 1 takes a push that no other gets whole, and stops.
+    async fn lose_the_only_holder(&self, holder: usize, readers: &[usize]) {
+        let other = 1 - holder;
+        self.push(holder, APP, "v1", IMAGE).await;
         self.group.settle().await.unwrap();
-        self.group.host(1).fill_disk(300 << 10);
-        self.users.change(self.group.host(0), PUSH).await.expect(201);
+        self.group.host(other).fill_disk(300 << 10);
+        self.users.change(self.group.host(holder), PUSH).await.expect(201);
         for reader in readers {
             self.get(*reader, &format!("/v2/{APP}/tags/list")).await.expect(200);
         }
-        self.group.inflict(0, Fault::Kill);
+        self.group.inflict(holder, Fault::Kill);
         self.wait(2).await;
-        assert!(!self.has(1, PLATFORM));
+        assert!(!self.has(other, PLATFORM));
     }
 }
 
@@ -85,7 +86,7 @@ fn a_member_that_is_known_to_be_down_delays_no_pull() {
 fn the_previous_image_is_refused_until_the_holder_counts_as_absent() {
     for reader in [1, 2] {
         play(Setup { has_cache: true, ..swarm(3, 2) }, "swarm.acknowledge = 1\n", async move |scene| {
-            scene.lose_the_only_holder(&[reader]).await;
+            scene.lose_the_only_holder(0, &[reader]).await;
             let previous = scene.users.images[IMAGE].manifest.digest.as_str();
             let refusal = shown(&scene.get(reader, &format!("/v2/{APP}/manifests/v1")).await.expect(503));
             assert!(refusal.contains(previous) && refusal.contains("is only on"), "{refusal}");
@@ -114,7 +115,7 @@ fn the_previous_image_is_refused_until_the_holder_counts_as_absent() {
 #[test]
 fn a_pull_gets_the_new_image_if_its_holder_returns_in_time() {
     play(swarm(2, 2), "swarm.acknowledge = 1\n", async |scene| {
-        scene.lose_the_only_holder(&[1]).await;
+        scene.lose_the_only_holder(0, &[1]).await;
         let restart = async {
             scene.wait(5).await;
             scene.group.repair().await.unwrap();
@@ -131,8 +132,26 @@ fn a_guest_does_not_serve_its_copy_of_a_superseded_tag() {
         front.connect(&scene.group, &scene.users).await.unwrap();
         scene.push(0, APP, "v1", IMAGE).await;
         assert_eq!(front.pull(&scene.users, APP, "v1").await, Ok(Seen::Image(IMAGE)));
-        scene.lose_the_only_holder(&[1]).await;
+        scene.lose_the_only_holder(0, &[1]).await;
         assert_eq!(front.pull(&scene.users, APP, "v1").await, Ok(Seen::Unavailable));
+    });
+}
+
+#[test]
+fn a_mirror_serves_its_copy_of_a_superseded_tag_only_when_pulls_fall_back() {
+    let setup = Setup { front: Some(FrontKind::Mirror), ..swarm(2, 2) };
+    play(setup, "swarm.acknowledge = 1\n", async |scene| {
+        let front = Front::new(&scene.group, FrontKind::Mirror, 1);
+        front.connect(&scene.group, &scene.users).await.unwrap();
+        scene.push(0, APP, "v1", IMAGE).await;
+        assert_eq!(front.pull(&scene.users, APP, "v1").await, Ok(Seen::Image(IMAGE)));
+        scene.lose_the_only_holder(1, &[0]).await;
+        for _ in 0..5 {
+            assert_eq!(front.pull(&scene.users, APP, "v1").await, Ok(Seen::Unavailable));
+            scene.wait(3).await;
+        }
+        scene.wait(600).await;
+        assert_eq!(front.pull(&scene.users, APP, "v1").await, Ok(Seen::Image(IMAGE)));
     });
 }
 

@@ -47,9 +47,14 @@ pub const REPLICATION_AGENT: &str = "dockless-replication";
 /// The header with which a node says why it could not confirm its answer.
 pub const UNCONFIRMED_HEADER: &str = "dockless-unconfirmed";
 
-/// The header of a 503 for a tag that has a newer image than the node can get. A cache must not serve its own copy of
-/// the tag then.
+/// The header of a 503 for a tag that has a newer image than the node can get.
 pub const SUPERSEDED_HEADER: &str = "dockless-superseded";
+
+/// Its value until pulls fall back to the previous image. A cache must not serve its own copy of the tag meanwhile.
+pub const STILL_AWAITED: &str = "awaited";
+
+/// The header with the message of a 403 or 503, for a response whose body a client does not get or read.
+pub const ERROR_HEADER: &str = "dockless-error";
 
 /// The `Via` of requests to a registry that is being moved in. A node that moves one in refuses them, because the old
 /// address may lead to itself or to another member by now.

@@ -61,6 +61,8 @@ enum Outcome {
     Absent,
     /// The upstream registry denied access, and there is no copy.
     Denied(String),
+    /// The tag has moved to an image that the upstream registry cannot deliver yet.
+    Superseded(String),
     /// The upstream registry did not answer.
     Unanswered,
 }
@@ -71,6 +73,7 @@ impl Outcome {
             Self::Current | Self::Moving => Ok(Freshness::Current),
             Self::Absent => Err(Error::ManifestUnknown),
             Self::Denied(why) => Err(Error::Denied(why)),
+            Self::Superseded(why) => Err(Error::Unavailable(why)),
             Self::Unanswered => Ok(Freshness::Stale),
         }
     }
@@ -103,7 +106,8 @@ impl Mirror {
     /// Updates a tag of a mirrored repository, unless the last answer is fresh.
     ///
     /// [`Error::ManifestUnknown`] if the tag does not exist there, [`Error::Denied`] if this node may not read it and
-    /// has no copy. After any other failure, the copy here is [`Freshness::Stale`].
+    /// has no copy, [`Error::Unavailable`] if the copy is known to be outdated. After any other failure, the copy here
+    /// is [`Freshness::Stale`].
     pub async fn refresh_tag(
         self: &Arc<Self>,
         repository: &RepositoryName,
@@ -264,6 +268,7 @@ impl Mirror {
                         (Outcome::Unanswered, tracked.traits.absence_holds)
                     }
                     SourceError::Denied(why) => (Outcome::Denied(why), tracked.traits.absence_holds),
+                    SourceError::Superseded(why) => (Outcome::Superseded(why), FAILURE_HOLDS),
                     _ => (Outcome::Unanswered, FAILURE_HOLDS),
                 }
             }

@@ -235,6 +235,9 @@ pub enum SourceError {
     /// It cannot provide this content, but works otherwise.
     #[error("{0}")]
     Refused(String),
+    /// A tag has moved there to an image that it cannot get yet, so a copy of the tag is outdated.
+    #[error("{0}")]
+    Superseded(String),
     /// Its content is damaged or incomplete.
     #[error("{0}")]
     Damaged(String),

@@ -32,8 +32,8 @@ pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 pub const AGENT: HeaderName = HeaderName::from_static("dockless-agent");
 /// `Dockless-Token-Key`: the key with which an agent verifies the token in a response.
 pub const TOKEN_KEY: HeaderName = HeaderName::from_static("dockless-token-key");
-/// The message of a 403 or 503, for a response whose body a client does not get or read.
-pub const ERROR: HeaderName = HeaderName::from_static("dockless-error");
+/// `Dockless-Error`: the message of a 403 or 503.
+pub const ERROR: HeaderName = HeaderName::from_static(dockless_registry::ERROR_HEADER);
 
 /// A response without a body.
 pub fn empty(status: StatusCode) -> Response<ResponseBody> {

@@ -11,7 +11,8 @@ use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName, Tag};
 use dockless_registry::access::Action;
 use dockless_registry::{
     Copies, Currency, DELETED_HEADER, Doubt, EXPIRED_HEADER, Error, PUSHED_HEADER, PutDone, PutRequest,
-    RequestContext, STORED_HEADER, SUPERSEDED_HEADER, Superseded, TAGS_PER_PUT_MAX, TagUse, WITH_EARLIER,
+    RequestContext, STILL_AWAITED, STORED_HEADER, SUPERSEDED_HEADER, Superseded, TAGS_PER_PUT_MAX, TagUse,
+    WITH_EARLIER,
 };
 use dockless_runtime::BoxFuture;
 use http::{HeaderValue, Method, Response, StatusCode, header};
@@ -109,7 +110,8 @@ fn tag_use(call: &Call<'_>) -> TagUse {
 }
 
 pub(super) fn refusal(superseded: Superseded) -> ApiError {
-    ApiError::from(Error::from(superseded)).with(header::HeaderName::from_static(SUPERSEDED_HEADER), "true")
+    let stage = if superseded.is_overdue { "overdue" } else { STILL_AWAITED };
+    ApiError::from(Error::from(superseded)).with(header::HeaderName::from_static(SUPERSEDED_HEADER), stage)
 }
 
 /// Marks the response for a tag if there is a doubt.

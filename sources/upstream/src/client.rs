@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use dockless_fetch::SourceError;
+use dockless_fetch::{ERROR_HEADER, STILL_AWAITED, SUPERSEDED_HEADER, SourceError};
 use dockless_http::{ClientOptions, DownloadError};
 use dockless_runtime::{BoxFuture, Lru, Reporter, Runtime, timeout};
 use futures_util::future::Either;
@@ -316,6 +316,11 @@ impl UpstreamClient {
                 Err(self
                     .unavailable("is this node itself: give the upstream the address of another registry"))
             }
+            // This is about one tag, so it is no outage.
+            StatusCode::SERVICE_UNAVAILABLE if answer.headers().contains_key(SUPERSEDED_HEADER) => {
+                self.contact.set(Outcome::Answered);
+                Err(superseded(answer.headers()))
+            }
             status => Err(self.unavailable(&format!("answers {status}"))),
         }
     }
@@ -555,6 +560,17 @@ pub(crate) fn may_be_incomplete(answer: &Response) -> bool {
 /// Whether a Dockless gives an earlier image of a tag, because the member with the newest one is away.
 pub(crate) fn is_previous_image(answer: &Response) -> bool {
     warns(answer, "this is the previous one")
+}
+
+/// The error for a tag whose newest image is only on a member of a Dockless that is away.
+fn superseded(headers: &HeaderMap) -> SourceError {
+    let reason = headers.get(ERROR_HEADER).and_then(|text| text.to_str().ok());
+    let why = format!("at the upstream registry, {}", reason.unwrap_or("the newest image is out of reach"));
+    if headers.get(SUPERSEDED_HEADER).is_some_and(|stage| stage == STILL_AWAITED) {
+        SourceError::Superseded(why)
+    } else {
+        SourceError::Refused(why)
+    }
 }
 
 fn warns(answer: &Response, text: &str) -> bool {

@@ -140,7 +140,7 @@ impl Health {
         let unreachable = match error {
             SourceError::Denied(_) => return self.answered(took),
             // The source works, but not for this content.
-            SourceError::Refused(_) => return self.worked(),
+            SourceError::Refused(_) | SourceError::Superseded(_) => return self.worked(),
             // Other content of the source may be fine, so it is not paused.
             SourceError::Damaged(_) => false,
             SourceError::Unavailable(_) => true,

@@ -192,7 +192,7 @@ impl TrackedSource {
                 self.count("denied");
                 tracing::debug!(source = %label, object = %what, %error, "a source denied access; trying the next source, if any");
             }
-            SourceError::Refused(_) => {
+            SourceError::Refused(_) | SourceError::Superseded(_) => {
                 self.count("refused");
                 tracing::info!(source = %label, object = %what, %error, "fetching from a source failed; trying the next source, if any");
             }
