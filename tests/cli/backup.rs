@@ -4,8 +4,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use dockless_testkit::command::{on, run};
+use dockless_testkit::machine::{Kind, Machine, group_of};
 use dockless_testkit::process::Options;
 use dockless_testkit::wait::blocking::let_pass;
 use dockless_testkit::{Image, ImageBuilder, Process, pull};
@@ -172,7 +174,102 @@ async fn an_incomplete_backup_has_the_sound_images_and_the_previous_state() {
 
     on(&node.data(), &["rm", "you/damaged"]).expect(0);
     on(&node.data(), &["backup", backup]).expect(0);
-    assert!(!layer_file(directory.path(), &old).exists());
+    pull(&restored(&[backup, "--previous"], 0).client(), "you/old", "1", &old).await;
+}
+
+/// The times of the states of a backup as `--date` takes them, the newest first.
+fn dates(backup: &str) -> Vec<String> {
+    let listed = run(&["restore", backup, "--list"]).expect(0).stdout;
+    listed.lines().skip(1).map(|line| line[..19].to_owned()).collect()
+}
+
+#[tokio::test]
+async fn the_backups_after_a_mistake_keep_the_state_before_it() {
+    let (node, image) = (Process::start(&Options::default()), ImageBuilder::new(1).build());
+    let directory = tempfile::tempdir().unwrap();
+    let backup = text(directory.path());
+    node.client().push_image("you/app", Some("1"), &image).await;
+    on(&node.data(), &["backup", backup]).expect(0);
+    on(&node.data(), &["rm", "you/app"]).expect(0);
+    // `--date` tells states apart by their seconds.
+    let_pass(Duration::from_secs(1));
+    for _ in 0..3 {
+        on(&node.data(), &["backup", backup]).expect(0);
+    }
+    let first = dates(backup).pop().unwrap();
+    pull(&restored(&[backup, "--date", &first], 0).client(), "you/app", "1", &image).await;
+    restored(&[backup], 0).client().get("/v2/you/app/manifests/1").send().await.expect(404);
+    let unused = directory.path().join("unused");
+    on(&unused, &["restore", backup, "--date", "2001-01-01"]).expect(3).assert_stderr("--list");
+    on(&unused, &["restore", backup, "--date", "yesterday"]).expect(2).assert_stderr("not a date");
+    on(&unused, &["restore", backup, "--older-than", "1d"]).expect(3);
+    assert!(!unused.exists());
+
+    on(directory.path(), &["fsck"]).expect(0);
+    fs::write(layer_file(directory.path(), &image), [7; 1024]).unwrap();
+    on(directory.path(), &["fsck"]).expect(1).assert_stderr("1 blob damaged");
+    on(&node.data(), &["backup", backup, "--keep-daily", "0", "--keep-weekly", "0"]).expect(0);
+    assert!(!layer_file(directory.path(), &image).exists());
+    on(&node.data(), &["backup", backup]).expect(0);
+    assert_eq!(dates(backup).len(), 1);
+}
+
+#[tokio::test]
+async fn a_damaged_newest_state_harms_no_earlier_one() {
+    let (node, image) = (Process::start(&Options::default()), ImageBuilder::new(1).build());
+    let directory = tempfile::tempdir().unwrap();
+    let backup = text(directory.path());
+    node.client().push_image("you/app", Some("1"), &image).await;
+    on(&node.data(), &["backup", backup]).expect(0);
+    on(&node.data(), &["rm", "you/app"]).expect(0);
+    on(&node.data(), &["backup", backup]).expect(0);
+    let snapshot = fs::read_dir(directory.path().join("ledger/snapshots")).unwrap().next().unwrap().unwrap();
+    fs::write(snapshot.path(), "damaged").unwrap();
+    // An interrupted backup leaves this.
+    fs::create_dir_all(directory.path().join("states/unfinished/keys")).unwrap();
+    let [first] = &dates(backup)[..] else { panic!("not one state") };
+    pull(&restored(&[backup, "--date", first], 0).client(), "you/app", "1", &image).await;
+    on(&node.data(), &["backup", backup]).expect(0);
+    pull(&restored(&[backup, "--previous"], 0).client(), "you/app", "1", &image).await;
+    assert!(!directory.path().join("states/unfinished").exists());
+}
+
+#[tokio::test]
+async fn one_repository_returns_to_a_swarm_and_replaces_no_newer_tag() {
+    let [first, second] = group_of(Kind::Swarm, ["", ""]).await;
+    let [old, new] = [1, 2].map(|seed| ImageBuilder::new(seed).build());
+    for (repository, tag) in [("you/app", "1"), ("you/app", "latest"), ("you/other", "1")] {
+        first.client().push_image(repository, Some(tag), &old).await;
+    }
+    let signature = ImageBuilder::new(3).subject(&old.manifest).build();
+    first.client().push_image("you/app", None, &signature).await;
+    let pushed_ms = |node: &Machine| node.ok("tags you/app")["tags"][0]["pushed_ms"].as_u64().unwrap();
+    let before = pushed_ms(&first);
+    let directory = tempfile::tempdir().unwrap();
+    let backup = text(directory.path());
+    first.run(&["backup", backup]).expect(0);
+    first.ok("rm you/app you/other");
+    first.client().push_image("you/app", Some("latest"), &new).await;
+    first.run(&["backup", backup]).expect(0);
+
+    first.run(&["restore", backup, "--repository", "you/other"]).expect(3).assert_stderr("--date");
+    for _ in 0..2 {
+        let done = second.run(&["restore", backup, "--previous", "--repository", "you/app"]).expect(0);
+        done.assert_stderr("you/app:latest has another image");
+    }
+    for member in [&first, &second] {
+        pull(&member.client(), "you/app", "1", &old).await;
+        pull(&member.client(), "you/app", "latest", &new).await;
+        let target = format!("/v2/you/app/referrers/{}", old.manifest.digest);
+        let referrers = member.client().get(&target).send().await.expect(200).json();
+        assert_eq!(referrers["manifests"][0]["digest"], signature.manifest.digest.as_str());
+        member.client().get("/v2/you/other/manifests/1").send().await.expect(404);
+    }
+
+    // In the swarm, the tag must be newer than its deletion.
+    let single = Machine::new(Kind::Swarm).started();
+    single.run(&["restore", backup, "--previous", "--repository", "you/app"]).expect(0);
+    assert_eq!(pushed_ms(&single), before);
 }
 
 #[tokio::test]
@@ -234,7 +331,7 @@ async fn the_memory_of_a_copy_does_not_grow_with_the_blobs() {
                 .lines()
                 .find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse().ok());
             peak = peak.max(now.unwrap_or(0_u64));
-            let_pass(std::time::Duration::from_millis(20));
+            let_pass(Duration::from_millis(20));
         }
         let report: serde_json::Value =
             serde_json::from_slice(&child.wait_with_output().unwrap().stdout).unwrap();

@@ -5,4 +5,5 @@ pub(crate) mod fsck;
 pub(crate) mod garbage_collect;
 pub(crate) mod gc;
 pub(crate) mod prune;
+pub(crate) mod restore;
 pub(crate) mod storage;

@@ -26,7 +26,7 @@ use dockless_runtime::disk::RealDisk;
 
 use self::accounts::{login, org, public, token, user};
 use self::admin_client::addresses;
-use self::disk::{backup, du, fsck, garbage_collect, gc, prune, storage};
+use self::disk::{backup, du, fsck, garbage_collect, gc, prune, restore, storage};
 use self::host::{check, commit, kubernetes, mirror, mount, snapshotter, trust, volume};
 use self::images::{about, changes, files, history, inspect, ls, rm, scan, tag, tags};
 use self::members::{cluster, join, ndn, swarm};
@@ -149,7 +149,7 @@ enum Commands {
     /// Back up a running node to a directory
     Backup(backup::Backup),
     /// Create the data directory of a new node from a backup
-    Restore(backup::Restore),
+    Restore(restore::Restore),
     /// Check the data of a stopped node, and repair it
     Fsck(fsck::Fsck),
     /// Run garbage collection: delete unreferenced content
@@ -259,7 +259,7 @@ impl Commands {
 }
 
 /// Which node a command connects to, and the format of its output.
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(crate) struct NodeArgs {
     /// Manage the node at this address, with the login that docker or podman has for it
     #[arg(long = "host", value_name = "HOST")]
@@ -452,7 +452,7 @@ fn dispatch(command: Commands) -> Result<(), Failure> {
         Commands::Decrypt(decrypt) => block_on(decrypt.run()),
         Commands::Recipients(recipients) => block_on(recipients.run()),
         Commands::Backup(backup) => block_on(backup.run()),
-        Commands::Restore(restore) => restore.run(),
+        Commands::Restore(restore) => block_on(restore.run()),
         Commands::Fsck(fsck) => block_on(fsck.run()),
         Commands::Gc(gc) => block_on(gc.run()),
         Commands::GarbageCollect(collect) => block_on(collect.run()),

@@ -261,21 +261,43 @@ pub fn read_blobs(
     path: &Path,
     each: &mut dyn FnMut(Digest, BlobFact) -> io::Result<()>,
 ) -> Result<(), SnapshotError> {
+    read_lines(file, path, &mut |line| {
+        match line {
+            Line::Blob(blob) => each(blob.digest, BlobFact::Linked(blob.size))?,
+            Line::Account(line::Account { key, value }) => {
+                if let Some((digest, row)) = SharedBlob::of_row(&key, &value)
+                    && row.is_stored
+                {
+                    each(digest, BlobFact::Stored(row.generation))?;
+                }
+            }
+            _ => {}
+        }
+        Ok(ControlFlow::Continue(()))
+    })
+}
+
+/// Passes the lines of the snapshot `file` to `each`, until that breaks. `path` is for errors.
+///
+/// # Errors
+/// As [`read_blobs`].
+pub fn read_lines(
+    file: Arc<dyn DiskFile>,
+    path: &Path,
+    each: &mut dyn FnMut(Line) -> io::Result<ControlFlow<()>>,
+) -> Result<(), SnapshotError> {
     let decoder = zstd::Decoder::new(DiskReader::new(file)).map_err(failed("read", path))?;
     let mut lines = LineReader { path, input: BufReader::new(decoder), line: Vec::new(), count: 0 };
     loop {
         let before = lines.count;
-        let (digest, fact) = match lines.next()? {
-            Line::Blob(blob) => (blob.digest, BlobFact::Linked(blob.size)),
-            Line::Account(line::Account { key, value }) => match SharedBlob::of_row(&key, &value) {
-                Some((digest, row)) if row.is_stored => (digest, BlobFact::Stored(row.generation)),
-                _ => continue,
-            },
+        let line = match lines.next()? {
             Line::End(end) if end.lines == before => return lines.finish(),
             Line::End(_) => return Err(lines.damaged("lines are missing")),
-            _ => continue,
+            line => line,
         };
-        each(digest, fact).map_err(|error| failed("list the blobs of", path)(error))?;
+        if each(line).map_err(|error| failed("go through", path)(error))?.is_break() {
+            return Ok(());
+        }
     }
 }
 

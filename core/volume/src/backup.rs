@@ -251,8 +251,43 @@ pub struct Copied {
 pub struct Origin {
     /// The directory. It need not exist.
     pub directory: PathBuf,
-    /// Copy the last complete state of a backup.
-    pub previous: bool,
+    /// Which of its states is copied.
+    pub state: State,
+}
+
+/// A state of the volumes in a directory. All states share its chunks.
+#[derive(Clone, Debug)]
+pub enum State {
+    /// The only one, except in a backup.
+    Newest,
+    /// The last complete one of a backup.
+    Previous,
+    /// The one that [`keep_state`] has written to this directory.
+    Kept(PathBuf),
+}
+
+impl Origin {
+    fn catalog(&self, disk: &dyn Disk) -> Result<Option<Catalog>, Error> {
+        let newest = || read_catalog(disk, &self.directory.join(CATALOG_FILE));
+        match &self.state {
+            State::Newest => newest(),
+            State::Previous => match read_catalog(disk, &self.directory.join(PREVIOUS_FILE))? {
+                Some(previous) => Ok(Some(previous)),
+                None => newest(),
+            },
+            State::Kept(directory) => read_catalog(disk, &directory.join(CATALOG_FILE)),
+        }
+    }
+}
+
+/// Writes the catalog of `from`, but not its chunks, to the directory `to`. Blocks.
+///
+/// # Errors
+/// If the catalog cannot be read or written.
+pub fn keep_state(disk: &dyn Disk, from: &Origin, to: &Path) -> Result<(), Error> {
+    let Some(catalog) = from.catalog(disk)? else { return Ok(()) };
+    create_dir_durable(disk, to)?;
+    Ok(write_file_durable(disk, &to.join(CATALOG_FILE), &catalog.encode(), true)?)
 }
 
 /// Copies frozen volumes to a backup, or those of a backup to a new node. Nothing is removed, and the new catalog takes
@@ -261,14 +296,7 @@ pub struct Origin {
 /// # Errors
 /// If the catalog cannot be read, or `to` cannot be written.
 pub fn copy(disk: &Arc<dyn Disk>, from: Option<&Origin>, to: &Path, quick: bool) -> Result<Copied, Error> {
-    let read = |from: &Origin| {
-        let previous =
-            from.previous.then(|| read_catalog(&**disk, &from.directory.join(PREVIOUS_FILE))).transpose()?;
-        previous.flatten().map_or_else(
-            || read_catalog(&**disk, &from.directory.join(CATALOG_FILE)),
-            |catalog| Ok(Some(catalog)),
-        )
-    };
+    let read = |from: &Origin| from.catalog(&**disk);
     let (catalog, mut copied) = (from.map(read).transpose()?.flatten(), Copied::default());
     if catalog.is_none() && disk.stat(to).is_err() {
         return Ok(copied);
@@ -326,12 +354,17 @@ pub fn has_previous(disk: &dyn Disk, backup: &Path) -> bool {
     disk.stat(&backup.join(PREVIOUS_FILE)).is_ok()
 }
 
-/// Removes from a backup what its catalog does not need. Unless the backup `is_complete`, the last complete one stays.
-/// Blocks.
+/// Removes from a backup what neither its catalog nor the `kept` directories of [`keep_state`] need. Unless the backup
+/// `is_complete`, the last complete one stays too. Blocks.
 ///
 /// # Errors
 /// If the disk fails.
-pub fn remove_earlier(disk: &Arc<dyn Disk>, backup: &Path, is_complete: bool) -> Result<(), Error> {
+pub fn remove_earlier(
+    disk: &Arc<dyn Disk>,
+    backup: &Path,
+    is_complete: bool,
+    kept: &[PathBuf],
+) -> Result<(), Error> {
     if disk.stat(backup).is_err() {
         return Ok(());
     }
@@ -339,8 +372,9 @@ pub fn remove_earlier(disk: &Arc<dyn Disk>, backup: &Path, is_complete: bool) ->
         remove_durable(&**disk, &backup.join(PREVIOUS_FILE))?;
     }
     let (store, mut used) = (Store::new(disk.clone(), backup), BTreeSet::new());
-    for name in [CATALOG_FILE, PREVIOUS_FILE] {
-        let references = read_catalog(&**disk, &backup.join(name))?.unwrap_or_default().references();
+    let own = [CATALOG_FILE, PREVIOUS_FILE].map(|name| backup.join(name));
+    for catalog in kept.iter().map(|directory| directory.join(CATALOG_FILE)).chain(own) {
+        let references = read_catalog(&**disk, &catalog)?.unwrap_or_default().references();
         for (_, id) in references.into_iter().flat_map(|(_, Root { pages, .. }, _)| pages) {
             // Any file may be one of its chunks.
             let Ok(page) = store.read_page(id) else { return Ok(()) };

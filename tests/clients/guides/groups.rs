@@ -71,14 +71,8 @@ fn backups_of_a_swarm() {
 
     b.run("dockless rm --yes you/app");
     a.shell(PULL).fails();
-    let [restore, copy] = &blocks(PAGE, "Undo a deletion in a swarm", "sh")[..] else {
-        panic!("not two blocks")
-    };
-    let (restore, serve) = restore.trim().split_once('\n').unwrap();
-    a.run(restore);
-    let rescue = a.start("rescue", serve.trim_end_matches('&'), "dockless healthcheck --data /srv/rescue");
-    a.run(copy);
-    drop(rescue);
+    let date = a.run("dockless restore /media/backup --list | tail -n 1 | cut -c 1-10");
+    a.run(&fill(&block(PAGE, "Bring a repository back"), &[("2026-03-01", date.trim())]));
     b.run(PULL);
 
     for machine in [a, b] {

@@ -69,6 +69,9 @@ fn back_up_and_restore() {
     machine.run("rm -r node");
     machine.run(&block(PAGE, "Restore"));
     assert_eq!(pull(&machine, "you/app:1"), digest);
+
+    machine.run("install -d -o nobody /media/new; dockless restore /media/backup --data /media/new");
+    assert_eq!(machine.run("find /media/new -printf '%u\\n' | sort -u").trim(), "nobody");
 }
 
 #[test]

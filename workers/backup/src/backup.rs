@@ -4,14 +4,17 @@
 mod blob_list;
 pub mod destination;
 mod incomplete;
+mod states;
 
 use std::collections::HashSet;
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dockless_meta::snapshot;
+use dockless_meta::snapshot::line::Line;
+use dockless_meta::snapshot::{self, SnapshotError};
 use dockless_oci::Digest;
 use dockless_oci::digest::{Algorithm, Hasher};
 use dockless_registry::REGISTRY_ID_FILE;
@@ -27,6 +30,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::blob_list::{BlobList, ListedBlob, SortedBlobs};
 use self::incomplete::Incomplete;
+pub use self::states::{Retention, State};
 use crate::error::Error;
 
 /// The number of bytes that are copied at once.
@@ -51,6 +55,8 @@ const HAS_BUCKET: &str = "blobs-in-bucket";
 pub struct Origin {
     /// The data directory.
     data: PathBuf,
+    /// The directory with the keys. It is another one for an earlier state of a backup.
+    keys: PathBuf,
     /// Kept open, because a concurrent backup replaces the file.
     snapshot: Arc<dyn DiskFile>,
     snapshot_path: PathBuf,
@@ -80,6 +86,8 @@ pub struct Copied {
     pub volume_bytes: u64,
     /// The number of bytes that the destination did not have.
     pub copied_bytes: u64,
+    /// The number of earlier states that a backup keeps beside it.
+    pub earlier_states: u64,
     /// What is missing in the copy.
     pub left_out: Vec<LeftOut>,
 }
@@ -124,7 +132,9 @@ pub fn is_backup(disk: &dyn Disk, data: &Path) -> bool {
 /// The blobs of the snapshot `index` of a backup that is being written.
 fn blobs_in(disk: &dyn Disk, backup: &Path, index: u64) -> io::Result<BlobList> {
     let path = snapshot::path_of(&snapshots_in(backup), index);
-    BlobList::read(disk, disk.open(&path, OpenMode::Read)?, &path, backup)
+    let mut blobs = BlobList::default();
+    blobs.add(disk, disk.open(&path, OpenMode::Read)?, &path, backup)?;
+    Ok(blobs)
 }
 
 fn unreadable(error: impl Display) -> Error {
@@ -141,6 +151,7 @@ impl Origin {
         })?;
         Ok(Self {
             data: data.to_owned(),
+            keys: data.to_owned(),
             snapshot,
             snapshot_path,
             index,
@@ -153,10 +164,40 @@ impl Origin {
 
     /// Verifies the snapshot and lists its blobs. A long list needs a temporary file in the directory `scratch`.
     pub fn blobs(&self, disk: &dyn Disk, scratch: &Path) -> Result<BlobList, Error> {
-        BlobList::read(disk, self.snapshot.clone(), &self.snapshot_path, scratch).map_err(unreadable)
+        let mut blobs = BlobList::default();
+        blobs.add(disk, self.snapshot.clone(), &self.snapshot_path, scratch).map_err(unreadable)?;
+        Ok(blobs)
     }
 
-    /// Uses the newest state of a backup, or the `previous` one that an incomplete backup has kept.
+    pub(crate) fn data(&self) -> &Path {
+        &self.data
+    }
+
+    pub(crate) fn read_lines(
+        &self,
+        each: &mut dyn FnMut(Line) -> io::Result<ControlFlow<()>>,
+    ) -> Result<(), SnapshotError> {
+        snapshot::read_lines(self.snapshot.clone(), &self.snapshot_path, each)
+    }
+
+    /// When the snapshot was written, in milliseconds since 1970.
+    fn time_ms(&self) -> Result<u64, SnapshotError> {
+        let mut time_ms = 0;
+        self.read_lines(&mut |first| {
+            if let Line::Snapshot(header) = first {
+                time_ms = header.time_ms;
+            }
+            Ok(ControlFlow::Break(()))
+        })?;
+        Ok(time_ms)
+    }
+
+    /// Whether it is the state of a member of a swarm.
+    pub fn is_member(&self, disk: &dyn Disk) -> bool {
+        ["token", "members"].iter().any(|name| disk.stat(&self.keys.join("swarm").join(name)).is_ok())
+    }
+
+    /// Uses the newest state of a backup, or the last complete one before it.
     pub fn of_backup(disk: &dyn Disk, data: &Path, previous: bool) -> Result<Self, Error> {
         let (place, snapshots) = (data.display(), snapshots_in(data));
         if is_node(disk, data) {
@@ -170,13 +211,18 @@ impl Origin {
         let origin = match (&snapshot::list(disk, &snapshots).map_err(unreadable)?[..], previous) {
             ([], _) => Err(Error::failed(format!("there is no backup in `{place}`"))),
             ([_], true) if !has_previous => {
-                Err(Error::failed(format!("`{place}` holds only one state")).hint("leave out --previous"))
+                return match State::all(disk, data)?.iter().rev().skip(1).find(|state| state.complete) {
+                    Some(state) => state.open(disk, data),
+                    None => Err(Error::failed(format!("`{place}` holds no earlier state that is complete"))
+                        .hint("leave out --previous")),
+                };
             }
             ([index, ..], true) | ([.., index], false) => Self::new(disk, data, &snapshots, *index),
         };
         let left_out = if previous { incomplete.previous.unwrap_or_default() } else { incomplete.newest };
         let has_bucket = disk.stat(&data.join(HAS_BUCKET)).is_ok();
-        Ok(Self { volumes: Some(volumes::Origin { directory, previous }), left_out, has_bucket, ..origin? })
+        let state = if previous { volumes::State::Previous } else { volumes::State::Newest };
+        Ok(Self { volumes: Some(volumes::Origin { directory, state }), left_out, has_bucket, ..origin? })
     }
 
     /// Whether a blob is in the bucket instead of a file.
@@ -191,7 +237,8 @@ impl Origin {
             && is_absent(blob_path(&store, digest))
     }
 
-    /// Makes this the newest state of the backup `to`, as [`Origin::copy`] does, and removes earlier states.
+    /// Makes this the newest state of the backup `to`, as [`Origin::copy`] does, and removes the earlier states that
+    /// its [`Retention`] does not keep.
     pub fn back_up(
         &self,
         machine: &Arc<dyn Disk>,
@@ -203,6 +250,9 @@ impl Origin {
         let (disk, place) = (&**machine, to.path());
         let before = Incomplete::read(disk, place)?;
         let has_state = !snapshot::list(disk, &snapshots_in(place)).map_err(io::Error::other)?.is_empty();
+        if has_state {
+            states::keep_newest(disk, place)?;
+        }
         let previous = before.previous.or_else(|| has_state.then(|| before.newest.clone()));
         // The volumes take effect during the copy, which may be interrupted afterwards.
         let newest = [&self.left_out[..], &before.newest[..]].concat();
@@ -211,9 +261,11 @@ impl Origin {
         if self.has_bucket {
             write_file_durable(disk, &place.join(HAS_BUCKET), b"", false)?;
         }
-        let copied = self.copy(machine, blobs, to, quick, progress)?;
+        let mut copied = self.copy(machine, blobs, to, quick, progress)?;
         Incomplete { newest: copied.left_out.clone(), previous }.write(disk, place)?;
-        self.remove_earlier(machine, blobs, to, &copied)?;
+        let kept_states = states::apply_retention(disk, place)?;
+        copied.earlier_states = kept_states.len() as u64;
+        self.remove_earlier(machine, blobs, to, &copied, &kept_states)?;
         if copied.blobs_in_bucket == 0 && copied.left_out.is_empty() {
             remove_durable(disk, &place.join(HAS_BUCKET))?;
         }
@@ -241,42 +293,56 @@ impl Origin {
         (copied.volumes, copied.volume_bytes) = (of_volumes.volumes, of_volumes.bytes);
         copied.copied_bytes += of_volumes.copied_bytes;
         copied.left_out.extend(of_volumes.left_out.into_iter().map(|(item, error)| LeftOut { item, error }));
-        // Kubernetes pins volumes to the id of their node, which comes from this key.
-        let key = Path::new(dockless_volume::DIRECTORY).join(dockless_volume::KEY_FILE);
-        if disk.stat(&self.data.join(&key)).is_ok() {
-            create_dir_durable(disk, &place)?;
-        }
-        self.copy_small(disk, &key, to.path(), &mut copied)?;
-        for folder in SMALL {
-            self.copy_small(disk, Path::new(folder), to.path(), &mut copied)?;
-        }
+        self.copy_keys(disk, to.path(), &mut copied)?;
         let mut left_out = self.left_out.clone();
         // A restore finds the missing blobs of its backup again.
         left_out.retain(|known| copied.left_out.iter().all(|found| found.item != known.item));
         left_out.append(&mut copied.left_out);
         copied.left_out = left_out;
         mark_uses_unknown(disk, to.path())?;
-        let path = snapshot::path_of(&snapshots_in(to.path()), self.index);
+        self.copy_snapshot(disk, to.path())?;
+        Ok(copied)
+    }
+
+    /// Copies the keys and the swarm membership.
+    fn copy_keys(&self, disk: &dyn Disk, to: &Path, copied: &mut Copied) -> io::Result<()> {
+        // Kubernetes pins volumes to the id of their node, which comes from this key.
+        let key = Path::new(dockless_volume::DIRECTORY).join(dockless_volume::KEY_FILE);
+        if disk.stat(&self.keys.join(&key)).is_ok() {
+            create_dir_durable(disk, &to.join(dockless_volume::DIRECTORY))?;
+        }
+        self.copy_small(disk, &key, to, copied)?;
+        for folder in SMALL {
+            self.copy_small(disk, Path::new(folder), to, copied)?;
+        }
+        Ok(())
+    }
+
+    fn copy_snapshot(&self, disk: &dyn Disk, to: &Path) -> io::Result<()> {
+        let path = snapshot::path_of(&snapshots_in(to), self.index);
         let write =
             |file: &dyn DiskFile| read_pieces(&*self.snapshot, |piece, at| write_all_at(file, piece, at));
         match write_atomically(disk, &path, OpenMode::CreateNewPrivate, write) {
-            Ok(()) => Ok(copied),
+            Ok(()) => Ok(()),
             Err(CopyError::Destination(error)) => Err(error),
             Err(CopyError::Origin(why)) => Err(io::Error::other(format!("the snapshot: {why}"))),
         }
     }
 
-    /// Removes earlier states from a backup after a copy. If the copy is incomplete, the oldest stays, which is the last
-    /// complete one.
+    /// Removes from a backup what neither a copy nor the `kept_states` need. If the copy is incomplete, the oldest
+    /// snapshot stays, which is the last complete one.
     fn remove_earlier(
         &self,
         disk: &Arc<dyn Disk>,
         blobs: &BlobList,
         to: &DataDirectory,
         copied: &Copied,
+        kept_states: &[PathBuf],
     ) -> io::Result<()> {
         let place = to.path().join(dockless_volume::DIRECTORY);
-        volumes::remove_earlier(disk, &place, copied.left_out.is_empty()).map_err(io::Error::other)?;
+        let catalogs = Vec::from_iter(kept_states.iter().map(|state| state.join(dockless_volume::DIRECTORY)));
+        volumes::remove_earlier(disk, &place, copied.left_out.is_empty(), &catalogs)
+            .map_err(io::Error::other)?;
         let disk = &**disk;
         let snapshots = snapshots_in(to.path());
         let mut earlier = snapshot::list(disk, &snapshots).map_err(io::Error::other)?;
@@ -287,6 +353,13 @@ impl Origin {
         }
         for index in earlier {
             remove_durable(disk, &snapshot::path_of(&snapshots, index))?;
+        }
+        for state in kept_states {
+            for path in states::snapshots_of(disk, state)? {
+                kept.add(disk, disk.open(&path, OpenMode::Read)?, &path, to.path()).map_err(|error| {
+                    io::Error::other(format!("{error}; to give up that state, remove `{}`", state.display()))
+                })?;
+            }
         }
         let (mut new, mut kept) = (blobs.sorted(), kept.sorted());
         for digest in blob_files(disk, &to.store())? {
@@ -400,7 +473,7 @@ impl Origin {
 
     /// Copies a small file or a tree of them, if it exists. `name` is relative to both data directories.
     fn copy_small(&self, disk: &dyn Disk, name: &Path, to: &Path, copied: &mut Copied) -> io::Result<()> {
-        let from = self.data.join(name);
+        let from = self.keys.join(name);
         let error = match disk.list(&from) {
             Ok(entries) => {
                 create_dir_durable(disk, &to.join(name))?;

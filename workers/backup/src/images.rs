@@ -8,6 +8,7 @@ mod distribution;
 mod docker;
 mod files;
 mod layout;
+mod of_backup;
 mod output;
 mod slice;
 

@@ -186,11 +186,26 @@ impl Fsck {
             };
             report.findings.extend(state.map(|state| Finding { state, digest, repositories: Vec::new() }));
         }
+        // The other files belong to earlier states.
+        let mut of_newest = blobs.sorted();
+        for digest in blob_files(disk, &directory.store()).map_err(unlisted)? {
+            let digest = digest.map_err(unlisted)?;
+            if of_newest.advance_to(&digest).map_err(unlisted)? {
+                continue;
+            }
+            let path = blob_path(&directory.store(), &digest);
+            let unreadable = |error: io::Error| Failure::failed(format!("cannot read {digest}: {error}"));
+            let size = disk.stat(&path).map_err(unreadable)?.size;
+            report.blobs += 1;
+            report.bytes += size;
+            let state = look(disk, &path, &digest, size, &progress).map_err(unreadable)?;
+            report.findings.extend(state.map(|state| Finding { state, digest, repositories: Vec::new() }));
+        }
         drop(progress);
         let hint = if report.blobs_unchecked > 0 {
             GIVE_CONFIG
         } else {
-            "a backup is repaired by the next `dockless backup`"
+            "the next `dockless backup` repairs the blobs that the node still has"
         };
         self.tell(&report, None).map_err(|failure| failure.hint(hint))
     }

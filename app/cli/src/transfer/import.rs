@@ -101,7 +101,18 @@ impl Import {
     /// Copies the images to the node.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        let bundle = Arc::new(Bundle::open(&disk, &self.path, self.names.as_deref(), &self.scratch()?)?);
+        self.add(Bundle::open(&disk, &self.path, self.names.as_deref(), &self.scratch()?)?).await
+    }
+
+    /// Copies images that another command has read from `path`.
+    pub(crate) async fn of_bundle(node: &NodeArgs, path: &Path, bundle: Bundle) -> Result<(), Failure> {
+        Self { path: path.to_owned(), name: None, names: None, copy: true, node: node.clone() }
+            .add(bundle)
+            .await
+    }
+
+    async fn add(&self, bundle: Bundle) -> Result<(), Failure> {
+        let bundle = Arc::new(bundle);
         let mut done = Done { left_out: bundle.unreadable.clone(), ..Done::default() };
         let images = self.plan(&bundle, &mut done)?;
         if images.is_empty() && done.left_out.is_empty() {

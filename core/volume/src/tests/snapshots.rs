@@ -15,7 +15,7 @@ use dockless_store::MemoryStore;
 use tempfile::TempDir;
 
 use super::{MIB, fill, name, new_volume};
-use crate::backup::{self, Origin};
+use crate::backup::{self, Origin, State};
 use crate::{Device, Engine, Error, NewVolume, Settings, SnapshotName, SwarmKeys, Volumes as _, check};
 
 struct NoSwarm;
@@ -172,24 +172,34 @@ async fn a_backup_has_a_volume_that_is_in_use_and_keeps_its_last_complete_state(
     let registry = registry(dockless_registry::Settings::default());
     let (_directory, live, device) = node(&registry).await;
     let (disk, backup) = (Runtime::real().disk, tempfile::tempdir().unwrap());
+    let kept = [backup.path().join("kept")];
     let back_up = async |is_complete| {
         let directory = live.freeze_all().await.unwrap().directory.unwrap();
         let copied =
-            backup::copy(&disk, Some(&Origin { directory, previous: false }), backup.path(), false).unwrap();
-        backup::remove_earlier(&disk, backup.path(), is_complete).unwrap();
+            backup::copy(&disk, Some(&Origin { directory, state: State::Newest }), backup.path(), false)
+                .unwrap();
+        backup::remove_earlier(&disk, backup.path(), is_complete, &kept).unwrap();
         (copied.volumes, copied.copied_bytes / MIB, copied.left_out.len())
     };
     assert_eq!(back_up(true).await, (1, 3, 0));
+    let newest = Origin { directory: backup.path().to_owned(), state: State::Newest };
+    backup::keep_state(&*disk, &newest, &kept[0]).unwrap();
     device.zero(0, MIB).await.unwrap();
     fill(&*device, 4).await.unwrap();
     assert_eq!(back_up(false).await, (1, 1, 0));
-    for (previous, content) in [(false, [0, 2, 3, 0, 5]), (true, [1, 2, 3, 0, 0])] {
+    let restore = async |state| {
         let (restored, origin) =
-            (tempfile::tempdir().unwrap(), Origin { directory: backup.path().to_owned(), previous });
+            (tempfile::tempdir().unwrap(), Origin { directory: backup.path().to_owned(), state });
         backup::copy(&disk, Some(&origin), &restored.path().join("volumes"), false).unwrap();
-        assert_eq!(sample(&*engine(&registry, &restored, Vec::new()).await, "v").await, content);
-    }
+        let restored_node = engine(&registry, &restored, Vec::new()).await;
+        sample(&restored_node, "v").await
+    };
+    assert_eq!(restore(State::Newest).await, [0, 2, 3, 0, 5]);
+    assert_eq!(restore(State::Previous).await, [1, 2, 3, 0, 0]);
     assert_eq!(back_up(true).await, (1, 0, 0));
+    assert_eq!(restore(State::Kept(kept[0].clone())).await, [1, 2, 3, 0, 0]);
+    dockless_runtime::disk::remove_tree(&*disk, &kept[0]).unwrap();
+    back_up(true).await;
     let checked = check(&disk, backup.path(), None, false).unwrap();
     assert!(checked.findings.is_empty() && checked.files == 4);
     assert_eq!(crate::store::Store::new(disk.clone(), backup.path()).list(false).unwrap().len(), 4);
@@ -237,7 +247,7 @@ async fn snapshots_and_backups_have_the_patches() {
 
     let (restored, directory) =
         (tempfile::tempdir().unwrap(), live.freeze_all().await.unwrap().directory.unwrap());
-    let origin = Origin { directory, previous: false };
+    let origin = Origin { directory, state: State::Newest };
     backup::copy(&disk, Some(&origin), &restored.path().join("volumes"), false).unwrap();
     assert_eq!(sample(&*engine(&registry, &restored, Vec::new()).await, "v").await, [1, 9, 3, 0, 0]);
 }
@@ -250,7 +260,7 @@ async fn a_backup_keeps_a_volume_with_a_lost_chunk_and_names_the_chunk() {
         (Runtime::real().disk, tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let back_up = async |to: &TempDir| {
         let frozen = live.freeze_all().await.unwrap();
-        let origin = Origin { directory: frozen.directory.unwrap(), previous: false };
+        let origin = Origin { directory: frozen.directory.unwrap(), state: State::Newest };
         let copied = backup::copy(&disk, Some(&origin), to.path(), false).unwrap();
         (copied.volumes, [frozen.left_out, copied.left_out].concat())
     };
@@ -259,7 +269,8 @@ async fn a_backup_keeps_a_volume_with_a_lost_chunk_and_names_the_chunk() {
     let page = live.storage.entry(&name("v")).unwrap().base.root.page(0).unwrap();
     let copy = crate::store::Store::new(disk.clone(), earlier.path());
     dockless_runtime::disk::write_file_durable(&*disk, &copy.path(page), b"damaged", true).unwrap();
-    let origin = Origin { directory: live.freeze_all().await.unwrap().directory.unwrap(), previous: false };
+    let origin =
+        Origin { directory: live.freeze_all().await.unwrap().directory.unwrap(), state: State::Newest };
     backup::copy(&disk, Some(&origin), earlier.path(), true).unwrap();
     assert!(copy.read_page(page).is_ok());
     let lost = super::files(&live).into_iter().max_by_key(|file| disk.stat(file).unwrap().size).unwrap();

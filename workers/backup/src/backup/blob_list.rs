@@ -31,7 +31,7 @@ pub struct ListedBlob {
     pub generation: Option<u64>,
 }
 
-/// The blobs of a snapshot.
+/// The blobs of one or more snapshots.
 #[derive(Default)]
 pub struct BlobList {
     /// The sorted runs on the disk.
@@ -49,21 +49,22 @@ struct Run {
 }
 
 impl BlobList {
-    /// Reads and verifies the snapshot `file` from `path`. A long list takes 42 bytes a record in the directory `scratch`.
-    pub(super) fn read(
+    /// Verifies the snapshot `file` from `path`, and adds its blobs. A long list takes 42 bytes a record in the directory
+    /// `scratch`.
+    pub(super) fn add(
+        &mut self,
         disk: &dyn Disk,
         file: Arc<dyn DiskFile>,
         path: &Path,
         scratch: &Path,
-    ) -> io::Result<Self> {
-        let mut list = Self::default();
+    ) -> io::Result<()> {
         let mut add = |digest, fact| {
-            list.rest.push((digest, fact));
-            if list.rest.len() < RUN_RECORDS { Ok(()) } else { list.spill(disk, scratch) }
+            self.rest.push((digest, fact));
+            if self.rest.len() < RUN_RECORDS { Ok(()) } else { self.spill(disk, scratch) }
         };
         snapshot::read_blobs(file, path, &mut add).map_err(io::Error::other)?;
-        list.rest.sort_unstable();
-        Ok(list)
+        self.rest.sort_unstable();
+        Ok(())
     }
 
     /// Moves `rest` to the disk as a run.

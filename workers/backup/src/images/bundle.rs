@@ -40,7 +40,7 @@ pub struct Bundle {
     pub omitted: HashMap<Digest, Vec<Digest>>,
     /// The manifest to which an entry belongs, where the index of the files says so.
     pub subjects: HashMap<Digest, Digest>,
-    /// Generated manifests, for formats without them.
+    /// Manifests that have no file.
     pub(super) made: HashMap<Digest, Bytes>,
     /// The images.
     pub images: Vec<Image>,

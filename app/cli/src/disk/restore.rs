@@ -1,0 +1,186 @@
+//! `dockless restore`.
+
+mod owner;
+mod repository;
+mod states;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use clap::Args;
+use dockless_backup::backup::Origin;
+use dockless_config::failure::Failure;
+use dockless_config::units::Period;
+use dockless_node::{DETACH_FILE, restore};
+use dockless_oci::RepositoryName;
+use dockless_runtime::disk::{RealDisk, create_dir_durable, write_file_durable};
+use dockless_runtime::{Disk, Runtime};
+use dockless_store::{DataDirectory, StoreError};
+
+use super::backup::{not_written, report};
+use crate::NodeArgs;
+use crate::terminal::output;
+use crate::terminal::progress::Progress;
+
+/// `dockless restore DIR`.
+#[derive(Args)]
+#[command(after_help = "\
+The target must hold no data yet: give a new data directory with --data, and
+start a node there afterwards. Each blob or volume that the backup lacks is named,
+the rest is restored, and the command exits with 1.
+
+With --repository, the node of --data runs, and gets those tags of one repository
+that it lacks, with their signatures.
+
+The backup of a member of a swarm replaces that member: it joins the swarm again,
+and follows its deletions. To get deleted images back, use --repository.
+
+--from-bucket needs no backup: it takes the metadata that the registry has saved
+into the bucket of the configuration. It first waits 15 seconds for nodes that
+still run on that prefix, and refuses if one answers.
+
+Examples:
+  dockless restore /media/backup --list
+  dockless restore /media/backup --date 2026-03-01 --repository acme/shop
+  dockless restore --from-bucket --config dockless.toml --data /var/lib/dockless")]
+pub(crate) struct Restore {
+    /// The directory that `dockless backup` wrote
+    #[arg(value_name = "DIR", required_unless_present = "from_bucket")]
+    from: Option<PathBuf>,
+    /// Recover a registry that has lost its disks from its bucket
+    #[arg(long, conflicts_with_all = ["from", "previous"])]
+    from_bucket: bool,
+    /// List the states of the backup, and restore nothing
+    #[arg(long, conflicts_with_all = ["from_bucket", "state", "repository", "outside_swarm"])]
+    list: bool,
+    /// Take the newest state of this day in UTC, or the one with this time from --list
+    #[arg(long, value_name = "DATE", group = "state", conflicts_with = "from_bucket")]
+    date: Option<String>,
+    /// Take the newest state that is at least this old, such as 2d
+    #[arg(long, value_name = "TIME", group = "state", value_parser = Period::unambiguous)]
+    older_than: Option<Period>,
+    /// Take the last complete state before the newest one
+    #[arg(long, group = "state")]
+    previous: bool,
+    /// Bring only this repository back, into a running node
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["from_bucket", "outside_swarm"])]
+    repository: Option<RepositoryName>,
+    /// Make a single node of the backup of a swarm member, which never meets that swarm
+    #[arg(long, conflicts_with = "from_bucket")]
+    outside_swarm: bool,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+fn in_use(data: &Path) -> Failure {
+    Failure::failed(format!("`{}` already contains the data of a node", data.display()))
+        .hint("name a new directory with --data, or move the old one away")
+}
+
+impl Restore {
+    /// Does what the options say.
+    pub(crate) async fn run(&self) -> Result<(), Failure> {
+        let Some(from) = &self.from else { return Box::pin(self.recover()).await };
+        if self.list {
+            return states::print(from, self.node.json);
+        }
+        let origin = match (&self.date, self.older_than) {
+            (Some(date), _) => states::of_date(from, date)?,
+            (None, Some(age)) => states::older_than(from, age.0)?,
+            (None, None) => Origin::of_backup(&RealDisk, from, self.previous)?,
+        };
+        match &self.repository {
+            Some(name) => repository::bring_back(&self.node, from, &origin, name).await,
+            None => self.make_node(&origin),
+        }
+    }
+
+    /// Makes the data directory of a new node.
+    fn make_node(&self, origin: &Origin) -> Result<(), Failure> {
+        let to = self.open_target()?;
+        let data = to.path().to_owned();
+        let blobs = origin.blobs(&RealDisk, &data)?;
+        if self.outside_swarm {
+            // First, so that not even an interrupted restore joins the swarm.
+            create_dir_durable(&RealDisk, &to.swarm()).map_err(not_written(&data))?;
+            write_file_durable(&RealDisk, &to.swarm().join(DETACH_FILE), b"", true)
+                .map_err(not_written(&data))?;
+        } else if origin.is_member(&RealDisk) {
+            output::note(
+                "this is the backup of a member of a swarm: the node joins that swarm again, and follows its deletions; to get \
+                 deleted images back, use --repository, or restore it into another directory with --outside-swarm",
+            );
+        }
+        let progress = Progress::of(blobs.bytes().map_err(not_written(&data))?);
+        let copied = origin.copy(&(Arc::new(RealDisk) as Arc<dyn Disk>), &blobs, &to, false, move |bytes| {
+            progress.add(bytes)
+        });
+        let hint = "start the node, and push the images with these blobs again; after an incomplete backup, \
+                    --previous restores the last complete state into another directory";
+        let copied = copied.map_err(not_written(&data))?;
+        owner::hand_over(&data)?;
+        report(&copied, &data, self.node.json, hint)
+    }
+
+    /// Locks the data directory, which must not have a node yet.
+    fn open_target(&self) -> Result<DataDirectory, Failure> {
+        let (disk, data) = (&RealDisk, self.node.data()?);
+        if ["ledger", "raft"].iter().any(|name| disk.stat(&data.join(name)).is_ok()) {
+            return Err(in_use(&data));
+        }
+        DataDirectory::open(disk, &data).map_err(|error| Failure::failed(error.to_string()))
+    }
+
+    /// As [`Restore::open_target`], but a node may have been started there, as a service manager does on a new disk.
+    async fn open_unused_target(&self, runtime: &Runtime) -> Result<DataDirectory, Failure> {
+        let (disk, data) = (&RealDisk, self.node.data()?);
+        let to = DataDirectory::open(disk, &data).map_err(|error| Failure::failed(error.to_string()))?;
+        let has_ledger = disk.stat(&to.ledger()).is_ok();
+        if disk.stat(&to.raft()).is_ok() || (has_ledger && !restore::is_unused(runtime, &to.ledger()).await?)
+        {
+            return Err(in_use(&data));
+        }
+        Ok(to)
+    }
+
+    /// Makes it from the metadata in the bucket.
+    async fn recover(&self) -> Result<(), Failure> {
+        let (runtime, disk) = (Runtime::real(), &RealDisk);
+        let (settings, _) = crate::load(self.node.config.clone(), toml::Table::new())?;
+        let Some(bucket) = settings.buckets(disk)?.pop().filter(|bucket| !bucket.leaving) else {
+            return Err(Failure::usage("the configuration names no bucket in `storage.driver`")
+                .hint("give the configuration of the lost registry with --config"));
+        };
+        let (key, to) = (settings.metadata_key(disk)?, self.open_unused_target(&runtime).await?);
+        let (data, now_ms) = (to.path(), runtime.clock.unix_ms());
+        let until_ms = self.older_than.map(|age| now_ms.saturating_sub(age.0.as_millis() as u64));
+        let refused = |error: StoreError| {
+            Failure::failed(format!("cannot recover from the bucket: {error}")).hint(match error {
+                StoreError::Unavailable(_) => "stop all nodes with this prefix, and run the command again",
+                _ => "the configuration must have the bucket and the prefix of the lost registry",
+            })
+        };
+        let recovered =
+            restore::from_bucket(&runtime, &bucket, key.as_ref(), until_ms, &to, &refused).await?;
+        owner::hand_over(data)?;
+        if self.node.json {
+            output::json(&recovered)?;
+        } else {
+            let age = output::elapsed(now_ms.saturating_sub(recovered.saved_ms) / 1_000);
+            let (blobs, bytes) = (output::count(recovered.blobs, "blob"), output::size(recovered.bytes));
+            output::line(&format!(
+                "{} has the state of {age} ago; the bucket holds {bytes} in {blobs}",
+                data.display()
+            ))?;
+        }
+        if recovered.missing_blobs == 0 {
+            return Ok(());
+        }
+        for digest in &recovered.missing {
+            output::note(&format!("{digest}: not in the bucket"));
+        }
+        let count = output::count(recovered.missing_blobs, "blob");
+        Err(Failure::failed(format!("the bucket lacks {count}; everything else was recovered"))
+            .hint("start the node, and push the images with these blobs again, or delete them"))
+    }
+}
