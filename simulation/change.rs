@@ -410,6 +410,12 @@ impl Users {
                 host.admin("POST", "settings", self.settings(true, &users)).await
             }
             Right::ByTeam(user) => {
+                let changed =
+                    set(&format!("organisations/acme/teams/web/members/{user}"), Value::Null, "").await;
+                // Otherwise there is no such team or member.
+                if changed.status != 404 {
+                    return changed;
+                }
                 let read = host.admin("GET", "organisations", Value::Null).await;
                 let Some(stored) = (read.status == 200).then(|| read.json()) else { return read };
                 let members = edited(vec![&stored["organisations"][0]["teams"]["web"]["members"]], user);

@@ -9,6 +9,7 @@ mod images;
 mod join;
 mod limits;
 mod protection;
+mod questions;
 mod release;
 mod serve;
 mod signals;

@@ -1,7 +1,8 @@
 //! Commands of the real binary.
 
+use std::io::Write as _;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
@@ -40,9 +41,22 @@ impl CommandResult {
 
 /// Runs `dockless` with only these environment variables.
 pub fn run_with(variables: &[(&str, &str)], arguments: &[&str]) -> CommandResult {
+    run_with_input(variables, arguments, Stdio::null())
+}
+
+/// As [`on`], with a terminal on which `answer` was typed.
+#[expect(clippy::disallowed_methods, reason = "opens a real terminal")]
+pub fn typed_on(data: &Path, arguments: &[&str], answer: &str) -> CommandResult {
+    // The controlling side counts as a terminal too, and reads the echo of what is written to it.
+    let mut terminal = std::fs::File::options().read(true).write(true).open("/dev/ptmx").expect("a terminal");
+    writeln!(terminal, "{answer}").expect("a terminal takes a line");
+    let data = data.to_str().expect("temporary paths are text");
+    run_with_input(&[], &[arguments, &["--data", data]].concat(), terminal.into())
+}
+
+fn run_with_input(variables: &[(&str, &str)], arguments: &[&str], input: Stdio) -> CommandResult {
     let mut command = Command::new(binary());
-    command.env_clear().envs(variables.iter().copied()).args(arguments);
-    command.stdin(std::process::Stdio::null());
+    command.env_clear().envs(variables.iter().copied()).args(arguments).stdin(input);
     let Output { status, stdout, stderr } = command.output().expect("the binary can be executed");
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("output is text");
     CommandResult { code: status.code(), stdout: text(stdout), stderr: text(stderr) }

@@ -13,6 +13,16 @@ use dockless_config::failure::Failure;
 /// The maximum length of an answer on the terminal, which is one word.
 const ANSWER_BYTES_MAX: u64 = 64;
 
+/// Whether [`ask_if_possible`] asks.
+pub(crate) fn will_ask(is_confirmed: bool) -> bool {
+    !is_confirmed && io::stdin().is_terminal()
+}
+
+/// As [`consent`], but a script without a terminal goes on.
+pub(crate) fn ask_if_possible(question: &str, is_confirmed: bool) -> Result<(), Failure> {
+    consent(question, !will_ask(is_confirmed), "--yes")
+}
+
 /// Asks for confirmation on the terminal, unless a flag already gives it.
 pub(crate) fn consent(question: &str, answered: bool, instead: &str) -> Result<(), Failure> {
     if answered {

@@ -530,15 +530,8 @@ impl Accounts {
         role: Option<Role>,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            if member.is_empty() || member.len() > crate::htpasswd::USER_BYTES_MAX {
-                return Err(AccountError::Invalid("a member needs the name of a user".into()));
-            }
-            // Only a password file can have other names than those of accounts.
-            if role.is_some() && self.passwords.is_none() && name::check(member).is_err() {
-                let why = format!(
-                    "there is no user {member:?}: names have only lower-case letters, digits, '.', '_' and '-'"
-                );
-                return Err(AccountError::Invalid(why));
+            if role.is_some() {
+                self.check_new_member(member)?;
             }
             self.change_organisation(caller, organisation, |organisation| {
                 let owners = organisation.members.iter().filter(|(_, role)| **role == Role::Owner);
@@ -554,6 +547,48 @@ impl Accounts {
                         removed.ok_or_else(|| AccountError::Unknown(format!("{member} is not a member")))?;
                         remove_from_teams(organisation, member);
                     }
+                }
+                Ok(())
+            })
+            .await
+        })
+    }
+
+    fn check_new_member(&self, member: &str) -> Result<()> {
+        if member.is_empty() || member.len() > crate::htpasswd::USER_BYTES_MAX {
+            return Err(AccountError::Invalid("a member needs the name of a user".into()));
+        }
+        // Only a password file can have other names than those of accounts.
+        if self.passwords.is_none() && name::check(member).is_err() {
+            return Err(AccountError::Invalid(format!(
+                "there is no user {member:?}: names have only lower-case letters, digits, '.', '_' and '-'"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Adds one user to a team, and to its organisation if necessary, or removes the user from the team alone.
+    pub fn set_team_member<'a>(
+        &'a self,
+        caller: &'a Caller,
+        organisation: &'a str,
+        team: &'a str,
+        member: &'a str,
+        is_member: bool,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            if is_member {
+                self.check_new_member(member)?;
+            }
+            self.change_organisation(caller, organisation, |organisation| {
+                let Some(Team { members, .. }) = organisation.teams.get_mut(team) else {
+                    return Err(AccountError::Unknown(format!("there is no team {team}")));
+                };
+                if is_member {
+                    members.insert(member.to_owned());
+                    organisation.members.entry(member.to_owned()).or_insert(Role::Member);
+                } else if !members.remove(member) {
+                    return Err(AccountError::Unknown(format!("{member} is not in the team {team}")));
                 }
                 Ok(())
             })

@@ -342,6 +342,14 @@ operations! {
     RemoveTeam(organisation, team) = Delete "/organisations/{organisation}/teams/{team}", Login;
         NoBody => accounts::RemovedAccount;
 
+    /// Add a user to a team, and to the organisation if necessary
+    AddTeamMember(organisation, team, user) = Post "/organisations/{organisation}/teams/{team}/members/{user}", Login;
+        NoBody => accounts::Changed;
+
+    /// Remove a user from a team, but not from the organisation
+    RemoveTeamMember(organisation, team, user) = Delete "/organisations/{organisation}/teams/{team}/members/{user}", Login;
+        NoBody => accounts::RemovedAccount;
+
     /// List the rules that the owners of an organisation have set
     ListOwnRules(organisation) = Get "/organisations/{organisation}/rules", Owner;
         NoBody => settings::OwnRules;

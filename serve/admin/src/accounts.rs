@@ -101,6 +101,9 @@ pub(super) async fn remove(
         }
         Operation::RemoveMember => accounts.set_member(caller, organisation(), user(), None).await?,
         Operation::RemoveTeam => accounts.set_team(caller, organisation(), route.part("team"), None).await?,
+        Operation::RemoveTeamMember => {
+            accounts.set_team_member(caller, organisation(), route.part("team"), user(), false).await?;
+        }
         Operation::UnlinkUser => call.access.link(caller, user(), None).await?,
         Operation::RemoveToken => {
             let token = accounts.remove_token(caller, route.part("token")).await?;
@@ -163,6 +166,11 @@ pub(super) async fn change(
             let (name, team) = (route.part("organisation"), route.part("team"));
             let NewTeam { members, groups, grants } = read::<op::SetTeam>(call).await?;
             accounts.set_team(caller, name, team, Some((Team { members, grants }, groups))).await?;
+        }
+        Operation::AddTeamMember => {
+            let [name, team, member] = ["organisation", "team", "user"].map(|part| route.part(part));
+            accounts.set_team_member(caller, name, team, member, true).await?;
+            return changed(Vec::from_iter(accounts.unknown_member(caller, member).await));
         }
         Operation::AddToken => return add_token(accounts, call).await,
         Operation::SetPublic => {

@@ -141,6 +141,7 @@ pub fn answer<'a>(
             | O::RemoveOrganisation
             | O::RemoveMember
             | O::RemoveTeam
+            | O::RemoveTeamMember
             | O::RemoveToken => accounts::remove(node, call, route).await,
             O::AddUser
             | O::ChangeUser
@@ -148,6 +149,7 @@ pub fn answer<'a>(
             | O::AddOrganisation
             | O::SetMember
             | O::SetTeam
+            | O::AddTeamMember
             | O::AddToken
             | O::SetPublic => accounts::change(node, call, route).await,
             O::ShowSwarm

@@ -13,7 +13,7 @@ use http::{Response, StatusCode};
 use maud::{Markup, html};
 
 use super::form::{self, Done, Fields, InputKind};
-use super::frame::page;
+use super::frame::{page, with_query};
 use super::{Visit, html as respond};
 
 /// The lifetimes of a new token that the form offers, in days; 0 for one that does not end.
@@ -137,10 +137,15 @@ pub(super) fn tokens_of(visit: &Visit<'_>, tokens: &[(String, Token)], path: &st
                                         button class="plain" aria-label={ "Renew " (token.name) } { "Renew with a new secret" }
                                     }
                                 }
-                                form method="post" action=(path) {
-                                    input type="hidden" name="do" value="delete-token";
-                                    input type="hidden" name="id" value=(id);
-                                    button class="plain danger" aria-label={ "Delete " (token.name) } { "Delete" }
+                                @if token.robot {
+                                    a class="danger" href=(with_query(path, &[("ask", "delete-token"), ("id", id)]))
+                                        aria-label={ "Delete " (token.name) } { "Delete…" }
+                                } @else {
+                                    form method="post" action=(path) {
+                                        input type="hidden" name="do" value="delete-token";
+                                        input type="hidden" name="id" value=(id);
+                                        button class="plain danger" aria-label={ "Delete " (token.name) } { "Delete" }
+                                    }
                                 }
                             }
                         }
@@ -154,7 +159,10 @@ pub(super) fn tokens_of(visit: &Visit<'_>, tokens: &[(String, Token)], path: &st
 pub(super) fn grants(grants: &[Grant]) -> Markup {
     html! {
         @if grants.is_empty() { "all that the user may" }
-        @for grant in grants { div { (word(grant.permission)) " " code { (grant.repositories) } } }
+        @for grant in grants {
+            div { (word(grant.permission)) " " code { (grant.repositories) } }
+            @if let Some(warning) = grant.warning() { div class="faint" { (warning) } }
+        }
     }
 }
 

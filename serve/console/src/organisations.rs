@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::query::Query;
+use dockless_common::readable::count;
+use dockless_oci::ErrorCode;
 use dockless_registry::access::{Grant, Organisation, Permission, Role, Team, Token};
 use http::{Response, StatusCode};
 use maud::{Markup, html};
@@ -39,8 +41,8 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
                 li {
                     a href=(path(name)) { (name) }
                     span class="facts" {
-                        span { (dockless_common::readable::count(organisation.members.len() as u64, "member")) }
-                        span { (dockless_common::readable::count(organisation.teams.len() as u64, "team")) }
+                        span { (count(organisation.members.len() as u64, "member")) }
+                        span { (count(organisation.teams.len() as u64, "team")) }
                     }
                 }
             }
@@ -76,9 +78,6 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Response<Respo
     let (_, organisation) = found.ok_or_else(ApiError::no_such_endpoint)?;
     let role = caller.user().and_then(|user| organisation.members.get(user));
     let manages = caller.is_administrator() || role == Some(&Role::Owner);
-    if let Some(question) = question(visit, name).filter(|_| manages) {
-        return Ok(question);
-    }
     let mut unknown = BTreeSet::new();
     for member in organisation.members.keys() {
         unknown.extend(accounts.unknown_member(caller, member).await.map(|_| member));
@@ -90,6 +89,9 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Response<Respo
     };
     let robots: Vec<_> =
         robots.into_iter().filter(|(_, token)| token.owner == name || reaches(token)).collect();
+    if manages && let Some(question) = question(visit, name, &organisation, &robots) {
+        return Ok(question);
+    }
     let issuers: Vec<_> = visit.access().issuers().collect();
     let issuers: Vec<_> = issuers.iter().map(|issuer| issuer.name.as_str()).collect();
     let has_provider = visit.access().provider().is_some() || visit.access().has_directory();
@@ -122,24 +124,51 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Response<Respo
 }
 
 /// The page that a link with `ask` leads to.
-fn question(visit: &Visit<'_>, name: &str) -> Option<Response<ResponseBody>> {
-    let (action, user) = (visit.call.query.get("ask")?, visit.call.query.get("user").unwrap_or_default());
+fn question(
+    visit: &Visit<'_>,
+    name: &str,
+    organisation: &Organisation,
+    robots: &[(String, Token)],
+) -> Option<Response<ResponseBody>> {
+    let action = visit.call.query.get("ask")?;
+    let [user, team, id] =
+        ["user", "team", "id"].map(|field| visit.call.query.get(field).unwrap_or_default());
     let (title, consequence, button) = match action {
         "remove-member" => (
             format!("Remove the owner {user} from {name}?"),
-            "Only another owner or an administrator can take that back.",
+            "Only another owner or an administrator can take that back.".to_owned(),
             "Remove the owner",
         ),
-        "delete" => (
-            format!("Delete {name}?"),
-            "Its teams and robots are deleted too. Its repositories and their rules stay.",
-            "Delete the organisation",
-        ),
+        "remove-team" => {
+            let Team { members, grants } = organisation.teams.get(team)?;
+            let groups = organisation.groups.get(team).map_or(0, BTreeSet::len);
+            let consequence = format!(
+                "It has {}, {} and {}. The users stay members of {name}.",
+                count(members.len() as u64, "member"),
+                count(groups as u64, "group"),
+                count(grants.len() as u64, "permission")
+            );
+            (format!("Remove the team {team}?"), consequence, "Remove the team")
+        }
+        "delete-token" => {
+            let (_, robot) = robots.iter().find(|(other, _)| other == id)?;
+            let consequence = "The programs that log in with it are refused at once.".to_owned();
+            (format!("Delete the robot {}?", robot.user()), consequence, "Delete the robot")
+        }
+        "delete" => {
+            let own_robots = robots.iter().filter(|(_, token)| token.owner == name).count();
+            let consequence = format!(
+                "That also deletes {} and {}. Its repositories and their rules stay.",
+                count(organisation.teams.len() as u64, "team"),
+                count(own_robots as u64, "robot")
+            );
+            (format!("Delete {name}?"), consequence, "Delete the organisation")
+        }
         _ => return None,
     };
-    Some(
-        Question { title: &title, consequence, button, fields: &[("do", action), ("user", user)] }.ask(visit),
-    )
+    let mut fields = vec![("do", action), ("user", user), ("team", team), ("id", id)];
+    fields.retain(|(_, value)| !value.is_empty());
+    Some(Question { title: &title, consequence: &consequence, button, fields: &fields }.ask(visit))
 }
 
 /// A button that sends a form of hidden fields.
@@ -212,7 +241,12 @@ fn teams(name: &str, organisation: &Organisation, manages: bool) -> Markup {
                             }
                             td { @if of_team.grants.is_empty() { "pull" } @else { (grants(&of_team.grants)) } }
                             @if manages {
-                                td { a href={ (with_query(&path(name), &[("team", team)])) "#team" } aria-label={ "Edit " (team) } { "Edit" } " " (button(name, "Remove", &format!("Remove {team}"), &[("do", "remove-team"), ("team", team)])) }
+                                td {
+                                    a href={ (with_query(&path(name), &[("team", team)])) "#team" } aria-label={ "Edit " (team) } { "Edit" }
+                                    " "
+                                    a class="danger" href=(with_query(&path(name), &[("ask", "remove-team"), ("team", team)]))
+                                        aria-label={ "Remove " (team) } { "Remove…" }
+                                }
                             }
                         }
                     }
@@ -236,7 +270,7 @@ fn team_form(
     };
     let groups = joined(edited.and_then(|edited| organisation.groups.get(edited)), "\n");
     html! {
-        h2 id="team" { @if let Some(edited) = edited { "Edit the team " (edited) } @else { "New team, or one to replace" } }
+        h2 id="team" { @if let Some(edited) = edited { "Edit the team " (edited) } @else { "New team" } }
         form method="post" action=(path(name)) class="stack" {
             input type="hidden" name="do" value="team";
             @let kind = if edited.is_some() { InputKind::Fixed } else { InputKind::Line };
@@ -300,6 +334,14 @@ async fn change(visit: &Visit<'_>, name: &str, form: &Query) -> Result<(), ApiEr
         }
         Some("remove-member") => accounts.set_member(caller, name, field("user"), None).await?,
         Some("team") => {
+            // Only the form of an existing team has the field `pull`, and shows what it replaces.
+            if form.get("pull").is_none() {
+                let all = accounts.organisations(caller).await?;
+                if all.iter().any(|(other, found)| other == name && found.teams.contains_key(field("team"))) {
+                    let message = format!("there is a team {} already: choose Edit beside it", field("team"));
+                    return Err(form::at("team", ApiError::bad(ErrorCode::Unsupported, message)));
+                }
+            }
             let members = field("members").split([',', ' ']).filter(|member| !member.is_empty());
             let team = Team { members: members.map(str::to_owned).collect(), grants: team_grants(form)? };
             let groups = field("groups").lines().map(str::trim).filter(|group| !group.is_empty());

@@ -1,17 +1,19 @@
 //! `dockless org`: organisations with their members and teams.
 
 mod rule;
+mod team;
 
 use super as accounts;
 use clap::{Args, Subcommand};
 use dockless_config::failure::Failure;
-use dockless_registry::access::Role;
-use dockless_rest::accounts::{NewMember, NewOrganisation, NewTeam, OrganisationRow, Organisations};
+use dockless_registry::access::{Organisation, Role};
+use dockless_rest::accounts::{NewMember, NewOrganisation, OrganisationRow, Organisations};
 use dockless_rest::operations as op;
 
 use super::token::GrantArg;
 use crate::NodeArgs;
 use crate::admin_client::{Received, addresses};
+use crate::terminal;
 use crate::terminal::output::{self, Table};
 
 /// `dockless org`.
@@ -23,6 +25,7 @@ everything there, its members may pull, and teams may do more:
   dockless org add acme --owner alice
   dockless org member acme bob
   dockless org team acme web --member bob --grant 'acme/web/**=push'
+  dockless org team-member acme web carol
   dockless org team acme ops --group platform --grant 'acme/**=delete'")]
 pub(crate) struct Org {
     #[command(subcommand)]
@@ -36,20 +39,25 @@ enum Action {
     /// Add an organisation
     Add(Add),
     /// Remove an organisation with its teams and robots; the repositories stay
-    Rm(Named),
+    Rm(Rm),
     /// Add a member, change the role, or remove the member
     Member(Member),
     /// Add, replace or remove a team
-    Team(Team),
+    Team(team::Team),
+    /// Add one user to a team, or remove the user from it
+    TeamMember(team::TeamMember),
     /// List, set or remove the rules for retention, immutable tags and signatures
     Rule(rule::Rule),
 }
 
 #[derive(Args)]
-struct Named {
+struct Rm {
     /// The organisation
     #[arg(value_parser = addresses::path_segment)]
     name: String,
+    /// Do not ask on a terminal
+    #[arg(long, short)]
+    yes: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -83,30 +91,6 @@ struct Member {
     node: NodeArgs,
 }
 
-#[derive(Args)]
-struct Team {
-    /// The organisation
-    #[arg(value_parser = addresses::path_segment)]
-    organisation: String,
-    /// The team
-    #[arg(value_parser = addresses::path_segment)]
-    team: String,
-    /// A member of the team; may be given several times
-    #[arg(long, value_name = "USER")]
-    member: Vec<String>,
-    /// A group of the OpenID provider or LDAP directory, whose users are in the team; may be given several times
-    #[arg(long)]
-    group: Vec<String>,
-    /// A permission of the team: `pull`, `push` (includes pull) or `delete` (includes both); may be given several times
-    #[arg(long, value_name = "REPOSITORIES=PERMISSION")]
-    grant: Vec<GrantArg>,
-    /// Remove the team
-    #[arg(long, conflicts_with_all = ["member", "group", "grant"])]
-    rm: bool,
-    #[command(flatten)]
-    node: NodeArgs,
-}
-
 impl Org {
     /// Sends the request and prints the result.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
@@ -121,7 +105,18 @@ impl Org {
                 let body = NewOrganisation { name: name.clone(), owner: owner.clone() };
                 accounts::change(node, op::AddOrganisation::at(), &body, &format!("added {name}")).await
             }
-            Action::Rm(Named { name, node }) => {
+            Action::Rm(Rm { name, yes, node }) => {
+                if terminal::will_ask(*yes)
+                    && let Some(Organisation { members, teams, .. }) = find(node, name).await?
+                {
+                    let members = output::count(members.len() as u64, "member");
+                    let teams = output::count(teams.len() as u64, "team");
+                    let robots = accounts::tokens_of(node, name).await?;
+                    terminal::ask_if_possible(
+                        &format!("Remove {name} with {members}, {teams} and {robots}?"),
+                        *yes,
+                    )?;
+                }
                 accounts::remove(node, op::RemoveOrganisation::at(name), &format!("removed {name}")).await
             }
             Action::Member(Member { organisation, user, owner, rm, node }) => {
@@ -142,25 +137,17 @@ impl Org {
                 )
                 .await
             }
-            Action::Team(Team { organisation, team, member, group, grant, rm, node }) => {
-                if *rm {
-                    return accounts::remove(
-                        node,
-                        op::RemoveTeam::at(organisation, team),
-                        &format!("removed {team}"),
-                    )
-                    .await;
-                }
-                let body = NewTeam {
-                    members: member.iter().cloned().collect(),
-                    groups: group.iter().cloned().collect(),
-                    grants: grant.iter().map(GrantArg::grant).collect(),
-                };
-                accounts::change(node, op::SetTeam::at(organisation, team), &body, &format!("set {team}"))
-                    .await
-            }
+            Action::Team(team) => Box::pin(team.run()).await,
+            Action::TeamMember(member) => member.run().await,
         }
     }
+}
+
+/// An organisation, if it exists and the caller may see it.
+async fn find(node: &NodeArgs, name: &str) -> Result<Option<Organisation>, Failure> {
+    let all = node.connect().await?.ask_optional(op::ListOrganisations::at()).await?;
+    let mut rows = all.into_iter().flat_map(|all| all.organisations);
+    Ok(rows.find(|row| row.name == name).map(|row| row.organisation))
 }
 
 fn table(answer: &Organisations) -> Table {

@@ -15,6 +15,7 @@ use dockless_runtime::disk::read_file;
 
 use crate::NodeArgs;
 use crate::admin_client::{Received, addresses};
+use crate::terminal;
 use crate::terminal::output::{self, Table};
 
 /// The largest file of a public key, with room for a comment.
@@ -47,16 +48,19 @@ enum Action {
     /// Give a robot a new secret and a new expiry; its old secret ends at once
     Renew(Renew),
     /// Delete a token; it is revoked immediately
-    Rm(Named),
+    Rm(Rm),
     /// List the issuers whose OIDC tokens a robot can accept
     Issuers(NodeArgs),
 }
 
 #[derive(Args)]
-struct Named {
+struct Rm {
     /// The id, as `dockless token ls` shows it
     #[arg(value_parser = addresses::path_segment)]
     id: String,
+    /// Do not ask on a terminal before a robot is deleted
+    #[arg(long, short)]
+    yes: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -133,6 +137,15 @@ impl GrantArg {
         self.0.clone()
     }
 
+    /// Names the permissions that probably cover less than was meant.
+    fn warn(grants: &[Self]) {
+        for Self(grant) in grants {
+            if let Some(warning) = grant.warning() {
+                output::note(&format!("{}: {warning}", Self::list(std::slice::from_ref(grant))));
+            }
+        }
+    }
+
     /// Permissions in the notation of the command line.
     pub(super) fn list(grants: &[Grant]) -> String {
         let texts =
@@ -159,10 +172,23 @@ impl Token {
             }
             Action::Add(add) => add.run().await,
             Action::Renew(renew) => renew.run().await,
-            Action::Rm(Named { id, node }) => {
-                accounts::remove(node, op::RemoveToken::at(id), &format!("removed {id}")).await
+            Action::Rm(rm) => rm.run().await,
+        }
+    }
+}
+
+impl Rm {
+    async fn run(&self) -> Result<(), Failure> {
+        let Self { id, node, .. } = self;
+        if terminal::will_ask(self.yes) {
+            let all: Tokens = node.connect().await?.ask(op::ListTokens::at()).await?;
+            if let Some(robot) = all.tokens.iter().find(|token| token.id == *id && token.robot) {
+                let question =
+                    format!("Delete the robot {} ({})?", robot.user, GrantArg::list(&robot.grants));
+                terminal::ask_if_possible(&question, self.yes)?;
             }
         }
+        accounts::remove(node, op::RemoveToken::at(id), &format!("removed {id}")).await
     }
 }
 
@@ -207,6 +233,7 @@ impl Add {
             workload: workload.transpose().map_err(|error| Failure::usage(error.to_string()))?,
             key: self.key.as_deref().map(read_key).transpose()?,
         };
+        GrantArg::warn(&self.grant);
         send(&self.node, &body).await
     }
 }

@@ -14,6 +14,7 @@ use serde_json::json;
 
 use crate::NodeArgs;
 use crate::admin_client::{Received, addresses};
+use crate::terminal;
 use crate::terminal::output::{self, Table};
 
 /// The length of generated passwords: 96 bits.
@@ -52,7 +53,19 @@ enum Action {
     /// Stop a user's logins by OpenID or LDAP; sessions end, the password and tokens stay
     Unlink(Named),
     /// Remove a user with all tokens; the repositories stay
-    Rm(Named),
+    Rm(Rm),
+}
+
+#[derive(Args)]
+struct Rm {
+    /// The user
+    #[arg(value_parser = addresses::path_segment)]
+    name: String,
+    /// Do not ask on a terminal
+    #[arg(long, short)]
+    yes: bool,
+    #[command(flatten)]
+    node: NodeArgs,
 }
 
 #[derive(Args)]
@@ -208,7 +221,11 @@ impl User {
             Action::Unlink(Named { name, node }) => {
                 accounts::remove(node, op::UnlinkUser::at(name), &format!("unlinked {name}")).await
             }
-            Action::Rm(Named { name, node }) => {
+            Action::Rm(Rm { name, yes, node }) => {
+                if terminal::will_ask(*yes) {
+                    let tokens = accounts::tokens_of(node, name).await?;
+                    terminal::ask_if_possible(&format!("Remove the user {name} with {tokens}?"), *yes)?;
+                }
                 accounts::remove(node, op::RemoveUser::at(name), &format!("removed {name}")).await
             }
         }

@@ -1,14 +1,12 @@
 //! Announces a deletion that reaches tags which the node did not list, because other members of its swarm had them.
 
-use std::io::IsTerminal as _;
-
 use dockless_config::failure::{Exit, Failure};
 use dockless_oci::{Digest, RepositoryName};
 use dockless_rest::operations as op;
 use dockless_rest::storage::{Prune, Pruned};
 
 use crate::admin_client::AdminClient;
-use crate::terminal::{consent, output};
+use crate::terminal::{self, output};
 
 /// The most tags that the announcement names.
 const TAGS_NAMED_MAX: usize = 10;
@@ -71,6 +69,5 @@ pub(crate) async fn announce(
         output::count(in_swarm, "tag"),
         names.join(", ")
     ));
-    let goes_on = is_confirmed || in_swarm <= listed || !std::io::stdin().is_terminal();
-    consent("Delete on all members?", goes_on, "--yes")
+    terminal::ask_if_possible("Delete on all members?", is_confirmed || in_swarm <= listed)
 }

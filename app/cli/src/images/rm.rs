@@ -2,8 +2,8 @@
 
 use clap::Args;
 use dockless_config::failure::{Exit, Failure};
-use dockless_oci::Reference;
 use dockless_oci::target::Target;
+use dockless_oci::{Reference, RepositoryName};
 use dockless_rest::operations as op;
 use dockless_rest::repositories::{Removed, RemovedRepository};
 use serde_json::json;
@@ -12,14 +12,15 @@ use super::reach;
 use crate::NodeArgs;
 use crate::admin_client::guest::Guest;
 use crate::admin_client::{AdminClient, missing};
-use crate::terminal::output;
+use crate::terminal::{self, output};
 
 /// `dockless rm TARGET...`.
 #[derive(Args)]
 #[command(after_help = "\
 REPOSITORY:TAG removes the tag and keeps the manifest. REPOSITORY@DIGEST
 removes the manifest and every tag that points to it; with --blob it removes
-the blob from the repository. REPOSITORY alone removes the whole repository.
+the blob from the repository. REPOSITORY alone removes the whole repository,
+after a question if there is a terminal.
 In REPOSITORY:TAG@DIGEST only the digest counts, as for docker.
 
 In a swarm, a removal applies to all members. The command names the tags that
@@ -38,7 +39,7 @@ pub(crate) struct Rm {
     /// Ignore targets that do not exist
     #[arg(long)]
     ignore_missing: bool,
-    /// Do not ask before removing tags that only other members of a swarm have
+    /// Do not ask before removing a repository, or tags that only other members of a swarm have
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
@@ -94,7 +95,10 @@ impl Rm {
         let repository = &target.repository;
         let _: Removed = match &target.reference {
             None => {
-                reach::announce(client, repository, reach::Deletion::Everything, self.yes).await?;
+                reach::announce(client, repository, reach::Deletion::Everything, true).await?;
+                if terminal::will_ask(self.yes) {
+                    confirm_removal(client, repository).await?;
+                }
                 let request = || op::DeleteRepository::at().with("name", repository);
                 while !client.ask::<_, RemovedRepository>(request()).await?.complete {}
                 return Ok(());
@@ -143,4 +147,19 @@ impl Rm {
             _ => Ok(()),
         }
     }
+}
+
+/// To docker, a name without a tag means `latest`, so the user may have forgotten the tag.
+async fn confirm_removal(client: &mut AdminClient, repository: &RepositoryName) -> Result<(), Failure> {
+    let tags = match client.tags(repository).await {
+        // The removal reports that.
+        Err(failure) if failure.exit == Exit::NotFound => return Ok(()),
+        tags => tags?,
+    };
+    // The tags of engines have no digest, and stay.
+    let count = tags.iter().filter(|row| row.digest.is_some()).count();
+    let question =
+        format!("Remove the whole repository {repository} with {}?", output::count(count as u64, "tag"));
+    terminal::ask_if_possible(&question, false)
+        .map_err(|failure| failure.hint(format!("`dockless rm {repository}:TAG` removes one tag")))
 }

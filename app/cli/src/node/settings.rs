@@ -1,6 +1,6 @@
 //! `dockless settings`: the settings of the registry, which are kept in the ledger.
 
-use std::io::{IsTerminal as _, Read as _};
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
@@ -15,7 +15,7 @@ use dockless_runtime::disk::{RealDisk, read_file_or_pipe};
 
 use crate::NodeArgs;
 use crate::admin_client::Received;
-use crate::terminal::{consent, output};
+use crate::terminal::{consent, output, will_ask};
 
 /// `dockless settings`.
 #[derive(Args)]
@@ -104,7 +104,7 @@ pub(crate) enum Mode {
 
 impl Mode {
     pub(crate) fn of(yes: bool) -> Self {
-        if yes || !std::io::stdin().is_terminal() { Self::Unasked } else { Self::Asking }
+        if will_ask(yes) { Self::Asking } else { Self::Unasked }
     }
 }
 

@@ -66,6 +66,18 @@ pub struct Grant {
     pub permission: Permission,
 }
 
+impl Grant {
+    /// A warning if the pattern is a bare name such as `acme`, which covers nothing below `acme/`.
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
+        let name = self.repositories.as_str();
+        if name.contains(['/', '*']) {
+            return None;
+        }
+        Some(format!("this covers only a repository called {name}; for all below it, write '{name}/**'"))
+    }
+}
+
 /// A user.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {

@@ -272,6 +272,11 @@ fn accounts_are_managed_in_the_browser() {
     for part in ["bob", "web", "acme+ci", "New robot"] {
         assert!(page.contains(part), "{part}: {page}");
     }
+    send(&carol, "/organisations/acme", "do=team&team=web&members=carol&repositories=acme/**").expect(400);
+    let (_, question) = browse_as(&node, &carol, "/organisations/acme?ask=remove-team&team=web");
+    assert!(question.contains("It has 1 member, 0 groups and 1 permission."), "{question}");
+    let link = page.split('"').find(|text| text.contains("ask=delete-token")).unwrap().replace("&amp;", "&");
+    assert!(browse_as(&node, &carol, &link).1.contains("Delete the robot acme+ci?"));
     let bob = log_in(&node, "bob", "hunter2");
     let (_, page) = browse_as(&node, &bob, "/organisations/acme");
     assert!(page.contains("web") && !page.contains("New robot") && !page.contains("acme+ci"), "{page}");

@@ -51,6 +51,9 @@ enum Change<'a> {
     RemoveMember(&'a str),
     SetTeam(&'a str),
     RemoveTeam(&'a str),
+    /// With the user and the team.
+    AddToTeam(&'a str, &'a str),
+    RemoveFromTeam(&'a str, &'a str),
     AddToken {
         is_renewal: bool,
     },
@@ -188,6 +191,12 @@ impl Facts<'_> {
             Change::RemoveTeam(name) => {
                 (Kind::OrganisationTeam, DELETE, format!("the team {name} of {organisation}"))
             }
+            Change::AddToTeam(user, team) => {
+                (Kind::OrganisationTeam, ADD, format!("{user} to the team {team} of {organisation}"))
+            }
+            Change::RemoveFromTeam(user, team) => {
+                (Kind::OrganisationTeam, REMOVE, format!("{user} from the team {team} of {organisation}"))
+            }
             Change::AddToken { is_renewal: true } => (Kind::TokenAdd, ("renew", "renewed"), self.token()),
             Change::AddToken { is_renewal: false } => (Kind::TokenAdd, ADD, self.token()),
             Change::DeleteToken => (Kind::TokenDelete, DELETE, self.token()),
@@ -256,6 +265,8 @@ impl Facts<'_> {
             O::RemoveMember => Change::RemoveMember(part("user")),
             O::SetTeam => Change::SetTeam(part("team")),
             O::RemoveTeam => Change::RemoveTeam(part("team")),
+            O::AddTeamMember => Change::AddToTeam(part("user"), part("team")),
+            O::RemoveTeamMember => Change::RemoveFromTeam(part("user"), part("team")),
             O::AddToken => Change::AddToken { is_renewal: self.flag("renew") == Some(true) },
             O::RemoveToken => Change::DeleteToken,
             O::ApplySettings | O::UndoSettings | O::AddRule | O::ReplaceRule | O::RemoveRule => {
