@@ -184,7 +184,8 @@ fn only_what_is_missing_travels(server: Server) {
     // The image is whole, and has no other name.
     let (list, export) = match server.engine {
         "containerd" => {
-            ("ctr images ls".to_owned(), "ctr images export - docker.io/library/app:1".to_owned())
+            let local = "$(ctr images export --help | grep -ow -e --local)";
+            ("ctr images ls".to_owned(), format!("ctr images export {local} - docker.io/library/app:1"))
         }
         engine => (format!("{engine} images"), format!("{engine} save app:1")),
     };

@@ -165,7 +165,11 @@ impl<'a> Target<'a> {
 
     /// The command that writes an image as an archive.
     pub(crate) fn export_command(&self, image: &str) -> String {
-        let verb = if self.kind == EngineKind::Containerd { "images export -" } else { "save" };
+        let verb = match self.kind {
+            // Without `--local`, ctr 2 may exit before a slow reader has the whole archive. ctr 1.6 lacks the option.
+            EngineKind::Containerd => "images export $(ctr images export --help | grep -ow -m1 -e --local) -",
+            EngineKind::Docker | EngineKind::Podman => "save",
+        };
         format!("{} {verb} {}", self.program, quoted(image))
     }
 
