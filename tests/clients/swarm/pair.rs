@@ -4,6 +4,7 @@ use dockless_testkit::process::{Options, free_port};
 use dockless_testkit::wait::blocking::until;
 
 use super::members::{connected, environment};
+use crate::inside::tar::Entry;
 use crate::inside::tool::contains_all;
 use crate::inside::{Dockerd, Flavour, Layout, Node, Sandbox, Stored};
 
@@ -71,11 +72,12 @@ fn the_other_one_exports_copies_and_signs() {
 fn docker_names_the_holder_of_a_newer_image_instead_of_running_the_old_one() {
     let sandbox = Sandbox::new();
     let Pair { first, second, mut options_of_first, mut layout, image } = Pair::start(&sandbox);
-    let slow = [("DOCKLESS_SWARM_UPLOAD_LIMIT", "64KiB"), ("DOCKLESS_SWARM_ACKNOWLEDGE", "1")];
+    let slow = [("DOCKLESS_SWARM_UPLOAD_LIMIT", "1MiB"), ("DOCKLESS_SWARM_ACKNOWLEDGE", "1")];
     options_of_first.environment.extend(slow.map(|(name, value)| (name.to_owned(), value.to_owned())));
     let first = first.restarted(&options_of_first);
     until("the members are connected", || connected(&first) == 1 && connected(&second) == 1);
-    let newer = layout.runnable("2", Flavour::Oci, 4);
+    let layer = Entry::Large { seed: 2, length: 30 << 20 };
+    let newer = layout.image("2", Flavour::Oci, "amd64", &[vec![("large".to_owned(), layer)]]);
     first.push("team/app", "1", &layout, &newer);
     let _ = second.get("/v2/team/app/tags/list").expect(200);
     switch_off(first, &second);

@@ -116,7 +116,13 @@ impl Names for Swarm {
         match self.connection.running() {
             // The members of an agent or a guest have only cached copies.
             _ if self.connection.settings.is_agent => Ok(Freshness::Current),
-            Some(running) => running.peers.confirm_list(list, begun),
+            Some(running) => {
+                let freshness = running.peers.confirm_list(list, begun)?;
+                // One of two servers answers alone. Its lists of tags stay unconfirmed, because rules delete by them.
+                let is_one_of_two =
+                    matches!(list, ListOf::Referrers(..)) && running.peers.only_partner().is_some();
+                Ok(if is_one_of_two { Freshness::Current } else { freshness })
+            }
             None if self.connection.is_reconnecting() => Err(NamesError::Reconnecting),
             None => Ok(Freshness::Current),
         }
