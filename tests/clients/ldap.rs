@@ -41,7 +41,7 @@ fn section_connect_a_directory() {
         |user: &str| machine.shell(&format!("{} -u {user} --password-stdin", of_alice[0])).input(PASSWORD);
     contains_all(&login("carol").fails(), &["none of `ldap.allowed_groups`"]);
     machine.shell(&slapd::modify("ldap://127.0.0.1")).input(&removal("Alice")).ok();
-    machine.until(&format!("{} 2>&1 | grep -i unauthorized", of_alice[2]));
+    machine.until(&format!("{} 2>&1 | grep 'password or token is wrong'", of_alice[2]));
 
     machine.shell("dockless user add bob").ok();
     login("bob").fails();

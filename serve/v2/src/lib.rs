@@ -105,6 +105,9 @@ pub async fn answer(call: &mut Call<'_>, endpoint: &Endpoint) -> Answer {
     {
         check_not_mirrored(call, repository)?;
     }
+    if let Endpoint::Manifest { repository, .. } | Endpoint::Blob { repository, .. } = endpoint {
+        challenge_pusher(call, repository)?;
+    }
     let response = match decrypted {
         Some(name) => Box::pin(decrypted::answer(call, endpoint, name)).await?,
         None if reading => match imported::of(call, endpoint) {
@@ -117,6 +120,26 @@ pub async fn answer(call: &mut Call<'_>, endpoint: &Endpoint) -> Answer {
         conditions::check_match(call, response.headers().get(header::ETAG))?;
     }
     Ok(response)
+}
+
+/// Makes containerd and BuildKit log in at the first `HEAD` of a push, also where everybody may pull.
+///
+/// Only a caller who may push is told to upload what the node merely sees elsewhere. And containerd can hang for good if
+/// its login is first refused at a `PUT`.
+fn challenge_pusher(call: &Call<'_>, repository: &RepositoryName) -> Result<(), ApiError> {
+    let is_anonymous_push = call.may_precede_push(false)
+        && call.is_from_engine()
+        && matches!(call.entrance, Entrance::Client)
+        && !call.headers.contains_key(header::AUTHORIZATION);
+    if !is_anonymous_push || !call.access.required() || call.caller.may(repository, Action::Push) {
+        return Ok(());
+    }
+    // With `?ns=`, a client asks a mirror.
+    if call.context(repository).namespace.is_some() {
+        return Ok(());
+    }
+    let actions = vec![Action::Pull, Action::Push];
+    Err(call.challenge_for(&[RequiredScope { repository: Some(repository.clone()), actions }]))
 }
 
 async fn read(call: &mut Call<'_>, endpoint: &Endpoint) -> Answer {

@@ -46,8 +46,8 @@ fn a_team_member_pushes_until_the_account_is_disabled() {
     contains_all(&machine.shell("dockless rm acme/web/site:v1").fails(), &["immutable"]);
 
     machine.run(&block(ACCOUNTS, "Take access away"));
-    let again = machine.shell(&push("registry.lan:5000/acme/web/site:2")).fails();
-    contains_all(&again, &["password or token is wrong"]);
+    // Everybody may see that the registry has this image, which must not let the push succeed.
+    contains_all(&machine.shell(&to_site).fails(), &["password or token is wrong"]);
     machine.run("docker logout registry.lan:5000; docker pull registry.lan:5000/acme/web/site:1");
     machine.shell("docker pull registry.lan:5000/alice/app:1").fails();
 }

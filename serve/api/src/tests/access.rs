@@ -95,6 +95,22 @@ fn anonymous_callers_may_pull_public_repositories() {
 }
 
 #[test]
+fn containerd_must_log_in_before_a_push_to_a_public_repository() {
+    let node = Node::guarded();
+    let push = [("authorization", ALICE), ("content-type", super::fixture::OCI_MANIFEST)];
+    node.send("PUT /v2/public/app/manifests/v1", &push, manifest("x")).expect(201);
+    let head = |path: &str, accept: &str| {
+        let headers = [("user-agent", "containerd/2.2.4"), ("accept", accept)];
+        node.send(&format!("HEAD /v2/public/app/{path}"), &headers, "")
+    };
+    head("manifests/v1", "application/one, application/other, */*").expect(200);
+    for path in ["manifests/v1".to_owned(), format!("blobs/{}", Digest::sha256(b"layer"))] {
+        let answer = head(&path, "application/one, */*").expect(401);
+        assert!(challenge(&answer).contains("repository:public/app:pull,push"), "{}", challenge(&answer));
+    }
+}
+
+#[test]
 fn a_token_response_has_all_expected_fields() {
     let node = Node::guarded();
     let answer =
