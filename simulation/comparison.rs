@@ -62,6 +62,13 @@ impl SingleNode {
         {
             return Ok(());
         }
+        // A member of a swarm that has nothing of a repository over its quota lets an upload begin.
+        if self.users.setup.kind == Kind::Swarm
+            && matches!((change, of_group.status, own.status), (Change::CancelUpload(_), 204, 403))
+            && shown(&own).contains("the quota of")
+        {
+            return Ok(());
+        }
         let meaning = |response: &Response| match (change, response.status) {
             (Change::Prune(_), 200) => (200, response.json()["removed"].take()),
             // A blob without a manifest is on one member only, and may keep its repository there.
