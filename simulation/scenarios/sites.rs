@@ -196,6 +196,27 @@ fn one_of_two_servers_answers_alone_and_marks_its_answers() {
 }
 
 #[test]
+fn a_rollback_is_not_skipped_at_a_member_that_is_cut_off() {
+    play(swarm(2, 2), "", async |scene| {
+        scene.push(0, APP, "v1", IMAGE).await;
+        scene.group.settle().await.unwrap();
+        let (target, caller) = (format!("/v2/{APP}/manifests/v1"), scene.users.caller("root"));
+        let of_push =
+            [("user-agent", "docker/29"), ("accept", "application/vnd.oci.image.manifest.v1+json, */*")];
+        let check =
+            async || scene.group.host(1).send(&caller, "HEAD", &target, &of_push, Default::default()).await;
+        check().await.expect(200);
+        scene.group.partition(&[&[0], &[1]]);
+        scene.wait(70).await;
+        scene.push(0, APP, "v1", PLATFORM).await;
+        check().await.expect(404);
+        scene.push(1, APP, "v1", IMAGE).await;
+        scene.group.heal().await.unwrap();
+        scene.pull(0, "v1", IMAGE).await;
+    });
+}
+
+#[test]
 fn an_agent_leaves_a_server_that_is_cut_off_from_its_cluster() {
     for cut_off in 0..3 {
         let setup = Setup { front: Some(FrontKind::Agent), ..Setup::plain(Kind::Cluster, 3, 3) };

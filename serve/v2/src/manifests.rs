@@ -67,6 +67,12 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
             }
             found => found.map_err(|error| call.challenge_to_read_back(repository, error))?,
         };
+        // The tag may have moved elsewhere, and a rollback that the client skipped would be lost. Other programs use
+        // crane's library to look tags up, so they get the answer.
+        let is_crane = call.header(header::USER_AGENT).is_some_and(|agent| agent.starts_with("crane"));
+        if is_push && doubt.is_some() && (call.is_from_engine() || is_crane) {
+            return Err(Error::ManifestUnknown.into());
+        }
         let response = conditions::not_modified(call, &head.digest).unwrap_or_else(|| {
             let mut response = reply::empty(StatusCode::OK);
             reply::set(response.headers_mut(), header::CONTENT_TYPE, &head.media_type);
