@@ -191,7 +191,11 @@ fn a_holder_that_is_cut_off_lists_its_replica_and_a_cache_refuses() {
         scene.group.inflict(cache, Fault::Kill);
         scene.start(0).await;
         scene.wait(40).await;
-        scene.expect_lists(0, &lists, Some("110")).await;
+        for list in &lists {
+            // One of two storage members answers alone for referrers.
+            let warning = if list.0.contains("/referrers/") { None } else { Some("110") };
+            scene.expect_lists(0, std::slice::from_ref(list), warning).await;
+        }
     });
 }
 
