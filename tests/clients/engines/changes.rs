@@ -14,6 +14,8 @@ fn is_gone(node: &Node, repository: &str, reference: &str) {
 #[test]
 fn the_next_pull_sees_every_change_of_an_image() {
     let (one, other) = (Machine::new(), Machine::new());
+    // containerd 2.1 makes its content directory with its first image. A node that misses it at its start exports images.
+    one.build("earlier:1", 9);
     let node = serve(&[one.engine.host()], &[]);
     let image = node.image("app:1");
     is_gone(&node, "app", "1");
