@@ -349,7 +349,7 @@ fn every_described_operation_answers_as_described() {
             answered += 1;
         }
     }
-    assert_eq!(answered, 48);
+    assert_eq!(answered, 50);
 }
 
 #[test]
