@@ -286,6 +286,8 @@ fn a_push_never_loses_blobs_that_it_did_not_send() {
         };
         let (collected, ()) = machine.run(join(registry.collector().collect(Wait::None, LONG), push));
         collected.unwrap();
+        // The configuration was collected too.
+        machine.push_blob("a", b"{}");
         machine.put("a", "v1", &image(&[b"layer"], json!({}))).unwrap();
         assert_eq!(machine.blob("a", &digest).unwrap(), &b"layer"[..], "seed {seed}");
     }

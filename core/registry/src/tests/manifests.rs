@@ -223,7 +223,8 @@ fn a_push_is_refused_if_a_blob_that_it_skipped_has_gone() {
     machine.run(machine.registry.deleter().delete_blob(&repository, &config)).unwrap();
     assert_eq!(machine.put("a", "v1", &image_of("x")), Err(Error::ManifestBlobUnknown(vec![config.clone()])));
     assert!(machine.manifest("a", "v1").is_err());
-    // A client that has been told that the blob is missing may leave it out.
+    // Once no push can still be running, a client that has been told that the blob is missing may leave it out.
+    machine.simulation.clock().jump_wall(86_400_000);
     machine.registry.collector().want(&repository, &config).unwrap();
     assert_eq!(machine.put("a", "v1", &image_of("x")).unwrap().missing, 1);
 }
