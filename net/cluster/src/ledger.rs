@@ -68,8 +68,11 @@ impl Ledger for RaftLedger {
     }
 
     fn check(&self) -> Result<(), LedgerError> {
-        self.member().check()?;
-        self.member().replica.check()
+        match self.member().replica.check() {
+            // It needs a restart, which the loss of the quorum must not hide.
+            Err(failure @ LedgerError::Failed(_)) => Err(failure),
+            own => self.member().check().and(own),
+        }
     }
 
     fn view(&self) -> Result<View, LedgerError> {
