@@ -17,6 +17,7 @@ mod summary;
 mod surplus;
 mod tracker;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -71,6 +72,8 @@ pub(crate) struct Replication {
     leftovers: Arc<Leftovers>,
     state: Arc<ReplicaState>,
     expiries: Mutex<Expiries>,
+    /// The repositories whose missing layers a task keeps trying to fetch.
+    completing: Mutex<BTreeSet<RepositoryName>>,
     files: State,
     /// Notified when the expiries or the spread repositories must be saved.
     state_changed: Notify,
@@ -100,6 +103,7 @@ impl Replication {
             parts;
         let (expiries, state_changed) = (Mutex::new(files.load("expiries").await), Notify::new());
         let replication = Arc::new(Self {
+            completing: Mutex::default(),
             peers,
             locator,
             names,

@@ -7,9 +7,10 @@ use dockless_oci::{Digest, RepositoryName};
 use dockless_peers::LocalReplicas as _;
 use dockless_peers::ledger::blobs_of;
 use dockless_registry::{Error, RequestContext};
+use dockless_runtime::Backoff;
 
-use super::Replication;
 use super::offer::BATCH;
+use super::{RETRY_MAX, RETRY_MIN, Replication};
 
 impl Replication {
     /// The first layers that the images of a repository lack here. Reads all its manifests.
@@ -45,19 +46,48 @@ impl Replication {
     }
 
     /// As a replica holder, fetches layers that a member has confirmed. That member may make no offer of its own.
-    pub(super) fn fetch_lacking(&self, repository: &RepositoryName, layers: &BTreeSet<Digest>) {
+    pub(super) fn fetch_lacking(self: &Arc<Self>, repository: &RepositoryName, layers: &BTreeSet<Digest>) {
         if layers.is_empty() || !self.state.role_in(repository).is_holder {
             return;
         }
-        let (registry, context, layers) =
-            (self.peers.registry.clone(), RequestContext::by_owner(repository), layers.clone());
+        let (this, repository, layers) = (self.clone(), repository.clone(), layers.clone());
         self.peers.spawn("fetch lacking layers", async move {
-            for layer in &layers {
-                if let Err(error) = registry.replicate_layer(&context, layer).await {
-                    return tracing::debug!(%layer, %error, "fetching a layer of a replica failed; the status names it");
-                }
+            if !this.fetch_layers(&repository, &layers).await
+                && this.completing.lock().insert(repository.clone())
+            {
+                this.keep_fetching(&repository).await;
+                this.completing.lock().remove(&repository);
             }
         });
+    }
+
+    /// Tries again until the cause is gone, such as a full disk. The next confirmation may be hours away.
+    async fn keep_fetching(self: &Arc<Self>, repository: &RepositoryName) {
+        for failures in 0.. {
+            self.peers.runtime.clock.sleep(Backoff::new(RETRY_MIN, RETRY_MAX).delay(failures)).await;
+            if !self.state.role_in(repository).is_holder || self.state.is_spread(repository) {
+                return;
+            }
+            let Ok(layers) = self.missing_layers(repository).await else { return };
+            if self.fetch_layers(repository, &layers).await {
+                return;
+            }
+        }
+    }
+
+    /// Returns false if another attempt may get more.
+    async fn fetch_layers(&self, repository: &RepositoryName, layers: &BTreeSet<Digest>) -> bool {
+        let context = RequestContext::by_owner(repository);
+        for layer in layers {
+            match self.peers.registry.replicate_layer(&context, layer).await {
+                Ok(()) | Err(Error::BlobUnknown) => {}
+                Err(error) => {
+                    tracing::debug!(%layer, %error, "fetching a layer of a replica failed; retrying with back-off");
+                    return false;
+                }
+            }
+        }
+        true
     }
 
     /// Fetches the layers that this node lacks as a replica holder. Returns a sentence about the first that it cannot
