@@ -125,10 +125,10 @@ impl NameResolver {
         };
         let view = self.peers.registry.stored().view()?;
         let change = name.as_ref().map(|name| view.change(repository, name)).transpose()?.flatten();
-        // A blob that was deleted and pushed again keeps its tombstone.
-        let is_layer = |digest| ledger::is_layer(&view, repository, digest);
+        // A blob that was deleted and pushed again keeps its tombstone, and so does a manifest until it follows its tag.
+        let must_exist = |digest| ledger::must_exist(&self.peers.registry, repository, digest);
         if change.is_some_and(|change| change.target.is_none())
-            && !digest.as_ref().map_or(Ok(false), is_layer)?
+            && !digest.as_ref().map_or(Ok(false), must_exist)?
         {
             return Ok(());
         }
