@@ -229,7 +229,9 @@ impl History {
                 self.released.extend(images);
             }
             // The removal takes the tags of images that its member does not know, and leaves those images as garbage.
-            if let (Name::Tag(repository, _), Change::RemoveRepository(_)) = (name, change) {
+            if let (Name::Tag(repository, _), Change::RemoveRepository(_) | Change::DeleteManifest { .. }) =
+                (name, change)
+            {
                 let writes = self.registers.get(&name).into_iter().flat_map(|register| &register.writes);
                 let unknown =
                     writes.filter(|one| !self.has_seen(member, one)).filter_map(|one| match one.value {

@@ -137,6 +137,8 @@ pub(crate) enum Action {
     Demand(Change),
     /// A member at the other site pulls this push at once.
     DeployAcross(Line, Change),
+    /// A deletion is undone, possibly while a member has this fault.
+    Undo(Slip, Option<Fault>),
     Pull(&'static str, &'static str),
     PullAtFront(&'static str, &'static str),
     PushAtFront(Change),
@@ -174,6 +176,14 @@ pub(crate) enum Action {
     BackUp,
     /// The member goes back to its last backup.
     Restore,
+}
+
+/// What is deleted by mistake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Slip {
+    Tag,
+    Manifest,
+    Repository,
 }
 
 /// An action at the machine with this number. It is left out if that is not possible then.

@@ -36,12 +36,13 @@ pub(crate) enum Rare {
     QueuedLine,
     LineJustBack,
     HinderedNewMember,
+    UndoneDeletion,
     ShortNameWithoutUpstream,
     PrivateImageBesideOpenMember,
 }
 
 impl Rare {
-    pub(crate) const ALL: [Self; 32] = [
+    pub(crate) const ALL: [Self; 33] = [
         Self::Cluster,
         Self::FiveVoters,
         Self::Agent,
@@ -72,6 +73,7 @@ impl Rare {
         Self::QueuedLine,
         Self::LineJustBack,
         Self::HinderedNewMember,
+        Self::UndoneDeletion,
         Self::ShortNameWithoutUpstream,
         Self::PrivateImageBesideOpenMember,
     ];

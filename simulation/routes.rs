@@ -35,8 +35,9 @@ fn drawn_requests() -> Vec<Action> {
         words.filter(|word| word.starts_with(char::is_uppercase) || *word == "true").collect::<String>()
     };
     let drawn = (0..1_000).flat_map(|seed| Plan::draw(seed).steps).map(|step| step.1);
-    let requests =
-        drawn.filter(|action| matches!(action, Action::Change(_) | Action::Collect | Action::BackUp));
+    let requests = drawn.filter(|action| {
+        matches!(action, Action::Change(_) | Action::Collect | Action::BackUp | Action::Undo(_, None))
+    });
     let kinds: BTreeMap<_, _> = requests.map(|action| (kind(&action), action)).collect();
     kinds.into_values().collect()
 }

@@ -3,6 +3,7 @@
 mod demands;
 mod lines;
 mod maintenance;
+mod slips;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -208,6 +209,7 @@ impl Run {
             Action::Demand(push) => self.demand_answers(at, push).await?,
             _ if !is_member => {}
             Action::DeployAcross(line, push) => self.deploy_across(at, line, push).await?,
+            Action::Undo(slip, fault) => self.undo_slip(at, slip, fault).await?,
             Action::Fault(fault) => self.inflict(at, fault),
             Action::Restart => {
                 self.history.suspect([at]);

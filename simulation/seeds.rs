@@ -229,6 +229,12 @@ fn seeds_with_concurrent_administrators_keep_the_promises() {
     run_all([35, 37, 256, 599].into_iter().map(Case::basic), 1);
 }
 
+/// A deleted image is pushed again behind a full line, a new member's disk is full, and a cut-off member's disk fails.
+#[test]
+fn seeds_with_slow_lines_and_bad_disks_keep_the_promises() {
+    run_all([910_147, 910_192, 910_386].into_iter().map(Case::new), 1);
+}
+
 /// `DOCKLESS_SEEDS=FIRST..END` chooses others. With `DOCKLESS_FIRST_FAILURE`, it ends at one.
 #[test]
 #[ignore = "long"]

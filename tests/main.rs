@@ -81,6 +81,8 @@ mod telemetry;
 #[cfg(test)]
 mod typed_names;
 #[cfg(test)]
+mod undo;
+#[cfg(test)]
 mod upgrade;
 #[cfg(test)]
 mod webhooks;

@@ -4,7 +4,7 @@
 
 use dockless_runtime::simulation::Random;
 
-use super::{APP, ARTIFACTS, Action, Draw, Fault, FrontKind, Kind, Line, Logins, Plan, Step, TAGS};
+use super::{APP, ARTIFACTS, Action, Draw, Fault, FrontKind, Kind, Line, Logins, Plan, Slip, Step, TAGS};
 use crate::change::{Change, INDEX, REFERRER, Upload};
 
 /// Longer than `swarm.absent_after` and the pause of a push; than the hour of background collection; than `gc.grace`.
@@ -15,6 +15,9 @@ const DAY: u64 = 25 * 3_600;
 /// A simulated day takes as long as a hundred other runs.
 const DAY_ONE_IN: usize = 100;
 const HOUR_ONE_IN: usize = 10;
+
+/// The share of the seeds in which a deletion is undone.
+const SLIP_ONE_IN: u64 = 4;
 
 type Sequence = fn(&mut Draw<'_>) -> Vec<Step>;
 
@@ -223,6 +226,12 @@ impl Plan {
         if draw.setup.kind == Kind::Swarm && draw.setup.has_faults && draw.random.one_in(4) {
             let steps = draw.deployment();
             parts.insert(draw.random.below(parts.len() + 1), steps);
+        }
+        if self.seed % SLIP_ONE_IN == 1 {
+            let slip = draw.pick(&[Slip::Tag, Slip::Manifest, Slip::Repository, Slip::Repository]);
+            let fault = draw.setup.has_faults.then(|| draw.absence());
+            let undo = Step(draw.random.below(draw.setup.members), Action::Undo(slip, fault));
+            parts.insert(draw.random.below(parts.len() + 1), vec![undo]);
         }
         Self { steps: parts.concat(), ..self }
     }

@@ -170,6 +170,8 @@ impl Site {
         }
         for repository in ["acme/app", "alice/app"] {
             setup.push_image(repository, Some("1"), &self.image).await;
+            setup.push_image(repository, Some("deleted"), &self.image).await;
+            setup.delete(&format!("/v2/{repository}/manifests/deleted")).send().await.expect(202);
             setup.put(&format!("/app/v1/{repository}/linux/amd64/tool")).body("x").send().await.expect(200);
         }
         let file = setup.post("/oss/v1/file").header("path", "file").header("fragment-index", "0");

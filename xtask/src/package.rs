@@ -15,7 +15,9 @@ const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "-1");
 const MAINTAINER: &str = "The authors of Dockless <dockless@localhost.invalid>";
 
 /// Files of the repository, and their paths in the package. Those below `etc` are configuration, which updates keep.
-const FILES: [(&str, &str); 9] = [
+const FILES: [(&str, &str); 11] = [
+    ("deploy/systemd/dockless-backup.service", "usr/lib/systemd/system/dockless-backup.service"),
+    ("deploy/systemd/dockless-backup.timer", "usr/lib/systemd/system/dockless-backup.timer"),
     ("deploy/systemd/dockless-snapshotter.service", "usr/lib/systemd/system/dockless-snapshotter.service"),
     ("deploy/systemd/dockless.service", "usr/lib/systemd/system/dockless.service"),
     ("deploy/systemd/dockless.socket", "usr/lib/systemd/system/dockless.socket"),

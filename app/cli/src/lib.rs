@@ -28,7 +28,7 @@ use self::accounts::{login, org, public, token, user};
 use self::admin_client::addresses;
 use self::disk::{backup, du, fsck, garbage_collect, gc, prune, restore, storage};
 use self::host::{check, commit, kubernetes, mirror, mount, snapshotter, trust, volume};
-use self::images::{about, changes, files, history, inspect, ls, rm, scan, tag, tags};
+use self::images::{about, bin, changes, files, history, inspect, ls, rename, rm, scan, tag, tags};
 use self::members::{cluster, join, ndn, swarm};
 use self::node::{
     check_config, engines, healthcheck, hold_mounts, pulls, serve, settings, status, stop, uploads, version,
@@ -113,6 +113,10 @@ enum Commands {
     History(history::History),
     /// Remove tags, manifests, blobs or repositories
     Rm(rm::Rm),
+    /// List deleted images, restore them, or remove them for good
+    Bin(bin::Bin),
+    /// Give a repository another name
+    Rename(rename::Rename),
     /// Sign an image for cosign and notation
     Sign(sign::Sign),
     /// Check the signatures of an image, and show who signed
@@ -146,7 +150,7 @@ enum Commands {
     Decrypt(encryption::Decrypt),
     /// List the recipients of an encrypted image
     Recipients(encryption::Recipients),
-    /// Back up a running node to a directory
+    /// Back up a running node, or its whole swarm, to a directory
     Backup(backup::Backup),
     /// Create the data directory of a new node from a backup
     Restore(restore::Restore),
@@ -435,6 +439,8 @@ fn dispatch(command: Commands) -> Result<(), Failure> {
         Commands::Snapshotter(snapshotter) => snapshotter.run(),
         Commands::Tag(tag) => block_on(tag.run()),
         Commands::Rm(rm) => block_on(rm.run()),
+        Commands::Bin(bin) => block_on(bin.run()),
+        Commands::Rename(rename) => block_on(rename.run()),
         Commands::Sign(sign) => block_on(sign.run()),
         Commands::Verify(verify) => block_on(verify.run()),
         Commands::Du(du) => block_on(du.run()),

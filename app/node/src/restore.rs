@@ -23,7 +23,11 @@ const KEY_ROWS_MAX: usize = 500;
 
 /// Whoever reads the bucket must not be able to sign logins, and a restored node must know whether it had any.
 pub(super) fn snapshot_rows(protection: String) -> RowEdits {
-    RowEdits { left_out: &LOGIN_KEY_ROWS, added: vec![(PROTECTION_ROW.to_owned(), protection)] }
+    RowEdits {
+        left_out: &LOGIN_KEY_ROWS,
+        added: vec![(PROTECTION_ROW.to_owned(), protection)],
+        added_blobs: Vec::new(),
+    }
 }
 
 /// Gives a data directory the ledger of the newest snapshot in a bucket, or of the newest until a time. `refused` explains

@@ -35,6 +35,9 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// The pause after a failure, as on a full disk.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
+/// How far the stamp of a deletion is ahead of its time if the clocks of the members differ a little.
+const STAMP_LEAD_MS_MAX: u64 = 100;
+
 /// How often old rows are deleted.
 const SWEEP_EVERY: Duration = Duration::from_secs(6 * 3600);
 
@@ -113,6 +116,20 @@ impl Authors {
         };
         let latest = self.latest(vec![change]).await?.pop().flatten();
         Ok(latest.filter(|(at_ms, _)| *at_ms >= since_ms).map(|(_, user)| user))
+    }
+
+    /// The user of each deletion, which is given with its time.
+    pub async fn of_deletions(
+        &self,
+        deletions: Vec<(ImageChange, u64)>,
+    ) -> Result<Vec<Option<String>>, Error> {
+        let (changes, times): (Vec<_>, Vec<_>) = deletions.into_iter().unzip();
+        let user = |(latest, deleted_ms): (Option<(u64, String)>, u64)| {
+            let (at_ms, user) = latest?;
+            // Otherwise it is of another deletion of that name.
+            (at_ms.abs_diff(deleted_ms) <= STAMP_LEAD_MS_MAX).then_some(user)
+        };
+        Ok(self.latest(changes).await?.into_iter().zip(times).map(user).collect())
     }
 
     /// The users of the changes of these commands, in their order.

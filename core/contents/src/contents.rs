@@ -19,6 +19,7 @@ use crate::stored::Stored;
 
 mod catalog;
 pub(crate) mod check;
+pub(crate) mod gather;
 pub(crate) mod history;
 pub(crate) mod listing;
 mod objects;

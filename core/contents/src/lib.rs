@@ -23,6 +23,7 @@ pub use authors::{Author, Authors};
 pub use classifier::{Classifier, Wanted};
 pub use contents::Contents;
 pub use contents::check::{Checked, Completeness};
+pub use contents::gather::Elsewhere;
 pub use contents::history::TaggedImage;
 pub use contents::listing::{ListOrder, ListQuery, Listed};
 pub use contents::repository::RepositoryView;

@@ -18,6 +18,9 @@ const REQUESTS_MAX: usize = 2_000;
 /// The deleted tags that are remembered for one request.
 const DELETED_MAX: usize = 1_000;
 
+/// A deletion that takes longer counts as several, because its time is also the start of the grace period.
+const DELETION_MS_MAX: u64 = 60_000;
+
 tokio::task_local! {
     static ACTOR: Actor;
 }
@@ -39,7 +42,11 @@ pub struct Requester {
 
 /// The request on whose behalf a task changes the registry, and its user. The default has neither.
 #[derive(Clone, Default)]
-pub struct Actor(Option<Arc<Acting>>);
+pub struct Actor {
+    acting: Option<Arc<Acting>>,
+    /// When the deletion began that the task is a part of, in milliseconds since 1970.
+    deletion_ms: Option<u64>,
+}
 
 struct Acting {
     request: Arc<Requester>,
@@ -62,7 +69,24 @@ impl Actor {
     #[must_use]
     pub fn of_request(request: Requester, has_logins: bool) -> Self {
         let (request, user) = (Arc::new(request), has_logins.then(OnceLock::new));
-        Self(Some(Arc::new(Acting { request, user, deleted: Mutex::default() })))
+        Self {
+            acting: Some(Arc::new(Acting { request, user, deleted: Mutex::default() })),
+            deletion_ms: None,
+        }
+    }
+
+    /// That of the running task, for deletions that the bin lists and restores together. They all get the time
+    /// `now_ms`, unless the task is a part of such a deletion already.
+    #[must_use]
+    pub fn deleting_at(now_ms: u64) -> Self {
+        let current = Self::current();
+        Self { deletion_ms: current.deletion_ms.or(Some(now_ms)), ..current }
+    }
+
+    /// The time for a deletion by the running task, if it is a part of a larger one.
+    pub fn deletion_ms(now_ms: u64) -> Option<u64> {
+        let began_ms = Self::current().deletion_ms?;
+        Some(now_ms - now_ms.saturating_sub(began_ms) % DELETION_MS_MAX)
     }
 
     /// That of the running task.
@@ -72,14 +96,14 @@ impl Actor {
 
     /// Names the user of the running task.
     pub fn identify(user: &str) {
-        if let Some(name) = Self::current().0.as_ref().and_then(|acting| acting.user.as_ref()) {
+        if let Some(name) = Self::current().acting.as_ref().and_then(|acting| acting.user.as_ref()) {
             name.get_or_init(|| user.into());
         }
     }
 
     /// Notes that the running task has deleted tags that its request does not name.
     pub fn note_deleted(tags: &[Tag]) {
-        let Some(acting) = Self::current().0 else { return };
+        let Some(acting) = Self::current().acting else { return };
         let mut deleted = acting.deleted.lock();
         let (named, more) = tags.split_at(tags.len().min(DELETED_MAX - deleted.tags.len()));
         deleted.tags.extend_from_slice(named);
@@ -89,7 +113,8 @@ impl Actor {
     /// What [`Actor::note_deleted`] has noted, if anything.
     #[must_use]
     pub fn take_deleted(&self) -> Option<DeletedTags> {
-        Some(std::mem::take(&mut *self.0.as_ref()?.deleted.lock())).filter(|deleted| !deleted.tags.is_empty())
+        Some(std::mem::take(&mut *self.acting.as_ref()?.deleted.lock()))
+            .filter(|deleted| !deleted.tags.is_empty())
     }
 
     /// Runs `work` on its behalf.
@@ -113,7 +138,7 @@ pub struct Unsaved {
 impl Unsaved {
     /// Remembers the request and the user of the running task, if the command has changed a tag or manifest.
     pub(crate) fn note(&self, applied: &Applied) {
-        let Some(acting) = Actor::current().0 else { return };
+        let Some(acting) = Actor::current().acting else { return };
         let is_of_blob = |event: &Event| {
             matches!(
                 event,

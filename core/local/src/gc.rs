@@ -4,6 +4,7 @@
 //! through both lists, and the ledger checks each entry again when it is removed. Content that a client was told to
 //! exist ([`want`](crate::collector::Collector::want)) is kept until its push had time to finish.
 
+pub mod bin;
 pub mod cached_image;
 pub mod eviction;
 mod files;
@@ -16,7 +17,7 @@ pub mod use_log;
 pub mod uses;
 mod wanted;
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -111,6 +112,8 @@ const FAILED: ProblemKind = ProblemKind::warning(
 pub enum Cursor {
     /// Retention rules, after a repository.
     Tags(Option<RepositoryName>),
+    /// The bin, after the entry with this key.
+    Bin(Option<String>),
     /// Unused manifests, after an entry; and whether this round has removed any, so that another one must follow.
     Manifests(Option<(RepositoryName, Digest)>, bool),
     /// Unused blobs, after an entry.
@@ -352,12 +355,17 @@ impl GarbageCollector {
         if let Cursor::Tags(after) = cursor
             && pruner.apply_retention(until, after, &mut inquiry, &mut tags).await?
         {
-            *cursor = Cursor::Manifests(None, false);
+            *cursor = Cursor::Bin(None);
             *self.retention_ms.lock() = Some(self.local.runtime.clock.unix_ms());
         }
         let _alone = self.running.lock().await;
         let mut run = Run { inquiry, ..Run::new(self, &**fetcher, wait, until, pruner.job.clone()).await? };
         run.done.tags = tags;
+        if let Cursor::Bin(after) = cursor
+            && run.forget_deleted(after).await?
+        {
+            *cursor = Cursor::Manifests(None, false);
+        }
         if let Cursor::Manifests(after, has_removed) = cursor
             && run.remove_manifests(&pruner, after, has_removed).await?
         {
@@ -464,6 +472,7 @@ impl GarbageCollector {
         let mut loose = Vec::new();
         for digest in digests {
             if view.orphan(digest)?.is_some_and(|entry| is_due(&entry) && !(entry.expected && may_be_linked))
+                && !view.bin().keeps_file(digest)?
             {
                 loose.push(digest.clone());
             }
@@ -599,7 +608,7 @@ impl<'a> Run<'a> {
         loop {
             let has_ended = self.remove_unused(ReferenceKind::Manifest, after, has_removed).await?;
             for (repository, removed) in std::mem::take(&mut self.signed) {
-                self.done.tags += pruner.expire_tags(&repository, removed, &mut self.inquiry).await?;
+                self.remove_signature_tags(pruner, &repository, removed).await?;
                 *has_removed = true;
             }
             if !has_ended || !*has_removed {
@@ -607,6 +616,22 @@ impl<'a> Run<'a> {
             }
             (*after, *has_removed) = (None, false);
         }
+    }
+
+    /// Removes the signature tags of images that are gone for good, so the bin does not keep them.
+    async fn remove_signature_tags(
+        &mut self,
+        pruner: &Pruner,
+        repository: &RepositoryName,
+        images: HashSet<Digest>,
+    ) -> Result<(), Error> {
+        let (view, mut signatures) = (self.local.view()?, BTreeSet::new());
+        for tag in images.iter().flat_map(signature_tags) {
+            signatures.extend(view.tag(repository, &tag)?);
+        }
+        drop(view);
+        self.done.tags += pruner.expire_tags(repository, images, &mut self.inquiry).await?;
+        bin::forget(self.local, repository, &signatures, u64::MAX).await
     }
 
     /// Goes on in the list after the entry `after`, which it advances. Returns whether it has reached the end.
@@ -709,6 +734,16 @@ impl<'a> Run<'a> {
         };
         let until_ms = self.now_ms.saturating_sub(millis(since_last));
         let paused_ms = self.now_ms.saturating_sub(millis(push_pause(settings)));
+        self.remove_unless_wanted(due, until_ms, paused_ms).await
+    }
+
+    /// The same, but keeps only what a push has asked this node for after `until_ms`. See [`Wanted::begin_removal`].
+    async fn remove_unless_wanted(
+        &mut self,
+        due: Vec<Unused>,
+        until_ms: u64,
+        paused_ms: u64,
+    ) -> Result<usize, Error> {
         let (view, wanted) = (self.local.view()?, &self.gc.wanted);
         let is_used = |Unused { repository, digest, kind, .. }: &Unused| -> Result<bool, Error> {
             Ok(match kind {

@@ -4,6 +4,7 @@
 //! scrubbing. They know other nodes and registries only through the traits [`Names`], [`Membership`] and [`Fetch`].
 
 mod actor;
+mod backups;
 mod cache;
 mod collector;
 mod content;
@@ -25,6 +26,7 @@ mod upload;
 mod volumes;
 
 pub use actor::{Actor, DeletedTags, Requester, Unsaved, Users};
+pub use backups::BackupTimes;
 pub use cache::ITEM_BYTES_MAX;
 pub use collector::Collector;
 pub use content::{BlobBody, BlobContent, Manifest, ManifestHead, Origin};

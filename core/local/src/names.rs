@@ -221,6 +221,9 @@ pub trait Names: Send + Sync {
     /// Why it may lack entries.
     fn confirm_list(&self, list: &ListOf, begun: Duration) -> Result<Freshness, NamesError>;
 
+    /// Whether this node is one of two servers, each of which has all that the other has confirmed.
+    fn is_one_of_two(&self) -> bool;
+
     /// The links of a blob on the nodes that respond: in one repository, or in any.
     async fn links(&self, digest: &Digest, repository: Option<&RepositoryName>) -> Vec<BlobLink>;
 
@@ -233,6 +236,12 @@ pub trait Names: Send + Sync {
         repository: &RepositoryName,
         kind: ReferenceKind,
     ) -> Result<Vec<Digest>, NamesError>;
+
+    /// All manifests that other nodes store in a repository, except those that wait for garbage collection.
+    ///
+    /// # Errors
+    /// As [`Names::stored_elsewhere`].
+    async fn manifests_elsewhere(&self, repository: &RepositoryName) -> Result<Vec<Digest>, NamesError>;
 
     /// Whether this node has a replica of a repository, or has pushed to it.
     fn has_replica(&self, repository: &RepositoryName) -> bool;

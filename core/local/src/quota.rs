@@ -18,6 +18,7 @@ use dockless_store::{StoreError, UploadId, UploadStatus, UploadWriter};
 use parking_lot::Mutex;
 
 use crate::error::Error;
+use crate::gc::bin::LocalBin;
 use crate::settings::Quota;
 use crate::statistics::{UploadStep, gauge};
 use crate::storage::{LocalStorage, interrupted};
@@ -38,6 +39,7 @@ pub struct QuotaUse {
 /// All quotas of a registry.
 pub struct Quotas {
     local: Arc<LocalStorage>,
+    bin: Arc<LocalBin>,
     /// Replaced only under the lock of `state`, which refers to them by position.
     rules: ArcSwap<Vec<Quota>>,
     state: Mutex<State>,
@@ -76,10 +78,11 @@ struct Sum {
 }
 
 impl Quotas {
-    pub(crate) fn new(local: Arc<LocalStorage>) -> Self {
+    pub(crate) fn new(local: Arc<LocalStorage>, bin: Arc<LocalBin>) -> Self {
         Self {
             rules: ArcSwap::from_pointee(local.settings.quotas.clone()),
             local,
+            bin,
             state: Mutex::default(),
             volumes: OnceLock::new(),
         }
@@ -103,6 +106,11 @@ impl Quotas {
     /// Whether a quota applies to a repository.
     pub(crate) fn apply_to(&self, repository: &RepositoryName) -> bool {
         self.rules.load().iter().any(|rule| rule.covers(repository))
+    }
+
+    /// Whether a quota applies to `to` that does not count the bytes of `from` already.
+    pub fn differ(&self, from: &RepositoryName, to: &RepositoryName) -> bool {
+        self.rules.load().iter().any(|rule| rule.covers(to) && !rule.covers(from))
     }
 
     /// Ends an upload. With `kept`, its bytes now belong to the repository.
@@ -251,7 +259,7 @@ impl Quotas {
         Ok(())
     }
 
-    /// As [`Quotas::reserve`], but abandoned uploads that count towards the same quotas give way.
+    /// As [`Quotas::reserve`], but deleted images and abandoned uploads that count towards the same quotas give way.
     async fn make_room(
         &self,
         repository: &RepositoryName,
@@ -263,10 +271,16 @@ impl Quotas {
         if !matches!(reserved, Err(Error::QuotaExceeded(_))) {
             return reserved;
         }
-        let (pools, mut uploads) = (self.pools(repository), self.local.blobs.uploads().await?);
-        uploads.retain(|one| {
-            one.offset > 0 && self.pools(&one.repository).iter().any(|pool| pools.contains(pool))
-        });
+        let pools = self.pools(repository);
+        let shares_quota = |other: &RepositoryName| self.pools(other).iter().any(|pool| pools.contains(pool));
+        if self.bin.release(&shares_quota).await? {
+            reserved = self.reserve(repository, purpose, bytes, stored);
+            if reserved.is_ok() {
+                return reserved;
+            }
+        }
+        let mut uploads = self.local.blobs.uploads().await?;
+        uploads.retain(|one| one.offset > 0 && shares_quota(&one.repository));
         for upload in self.local.open_uploads.abandoned(uploads) {
             self.discard(&upload.id).await?;
             reserved = self.reserve(repository, purpose, bytes, stored);

@@ -151,7 +151,10 @@ impl std::fmt::Debug for TotalsCollector {
 impl Collector for TotalsCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         // The readiness reports a ledger that cannot be read; zeros here would be wrong.
-        let Ok(totals) = self.0.view().and_then(|view| view.totals()) else { return Ok(()) };
+        let Ok(view) = self.0.view() else { return Ok(()) };
+        let (Ok(totals), Ok(backups)) = (view.totals(), crate::BackupTimes::read(&view)) else {
+            return Ok(());
+        };
         let rows = [
             ("repositories", "Repositories that hold anything", totals.repositories),
             ("manifests", "Manifests, once for each repository", totals.manifests),
@@ -159,6 +162,11 @@ impl Collector for TotalsCollector {
             ("blobs", "Blobs that some repository links", totals.blobs),
             ("content_bytes", "Bytes of blobs and manifests, each once", totals.bytes),
             ("doomed_blobs", "Blobs without a link whose file may exist", totals.orphans),
+            (
+                "last_backup_timestamp_seconds",
+                "When the last complete backup of any member ended, since 1970; 0 if there was none",
+                backups.last_ms.unwrap_or(0) / 1000,
+            ),
         ];
         for (name, help, value) in rows {
             let gauge = gauge(value);

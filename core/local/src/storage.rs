@@ -208,7 +208,16 @@ impl LocalStorage {
             }
             command => command,
         };
-        let applied = self.ledger.submit(command).await?;
+        let is_deletion = match &command {
+            Command::DeleteTag { .. } | Command::DeleteManifest { .. } | Command::UnlinkBlob { .. } => true,
+            // Those of other members are signed.
+            Command::MergeChanges { changes } => {
+                changes.iter().all(|change| change.target.is_none() && change.signature.is_none())
+            }
+            _ => false,
+        };
+        let time_ms = if is_deletion { Actor::deletion_ms(self.runtime.clock.unix_ms()) } else { None };
+        let applied = self.ledger.submit_at(command, time_ms).await?;
         self.unsaved_authors.note(&applied);
         Ok(applied.outcome)
     }

@@ -7,6 +7,7 @@ use dockless_spans::Layers;
 
 use crate::collector::Collector;
 use crate::fetch::Fetch;
+use crate::gc::bin::LocalBin;
 use crate::gc::eviction::Evictor;
 use crate::gc::{self, GarbageCollector};
 use crate::quota::{Quotas, SpaceCollector};
@@ -23,6 +24,7 @@ pub struct Upkeep {
     pub layers: Arc<Layers>,
     pub gc: Arc<GarbageCollector>,
     pub evictor: Arc<Evictor>,
+    pub bin: Arc<LocalBin>,
     pub quotas: Arc<Quotas>,
     pub scrubber: Arc<Scrubber>,
     pub uploads: Arc<Uploads>,
@@ -37,9 +39,11 @@ impl Upkeep {
         layers.register(metrics);
         let gc = Arc::new(GarbageCollector::new(local.clone(), layers.clone()));
         let evictor = Arc::new(Evictor::new(local.clone(), gc.clone(), fetcher.clone()));
-        let quotas = Arc::new(Quotas::new(local.clone()));
+        let bin = Arc::new(LocalBin::new(gc.clone(), evictor.clone(), fetcher.clone()));
+        let quotas = Arc::new(Quotas::new(local.clone(), bin.clone()));
         let scrubber = Arc::new(Scrubber::new(local.clone()));
         runtime.budget.register(Arc::<Evictor>::downgrade(&evictor));
+        runtime.budget.register(Arc::<LocalBin>::downgrade(&bin));
         runtime.budget.register(Arc::<Layers>::downgrade(&layers));
         runtime.budget.register(Arc::<Quotas>::downgrade(&quotas));
         metrics.register_collector(Box::new(SpaceCollector(Arc::downgrade(&quotas))));
@@ -52,7 +56,7 @@ impl Upkeep {
             .spawn("garbage collector", gc::run(Arc::downgrade(&gc), sources(), runtime.clone(), stopping()));
         runtime.spawn("scrub", scrub::run(Arc::downgrade(&scrubber), sources(), runtime.clone(), stopping()));
         let uploads = Arc::new(Uploads { local: local.clone(), gc: gc.clone(), quotas: quotas.clone() });
-        Self { layers, gc, evictor, quotas, scrubber, uploads }
+        Self { layers, gc, evictor, bin, quotas, scrubber, uploads }
     }
 
     /// Garbage collection with these sources.

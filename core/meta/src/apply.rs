@@ -16,6 +16,7 @@ mod tests;
 pub(crate) mod unused;
 pub(crate) mod upgrade;
 
+use crate::bin;
 use crate::command::{Command, Entry, Rejection};
 use crate::event::{Applied, Event};
 use crate::origin;
@@ -57,7 +58,7 @@ pub fn apply(
         Command::MountBlob { from, repository, digest } => {
             blob::mount(tables, from, repository, digest, time_ms)
         }
-        Command::UnlinkBlob { repository, digest } => blob::unlink(tables, repository, digest, time_ms),
+        Command::UnlinkBlob { repository, digest } => blob::delete(tables, repository, digest, time_ms),
         Command::ForgetBlob { digest } => blob::forget(tables, digest),
         Command::SetMember { member } => change::set_member(tables, member.as_ref()),
         Command::MergeChanges { changes } => change::merge(tables, changes, time_ms),
@@ -65,7 +66,10 @@ pub fn apply(
         Command::CopyManifest(put) => manifest::copy(tables, put, time_ms),
         Command::ForgetDeletions { before_ms } => change::forget(tables, *before_ms),
         Command::RemoveUnused { repository, digest, kind, since_ms } => {
-            unused::remove(tables, repository, digest, *kind, *since_ms)
+            match bin::forgotten_until(*since_ms) {
+                Some(until_ms) => bin::forget(tables, repository, digest, until_ms).map(|()| Ok(Vec::new())),
+                None => unused::remove(tables, repository, digest, *kind, *since_ms),
+            }
         }
         Command::DropCopy { repository, digest } => unused::drop_copy(tables, repository, digest, time_ms),
         Command::DropBlobCopy { repository, digest } => blob::drop_copy(tables, repository, digest, time_ms),

@@ -1,4 +1,4 @@
-//! The manifests that a tag has pointed to, for as long as the repository has them.
+//! The manifests that a tag has pointed to, for as long as the repository or its bin has them.
 //!
 //! The snapshot format is frozen, so they are rows of the table that holds the accounts, which earlier releases carry
 //! along. Each has two: `history/REPOSITORY:TAG ORDER DIGEST`, with the latest first, and `history/REPOSITORY@DIGEST TAG`,
@@ -93,11 +93,17 @@ impl View {
                 until_ms: !u64::from_str_radix(order, 16).ok()?,
             })
         };
-        for target in self.accounts(&prefix, None, limit)?.iter().filter_map(read) {
-            // An earlier release removes manifests without their rows.
-            if self.manifest_head(repository, &target.digest)?.is_some() {
-                targets.push(target);
+        let mut after = None;
+        while targets.len() < limit {
+            let page = self.accounts(&prefix, after.as_deref(), limit - targets.len())?;
+            for target in page.iter().filter_map(read) {
+                // It may be in the bin, and an earlier release removes manifests without their rows.
+                if self.manifest_head(repository, &target.digest)?.is_some() {
+                    targets.push(target);
+                }
             }
+            let Some((last, _)) = page.into_iter().last() else { break };
+            after = Some(last);
         }
         Ok(targets)
     }

@@ -7,6 +7,7 @@
 mod account;
 mod answer;
 pub mod apply;
+mod bin;
 mod change;
 pub mod command;
 pub mod conformance;
@@ -33,6 +34,7 @@ pub use account::{ACCOUNT_BYTES_MAX, ACCOUNT_CHANGES_MAX, AccountChange};
 pub use answer::{
     Keeper, ManifestHead, ManifestRecord, ObjectEntry, OrphanBlob, Totals, Unused, UnusedCause, Usage,
 };
+pub use bin::{BinContent, BinEntry, BinScope, BinView, DeletionTime};
 pub use change::{
     CHANGES_MAX, Member, NameChange, NewStamp, NodeId, NodeIdError, Restamp, SIGNATURE_BYTES, Stamp,
 };

@@ -76,6 +76,8 @@ kinds! {
     Replication = "job/replication/", Swarm;
     /// It exists once images have been started lazily.
     LazyStart = "job/index/lazy-start", Swarm;
+    /// When the latest backups ended.
+    Backups = "job/backups", Swarm;
     /// A part of a `registry::Session`.
     Job = "job/", Swarm;
     /// A secret key, by purpose and id.
@@ -84,6 +86,12 @@ kinds! {
     WebhookCursor = "webhook/", Ledger;
     /// An [`EarlierTarget`](crate::EarlierTarget) of a tag.
     TagHistory = "history/", Ledger;
+    /// A [`BinEntry`](crate::BinEntry).
+    BinEntry = "bin/", Ledger;
+    /// The text of a manifest in the bin.
+    BinManifest = "bin-manifests/", Ledger;
+    /// It exists while the bin has a blob, by digest and repository.
+    BinBlob = "bin-blobs/", Ledger;
     /// The users who have made a push or deletion, by repository and name.
     Author = "author/", Ledger;
     /// The key for the seals of scan results, as earlier releases read it.

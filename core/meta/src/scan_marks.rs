@@ -23,7 +23,7 @@ fn key_of(index: u64) -> Vec<u8> {
     [PREFIX, &key::of_index(index)].concat()
 }
 
-fn is_scan(facts: &ManifestFacts) -> bool {
+pub(crate) fn is_scan(facts: &ManifestFacts) -> bool {
     facts.subject.is_some() && facts.artifact_type.as_ref().is_some_and(|kind| kind.starts_with(SCAN_TYPES))
 }
 

@@ -104,13 +104,15 @@ pub fn write(disk: &Arc<dyn Disk>, directory: &Path, time_ms: u64, view: &View) 
     write_file(disk, directory, time_ms, view, true, &RowEdits::default())
 }
 
-/// How the rows of accounts in a snapshot differ from those of the ledger.
+/// How the rows in a snapshot differ from those of the ledger.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RowEdits {
-    /// The prefixes of the keys that are left out.
+    /// The prefixes of the keys of accounts that are left out.
     pub left_out: &'static [&'static str],
     /// Keys that the ledger does not have, with their values.
     pub added: Vec<(String, String)>,
+    /// Blobs that the ledger does not link.
+    pub added_blobs: Vec<line::Blob>,
 }
 
 /// As [`write()`], for a snapshot that leaves the node.
@@ -359,6 +361,10 @@ fn write_lines<W: Write>(
             let OrphanBlob { digest, since_ms, expected } = rows::decode_orphan(row)?;
             Ok(Line::Orphan(line::Orphan { digest, since_ms, expected }))
         })?;
+    }
+    // After the orphans, of which a link removes its own.
+    for blob in &edits.added_blobs {
+        lines.put(&Line::Blob(blob.clone()))?;
     }
     write_table(lines, view, Table::Changes, &|_, row| {
         let (repository, name) = key::split_repository(&row.key)?;

@@ -11,6 +11,7 @@ mod images;
 mod mount;
 mod names;
 mod read_back;
+mod rename;
 
 use std::sync::{Arc, LazyLock};
 
@@ -30,6 +31,7 @@ use crate::settings::{PolicyMode, PolicyRule, holds_data};
 pub use self::currency::Currency;
 pub use self::names::Meaning;
 pub use self::read_back::ReadBack;
+pub use self::rename::Renamed;
 
 static OWNER: LazyLock<Caller> = LazyLock::new(Caller::administrator);
 

@@ -9,8 +9,10 @@
 //! says what this node has. [`Pusher`], [`Deleter`] and the other parts each do one kind of work.
 
 mod accounts;
+mod dated_tags;
 mod decryption;
 mod delete;
+mod deleted;
 mod gate;
 mod immutable;
 mod internal;
@@ -37,8 +39,9 @@ mod tests;
 
 pub use accounts::LedgerAccounts;
 pub use delete::{Deleter, Removed};
+pub use deleted::{Bin, BinContents, DeletedImage, Deletions, Purged, Restored};
 pub use gate::decrypted::{DECRYPTED_PREFIX, Decrypted};
-pub use gate::{Currency, Gate, Meaning, MemberRegistry, ReadBack};
+pub use gate::{Currency, Gate, Meaning, MemberRegistry, ReadBack, Renamed};
 pub use immutable::conflicts::TagConflict;
 pub use immutable::{Attestation, ReceivedChange, TagGuard};
 pub use internal::InternalRegistry;
@@ -70,7 +73,7 @@ pub use dockless_access::{
 pub use dockless_contents::scans::ScanScope;
 pub use dockless_contents::{
     Author, Authors, BACKUP_JOB, ChangesPage, Checked, Classifier, ClientInfo, Completeness, Contents,
-    Delivery, DiskContent, DiskUsage, Doubt, ImageSummary, ListOrder, ListQuery, Listed, MOVE_JOB,
+    Delivery, DiskContent, DiskUsage, Doubt, Elsewhere, ImageSummary, ListOrder, ListQuery, Listed, MOVE_JOB,
     NotInBucket, PULLS_MAX, PastChange, Pull, PullCount, PulledContent, REFERRERS_PAGE_BYTES_MAX,
     REGISTRY_ID_FILE, ReferrersPage, RepositorySize, RepositoryView, Resolver, SearchTerms, Settled, Stored,
     Superseded, TagUse, TaggedImage, UnconfirmedAnswer, UnconfirmedAnswers, jobs, kind, scans,
@@ -88,11 +91,13 @@ pub use dockless_fetch::{
 pub use dockless_index::{self as index, INDEX_BYTES_MAX};
 pub use dockless_local::gc::eviction::ReplicaHolders;
 pub use dockless_local::{
-    Actor, AwaitedImage, BlobBody, BlobContent, BlobLink, Collector, Copies, DeletedTags, Error, Freshness,
-    FrozenVolumes, GuessedTimes, ImmutableTags, LatestBuild, ListOf, Manifest, ManifestHead, Membership,
-    Names, NamesError, PAGE_ITEMS_MAX, Page, Quota, QuotaUse, Requester, SMALL_BYTES_MAX, ScrubStatus,
-    SharedKeys, StorageSettings, Uploads, VolumeSize, VolumeStorage, gc, signature_subject, signature_tags,
+    Actor, AwaitedImage, BackupTimes, BlobBody, BlobContent, BlobLink, Collector, Copies, DeletedTags, Error,
+    Freshness, FrozenVolumes, GuessedTimes, ImmutableTags, LatestBuild, ListOf, Manifest, ManifestHead,
+    Membership, Names, NamesError, PAGE_ITEMS_MAX, Page, Quota, QuotaUse, Requester, SMALL_BYTES_MAX,
+    ScrubStatus, SharedKeys, StorageSettings, Uploads, VolumeSize, VolumeStorage, gc, signature_subject,
+    signature_tags,
 };
+pub use dockless_meta::BinScope;
 pub use dockless_meta::command::TagCondition;
 pub use dockless_spans::{
     IfUnindexed, ImageProgress, ImageRecord, IndexSettings, IndexesFor, LayerPart, LazyImage,

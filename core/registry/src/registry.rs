@@ -14,13 +14,14 @@ use dockless_fetch::{Deltas, Fetcher, PushedLayers, Source};
 use dockless_local::{
     Collector, Error, LocalStorage, NameSync, Names, SharedKeys, Upkeep, Uploads, VolumeStorage,
 };
-use dockless_meta::Ledger;
+use dockless_meta::{BinScope, Ledger};
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::{BoxFuture, MetricRegistry, Runtime, timeout};
 use dockless_store::BlobStore;
 
 use crate::decryption::DecryptionCache;
 use crate::delete::Deleter;
+use crate::deleted::{self, Bin, BinMembers};
 use crate::layer_source::LayerSources;
 use crate::layers::Indexer;
 use crate::policy::TrustPolicy;
@@ -73,6 +74,7 @@ pub struct Registry {
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) pusher: Arc<Pusher>,
     deleter: Arc<Deleter>,
+    bin: Arc<Bin>,
     scan_writer: Arc<ScanWriter>,
     pub(crate) collector: Arc<Collector>,
     retention: Arc<RetentionRules>,
@@ -112,6 +114,7 @@ impl Registry {
         };
         let registry = Self::wire(Arc::new(shared), upkeep, fetcher, Arc::new(views));
         registry.jobs().handle(retention::KIND, Arc::<RetentionRules>::downgrade(&registry.retention));
+        registry.jobs().queries().handle(deleted::KIND, Arc::<BinMembers>::downgrade(&registry.bin.members));
         registry
     }
 
@@ -176,6 +179,20 @@ impl Registry {
             contents: contents.clone(),
             holders: holders.clone(),
         });
+        let members = BinMembers {
+            local: local.clone(),
+            fetcher: fetcher.clone(),
+            jobs: jobs.clone(),
+            own: upkeep.bin.clone(),
+        };
+        let bin = Arc::new(Bin {
+            local: local.clone(),
+            fetcher: fetcher.clone(),
+            members: Arc::new(members),
+            authors: views.shared.authors.clone(),
+            pusher: pusher.clone(),
+            retention: retention.clone(),
+        });
         let prefetcher =
             Arc::new(Prefetcher { fetcher: fetcher.clone(), reader: reader.clone(), policy: policy.clone() });
         let indexer = Arc::new(Indexer {
@@ -198,6 +215,7 @@ impl Registry {
             replicas,
             pusher,
             deleter,
+            bin,
             scan_writer,
             collector,
             retention,
@@ -239,6 +257,11 @@ impl Registry {
     /// Deletes content.
     pub fn deleter(&self) -> &Deleter {
         &self.deleter
+    }
+
+    /// Lists, restores and purges deleted images.
+    pub fn bin(&self) -> &Bin {
+        &self.bin
     }
 
     /// Applies retention.
@@ -390,6 +413,11 @@ impl Registry {
 #[dockless_runtime::async_trait]
 impl Namespaces for Registry {
     async fn has_repositories(&self, name: &str) -> Option<bool> {
-        self.views.contents.has_namespace(name).await.ok()
+        if self.views.contents.has_namespace(name).await.ok()? {
+            return Some(true);
+        }
+        // The new owner of the name could restore them.
+        let deleted = self.bin.list(&BinScope::Namespace(name.to_owned()), &|_| true).await.ok()?;
+        Some(!deleted.images.is_empty())
     }
 }

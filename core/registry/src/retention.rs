@@ -128,6 +128,12 @@ impl RetentionRules {
         })
     }
 
+    /// The tags that the rule of a repository does not keep, as far as this node knows.
+    pub(crate) async fn expiring(&self, repository: &RepositoryName) -> Result<Vec<Tag>, Error> {
+        let pruner = self.gc.pruner(&(self.fetcher.clone() as _), self.local.runtime.job(USAGE_JOB));
+        pruner.expiring(repository).await
+    }
+
     /// Whether retention would remove a tag that the repository lacks, if it had been pushed at `pushed_ms`. Unlike the
     /// history of a tag, that is known after its image was collected.
     pub async fn would_expire(

@@ -1,5 +1,6 @@
 //! Tests of the registry on a simulated machine, with both ledgers and both stores.
 
+mod bin;
 mod client;
 mod collecting;
 mod deletes;

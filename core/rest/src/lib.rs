@@ -6,6 +6,7 @@
 pub mod accounts;
 pub mod activity;
 pub mod agents;
+pub mod bin;
 pub mod declaration;
 pub mod guests;
 pub mod images;

@@ -94,6 +94,9 @@ pub struct Status {
     pub quotas: Vec<QuotaStatus>,
     /// The latest verification of all blobs.
     pub scrub: ScrubProgress,
+    /// When the last complete backup of any member ended, in milliseconds since 1970; null if there was none.
+    #[serde(default)]
+    pub last_backup_ms: Option<u64>,
     /// The long work that is running.
     #[serde(default)]
     pub jobs: Vec<RunningJob>,

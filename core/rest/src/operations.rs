@@ -10,8 +10,8 @@ use crate::declaration::Requirement::{
 };
 use crate::declaration::{NoBody, Parameter, Untyped, flag, operations, text};
 use crate::{
-    accounts, activity, guests, images, node, nodes, prefetch, replication, repositories, scans, settings,
-    storage, volumes,
+    accounts, activity, bin, guests, images, node, nodes, prefetch, replication, repositories, scans,
+    settings, storage, volumes,
 };
 
 const N: Parameter = Parameter {
@@ -49,6 +49,26 @@ operations! {
     DeleteRepository() = Delete "/repositories", Repository(Delete);
         [text("name", "The repository").required()]
         NoBody => repositories::RemovedRepository;
+
+    /// Give a repository another name. Needs the permissions to pull from it, and to push to the new name
+    RenameRepository() = Post "/rename", Repository(Delete);
+        [REPOSITORY]
+        repositories::NewName => repositories::Renamed;
+
+    /// List the deleted images that the caller could pull, the latest deletion first
+    ListBin() = Get "/bin", List;
+        [text("repository", "Only those of this repository"), N, AFTER]
+        NoBody => bin::BinPage;
+
+    /// Bring deleted images back, with their signatures and push times
+    RestoreImages() = Post "/bin/restore", Repository(Push);
+        [REPOSITORY]
+        bin::Restore => bin::Restored;
+
+    /// Remove deleted images from all members for good
+    PurgeImages() = Post "/bin/purge", Repository(Delete);
+        [REPOSITORY]
+        bin::Purge => bin::Purged;
 
     /// List the tags of a repository
     ListTags(repository) = Get "/repositories/{repository}/tags", Repository(Pull);
@@ -397,7 +417,12 @@ operations! {
 
     /// Write a snapshot of the ledger. The caller copies the rest
     BeginBackup() = Post "/backup", Operator;
+        [flag("swarm", "Whether to add the images of the other members")]
         NoBody => storage::BackupSnapshot;
+
+    /// Record that a complete backup has ended
+    NoteBackup() = Post "/backup/end", Operator;
+        storage::BackupEnd => storage::BackupTime;
 
     /// Move blobs to where new ones are kept. Ask again until `complete` is true
     MoveBlobs() = Post "/storage/move", Operator;

@@ -19,6 +19,23 @@ pub struct Repositories {
     pub next: Option<String>,
 }
 
+/// The new name of a repository.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewName {
+    /// It must not exist yet.
+    pub to: RepositoryName,
+}
+
+/// The result of a rename.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Renamed {
+    /// The number of tags under the new name.
+    pub tags: u64,
+    /// Tags that were pushed to the old name at the last moment. They are in its bin.
+    pub in_bin: Vec<Tag>,
+}
+
 /// One repository.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RepositoryRow {

@@ -219,6 +219,33 @@ pub struct BackupSnapshot {
     /// Absent if the node has no volumes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volumes: Option<BackupVolumes>,
+    /// Present if the request has asked for the swarm.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub swarm: Option<BackupOfSwarm>,
+}
+
+/// What a snapshot has of the other members of a swarm.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct BackupOfSwarm {
+    /// A file with the digests of the blobs that the caller must pull, as a JSON array.
+    pub blobs: PathBuf,
+    /// The repositories and images that are incomplete, with the reason.
+    pub left_out: Vec<(String, String)>,
+}
+
+/// The end of a backup.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct BackupEnd {
+    /// Record no backup, and expect no further one.
+    pub forget_schedule: bool,
+}
+
+/// When the registry was last backed up.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct BackupTime {
+    /// In milliseconds since 1970; null if that is unknown.
+    pub last_backup_ms: Option<u64>,
 }
 
 /// The blobs of a snapshot that are neither in the bucket nor on the disk.

@@ -25,7 +25,7 @@ use super::{Node, json, page};
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 /// The parameters and fields that name another repository than the one of their request.
-const NAMING: [&str; 2] = ["from", "from_repository"];
+const NAMING: [&str; 3] = ["from", "from_repository", "to"];
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 

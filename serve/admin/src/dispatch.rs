@@ -11,9 +11,9 @@ use dockless_runtime::BoxFuture;
 use http::{Method, Response};
 
 use super::{
-    Node, accounts, audit, changes, digest, files, gc, inspect, jobs, json, nodes, openapi, overview,
-    own_rules, page, prefetch, problems, pulls, repositories, repository, scans, settings, sources, status,
-    stored, tag, uploads, volumes,
+    Node, accounts, audit, backup, bin, changes, digest, files, gc, inspect, jobs, json, nodes, openapi,
+    overview, own_rules, page, prefetch, problems, pulls, repositories, repository, scans, settings, sources,
+    status, stored, tag, uploads, volumes,
 };
 
 /// Finds the operation for a path below `/api/v1` or `/admin/v1`.
@@ -47,6 +47,10 @@ pub fn answer<'a>(
             O::Describe => json::<op::Describe>(&Untyped(openapi::document(&node.facts.version))),
             O::ListRepositories => repositories::list(call).await,
             O::DeleteRepository => gc::remove_repository(registry, &call.query).await,
+            O::RenameRepository => repositories::rename(call).await,
+            O::ListBin => bin::answer_list(call).await,
+            O::RestoreImages => bin::answer_restore(call).await,
+            O::PurgeImages => bin::purge(call).await,
             O::ListTags => Box::pin(repositories::tags(call, &name()?)).await,
             O::SetTag => repositories::set_tag(call, &name()?).await,
             O::DeleteTag => {
@@ -99,7 +103,8 @@ pub fn answer<'a>(
             O::ShowStatus => status::status(node).await,
             O::ListProblems => json::<op::ListProblems>(&problems::of_members(node).await?),
             O::ShowTrust => status::trust(node.tls),
-            O::BeginBackup => status::backup(node).await,
+            O::BeginBackup => Box::pin(backup::begin(node, call)).await,
+            O::NoteBackup => backup::note_end(call).await,
             O::ListEngines => sources::engines(registry).await,
             O::ListPulls => pulls::pulls(node, &call.query).await,
             O::ListChanges => changes::changes(call).await,

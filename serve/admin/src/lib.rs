@@ -4,6 +4,8 @@
 mod about;
 mod accounts;
 pub mod audit;
+mod backup;
+pub mod bin;
 pub mod changes;
 mod digest;
 mod dispatch;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_common::error::ApiError;
+use dockless_common::readable::date;
 use dockless_registry::jobs::Jobs;
 use dockless_registry::{STOPPING, SourceKind, SourceReport};
 use dockless_runtime::disk::HUNG_DISK;
@@ -31,8 +32,11 @@ const fn public(code: &'static str, effect: &'static str, remedy: &'static str) 
     ProblemKind { code, impact: Impact::Warning, summary: None, effect, remedy }
 }
 
-const PASSWORDS: ProblemKind =
-    public("access", "the last valid password file stays in use", "correct the file");
+const PASSWORDS: ProblemKind = public(
+    "access",
+    "only users with a valid line in the password file can log in with it",
+    "correct the file",
+);
 const CERTIFICATE: ProblemKind = public(
     "certificate",
     "clients refuse the node without a valid certificate",
@@ -66,6 +70,12 @@ const REPLICATION: ProblemKind = ProblemKind::warning(
     "a replication rule fails",
     "its target lacks changes",
     "repair the other registry or the login, and run `dockless replicate` with the name of the rule",
+);
+const BACKUP: ProblemKind = ProblemKind::warning(
+    "backup",
+    "regular backups have stopped",
+    "later pushes are in no backup",
+    "run `dockless backup` to see why it fails; if they have ended on purpose, `dockless backup --forget-schedule`",
 );
 
 /// Whether a check asks the container engines, which may start them.
@@ -110,6 +120,7 @@ pub fn check<'a>(node: &'a Node<'_>, engines: Engines) -> BoxFuture<'a, Result<V
         found.extend(registry.retention().retention_problem().map(|why| RETENTION.with(why)));
         found.extend(registry.collector().deletion_problem().map(|why| DELETION.with(why)));
         found.extend(registry.unconfirmed_answers().problem());
+        found.extend(overdue_backup(node));
         let volumes = registry.volumes().into_iter().flat_map(|volumes| volumes.problems());
         found.extend(volumes.map(|why| VOLUMES.with(why)));
         found.extend(node.swarm.into_iter().flat_map(|swarm| swarm.api.problems()));
@@ -131,6 +142,15 @@ pub fn check<'a>(node: &'a Node<'_>, engines: Engines) -> BoxFuture<'a, Result<V
         node.monitor.state.replace(found.into_iter().chain(others.into_iter().filter_map(of_source)));
         Ok(runtime.problems.list())
     })
+}
+
+fn overdue_backup(node: &Node<'_>) -> Option<Problem> {
+    let times = node.registry.stored().backup_times().ok()?;
+    let (last_ms, overdue_from_ms) = (times.last_ms?, times.overdue_from_ms()?);
+    if node.runtime.clock.unix_ms() < overdue_from_ms {
+        return None;
+    }
+    Some(BACKUP.with(format_args!("regular backups have stopped: the last one ended {} UTC", date(last_ms))))
 }
 
 fn of_source(source: SourceReport) -> Option<Problem> {

@@ -12,7 +12,9 @@ use dockless_registry::{
     Completeness, Error, Freshness, ImageSummary, Page, PullCount, Registry, RepositoryView, SearchTerms,
 };
 use dockless_rest::operations as op;
-use dockless_rest::repositories::{AdoptedBlob, NewTag, Removed, Repositories, SetTag, TagRow, Tags};
+use dockless_rest::repositories::{
+    AdoptedBlob, NewTag, Removed, Renamed, Repositories, SetTag, TagRow, Tags,
+};
 use http::Response;
 
 use super::{BODY_BYTES_MAX, json, page, stored};
@@ -189,6 +191,16 @@ pub(super) async fn set_tag(
     }
     registry.pusher().set_tag(repository, &new.tag, &digest).await?;
     json::<op::SetTag>(&SetTag { repository: repository.clone(), tag: new.tag, digest })
+}
+
+/// `POST rename?repository=`
+pub(super) async fn rename(call: &mut Call<'_>) -> Result<Response<ResponseBody>, ApiError> {
+    let from = super::repository(call.query.get("repository").unwrap_or_default())?;
+    let to = super::read::<op::RenameRepository>(call).await?.to;
+    call.require(&from, Action::Pull)?;
+    call.require(&to, Action::Push)?;
+    let renamed = call.gate().rename(&call.context(&from), &call.context(&to)).await?;
+    json::<op::RenameRepository>(&Renamed { tags: renamed.tags, in_bin: renamed.in_bin })
 }
 
 /// `POST repositories/<name>/blobs/<digest>`: takes over the file that the caller put into the store.

@@ -3,10 +3,9 @@
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_oci::ErrorCode;
-use dockless_registry::{FrozenVolumes, QuotaUse, ScrubStatus, SourceKind};
+use dockless_registry::{QuotaUse, ScrubStatus, SourceKind};
 use dockless_rest::node::{DiskStatus, QuotaStatus, ScrubProgress, Status, UpstreamStatus};
 use dockless_rest::operations as op;
-use dockless_rest::storage::{BackupSnapshot, BackupVolumes, MissingBlobs};
 use dockless_runtime::Impact;
 use dockless_tls::Certificates;
 use http::{Response, StatusCode};
@@ -72,28 +71,10 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
         disk: disk.map(|disk| DiskStatus { free: disk.free, reserve: disk.reserve }),
         quotas,
         scrub: ScrubProgress { began_ms, finished_ms, blobs, bytes, damaged },
+        last_backup_ms: node.registry.stored().backup_times().ok().and_then(|times| times.last_ms),
         jobs: super::jobs::list(node.runtime).jobs,
         guest: nodes::get(node, op::ShowGuest::at()).await,
         received: node.agent.map(|agent| agent.received()),
-    })
-}
-
-/// `POST backup`: writes a snapshot of all names. The caller has access to the data directory and copies the rest.
-pub(super) async fn backup(node: &Node<'_>) -> Result<Response<ResponseBody>, ApiError> {
-    let directory = node.facts.data.join("backup");
-    let FrozenVolumes { directory: frozen, left_out, lock: _lock } = match node.registry.volumes() {
-        Some(volumes) => volumes.freeze_all().await?,
-        None => FrozenVolumes::default(),
-    };
-    let (snapshot, missing) = node.registry.stored().write_snapshot(directory.clone()).await?;
-    let missing = missing.map(|missing| MissingBlobs { count: missing.count, digests: missing.digests });
-    let volumes = frozen.map(|directory| BackupVolumes { directory, left_out });
-    json::<op::BeginBackup>(&BackupSnapshot {
-        directory,
-        snapshot,
-        has_bucket: node.registry.stored().has_bucket(),
-        missing,
-        volumes,
     })
 }
 

@@ -34,7 +34,7 @@ impl Subject {
         use Operation as O;
         let declaration = operation.declaration();
         match (operation, declaration.requires) {
-            (O::AdoptBlob, _) => Self::Addition,
+            (O::AdoptBlob | O::RenameRepository, _) => Self::Addition,
             _ if declaration.path.starts_with("/volumes") => Self::Node,
             (O::CancelUploads | O::Collect | O::ShowStatus | O::ShowTrust | O::ListEngines, _)
             | (_, Requirement::Nothing | Requirement::State | Requirement::Operator) => Self::Node,
@@ -86,7 +86,9 @@ mod tests {
 
     #[test]
     fn nothing_is_added_to_a_cache_under_any_name() {
-        for operation in [Operation::SetTag, Operation::AdoptBlob, Operation::RequestScans] {
+        for operation in
+            [Operation::SetTag, Operation::AdoptBlob, Operation::RequestScans, Operation::RenameRepository]
+        {
             for (names_cache, is_guest) in [(false, false), (false, true), (true, false), (true, true)] {
                 assert_ne!(Subject::of(operation, names_cache).destination(is_guest), Destination::Here);
             }

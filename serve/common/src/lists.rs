@@ -19,6 +19,12 @@ pub fn warn_if_stale(headers: &mut HeaderMap, freshness: Freshness) {
     headers.append(header::WARNING, HeaderValue::from_static(text));
 }
 
+/// Adds to [`warn_if_stale`] that the list is good enough for a copy, although not for a deletion.
+pub fn note_one_of_two(headers: &mut HeaderMap) {
+    let text = "199 - \"this is one of two servers, and has all that the other one has confirmed\"";
+    headers.append(header::WARNING, HeaderValue::from_static(text));
+}
+
 /// Warns of search results that may lack entries. Unlike lists, searches do not fail for that.
 pub fn warn_if_partial(headers: &mut HeaderMap, checked: &Result<Freshness, Error>) {
     match checked {

@@ -10,8 +10,8 @@ use dockless_common::readable::count;
 use dockless_common::telemetry::audit::Concerns;
 use dockless_common::telemetry::details::Details;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
-use dockless_registry::Error;
 use dockless_registry::access::Action;
+use dockless_registry::{Actor, Error};
 use dockless_rest::operations as op;
 use http::{Response, StatusCode};
 use maud::html;
@@ -100,21 +100,26 @@ pub(super) async fn ask(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Api
 pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
     let target = Target::read(&visit.form().await?)?;
     visit.permit(op::DeleteRepository::at().with("name", target.repository())).await?;
-    Ok(Concerns::repository(delete(visit, &target).await?, target.repository().as_str()))
+    let now_ms = visit.call.runtime.clock.unix_ms();
+    let response = Actor::deleting_at(now_ms).run(delete(visit, &target, now_ms)).await?;
+    Ok(Concerns::repository(response, target.repository().as_str()))
 }
 
-async fn delete(visit: &Visit<'_>, target: &Target) -> Result<Response<ResponseBody>, ApiError> {
+async fn delete(visit: &Visit<'_>, target: &Target, now_ms: u64) -> Result<Response<ResponseBody>, ApiError> {
     let call = &visit.call;
+    let confirm = |path: &str| Done::undoable(visit, path, target.repository(), now_ms);
     match target {
         Target::Image(ImageName { repository, reference }) => {
             call.registry.deleter().delete(&call.context(repository), reference, None).await?;
-            Ok(Done::Deleted.then(visit, &repository_path(repository)))
+            Ok(confirm(&repository_path(repository)))
         }
-        Target::Selection(name, digests) => Ok(Box::pin(delete_selection(visit, name, digests)).await),
+        Target::Selection(name, digests) => {
+            Ok(Box::pin(delete_selection(visit, name, digests, now_ms)).await)
+        }
         Target::Repository(name) => {
             let removed = call.registry.deleter().delete_repository(name, RUN_MAX).await?;
             let rest = || with_query("/delete", &[("repository", name.as_str())]);
-            Ok(if removed.complete { Done::Deleted.then(visit, "/") } else { see_other(&rest()) })
+            Ok(if removed.complete { confirm("/") } else { see_other(&rest()) })
         }
     }
 }
@@ -163,6 +168,7 @@ async fn delete_selection(
     visit: &Visit<'_>,
     name: &RepositoryName,
     digests: &BTreeSet<Digest>,
+    now_ms: u64,
 ) -> Response<ResponseBody> {
     let (context, mut deleted, mut kept) = (visit.call.context(name), Vec::new(), Vec::new());
     for digest in digests {
@@ -173,7 +179,7 @@ async fn delete_selection(
     }
     let back = repository_path(name);
     let response = match kept.first() {
-        None => Done::Deleted.then(visit, &back),
+        None => Done::undoable(visit, &back, name, now_ms),
         Some((_, first)) => {
             let content = html! {
                 h1 { (deleted.len()) " of " (count(digests.len() as u64, "image")) " deleted" }

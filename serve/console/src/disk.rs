@@ -13,7 +13,7 @@ use dockless_rest::storage::{Collect, Collected};
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
-use super::frame::{bar, page, repository_path, with_query};
+use super::frame::{ago, bar, page, repository_path, with_query};
 use super::{Visit, html as respond};
 
 const PATH: &str = "/disk";
@@ -121,6 +121,10 @@ async fn node(visit: &Visit<'_>) -> Result<Markup, ApiError> {
             @if let Some(DiskSpace { free, reserve }) = disk {
                 span { (size(free)) " free" }
                 span { (size(reserve)) " kept free" }
+            }
+            @match registry.stored().backup_times()?.last_ms {
+                Some(at_ms) => span { "last backup " (ago(visit, at_ms)) },
+                None => span { "no backup yet" },
             }
         }
         @if !jobs.is_empty() {

@@ -4,6 +4,7 @@ use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::query::Query;
 use dockless_common::reply;
+use dockless_oci::RepositoryName;
 use http::{Response, StatusCode, header};
 use maud::{Markup, Render, html};
 
@@ -180,10 +181,11 @@ pub(super) enum Done {
     Saved,
     Deleted,
     Requested,
+    Restored,
 }
 
 impl Done {
-    const ALL: [Self; 3] = [Self::Saved, Self::Deleted, Self::Requested];
+    const ALL: [Self; 4] = [Self::Saved, Self::Deleted, Self::Requested, Self::Restored];
 
     /// Its name in the cookie, and its sentence.
     fn words(self) -> (&'static str, &'static str) {
@@ -191,18 +193,34 @@ impl Done {
             Self::Saved => ("saved", "The change is saved."),
             Self::Deleted => ("deleted", "The deletion is done."),
             Self::Requested => ("requested", "The scan is requested."),
+            Self::Restored => ("restored", "The deletion is undone."),
         }
     }
 
     /// Sends the browser to the page that confirms it. A cookie carries that, so that a reload does not repeat it.
     pub(super) fn then(self, visit: &Visit<'_>, path: &str) -> Response<ResponseBody> {
-        let mut response = see_other(path);
-        reply::set(response.headers_mut(), header::SET_COOKIE, &session::note_cookie(visit, self.words().0));
-        response
+        with_note(visit, path, self.words().0)
+    }
+
+    /// As [`Done::then`] for a deletion of images, which that page offers to undo.
+    pub(super) fn undoable(
+        visit: &Visit<'_>,
+        path: &str,
+        repository: &RepositoryName,
+        deleted_ms: u64,
+    ) -> Response<ResponseBody> {
+        with_note(visit, path, &format!("{}:{deleted_ms}:{repository}", Self::Deleted.words().0))
+    }
+
+    /// The repository and the time of the deletion that is being confirmed.
+    fn deletion(visit: &Visit<'_>) -> Option<(RepositoryName, u64)> {
+        let mut parts = session::note(visit)?.split(':').skip(1);
+        let deleted_ms = parts.next()?.parse().ok()?;
+        Some((RepositoryName::parse(parts.next()?).ok()?, deleted_ms))
     }
 
     fn of(visit: &Visit<'_>) -> Option<Self> {
-        let name = session::note(visit).filter(|_| visit.call.method.is_safe())?;
+        let name = session::note(visit).filter(|_| visit.call.method.is_safe())?.split(':').next()?;
         Self::ALL.into_iter().find(|done| done.words().0 == name)
     }
 
@@ -212,6 +230,12 @@ impl Done {
             reply::set(response.headers_mut(), header::SET_COOKIE, &session::note_cookie(visit, ""));
         }
     }
+}
+
+fn with_note(visit: &Visit<'_>, path: &str, note: &str) -> Response<ResponseBody> {
+    let mut response = see_other(path);
+    reply::set(response.headers_mut(), header::SET_COOKIE, &session::note_cookie(visit, note));
+    response
 }
 
 /// The outcome of the last form, above a page whose `content` may show its error.
@@ -224,6 +248,9 @@ pub(super) fn outcome(visit: &Visit<'_>, content: &Markup) -> Markup {
             }
         } @else if let Some(done) = Done::of(visit) {
             p class="note good" role="status" { (done.words().1) }
+            @if let Some((repository, deleted_ms)) = Done::deletion(visit) {
+                (super::bin::undo_button(visit, &repository, deleted_ms))
+            }
         }
     }
 }

@@ -3,6 +3,7 @@
 mod account;
 mod activity;
 mod audit;
+mod bin;
 mod commands;
 mod compare;
 mod delete;
@@ -82,6 +83,7 @@ pub enum Page {
     History(ImageName),
     Compare,
     Delete,
+    Bin,
     Retention,
     Activity,
     Disk,
@@ -182,6 +184,7 @@ fn page_at(path: &str, parts: &Parts) -> Option<Page> {
         "/" if wants_html(&parts.method, &parts.headers) => Page::Repositories,
         "/compare" => Page::Compare,
         "/delete" => Page::Delete,
+        bin::PATH => Page::Bin,
         "/retention" => Page::Retention,
         "/activity" => Page::Activity,
         "/disk" => Page::Disk,
@@ -376,6 +379,7 @@ async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<Respon
         Page::Disk if sent => Box::pin(disk::send(visit)).await,
         Page::Image(name) if sent => Box::pin(image::send(visit, &name)).await,
         Page::Delete if sent => delete::send(visit).await,
+        Page::Bin if sent => Box::pin(bin::send(visit)).await,
         Page::Account if sent => account::send(visit).await,
         Page::Users if sent => users::send(visit).await,
         Page::Organisations if sent => organisations::add(visit).await,
@@ -409,6 +413,7 @@ async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<Respon
         Page::History(name) => Box::pin(history::show(visit, &name)).await,
         Page::Compare => Box::pin(compare::show(visit)).await,
         Page::Delete => Box::pin(delete::ask(visit)).await,
+        Page::Bin => Box::pin(bin::show(visit)).await,
         Page::Login => Ok(login::show(visit).await),
         Page::BeginOpenId => openid::begin(visit).await,
         Page::FinishOpenId => Ok(openid::finish(visit).await),

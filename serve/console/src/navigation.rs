@@ -46,6 +46,7 @@ pub(super) fn places(visit: &Visit<'_>) -> Markup {
             nav class="places" aria-label="Registry" {
                 (link("/", "Repositories"))
                 (link("/activity", "Activity"))
+                (link(super::bin::PATH, "Bin"))
                 @if visit.node.volumes.is_some() { (link("/volumes", "Volumes")) }
                 @if visit.call.may_see_state() {
                     a href=(NODES) aria-current=[current(visit).map(|_| "true")] { "Administration" }

@@ -2,7 +2,7 @@
 
 use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
-use dockless_common::lists::warn_if_stale;
+use dockless_common::lists::{note_one_of_two, warn_if_stale};
 use dockless_common::reply;
 use dockless_oci::{RepositoryName, Tag};
 use dockless_registry::access::Action;
@@ -81,6 +81,9 @@ fn page_response(
 ) -> Response<ResponseBody> {
     let mut response = reply::json(StatusCode::OK, body);
     warn_if_stale(response.headers_mut(), freshness);
+    if freshness == Freshness::Unconfirmed && call.registry.contents().is_one_of_two() {
+        note_one_of_two(response.headers_mut());
+    }
     reply::set(response.headers_mut(), header::CACHE_CONTROL, "no-cache");
     if let Some(last) = last {
         let link = format!("<{path}?{}>; rel=\"next\"", call.query.with(&[("last", last)]));

@@ -10,7 +10,7 @@ mod write;
 
 use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -92,6 +92,8 @@ pub(crate) struct UpstreamClient {
     pub(crate) contact: LastContact,
     /// The responses of a swarm that warn of missing entries.
     pub(crate) incomplete_lists: Arc<AtomicU64>,
+    /// Whether the lists of one of two servers count as complete while the other one is off.
+    pub(crate) trusts_one_of_two: Arc<AtomicBool>,
     /// For the cluster of an agent: its servers, and the login there.
     pub(crate) cluster: Option<(Arc<Servers>, ClusterLogin)>,
     /// For the registry beside a node: no request goes to another address, so redirects and challenges are errors.
@@ -203,6 +205,7 @@ impl UpstreamClient {
             metrics,
             contact,
             incomplete_lists: Arc::default(),
+            trusts_one_of_two: Arc::default(),
             cluster: None,
             is_direct: false,
         })
@@ -230,6 +233,7 @@ impl UpstreamClient {
             metrics: self.metrics.clone(),
             contact: LastContact::default(),
             incomplete_lists: self.incomplete_lists.clone(),
+            trusts_one_of_two: self.trusts_one_of_two.clone(),
             cluster: None,
             is_direct: self.is_direct,
         }
@@ -497,7 +501,9 @@ impl UpstreamClient {
         let (name, status) = (self.address.name(), answer.status());
         let labels = [("upstream", name.to_owned()), ("status", status.as_str().to_owned())];
         self.metrics.requests.get_or_create(&labels).inc();
-        if may_be_incomplete(answer) {
+        let is_trusted =
+            self.trusts_one_of_two.load(Ordering::Relaxed) && warns(answer, "one of two servers");
+        if may_be_incomplete(answer) && !is_trusted {
             self.incomplete_lists.fetch_add(1, Ordering::Relaxed);
         }
         if self.is_own(answer.url()) {

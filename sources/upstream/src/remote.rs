@@ -110,6 +110,13 @@ impl RemoteRegistry {
         self
     }
 
+    /// For a caller that deletes nothing by a list: one of two servers then answers alone while the other one is off.
+    #[must_use]
+    pub fn without_deletions(self) -> Self {
+        self.client.trusts_one_of_two.store(true, Ordering::Relaxed);
+        self
+    }
+
     /// The name of the credential helper from which the login for a repository comes, if it does.
     #[must_use]
     pub fn helper(&self, repository: &str) -> Option<String> {

@@ -125,3 +125,19 @@ fn undo_a_push() {
     machine.run(tag);
     assert_eq!(pull(&machine, "you/app:1"), first);
 }
+
+#[test]
+fn undo_a_deletion_and_a_rename_and_purge_a_secret() {
+    const PAGE: &str = "docs/guides/undo.md";
+    let machine = machine();
+    let digest = push(&machine, 1, "you/app:1");
+    contains_all(&machine.run(&block(PAGE, "Undo a deletion")), &["KEPT FOR", "restored you/app:1"]);
+    assert_eq!(pull(&machine, "you/app:1"), digest);
+
+    let leaked = push(&machine, 2, "you/app:leaked");
+    contains_all(&machine.run(&block(PAGE, "Remove a leaked secret")), &["purged you/app:leaked"]);
+    machine.shell(&format!("curl -fsS 127.0.0.1:5000/v2/you/app/manifests/{leaked}")).fails();
+
+    contains_all(&machine.run(&block(PAGE, "Rename a repository")), &["to team/app, with 1 tag"]);
+    assert_eq!(pull(&machine, "you/app:1"), digest);
+}

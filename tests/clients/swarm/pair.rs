@@ -55,9 +55,11 @@ fn the_other_one_exports_copies_and_signs() {
 
     let (copied, imported) = (Node::start(), Node::start());
     second.command("copy team/app:1").arg(format!("http://{}", copied.image("team/app:1"))).ok();
+    let whole = Node::start();
+    second.command("copy team/app").arg(format!("http://{}", whole.image("team/app"))).ok();
     second.command("export --all --to").arg(sandbox.path("images")).ok();
     imported.command("import").arg(sandbox.path("images")).ok();
-    for node in [copied, imported] {
+    for node in [copied, whole, imported] {
         node.holds("team/app", "1", &layout, &image);
         cosign("verify --insecure-ignore-tlog --key cosign.pub").arg(node.image("team/app:1")).ok();
     }

@@ -3,6 +3,7 @@
 
 mod blob_list;
 pub mod destination;
+mod fetched;
 mod incomplete;
 mod states;
 
@@ -29,6 +30,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 pub use self::blob_list::{BlobList, ListedBlob, SortedBlobs};
+pub use self::fetched::ArrivingBlob;
 use self::incomplete::Incomplete;
 pub use self::states::{Retention, State};
 use crate::error::Error;
@@ -65,6 +67,10 @@ pub struct Origin {
     pub has_bucket: bool,
     /// Those that the bucket is known to lack.
     pub not_in_bucket: HashSet<Digest>,
+    /// Blobs that the caller has put into the destination, or verified there.
+    pub fetched: HashSet<Digest>,
+    /// The bytes that it has written for them.
+    pub fetched_bytes: u64,
     /// The volumes, if there are any.
     pub volumes: Option<volumes::Origin>,
     /// What it is known to lack, such as volumes that the node could not read.
@@ -157,6 +163,8 @@ impl Origin {
             index,
             has_bucket: false,
             not_in_bucket: HashSet::new(),
+            fetched: HashSet::new(),
+            fetched_bytes: 0,
             volumes: None,
             left_out: Vec::new(),
         })
@@ -291,7 +299,7 @@ impl Origin {
         let of_volumes =
             volumes::copy(machine, self.volumes.as_ref(), &place, quick).map_err(io::Error::other)?;
         (copied.volumes, copied.volume_bytes) = (of_volumes.volumes, of_volumes.bytes);
-        copied.copied_bytes += of_volumes.copied_bytes;
+        copied.copied_bytes += of_volumes.copied_bytes + self.fetched_bytes;
         copied.left_out.extend(of_volumes.left_out.into_iter().map(|(item, error)| LeftOut { item, error }));
         self.copy_keys(disk, to.path(), &mut copied)?;
         let mut left_out = self.left_out.clone();
@@ -406,8 +414,9 @@ impl Origin {
             while let Some(ListedBlob { digest, size, .. }) = &next() {
                 let path = blob_path(&store, digest);
                 let has_size = disk.stat(&path).is_ok_and(|stat| stat.size == *size);
+                let is_trusted = quick || self.fetched.contains(digest);
                 let new_bytes =
-                    if has_size && (quick || read_blob(disk, &path, digest, |_, _| Ok(())).is_ok()) {
+                    if has_size && (is_trusted || read_blob(disk, &path, digest, |_, _| Ok(())).is_ok()) {
                         progress(*size);
                         Ok(0)
                     } else if self.is_in_bucket(disk, digest) {
@@ -464,7 +473,9 @@ impl Origin {
             Err(CopyError::Origin(_)) if disk.stat(&path).is_err() && disk.stat(&quarantined).is_ok() => {
                 Err(CopyError::Origin(format!("`{}` is damaged, and in quarantine", quarantined.display())))
             }
-            Err(CopyError::Origin(_)) if self.not_in_bucket.contains(digest) && disk.stat(&path).is_err() => {
+            Err(CopyError::Origin(_))
+                if self.has_bucket && self.not_in_bucket.contains(digest) && disk.stat(&path).is_err() =>
+            {
                 Err(CopyError::Origin("it is missing in the bucket, or has another size there".to_owned()))
             }
             copied => copied,

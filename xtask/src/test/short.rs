@@ -50,6 +50,7 @@ pub(super) const PRODUCT: SlowProgram = SlowProgram {
         "swarm::the_last_push_and_deletion_win_on_all_nodes",
         "telemetry::requests_and_what_sources_answer_are_one_trace",
         "typed_names::the_public_name_of_the_node_is_no_part_of_a_repository",
+        "undo::members_of_a_swarm_undo_and_purge",
         "webhooks::a_webhook_is_told_every_change_once_and_in_order",
     ],
 };

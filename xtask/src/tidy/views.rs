@@ -11,9 +11,11 @@ const CALLS: [&str; 2] = [".stored()", ".with_sources("];
 
 /// The files that are about this node, and say so to their users.
 const ABOUT_THIS_NODE: &[&str] = &[
-    // Its disk, its health and its log of changes.
+    // Its disk, its health, its backup and its log of changes.
+    "serve/admin/src/backup.rs",
     "serve/admin/src/changes.rs",
     "serve/admin/src/digest.rs",
+    "serve/admin/src/problems.rs",
     "serve/admin/src/status.rs",
     "serve/admin/src/stored.rs",
     "serve/api/src/handler/route.rs",

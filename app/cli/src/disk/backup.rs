@@ -1,19 +1,22 @@
 //! `dockless backup`.
 
+mod swarm;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
 use dockless_backup::backup::{Copied, LeftOut, Origin, Retention, destination};
-use dockless_config::failure::Failure;
+use dockless_config::failure::{Exit, Failure};
 use dockless_registry::BACKUP_JOB;
 use dockless_rest::nodes::SwarmRepositories;
 use dockless_rest::operations as op;
-use dockless_rest::storage::{BackupSnapshot, BackupVolumes, MissingBlobs};
+use dockless_rest::storage::{BackupEnd, BackupSnapshot, BackupTime, BackupVolumes, MissingBlobs};
 use dockless_runtime::disk::{RealDisk, remove_tree};
 use dockless_runtime::{Disk, Runtime};
 
+use self::swarm::OtherMembers;
 use crate::NodeArgs;
 use crate::admin_client::{AdminClient, jobs};
 use crate::members::swarm::safe;
@@ -33,6 +36,9 @@ node. A second backup verifies the blobs in DIR, and copies what is new or
 damaged. Blobs that are in a bucket stay there: the node checks that the bucket
 has them, and the backup is restored for a node with the same bucket.
 
+With --swarm, a member also gets the images and objects that only other members
+have. Volumes are only in the backup of their own member.
+
 DIR keeps earlier states, which share their blobs: the one before the newest, and
 the first of each of the last seven days and four weeks that had a backup. It
 remembers other numbers. With 0 for both, it has only the newest state.
@@ -41,8 +47,11 @@ A blob or volume that is damaged on the node is reported and skipped. The comman
 exits with 1, and DIR keeps its last complete state.")]
 pub(crate) struct Backup {
     /// The directory for the backup
-    #[arg(value_name = "DIR")]
-    to: PathBuf,
+    #[arg(value_name = "DIR", required_unless_present = "forget_schedule")]
+    to: Option<PathBuf>,
+    /// In a swarm, back up the images of all members
+    #[arg(long)]
+    swarm: bool,
     /// Do not read the blobs that DIR has already; only compare their sizes
     #[arg(long)]
     quick: bool,
@@ -52,6 +61,9 @@ pub(crate) struct Backup {
     /// Keep earlier states of this many weeks [default: 4]
     #[arg(long, value_name = "N")]
     keep_weekly: Option<usize>,
+    /// Make no backup, and end the problem that regular backups have stopped
+    #[arg(long, conflicts_with_all = ["to", "swarm", "quick", "keep_daily", "keep_weekly"])]
+    forget_schedule: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -127,9 +139,16 @@ async fn lacking_of_swarm(client: &mut AdminClient) -> Option<String> {
         }
         Err(failure) => format!("may lack repositories ({})", failure.message),
     };
-    Some(format!(
-        "this is a backup of one member, and {lacking}; `dockless export --all` saves the images of the whole swarm"
-    ))
+    Some(format!("this is a backup of one member, and {lacking}; --swarm adds the images of all members"))
+}
+
+/// Tells the node, for its status. The backup is good also if that fails, as on a read-only node.
+async fn note_end(client: &mut AdminClient) {
+    match client.tell::<_, BackupTime>(op::NoteBackup::at(), &BackupEnd::default()).await {
+        // An earlier release does not know the request.
+        Ok(_) | Err(Failure { exit: Exit::NotFound, .. }) => {}
+        Err(failure) => output::note(&format!("the status will not show this backup: {}", failure.message)),
+    }
 }
 
 impl Backup {
@@ -137,11 +156,22 @@ impl Backup {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let (disk, data) = (&RealDisk, self.node.data()?);
         let mut client = self.node.connect().await?;
+        let Some(to) = &self.to else {
+            let time: BackupTime =
+                client.tell(op::NoteBackup::at(), &BackupEnd { forget_schedule: true }).await?;
+            return if self.node.json {
+                output::json(&time)
+            } else {
+                output::line("no further backup is expected")
+            };
+        };
         client.note_cache_only();
-        crate::container::note_if_lost(&self.to)?;
+        crate::container::note_if_lost(to)?;
         client.wait_for_jobs();
-        let BackupSnapshot { directory, snapshot, has_bucket, missing, volumes } =
-            jobs::follow(&self.node, BACKUP_JOB, client.ask(op::BeginBackup::at())).await?;
+        let begin =
+            if self.swarm { op::BeginBackup::at().with("swarm", true) } else { op::BeginBackup::at() };
+        let BackupSnapshot { directory, snapshot, has_bucket, missing, volumes, swarm } =
+            jobs::follow(&self.node, BACKUP_JOB, client.ask(begin)).await?;
         let mut _held = None;
         if let Some(volumes) = &volumes {
             let held = dockless_volume::backup::hold_frozen(&Runtime::real(), &volumes.directory).await;
@@ -153,19 +183,31 @@ impl Backup {
         {
             note_bucket(origin, missing);
         }
+        let others = self.swarm.then(|| OtherMembers::read(swarm)).transpose();
         // An error is ignored, because the snapshot is small and the next backup replaces it.
         let _left_behind = remove_tree(disk, &directory);
-        let done = origin.map_err(Failure::from).and_then(|origin| self.copy(origin, volumes.as_ref()));
+        let done = async { self.copy(origin?, volumes.as_ref(), others?, to).await }.await;
         // After an error, the node removes it.
         let _left_behind = volumes.map(|volumes| remove_tree(disk, &volumes.directory));
         // The node closes a connection that was idle during a long copy.
         if let Ok(mut client) = AdminClient::connect(&data).await {
-            lacking_of_swarm(&mut client).await.inspect(|text| output::note(text));
+            if !self.swarm {
+                lacking_of_swarm(&mut client).await.inspect(|text| output::note(text));
+            }
+            if done.is_ok() {
+                note_end(&mut client).await;
+            }
         }
         done
     }
 
-    fn copy(&self, mut origin: Origin, volumes: Option<&BackupVolumes>) -> Result<(), Failure> {
+    async fn copy(
+        &self,
+        mut origin: Origin,
+        volumes: Option<&BackupVolumes>,
+        others: Option<OtherMembers>,
+        place: &Path,
+    ) -> Result<(), Failure> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         origin.volumes = volumes.map(|volumes| dockless_volume::backup::Origin {
             directory: volumes.directory.clone(),
@@ -173,15 +215,18 @@ impl Backup {
         });
         let not_frozen = volumes.into_iter().flat_map(|volumes| volumes.left_out.clone());
         origin.left_out.extend(not_frozen.map(|(item, error)| LeftOut { item, error }));
-        let to = destination::open(&*disk, &self.to, &origin)?;
+        let to = destination::open(&*disk, place, &origin)?;
         let blobs = origin.blobs(&*disk, to.path())?;
-        self.store_retention(to.path()).map_err(not_written(&self.to))?;
-        let progress = Progress::of(blobs.bytes().map_err(not_written(&self.to))?);
+        if let Some(others) = others {
+            Box::pin(others.fetch(&self.node.data()?, &mut origin, &to, self.quick)).await?;
+        }
+        self.store_retention(to.path()).map_err(not_written(place))?;
+        let progress = Progress::of(blobs.bytes().map_err(not_written(place))?);
         let copied = origin.back_up(&disk, &blobs, &to, self.quick, move |bytes| progress.add(bytes));
-        let copied = copied.map_err(not_written(&self.to))?;
+        let copied = copied.map_err(not_written(place))?;
         let hint = "if a blob was deleted or still arriving, run the command again; otherwise push its image again or delete it, \
                     and restore or remove a damaged volume";
-        report(&copied, &self.to, self.node.json, hint)
+        report(&copied, place, self.node.json, hint)
     }
 
     fn store_retention(&self, backup: &Path) -> io::Result<()> {

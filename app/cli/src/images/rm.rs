@@ -1,5 +1,7 @@
 //! `dockless rm`: removes tags, manifests, blobs or repositories.
 
+use std::io::IsTerminal as _;
+
 use clap::Args;
 use dockless_config::failure::{Exit, Failure};
 use dockless_oci::target::Target;
@@ -26,9 +28,9 @@ In REPOSITORY:TAG@DIGEST only the digest counts, as for docker.
 In a swarm, a removal applies to all members. The command names the tags that
 it concerns first, and asks on a terminal if this node did not have them all.
 
-Removed content can no longer be pulled. Garbage collection deletes its files
-after a day (`gc.grace`), unless they are still referenced; `dockless gc --now`
-deletes them immediately.")]
+Removed images wait in the bin for a day (`gc.grace`), and `dockless bin restore`
+brings them back. Then garbage collection deletes the files that nothing else
+needs; `dockless gc --now` deletes them immediately.")]
 pub(crate) struct Rm {
     /// What to remove: REPOSITORY:TAG, REPOSITORY@DIGEST or REPOSITORY
     #[arg(required = true, value_name = "TARGET")]
@@ -87,6 +89,10 @@ impl Rm {
             output::json(
                 &json!({ "removed": removed, "failed": failures.iter().map(row).collect::<Vec<_>>() }),
             )?;
+        }
+        if !self.blob && !removed.is_empty() && std::io::stderr().is_terminal() {
+            let undo = if let [only] = &removed[..] { format!("restore {only}") } else { "ls".to_owned() };
+            output::note(&format!("to undo it: dockless bin {undo}"));
         }
         self.outcome(failures)
     }

@@ -94,6 +94,9 @@ fn shown(status: &node::Status, trust: Option<&Trust>) -> String {
         let place = if quota.only_this_node { ", on this member of the swarm" } else { "" };
         lines.push(("quota", format!("{used} of {limit} used{each} of {}{place}", quota.repositories)));
     }
+    if let Some(at_ms) = status.last_backup_ms {
+        lines.push(("last backup", format!("{} ago", output::elapsed(now_ms.saturating_sub(at_ms) / 1000))));
+    }
     lines.extend(status.jobs.iter().map(|job| ("job", job.to_string())));
     lines.extend(status.scrub.damaged.iter().map(|digest| ("damaged", format!("{digest}: push it again"))));
     for domain in trust.iter().flat_map(|trust| &trust.domains) {

@@ -4,7 +4,7 @@ use clap::Command;
 
 /// The headings with their commands, the everyday ones first. Each command that is not hidden needs a place here.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Everyday", &["serve", "status", "ls", "tags", "about", "tag", "rm", "trust", "check"]),
+    ("Everyday", &["serve", "status", "ls", "tags", "about", "tag", "rm", "bin", "rename", "trust", "check"]),
     ("Look into images", &["inspect", "files", "cat", "history"]),
     ("Copy images", &["send", "copy", "move-in", "replicate", "export", "import", "login", "logout"]),
     ("Cache other registries", &["mirror", "prefetch"]),

@@ -241,17 +241,12 @@ impl CopyImages {
             let (address, path) = logins::split_address(text).await?;
             let prefix = format!("{}/", address.host());
             let path = if prefix == "docker.io/" { names::with_library(path) } else { path.to_owned() };
-            return Ok((
-                Side {
-                    registry: logins::open(files.settings(address, token_server))?.patient(note_wait).into(),
-                    prefix,
-                },
-                path,
-            ));
+            let registry = logins::open(files.settings(address, token_server))?.without_deletions();
+            return Ok((Side { registry: registry.patient(note_wait).into(), prefix }, path));
         }
         // It explains best why no node answers.
         let client = self.node.connect().await?;
-        let registry = logins::open_node((&self.node, &client), token_server, &[])?;
+        let registry = logins::open_node((&self.node, &client), token_server, &[])?.without_deletions();
         let path = argument.strip_prefix('/').unwrap_or(argument);
         if argument.is_empty() {
             return Err(Failure::usage("an argument is empty").hint("`/` means all of this node"));

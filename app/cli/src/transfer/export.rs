@@ -101,6 +101,8 @@ struct Content {
     blobs: BTreeMap<Digest, (u64, RepositoryName)>,
     /// The names in `images`.
     named: HashSet<String>,
+    /// For each of these names, the requested image that has brought it.
+    brought_by: HashMap<String, String>,
     tags: HashMap<RepositoryName, Arc<Tags>>,
     earlier: Earlier,
     /// A manifest that references each blob.
@@ -147,7 +149,11 @@ impl Export {
         // Nothing is written before all images are found, and planning reads only the source.
         let (mut content, planner) = (Content::default(), copier_to(node.clone()));
         for target in targets {
-            Box::pin(content.add(&mut client, &planner, target)).await?;
+            let name = target.0.clone();
+            if let Err(failure) = Box::pin(content.add(&mut client, &planner, target)).await {
+                self.skip_if_deleted(&mut client, &name, failure).await?;
+                content.leave_out(&name);
+            }
         }
         content.earlier = Earlier::read(&mut client, &self.since).await?;
         let output = Output::open(Arc::new(RealDisk), &self.to)?;
@@ -161,17 +167,23 @@ impl Export {
             .write_differences(&mut client, &mut *files.state.lock().await, &self.to, &progress)
             .await?;
         let copier = copier_to(files.clone());
+        let mut deleted = Vec::new();
         for (target, route, image) in &content.plans {
             progress.begin(target.to_string());
             let name = Reference::Digest(image.digest().clone());
             let copying = Box::pin(copier.copy_plan(route, image, &name, None));
-            copied += progress
-                .follow(copier.progress(), copying)
-                .await
-                .map_err(|error| unreadable(target, &error))?
-                .bytes;
+            match progress.follow(copier.progress(), copying).await {
+                Ok(done) => copied += done.bytes,
+                Err(error) => {
+                    // The node closes a connection that was idle during a long copy.
+                    let mut client = self.node.connect().await?;
+                    self.skip_if_deleted(&mut client, target, unreadable(target, &error)).await?;
+                    deleted.push(target.clone());
+                }
+            }
         }
         drop(progress);
+        deleted.iter().for_each(|target| content.leave_out(target));
         let Written { output, digests } = &mut *files.state.lock().await;
         content.finish(output, saved == 0).map_err(failed(&self.to))?;
         content.note_gaps(digests);
@@ -196,6 +208,25 @@ impl Export {
         output::line(&format!("{} written to {}{saved}", output::size(copied), self.to.display()))
     }
 
+    /// Passes on the `failure` of an image, unless all images are wanted and this one no longer exists.
+    async fn skip_if_deleted(
+        &self,
+        client: &mut AdminClient,
+        target: &Target,
+        failure: Failure,
+    ) -> Result<(), Failure> {
+        let (true, Some(Reference::Tag(tag))) = (self.all, &target.reference) else { return Err(failure) };
+        let is_deleted = match client.tags(&target.repository).await {
+            Ok(rows) => rows.iter().all(|row| row.tag != *tag),
+            Err(listing) => listing.exit == Exit::NotFound,
+        };
+        if !is_deleted {
+            return Err(failure);
+        }
+        output::note(&format!("{target} was deleted meanwhile, and is left out"));
+        Ok(())
+    }
+
     /// The requested images, each with a tag or digest.
     async fn targets(&self, client: &mut AdminClient) -> Result<Vec<Wanted>, Failure> {
         let (mut targets, mut tagged, mut elsewhere) = (Vec::new(), Vec::new(), HashSet::new());
@@ -218,10 +249,8 @@ impl Export {
                 continue;
             }
             let mut tags = match client.tags(&target.repository).await {
-                // It has only untagged manifests on other members.
-                Err(failure) if failure.exit == Exit::NotFound && elsewhere.contains(&target.repository) => {
-                    continue;
-                }
+                // It was deleted meanwhile, or has only untagged manifests on other members.
+                Err(failure) if failure.exit == Exit::NotFound && self.all => continue,
                 tags => tags?,
             };
             // A tag without a digest is one of an engine, and was never pushed.
@@ -296,6 +325,9 @@ impl Content {
                         Reference::Tag(tag) => signature_subject(tag),
                         Reference::Digest(_) => facts.subject.clone(),
                     };
+                    self.brought_by
+                        .entry(named(name.clone()).to_string())
+                        .or_insert_with(|| target.to_string());
                     self.name(
                         named(name),
                         Descriptor::new(media_type, digest.clone(), bytes.len() as u64),
@@ -316,6 +348,14 @@ impl Content {
             self.plans.push((target.clone(), route.clone(), plan));
         }
         Ok(())
+    }
+
+    /// Forgets an image, and its signatures.
+    fn leave_out(&mut self, target: &Target) {
+        let requested = target.to_string();
+        self.plans.retain(|(planned, ..)| planned.to_string() != requested);
+        self.named.retain(|name| self.brought_by.get(name) != Some(&requested));
+        self.images.retain(|image| self.named.contains(&image.target.to_string()));
     }
 
     /// Whether the user requested an image, instead of finding it by a reference.

@@ -43,6 +43,11 @@ impl Contents {
         self.check_in_cluster(list, read).await.0
     }
 
+    /// See [`Names::is_one_of_two`](dockless_local::Names::is_one_of_two).
+    pub fn is_one_of_two(&self) -> bool {
+        self.fetcher.names.0.as_ref().is_some_and(|names| names.is_one_of_two())
+    }
+
     /// Like [`Contents::check`]. A repository is not unknown while entries may be missing.
     pub(super) fn checked<'a, T: Send + 'a>(
         &'a self,

@@ -4,7 +4,9 @@ use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use dockless_local::Error;
+use dockless_local::{BackupTimes, Error};
+use dockless_meta::snapshot::RowEdits;
+use dockless_meta::snapshot::line::Blob;
 use dockless_meta::{View, snapshot};
 use dockless_oci::Digest;
 use dockless_oci::digest::Algorithm;
@@ -47,14 +49,17 @@ impl Stored {
     }
 
     /// Writes a snapshot of the ledger into `directory` and returns its number. An older snapshot there is deleted.
-    /// With a bucket, whose blobs the caller does not copy, it also returns what that lacks.
+    /// With a bucket, whose blobs the caller does not copy, it also returns what that lacks. `added_blobs` are those that
+    /// the caller gets from other members.
     ///
     /// # Errors
     /// If the disk or the bucket fails, or the prefix belongs to another registry.
-    pub fn write_snapshot(
-        &self,
+    pub fn write_snapshot<'a>(
+        &'a self,
         directory: PathBuf,
-    ) -> BoxFuture<'_, Result<(u64, Option<NotInBucket>), Error>> {
+        (view, added_blobs): (View, Vec<Blob>),
+        job: &'a Job,
+    ) -> BoxFuture<'a, Result<(u64, Option<NotInBucket>), Error>> {
         Box::pin(async move {
             if let Some(data) = self.local.settings().data_directory.clone() {
                 let runtime = self.local.runtime.clone();
@@ -65,16 +70,16 @@ impl Stored {
                 })?;
             }
             let runtime = self.local.runtime.clone();
-            let job = runtime.job(BACKUP_JOB);
-            let view = self.local.view()?.for_job(&job);
+            let view = view.for_job(job);
             let missing = match self.has_bucket() {
-                true => Some(self.check_bucket(&view, &job).await?),
+                true => Some(self.check_bucket(&view, job).await?),
                 false => None,
             };
             job.begin_step("rows read", None);
             let write = move || {
                 let index = view.index();
-                snapshot::write(&runtime.disk, &directory, runtime.clock.unix_ms(), &view)?;
+                let edits = RowEdits { added_blobs, ..RowEdits::default() };
+                snapshot::write_edited(&runtime.disk, &directory, runtime.clock.unix_ms(), &view, &edits)?;
                 snapshot::prune(&*runtime.disk, &directory, 1).map(|_| (index, missing))
             };
             let written = self.local.runtime.blocking("write a snapshot", write).await;
@@ -82,6 +87,22 @@ impl Stored {
                 .map_err(|error| Error::Internal(error.to_string()))?
                 .map_err(|error| Error::Internal(error.to_string()))
         })
+    }
+
+    /// When the latest backups ended.
+    pub fn backup_times(&self) -> Result<BackupTimes, Error> {
+        BackupTimes::read(&self.local.view()?)
+    }
+
+    /// Records that a complete backup has ended, or else that no further one is expected.
+    pub async fn note_backup(&self, has_ended: bool) -> Result<(), Error> {
+        loop {
+            let ended_ms = has_ended.then(|| self.local.runtime.clock.unix_ms());
+            let change = BackupTimes::change(&self.local.view()?, ended_ms)?;
+            if self.local.change_rows(vec![change]).await? {
+                return Ok(());
+            }
+        }
     }
 
     async fn check_bucket(&self, view: &View, job: &Job) -> Result<NotInBucket, Error> {

@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 
 use super::cached_image::{CachedImage, TAGS_MAX, last_use, was_pushed_here};
-use super::{GarbageCollector, PAGE, millis, push_pause};
+use super::{GarbageCollector, PAGE, bin, millis, push_pause};
 use crate::error::Error;
 use crate::fetch::Fetch;
 use crate::page::scan;
@@ -173,6 +173,9 @@ impl Evictor {
         let mut entries = self.local.runtime.blocking("list cached images", move || this.cached()).await??;
         let orphans = self.local.view()?.orphans(None, PAGE)?;
         for OrphanBlob { digest, since_ms, .. } in orphans.into_iter().filter(|orphan| self.is_due(orphan)) {
+            if self.local.view()?.bin().keeps_file(&digest)? {
+                continue;
+            }
             if let Ok(Some(blob)) = self.local.blobs.open(&digest).await {
                 let this = self.clone();
                 entries.push(entry(
@@ -257,6 +260,8 @@ impl Evictor {
                     let delete = Command::DeleteTag { repository: repository.clone(), tag, only_if: None };
                     let _ = self.local.submit(delete).await?;
                 }
+                // A copy is not worth a place in the bin.
+                bin::forget(&self.local, repository, &[root.clone()].into(), u64::MAX).await?;
             } else {
                 // The tags are those of the swarm, and stay.
                 let drop = Command::DropCopy { repository: repository.clone(), digest: root.clone() };
@@ -342,7 +347,7 @@ impl Evictor {
     }
 
     /// Deletes the files of those blobs that no repository has; returns the freed bytes.
-    async fn delete_files(&self, digests: BTreeSet<Digest>) -> Result<u64, Error> {
+    pub(super) async fn delete_files(&self, digests: BTreeSet<Digest>) -> Result<u64, Error> {
         let mut freed = 0;
         for digest in digests {
             if self.local.view()?.orphan(&digest)?.is_none() {
@@ -374,7 +379,7 @@ impl Evictable for Evictor {
     }
 }
 
-fn entry(
+pub(super) fn entry(
     used_ms: u64,
     bytes: u64,
     evict: impl Future<Output = Result<u64, Error>> + Send + 'static,

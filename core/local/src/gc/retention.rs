@@ -124,6 +124,14 @@ impl Pruner {
         self.local.runtime.blocking("retention", work).await?
     }
 
+    /// The tags that the rule of a repository does not keep, as far as this node knows.
+    pub async fn expiring(&self, repository: &RepositoryName) -> Result<Vec<Tag>, Error> {
+        let rule = self.local.settings().retention_of(repository, self.fetcher.is_mirrored(repository));
+        let Some(Retention { keep, .. }) = rule else { return Ok(Vec::new()) };
+        let tags = self.evaluate(repository, keep, HashSet::new(), u64::MAX).await?.into_iter();
+        Ok(tags.filter(|one| one.kept.is_none()).map(|one| one.tag).collect())
+    }
+
     /// Whether the rule of a repository would remove a further tag that was pushed at `pushed_ms`, and not pulled. Blocks.
     pub fn would_expire(
         &self,
@@ -305,7 +313,7 @@ impl Pruner {
     ) -> Result<Vec<Tag>, Error> {
         let is_mirrored = self.fetcher.is_mirrored(repository);
         let member = self.local.view()?.member()?.filter(|_| !is_mirrored);
-        let mut removed = Vec::new();
+        let (mut removed, deletion) = (Vec::new(), Actor::deleting_at(self.local.runtime.clock.unix_ms()));
         for batch in going.chunks(AT_ONCE) {
             // In a swarm the later change wins, and a mirror gets no pushes.
             let _expiring =
@@ -321,7 +329,7 @@ impl Pruner {
                 }
             });
             let (before, mut failure) = (removed.len(), None);
-            for (expired, result) in batch.iter().zip(join_all(removing).await) {
+            for (expired, result) in batch.iter().zip(deletion.clone().run(join_all(removing)).await) {
                 match result {
                     Ok(()) => {
                         tracing::info!(%repository, tag = %expired.tag, digest = %expired.digest, "retention removed a tag");

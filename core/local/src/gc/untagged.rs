@@ -8,7 +8,7 @@ use dockless_meta::{CHANGES_MAX, Command, Member, NameChange, Stamp, Unused, Unu
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 
-use super::{COLLECTION_JOB, GarbageCollector, PAGE, Run, Wait, millis, push_pause};
+use super::{COLLECTION_JOB, GarbageCollector, PAGE, Run, Wait, bin, millis, push_pause};
 use crate::error::Error;
 use crate::fetch::Fetch;
 use crate::names::Names;
@@ -182,6 +182,8 @@ impl Run<'_> {
             ));
         }
         drop(view);
+        let digests = due.iter().map(|unused| unused.digest.clone()).collect();
+        bin::forget(self.local, repository, &digests, u64::MAX).await?;
         let mut removed = 0;
         for page in due.chunks(PAGE) {
             removed += self.remove_all(page.to_vec()).await?;
@@ -197,7 +199,7 @@ impl Run<'_> {
         }
         if let Some(signed) = self.signed.remove(repository) {
             let pruner = self.gc.pruner(fetcher, self.job.clone());
-            pruner.expire_tags(repository, signed, &mut self.inquiry).await?;
+            self.remove_signature_tags(&pruner, repository, signed).await?;
         }
         Ok(removed > 0)
     }

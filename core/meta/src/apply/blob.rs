@@ -7,6 +7,7 @@ use dockless_oci::name::RepositoryName;
 use super::counts::{Counts, difference};
 use super::{Outcome, unused};
 use crate::answer::UnusedCause;
+use crate::bin::{Deletion, DeletionTime};
 use crate::command::Rejection;
 use crate::event::Event;
 use crate::rows::{self, key};
@@ -80,7 +81,20 @@ pub(super) fn mount(
     }
 }
 
-/// `UnlinkBlob`. `time_ms` is when the blob becomes an orphan if this was its last link.
+/// `UnlinkBlob`.
+pub(super) fn delete(
+    tables: &mut dyn TableWrite,
+    repository: &RepositoryName,
+    digest: &Digest,
+    time_ms: u64,
+) -> Result<Outcome, TableError> {
+    if rows::referenced_by(tables, repository, digest)?.is_none() {
+        Deletion { repository, time: DeletionTime::own(time_ms) }.note_blob(tables, digest)?;
+    }
+    unlink(tables, repository, digest, time_ms)
+}
+
+/// Removes a link that no manifest needs. `time_ms` is when the blob becomes an orphan if this was its last link.
 pub(super) fn unlink(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,

@@ -8,6 +8,7 @@ use dockless_oci::name::{RepositoryName, Tag};
 use super::counts::Counts;
 use super::{Outcome, manifest, tag, unused};
 use crate::answer::UnusedCause;
+use crate::bin::{Deletion, DeletionTime};
 use crate::change::{Member, NameChange, NodeId, Stamp};
 use crate::command::Command;
 use crate::event::Event;
@@ -94,6 +95,9 @@ pub(super) fn merge(
             continue;
         }
         let mut counts = Counts::default();
+        // Changes of this node are signed only when they are sent.
+        let stamp_ms = signature.is_some().then_some(stamp.time_ms);
+        let deletion = Deletion { repository, time: DeletionTime { since_ms: time_ms, stamp_ms } };
         match (name, target) {
             (Reference::Tag(tag), Some(digest)) => {
                 // The time 0 is an unknown one.
@@ -103,11 +107,13 @@ pub(super) fn merge(
             (Reference::Tag(tag), None) => {
                 if let Some(digest) = tag::current(tables, repository, tag)? {
                     crate::history::note(tables, repository, tag, &digest, time_ms)?;
+                    deletion.note_tag(tables, tag, &digest)?;
                     events.push(tag::remove(tables, &mut counts, repository, tag, &digest)?);
                     unused::list_manifest(tables, repository, &digest, time_ms, UnusedCause::Released)?;
                 }
             }
             (Reference::Digest(digest), None) => {
+                manifest::keep_in_bin(tables, &deletion, digest)?;
                 events.extend(manifest::erase_held(tables, &mut counts, repository, digest, time_ms)?);
             }
             (Reference::Digest(_), Some(_)) => {}

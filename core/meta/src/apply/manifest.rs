@@ -9,6 +9,7 @@ use dockless_oci::name::RepositoryName;
 use super::counts::{Counts, difference};
 use super::{Outcome, change, object, tag, unused};
 use crate::answer::UnusedCause;
+use crate::bin::{self, Deletion, DeletionTime};
 use crate::command::{PutManifest, Rejection};
 use crate::event::Event;
 use crate::record::field::{FieldReader, FieldWriter};
@@ -44,6 +45,9 @@ pub(super) fn put(
         put_content(tables, digest, bytes)?;
         // Earlier releases did not list what they had copied from other nodes.
         object::list_all(tables, repository, digest)?;
+    }
+    if created {
+        bin::on_manifest_put(tables, repository, digest)?;
     }
     let mut events = vec![Event::ManifestPut {
         repository: repository.clone(),
@@ -161,10 +165,13 @@ pub(super) fn delete(
     let mut counts = Counts::default();
     let mut events = Vec::new();
     let prefix = key::of_content(repository, digest);
+    let deletion = Deletion { repository, time: DeletionTime::own(time_ms) };
+    deletion.note_manifest(tables, digest, &row, &facts)?;
     loop {
         let page = rows::starting_with(tables, Table::Tagged, &prefix, TAGS_PAGE)?;
         for tagged in &page {
             let tag = key::tag(&tagged.key[prefix.len()..])?;
+            deletion.note_tag(tables, &tag, digest)?;
             events.push(tag::remove(tables, &mut counts, repository, &tag, digest)?);
         }
         if page.len() < TAGS_PAGE {
@@ -177,6 +184,18 @@ pub(super) fn delete(
     let (repository, digest) = (repository.clone(), digest.clone());
     events.push(Event::ManifestDeleted { repository, digest, subject: facts.subject });
     Ok(Ok(events))
+}
+
+/// Puts a manifest into the bin, if the repository has it. The caller erases it.
+pub(super) fn keep_in_bin(
+    tables: &mut dyn TableWrite,
+    deletion: &Deletion<'_>,
+    digest: &Digest,
+) -> Result<(), TableError> {
+    match find(tables, deletion.repository, digest)? {
+        Some((row, facts)) => deletion.note_manifest(tables, digest, &row, &facts),
+        None => Ok(()),
+    }
 }
 
 /// Removes a manifest if the repository has it, but not the tags that point to it. What it referenced may be unused
@@ -249,7 +268,9 @@ fn erase(
     facts: &ManifestFacts,
 ) -> Result<(), TableError> {
     object::unlist_all(tables, repository, digest)?;
-    crate::history::forget(tables, repository, digest)?;
+    if !bin::has_manifest(tables, repository, digest)? {
+        crate::history::forget(tables, repository, digest)?;
+    }
     let key = key::of_content(repository, digest);
     tables.delete(Table::Manifests, &key)?;
     tables.delete(Table::Facts, &key)?;

@@ -6,6 +6,7 @@ use dockless_oci::name::{RepositoryName, Tag};
 use super::counts::Counts;
 use super::{Outcome, object, unused};
 use crate::answer::UnusedCause;
+use crate::bin::{self, Deletion, DeletionTime};
 use crate::command::{Rejection, TagCondition};
 use crate::event::Event;
 use crate::history;
@@ -61,6 +62,7 @@ pub(super) fn point(
     let since = since_ms.map(rows::encode_integer).unwrap_or_default();
     tables.put(Table::Tagged, &key::of_tagged(repository, digest, tag), &since)?;
     object::list(tables, repository, tag, digest)?;
+    bin::on_tag_set(tables, repository, tag, digest)?;
     Ok(event)
 }
 
@@ -117,6 +119,7 @@ pub(super) fn delete(
     }
     let mut counts = Counts::default();
     history::note(tables, repository, tag, &digest, time_ms)?;
+    Deletion { repository, time: DeletionTime::own(time_ms) }.note_tag(tables, tag, &digest)?;
     let event = remove(tables, &mut counts, repository, tag, &digest)?;
     unused::list_manifest(tables, repository, &digest, time_ms, UnusedCause::Released)?;
     counts.settle(tables, Some(repository))?;

@@ -323,7 +323,7 @@ proptest! {
         prop_assert_eq!(view(&restored).index(), index);
     }
 
-    /// After everything was deleted, only orphans and totals remain.
+    /// After everything was deleted and has left the bin, only orphans and totals remain.
     #[test]
     fn deleted_content_leaves_no_rows(commands in prop::collection::vec(command(), 1..60)) {
         let tables = MemoryTables::new();
@@ -333,6 +333,10 @@ proptest! {
             all.extend(BLOBS.map(|blob| sample::unlink(name, blob)));
         }
         all.extend(BLOBS.map(|name| Command::ForgetBlob { digest: digest(name) }));
+        let trial = MemoryTables::new();
+        run(&trial, &entries(all.clone()));
+        let deleted = view(&trial).bin().entries(&crate::BinScope::All, None, 1000).unwrap();
+        all.extend(deleted.into_iter().map(|entry| Command::forget_deleted(entry.repository, entry.digest, u64::MAX)));
         run(&tables, &entries(all));
         for (table, rows) in dump(&tables) {
             prop_assert!(rows.is_empty() || matches!(table, Table::Meta | Table::Events), "{:?}: {:?}", table, rows);

@@ -10,6 +10,7 @@ use dockless_oci::name::RepositoryName;
 use super::counts::Counts;
 use super::{Outcome, blob, change, manifest};
 use crate::answer::{Keeper, UnusedCause};
+use crate::bin::{self, Deletion};
 use crate::command::Rejection;
 use crate::record::field::FieldReader;
 use crate::record::v1::read_facts;
@@ -119,6 +120,10 @@ pub(super) fn remove(
         // Content that only it used gets the same time, so that it goes at the same time.
         ReferenceKind::Blob => blob::unlink(tables, repository, digest, since_ms),
         ReferenceKind::Manifest => {
+            // It goes before the bin has forgotten its deletion, as when a quota is used up.
+            if let Some(time) = bin::latest_deletion(tables, repository, digest)? {
+                manifest::keep_in_bin(tables, &Deletion { repository, time }, digest)?;
+            }
             let mut counts = Counts::default();
             let removed = manifest::erase_held(tables, &mut counts, repository, digest, since_ms)?;
             counts.settle(tables, Some(repository))?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dockless_local::Error;
+use dockless_local::{Actor, Error};
 use dockless_meta::{Command, Member, NameChange, Stamp};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName};
@@ -50,7 +50,8 @@ impl Deleter {
         repository: &'a RepositoryName,
         limit: Duration,
     ) -> BoxFuture<'a, Result<Removed, Error>> {
-        Box::pin(async move {
+        let deletion = Actor::deleting_at(self.local.runtime.clock.unix_ms());
+        Box::pin(deletion.run(async move {
             self.local.writable()?;
             let is_here = self.contents.repository(repository).await?.complete()?.0.exists()?;
             if self.local.settings().has_immutable(repository) {
@@ -94,7 +95,7 @@ impl Deleter {
                 blobs: removal.blobs.len() as u64,
                 complete,
             })
-        })
+        }))
     }
 }
 

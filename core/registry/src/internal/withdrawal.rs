@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 
+use dockless_local::gc::bin;
 use dockless_local::{Error, scan};
 use dockless_meta::{CHANGES_MAX, Command, NameChange, PutManifest, View};
 use dockless_oci::manifest::ReferenceKind;
@@ -102,6 +103,7 @@ impl Withdrawal<'_> {
                     .await?;
             }
         }
+        let withdrawn = manifests.iter().chain(tags.iter().map(|(_, image)| image)).cloned().collect();
         for (tag, _) in tags {
             local.submit(Command::DeleteTag { repository: repository.clone(), tag, only_if: None }).await??;
         }
@@ -115,6 +117,8 @@ impl Withdrawal<'_> {
                 refused.extend(local.submit(delete).await?.is_err().then_some(digest));
             }
             if refused.len() == before {
+                // Nobody may restore what should never have been pushed.
+                bin::forget(local, repository, &withdrawn, u64::MAX).await?;
                 return Ok(count);
             }
             manifests = refused;

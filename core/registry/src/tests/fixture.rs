@@ -42,21 +42,21 @@ impl Machine {
         settings: Settings,
         sources: Vec<Arc<dyn Source>>,
     ) -> Self {
-        let runtime = simulation.runtime();
+        let runtime = Self::runtime_of(&simulation);
         let ledger = MemoryLedger::with_clock(runtime.clock.clone());
-        let blobs = MemoryStore::new(runtime, dockless_store::Settings::default());
-        Self::of(simulation, ledger.clone(), blobs, Some(ledger), settings, sources)
+        let blobs = MemoryStore::new(simulation.runtime(), dockless_store::Settings::default());
+        Self::of(simulation, runtime, ledger.clone(), blobs, Some(ledger), settings, sources)
     }
 
     /// Ledger and store in memory, but with a delay before and after each command, as in a cluster. Decisions based on
     /// an earlier state of the ledger may then be outdated.
     pub(super) fn slow(seed: u64, settings: Settings) -> Self {
         let simulation = Simulation::new(seed);
-        let runtime = simulation.runtime();
+        let runtime = Self::runtime_of(&simulation);
         let ledger = MemoryLedger::with_clock(runtime.clock.clone());
-        let blobs = MemoryStore::new(runtime.clone(), dockless_store::Settings::default());
-        let slow = Arc::new(SlowLedger { ledger: ledger.clone(), runtime });
-        Self::of(simulation, slow, blobs, Some(ledger), settings, Vec::new())
+        let blobs = MemoryStore::new(simulation.runtime(), dockless_store::Settings::default());
+        let slow = Arc::new(SlowLedger { ledger: ledger.clone(), runtime: runtime.clone() });
+        Self::of(simulation, runtime, slow, blobs, Some(ledger), settings, Vec::new())
     }
 
     /// Ledger and store on the simulated disk.
@@ -70,7 +70,7 @@ impl Machine {
         settings: Settings,
         sources: Vec<Arc<dyn Source>>,
     ) -> Self {
-        let runtime = simulation.runtime();
+        let runtime = Self::runtime_of(&simulation);
         let (ledger, blobs) = simulation.block_on(async {
             let ledger =
                 LocalLedger::open(runtime.clone(), path("ledger"), dockless_meta::Settings::default());
@@ -78,11 +78,16 @@ impl Machine {
                 FilesystemStore::open(runtime.clone(), path("store"), dockless_store::Settings::default());
             (ledger.await.unwrap(), blobs.await.unwrap())
         });
-        Self::of(simulation, ledger, blobs, None, settings, sources)
+        Self::of(simulation, runtime, ledger, blobs, None, settings, sources)
+    }
+
+    fn runtime_of(simulation: &Simulation) -> Runtime {
+        simulation.runtime().with_budget("/", 1 << 20)
     }
 
     fn of(
         simulation: Simulation,
+        runtime: Runtime,
         ledger: Arc<dyn Ledger>,
         blobs: Arc<dyn BlobStore>,
         memory: Option<Arc<MemoryLedger>>,
@@ -90,7 +95,6 @@ impl Machine {
         sources: Vec<Arc<dyn Source>>,
     ) -> Self {
         let metrics = MetricRegistry::new();
-        let runtime = simulation.runtime().with_budget("/", 1 << 20);
         let parts = Parts { ledger, blobs, runtime, settings, sources, names: None, metrics: &metrics };
         let registry = InternalRegistry::new(parts);
         Self { simulation, registry, memory, metrics }

@@ -119,13 +119,16 @@ impl Names for Swarm {
             Some(running) => {
                 let freshness = running.peers.confirm_list(list, begun)?;
                 // One of two servers answers alone. Its lists of tags stay unconfirmed, because rules delete by them.
-                let is_one_of_two =
-                    matches!(list, ListOf::Referrers(..)) && running.peers.only_partner().is_some();
-                Ok(if is_one_of_two { Freshness::Current } else { freshness })
+                let is_answer = matches!(list, ListOf::Referrers(..)) && self.is_one_of_two();
+                Ok(if is_answer { Freshness::Current } else { freshness })
             }
             None if self.connection.is_reconnecting() => Err(NamesError::Reconnecting),
             None => Ok(Freshness::Current),
         }
+    }
+
+    fn is_one_of_two(&self) -> bool {
+        self.connection.running().is_some_and(|running| running.peers.only_partner().is_some())
     }
 
     async fn links(&self, digest: &Digest, repository: Option<&RepositoryName>) -> Vec<BlobLink> {
@@ -134,6 +137,16 @@ impl Names for Swarm {
                 running.names.links(digest, repository).await
             }
             _ => Vec::new(),
+        }
+    }
+
+    async fn manifests_elsewhere(&self, repository: &RepositoryName) -> Result<Vec<Digest>, NamesError> {
+        match self.connection.running() {
+            Some(running) if running.peers.sharing.is_shared(repository) => {
+                running.names.manifests_elsewhere(repository).await
+            }
+            None if self.connection.is_reconnecting() => Err(NamesError::Reconnecting),
+            _ => Ok(Vec::new()),
         }
     }
 

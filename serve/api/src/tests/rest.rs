@@ -254,6 +254,8 @@ fn body(schema: &str, repository: &str) -> Value {
         "Team" => json!({ "members": ["u"], "grants": [grant] }),
         "NewToken" => json!({ "owner": "o", "name": "ci", "robot": true, "grants": [grant] }),
         "Visibility" => json!({ "repositories": "o/a", "public": true }),
+        "ImagesToRestore" | "ImagesToPurge" => json!({ "image": "v1" }),
+        "NewName" => json!({ "to": "team/renamed" }),
         other => panic!("{other} needs a body here"),
     }
 }
@@ -288,6 +290,9 @@ fn every_described_operation_answers_as_described() {
                 pushed = pushed.replace("oci.empty.v1", "oci.image.config.v1");
             }
             node.send(&format!("PUT /v2/{repository}/manifests/v1"), &headers, pushed).expect(201);
+            if path.starts_with("/bin") {
+                node.send(&format!("DELETE /v2/{repository}/manifests/v1"), &headers, "").expect(202);
+            }
             post("users", json!({ "name": "u", "password": "correct horse" }));
             post("organisations", json!({ "name": "o", "owner": "u" }));
             post("organisations/o/members/alice", json!({ "role": "owner" }));
@@ -349,7 +354,7 @@ fn every_described_operation_answers_as_described() {
             answered += 1;
         }
     }
-    assert_eq!(answered, 50);
+    assert_eq!(answered, 54);
 }
 
 #[test]

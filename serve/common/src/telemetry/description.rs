@@ -72,6 +72,7 @@ const CHANGE: Verb = ("change", "changed");
 const DELETE: Verb = ("delete", "deleted");
 const MAKE: Verb = ("make", "made");
 const REMOVE: Verb = ("remove", "removed");
+const RESTORE: Verb = ("restore", "restored");
 const RUN: Verb = ("run", "ran");
 
 /// Adds kind and sentence to an event that an earlier release has written.
@@ -242,6 +243,11 @@ impl Facts<'_> {
             O::DeleteManifest => Change::Delete(self.image(part("digest"))),
             O::Prune => Change::Delete(format!("old images of {}", self.repository())),
             O::DeleteRepository => Change::DeleteRepository,
+            O::RenameRepository => {
+                Change::Single(Kind::RepositoryRename, ("rename", "renamed"), self.repository().to_owned())
+            }
+            O::RestoreImages => self.of_bin(Kind::ImageRestore, RESTORE),
+            O::PurgeImages => self.of_bin(Kind::ImagePurge, ("purge", "purged")),
             O::RequestScans => Change::Scan(self.image(part("reference"))),
             O::SetPublic => Change::SetPublic(self.flag("public") == Some(true)),
             O::DeleteBlob => blob(Kind::BlobDelete, DELETE, "of"),
@@ -277,6 +283,10 @@ impl Facts<'_> {
             O::RunReplication => upkeep(RUN, &format!("the replication rule {}", self.text("name"))),
             O::CancelUploads => upkeep(("cancel", "cancelled"), "uploads"),
             O::BeginBackup => upkeep(("start", "started"), "a backup"),
+            O::NoteBackup if self.flag("forget_schedule") == Some(true) => {
+                upkeep(("end", "ended"), "regular backups")
+            }
+            O::NoteBackup => upkeep(("complete", "completed"), "a backup"),
             O::MoveBlobs => upkeep(("move", "moved"), "blobs between stores"),
             O::FindImages | O::PlanImage | O::FetchBlob => upkeep(("prefetch", "prefetched"), "content"),
             O::RefreshGuest => upkeep(("refresh", "refreshed"), "the members that this guest knows"),
@@ -284,7 +294,7 @@ impl Facts<'_> {
             O::RemoveVolume => volume(DELETE, "the volume"),
             O::ResizeVolume => volume(("resize", "resized"), "the volume"),
             O::TakeSnapshot => volume(("take", "took"), "a snapshot of"),
-            O::RestoreVolume => volume(("restore", "restored"), "the volume"),
+            O::RestoreVolume => volume(RESTORE, "the volume"),
             O::MountVolume => volume(("mount", "mounted"), "the volume"),
             O::UnmountVolume => volume(("unmount", "unmounted"), "the volume"),
             O::CreateSwarm => nodes(("create", "created"), "a swarm"),
@@ -314,6 +324,7 @@ impl Facts<'_> {
                     Change::Delete(self.image(name.unwrap_or("latest")))
                 }
                 ("delete" | "retention", _) => Change::Delete(format!("images of {}", self.repository())),
+                ("bin", _) => self.of_bin(Kind::ImageRestore, RESTORE),
                 ("images", _) => Change::Tag(self.image(self.text("tag"))),
                 ("history", _) => Change::Tag(self.image(reference)),
                 ("scans", _) => Change::Scan(self.image(reference)),
@@ -340,6 +351,13 @@ impl Facts<'_> {
                 _ => return None,
             })
         })
+    }
+
+    fn of_bin(&self, kind: Kind, verb: Verb) -> Change<'static> {
+        match self.text("image") {
+            "" => Change::Single(kind, verb, format!("deleted images of {}", self.repository())),
+            image => Change::Single(kind, verb, self.image(image)),
+        }
     }
 
     fn repository(&self) -> &str {

@@ -7,8 +7,9 @@ use serde_json::{Map, Value};
 use crate::query::Query;
 
 /// The fields whose text is logged. That of all others is redacted, so that a new secret field cannot leak.
-const SHOWN: &str = "administrator days delete digest do from from_repository grants id image keep members name node owner \
-                     pattern permission public pull push repositories repository role subject tag team user without";
+const SHOWN: &str = "administrator days delete deleted_ms digest do from from_repository grants id image keep members name node owner \
+                     pattern permission public pull push repositories repository role subject tag team to user \
+                     within_ms without";
 
 /// The headers in which the older object service names its files.
 const PATH_HEADERS: [&str; 3] = ["path", "source-path", "dest-path"];

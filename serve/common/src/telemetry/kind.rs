@@ -31,9 +31,12 @@ kinds! {
     ImagePush = "image.push", "Pushes";
     ImageTag = "image.tag", "New tags";
     ImageDelete = "image.delete", "Deletions of images";
+    ImageRestore = "image.restore", "Restored images";
+    ImagePurge = "image.purge", "Purged images";
     ImageScan = "image.scan", "Requested scans";
     ImageUnconfirmed = "image.unconfirmed", "Unconfirmed pulls";
     RepositoryDelete = "repository.delete", "Deletions of repositories";
+    RepositoryRename = "repository.rename", "Renamed repositories";
     RepositoryVisibility = "repository.visibility", "Changes of visibility";
     BlobUpload = "blob.upload", "Uploads of blobs";
     BlobDelete = "blob.delete", "Deletions of blobs";

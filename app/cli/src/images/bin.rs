@@ -1,0 +1,282 @@
+//! `dockless bin`: lists deleted images, restores them, or removes them for good.
+
+use std::collections::BTreeSet;
+
+use clap::{Args, Subcommand};
+use dockless_config::failure::{Exit, Failure};
+use dockless_config::units::Period;
+use dockless_oci::RepositoryName;
+use dockless_oci::target::Target;
+use dockless_rest::bin::{self, BinPage, DeletedImage, Purged, Restored};
+use dockless_rest::operations as op;
+use dockless_runtime::Runtime;
+
+use crate::NodeArgs;
+use crate::admin_client::AdminClient;
+use crate::terminal;
+use crate::terminal::output::{self, Table};
+
+/// `dockless bin`.
+#[derive(Args)]
+#[command(after_help = "\
+Deleted images wait in the bin for a day (`gc.grace`), whoever has deleted them.
+They go earlier if the disk is short, and `dockless gc --now` empties the bin.
+
+  dockless bin ls
+  dockless bin restore you/app           undoes the last deletion in you/app
+  dockless bin restore you/app:1
+  dockless bin restore --since 2h        undoes all deletions of two hours
+  dockless bin purge you/app:leaked")]
+pub(crate) struct Bin {
+    #[command(subcommand)]
+    command: BinCommand,
+}
+
+#[derive(Subcommand)]
+enum BinCommand {
+    /// List what was deleted, by whom, and until when it can be restored
+    Ls(List),
+    /// Bring deleted images back, with their signatures and push times
+    Restore(Restore),
+    /// Remove a deleted image from all members at once, as after a leaked secret
+    Purge(Purge),
+}
+
+#[derive(Args)]
+struct List {
+    /// Only this repository
+    repository: Option<Target>,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+#[derive(Args)]
+#[command(after_help = "\
+This is a push, and needs that permission. A tag that has another image by now
+keeps it; the command then exits with 1, as for an image that is gone.")]
+struct Restore {
+    /// REPOSITORY:TAG, REPOSITORY@DIGEST, or REPOSITORY for all that its last deletion took
+    #[arg(value_name = "TARGET", required_unless_present_any = ["since", "deletion"])]
+    target: Option<Target>,
+    /// Undo all deletions of this time, such as 2h
+    #[arg(long, value_name = "TIME", value_parser = Period::unambiguous, conflicts_with = "deletion")]
+    since: Option<Period>,
+    /// Undo the deletion with this number from `dockless bin ls`
+    #[arg(long, value_name = "NUMBER")]
+    deletion: Option<u64>,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+#[derive(Args)]
+#[command(after_help = "\
+Remove the image with `dockless rm` first. What other images need stays, and is
+named. The command exits with 1 if the image itself stays, or if a member does not
+answer. It does not reach backups, agents, guests and engines.")]
+struct Purge {
+    /// REPOSITORY:TAG, REPOSITORY@DIGEST, or REPOSITORY for all of its bin
+    #[arg(value_name = "TARGET")]
+    target: Target,
+    /// Do not ask on a terminal
+    #[arg(long, short)]
+    yes: bool,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+impl Bin {
+    pub(crate) async fn run(&self) -> Result<(), Failure> {
+        match &self.command {
+            BinCommand::Ls(list) => list.run().await,
+            BinCommand::Restore(restore) => restore.run().await,
+            BinCommand::Purge(purge) => purge.run().await,
+        }
+    }
+}
+
+/// All pages of the bin.
+async fn read(client: &mut AdminClient, repository: Option<&RepositoryName>) -> Result<BinPage, Failure> {
+    let mut all = BinPage { images: Vec::new(), next: None, missing: Vec::new() };
+    let name = repository.map(RepositoryName::as_str).unwrap_or_default();
+    loop {
+        let request = op::ListBin::at().with("repository", name);
+        let page: BinPage = client.ask(request.with("after", all.next.unwrap_or_default())).await?;
+        all.images.extend(page.images);
+        all.missing.extend(page.missing);
+        all.next = page.next;
+        if all.next.is_none() {
+            all.missing.sort();
+            all.missing.dedup();
+            return Ok(all);
+        }
+    }
+}
+
+fn incomplete(missing: &[String]) -> Failure {
+    Failure::failed(format!("the bin may have more, on members that were not asked ({})", missing.join("; ")))
+}
+
+impl List {
+    async fn run(&self) -> Result<(), Failure> {
+        let repository = self.repository.as_ref().map(Target::whole).transpose()?;
+        let listed = read(&mut self.node.connect().await?, repository).await?;
+        if self.node.json {
+            output::json(&listed)?;
+        } else if !listed.images.is_empty() {
+            output::text(&table(&listed.images, Runtime::real().clock.unix_ms()))?;
+        } else if listed.missing.is_empty() {
+            output::note("the bin is empty");
+        }
+        if listed.missing.is_empty() { Ok(()) } else { Err(incomplete(&listed.missing)) }
+    }
+}
+
+fn table(images: &[DeletedImage], now_ms: u64) -> String {
+    let mut table = Table::new(&["IMAGE", "DELETED", "BY", "KEPT FOR", "DELETION"]);
+    for image in images {
+        table.row(vec![
+            image.name(),
+            format!("{} ago", output::elapsed(now_ms.saturating_sub(image.deleted_ms) / 1000)),
+            image.deleted_by.clone().unwrap_or_else(|| "-".to_owned()),
+            output::elapsed(image.until_ms.saturating_sub(now_ms) / 1000),
+            image.deleted_ms.to_string(),
+        ]);
+    }
+    table.render()
+}
+
+impl Restore {
+    async fn run(&self) -> Result<(), Failure> {
+        let mut client = self.node.connect().await?;
+        let request = bin::Restore {
+            image: self.target.as_ref().and_then(|target| target.reference.as_ref()).map(ToString::to_string),
+            deleted_ms: self.deletion,
+            within_ms: self.since.map(|time| u64::try_from(time.0.as_millis()).unwrap_or(u64::MAX)),
+        };
+        let (repositories, missing) = match &self.target {
+            Some(target) => (BTreeSet::from([target.repository.clone()]), Vec::new()),
+            None => {
+                let listed = read(&mut client, None).await?;
+                (listed.images.into_iter().map(|image| image.repository).collect(), listed.missing)
+            }
+        };
+        let mut all = Restored::default();
+        for repository in &repositories {
+            let restore = op::RestoreImages::at().with("repository", repository);
+            let done = match client.without_limit(restore, &request).await {
+                // The node's clock decides which deletions are meant.
+                Err(failure) if failure.exit == Exit::NotFound && self.target.is_none() => continue,
+                Err(failure) if failure.exit == Exit::NotFound => return Err(not_in_bin(failure)),
+                done => done?,
+            };
+            if !self.node.json {
+                self.print(repository, &done)?;
+            }
+            all.restored.extend(done.restored);
+            all.replaced.extend(done.replaced);
+            all.lost.extend(done.lost);
+            all.expiring.extend(done.expiring);
+            all.others += done.others;
+        }
+        if self.node.json {
+            output::json(&all)?;
+        }
+        let failed = all.replaced.len() + all.lost.len();
+        if failed > 0 {
+            return Err(Failure::failed(format!(
+                "{failed} of {} were not restored",
+                failed + all.restored.len()
+            )));
+        }
+        if !missing.is_empty() {
+            return Err(incomplete(&missing));
+        }
+        if all.restored.is_empty() {
+            let message = "the bin has no such deletion".to_owned();
+            return Err(not_in_bin(Failure { exit: Exit::NotFound, message, hint: None }));
+        }
+        Ok(())
+    }
+
+    fn print(&self, repository: &RepositoryName, done: &Restored) -> Result<(), Failure> {
+        for image in &done.restored {
+            output::line(&format!("restored {}", image.name()))?;
+        }
+        for image in &done.replaced {
+            output::note(&format!(
+                "{} has another image by now, and keeps it; the deleted one was {repository}@{}",
+                image.name(),
+                image.digest
+            ));
+        }
+        for image in &done.lost {
+            output::note(&format!("{} cannot be restored: a part of it was removed", image.name()));
+        }
+        for name in &done.expiring {
+            output::note(&format!("the retention rule will remove {name} again, unless you change the rule"));
+        }
+        if done.others > 0 && self.target.as_ref().is_some_and(|target| target.reference.is_none()) {
+            output::note(&format!(
+                "the bin keeps {} of other deletions in {repository}; --since restores several",
+                output::count(done.others, "image")
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn not_in_bin(failure: Failure) -> Failure {
+    failure.hint("`dockless bin ls` lists what can be restored; `dockless restore --repository` takes it from a backup")
+}
+
+impl Purge {
+    async fn run(&self) -> Result<(), Failure> {
+        let (Target { repository, reference }, mut client) = (&self.target, self.node.connect().await?);
+        if terminal::will_ask(self.yes) {
+            let what = match reference {
+                Some(_) => self.target.to_string(),
+                None => {
+                    let count = read(&mut client, Some(repository)).await?.images.len();
+                    format!("{} of {repository}", output::count(count as u64, "deleted image"))
+                }
+            };
+            terminal::ask_if_possible(&format!("Remove {what} for good?"), false)?;
+        }
+        let request = bin::Purge { image: reference.as_ref().map(ToString::to_string) };
+        let purged =
+            client.without_limit(op::PurgeImages::at().with("repository", repository), &request).await;
+        let purged: Purged = purged.map_err(|failure| match failure.exit {
+            Exit::NotFound => failure.hint("only deleted images are purged: run `dockless rm` first"),
+            _ => failure,
+        })?;
+        let (staying, gone): (Vec<_>, Vec<_>) =
+            purged.purged.iter().partition(|image| purged.kept.contains(&image.digest));
+        if self.node.json {
+            output::json(&purged)?;
+        } else {
+            for image in gone {
+                output::line(&format!("purged {}", image.name()))?;
+            }
+            output::line(&format!("{} freed", output::size(purged.bytes)))?;
+            for digest in &purged.kept {
+                output::note(&format!(
+                    "{digest} stays, because another image, also one in the bin, or a push needs it"
+                ));
+            }
+        }
+        if let Some(image) = staying.first() {
+            let by_digest = format!("{repository}@{}", image.digest);
+            return Err(Failure::failed(format!("the image of {} is still in use", image.name())).hint(
+                format!("`dockless rm {by_digest}` removes it with all its tags; then purge that name"),
+            ));
+        }
+        if !purged.missing.is_empty() {
+            return Err(Failure::failed(format!(
+                "not all members have purged it ({})",
+                purged.missing.join("; ")
+            ))
+            .hint("run the command again when they are back, or `dockless gc --now` on each of them"));
+        }
+        Ok(())
+    }
+}

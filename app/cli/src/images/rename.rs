@@ -1,0 +1,136 @@
+//! `dockless rename`: gives a repository another name, and says which rules and grants that concerns.
+
+use clap::Args;
+use dockless_config::failure::Failure;
+use dockless_oci::RepositoryName;
+use dockless_oci::target::Target;
+use dockless_registry::access::Pattern;
+use dockless_rest::operations as op;
+use dockless_rest::repositories::{NewName, Renamed};
+use serde_json::{Value, json};
+
+use crate::NodeArgs;
+use crate::admin_client::{AdminClient, missing};
+use crate::terminal::output;
+
+/// `dockless rename REPOSITORY NEW`.
+#[derive(Args)]
+#[command(after_help = "\
+Tags keep their images, signatures and push times. No layer is copied. The old
+name is deleted, so clients must use the new one. Rules and grants do not follow:
+the command names those that cover only one of the two names.
+
+To undo it, rename the repository back. After an interruption, run the same
+command again.")]
+pub(crate) struct Rename {
+    /// The repository
+    repository: Target,
+    /// Its new name
+    #[arg(value_name = "NEW")]
+    to: Target,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+/// A rule or grant, and the repositories that it is for.
+struct Coverage {
+    owner: String,
+    patterns: Vec<Pattern>,
+}
+
+impl Coverage {
+    fn covers(&self, repository: &RepositoryName) -> bool {
+        self.patterns.iter().any(|pattern| pattern.matches(repository.as_str()))
+    }
+
+    fn described(&self) -> String {
+        format!("{} for {}", self.owner, Vec::from_iter(self.patterns.iter().map(Pattern::as_str)).join(", "))
+    }
+}
+
+impl Rename {
+    pub(crate) async fn run(&self) -> Result<(), Failure> {
+        let (from, to) = (self.repository.whole()?, self.to.whole()?);
+        let mut client = self.node.connect().await?;
+        let rules = rules_and_grants(&mut client).await?;
+        let request = op::RenameRepository::at().with("repository", from);
+        let Renamed { tags, in_bin } = match client.without_limit(request, &NewName { to: to.clone() }).await
+        {
+            Ok(renamed) => renamed,
+            Err(failure) => return Err(missing::explain(&mut client, &self.repository, failure).await),
+        };
+        let only_for = |one, other| {
+            let rules = rules.iter().filter(|rule| rule.covers(one) && !rule.covers(other));
+            Vec::from_iter(rules.map(Coverage::described))
+        };
+        let (lost, gained) = (only_for(from, to), only_for(to, from));
+        if self.node.json {
+            output::json(&json!({
+                "from": from, "to": to, "tags": tags, "in_bin": in_bin, "no_longer_apply": lost, "now_apply": gained,
+            }))?;
+        } else {
+            output::line(&format!("renamed {from} to {to}, with {}", output::count(tags, "tag")))?;
+            lost.iter()
+                .for_each(|rule| output::note(&format!("no longer applies: {}", output::visible(rule))));
+            gained.iter().for_each(|rule| output::note(&format!("now applies: {}", output::visible(rule))));
+            output::note(&format!("to undo it: dockless rename {to} {from}"));
+        }
+        match in_bin.first() {
+            None => Ok(()),
+            Some(tag) => {
+                Err(Failure::failed(format!("{from}:{tag} was pushed meanwhile, and has not moved"))
+                    .hint(format!("it is in the bin: see `dockless bin ls {from}`")))
+            }
+        }
+    }
+}
+
+/// Those that this user may see.
+async fn rules_and_grants(client: &mut AdminClient) -> Result<Vec<Coverage>, Failure> {
+    let mut found = Vec::new();
+    if let Some(settings) = client.ask_optional(op::ShowSettings::at()).await? {
+        find_rules("", &settings.settings, &mut found);
+        find_rules("", &toml::from_str(&settings.file).unwrap_or_default(), &mut found);
+    }
+    let mut add = |owner: String, pattern| found.push(Coverage { owner, patterns: vec![pattern] });
+    let organisations = client.ask_optional(op::ListOrganisations::at()).await?;
+    for row in organisations.into_iter().flat_map(|all| all.organisations) {
+        for (team, grants) in row.organisation.teams.into_iter().map(|(name, team)| (name, team.grants)) {
+            for grant in grants {
+                add(format!("the grant of the team {team} of {}", row.name), grant.repositories);
+            }
+        }
+    }
+    for token in client.ask_optional(op::ListTokens::at()).await?.into_iter().flat_map(|all| all.tokens) {
+        let owner = if token.robot {
+            format!("the grant of the robot {}", token.user)
+        } else {
+            format!("the grant of the token {} of {}", token.name, token.owner)
+        };
+        token.grants.into_iter().for_each(|grant| add(owner.clone(), grant.repositories));
+    }
+    let public = client.ask_optional(op::ListPublic::at()).await?;
+    for pattern in public.into_iter().flat_map(|all| all.repositories) {
+        Pattern::parse(&pattern).into_iter().for_each(|pattern| add("public access".to_owned(), pattern));
+    }
+    Ok(found)
+}
+
+/// Adds each table with `repositories` that is at or below the setting `key`.
+fn find_rules(key: &str, value: &Value, found: &mut Vec<Coverage>) {
+    match value {
+        Value::Array(entries) => entries.iter().for_each(|entry| find_rules(key, entry, found)),
+        Value::Object(table) => {
+            for (name, inner) in table {
+                if name != "repositories" {
+                    find_rules(format!("{key}.{name}").trim_start_matches('.'), inner, found);
+                    continue;
+                }
+                let texts = inner.as_array().map_or(std::slice::from_ref(inner), Vec::as_slice);
+                let patterns = texts.iter().filter_map(|text| Pattern::parse(text.as_str()?).ok());
+                found.push(Coverage { owner: format!("the rule of {key}"), patterns: patterns.collect() });
+            }
+        }
+        _ => {}
+    }
+}

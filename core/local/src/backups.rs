@@ -1,0 +1,94 @@
+//! When the latest backups ended. All members have this row, because a backup at any of them counts.
+
+use dockless_meta::{AccountChange, RowKind, View};
+use serde::{Deserialize, Serialize};
+
+use crate::error::Error;
+
+const ROW: &str = RowKind::Backups.prefix();
+
+/// Backups that follow each other more closely count as one for the schedule, so trials make no schedule.
+const APART_MS: u64 = 12 * 3600 * 1000;
+
+/// The backups that are remembered: more than a week, so that a pause at weekends is known.
+const TIMES_MAX: usize = 16;
+
+/// From so many on, backups are regular.
+const REGULAR_FROM: usize = 3;
+
+/// The ends of complete backups, in milliseconds since 1970.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupTimes {
+    /// That of the last one.
+    pub last_ms: Option<u64>,
+    /// Earlier ones that are [`APART_MS`] apart, the oldest first.
+    schedule_ms: Vec<u64>,
+}
+
+impl BackupTimes {
+    /// Those that a ledger has.
+    pub fn read(view: &View) -> Result<Self, Error> {
+        Ok(view.row(ROW)?.and_then(|row| serde_json::from_str(&row).ok()).unwrap_or_default())
+    }
+
+    /// When regular backups count as stopped: after twice the longest pause between them.
+    #[must_use]
+    pub fn overdue_from_ms(&self) -> Option<u64> {
+        if self.schedule_ms.len() < REGULAR_FROM {
+            return None;
+        }
+        let longest_ms = self.schedule_ms.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).max()?;
+        Some(self.last_ms?.saturating_add(longest_ms.saturating_mul(2)))
+    }
+
+    fn add(&mut self, ended_ms: u64) {
+        // The pause of an outage is no part of the schedule.
+        if self.overdue_from_ms().is_some_and(|overdue_ms| overdue_ms < ended_ms) {
+            self.schedule_ms.clear();
+        }
+        self.last_ms = Some(ended_ms);
+        if self.schedule_ms.last().is_none_or(|before_ms| before_ms + APART_MS <= ended_ms) {
+            self.schedule_ms.push(ended_ms);
+        }
+        if self.schedule_ms.len() > TIMES_MAX {
+            self.schedule_ms.remove(0);
+        }
+    }
+
+    /// The change that records the end of a backup. Without one, no further backup is expected.
+    pub fn change(view: &View, ended_ms: Option<u64>) -> Result<AccountChange, Error> {
+        let mut times = Self::read(view)?;
+        match ended_ms {
+            Some(ended_ms) => times.add(ended_ms),
+            None => times.schedule_ms.clear(),
+        }
+        let after = Some(serde_json::json!(times).to_string());
+        Ok(AccountChange { key: ROW.to_owned(), before: view.row(ROW)?, after })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: u64 = 3600 * 1000;
+
+    fn overdue_after(hours: &[u64]) -> Option<u64> {
+        let mut times = BackupTimes::default();
+        hours.iter().for_each(|hour| times.add(hour * HOUR));
+        times.overdue_from_ms().map(|at_ms| at_ms / HOUR)
+    }
+
+    #[test]
+    fn regular_backups_are_overdue_after_twice_their_pause() {
+        assert_eq!(overdue_after(&[0, 24, 48]), Some(96));
+        assert_eq!(overdue_after(&[0, 168, 336]), Some(672));
+        assert_eq!(overdue_after(&Vec::from_iter(0..30)), Some(53));
+    }
+
+    #[test]
+    fn trials_and_outages_make_no_schedule() {
+        assert_eq!(overdue_after(&[0, 1, 2, 3, 20]), None);
+        assert_eq!(overdue_after(&[0, 24, 48, 1_000, 1_024, 1_048]), Some(1_096));
+    }
+}

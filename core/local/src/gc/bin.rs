@@ -1,0 +1,437 @@
+//! The bin of this node: expires its entries, lets them give way to quotas and to a full disk, and purges images.
+//!
+//! A deleted image is in one of two places. At first the repository still has its layers, and after the deletion of a
+//! tag also its manifest, as unused content. If that is removed while the bin has its entry, the bin keeps the text of
+//! the manifest and the files of the layers. So the order of two steps decides what happens:
+//!
+//! - Removing alone *releases* an image. It counts for no quota any more, and can still be restored.
+//! - Forgetting the entries first, and then removing, *purges* it. Garbage collection does that too.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use dockless_meta::{BinContent, BinEntry, BinScope, Command, Keeper, Unused, UnusedCause, View};
+use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
+use dockless_oci::{Digest, RepositoryName};
+use dockless_runtime::{BoxFuture, CacheEntry, Evictable};
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+
+use super::eviction::{Evictor, entry};
+use super::{COLLECTION_JOB, GarbageCollector, PAGE, Run, Wait, millis};
+use crate::error::Error;
+use crate::fetch::Fetch;
+use crate::page::scan;
+use crate::signature_tag::signature_subject;
+use crate::storage::LocalStorage;
+
+/// Added to the time of a deletion when the disk is short. Caches go first, because they can be fetched again.
+const AFTER_CACHES_MS: u64 = u64::MAX / 2;
+
+/// The referrers of one manifest that are purged with it. Garbage collection removes further ones.
+const REFERRERS_MAX: usize = 1_000;
+
+/// What a purge has done on one node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct PurgedHere {
+    /// The manifests and blobs that it has concerned.
+    pub content: BTreeSet<Digest>,
+    /// Those of them that the node still has, because another image, a push or a reader needs them.
+    pub kept: BTreeSet<Digest>,
+    /// The size of the deleted files.
+    pub bytes: u64,
+}
+
+/// Works on the bin in the ledger of this node.
+pub struct LocalBin {
+    local: Arc<LocalStorage>,
+    gc: Arc<GarbageCollector>,
+    evictor: Arc<Evictor>,
+    fetcher: Arc<dyn Fetch>,
+}
+
+/// Whether content goes although it was pulled, or asked for, a short time ago.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfUsed {
+    Keep,
+    /// Content stays only for a push that has asked for it after this time of the deletion. An earlier one that still
+    /// runs is refused at its manifest.
+    Remove {
+        deleted_ms: u64,
+    },
+}
+
+/// Removes the entries with these digests that were made until a time.
+pub async fn forget(
+    local: &LocalStorage,
+    repository: &RepositoryName,
+    digests: &BTreeSet<Digest>,
+    until_ms: u64,
+) -> Result<(), Error> {
+    let content = digests.iter().map(|digest| (repository.clone(), digest.clone()));
+    forget_all(local, content.collect(), until_ms).await
+}
+
+async fn forget_all(
+    local: &LocalStorage,
+    content: Vec<(RepositoryName, Digest)>,
+    until_ms: u64,
+) -> Result<(), Error> {
+    for page in content.chunks(PAGE) {
+        let forget =
+            |(repository, digest)| local.submit(Command::forget_deleted(repository, digest, until_ms));
+        for outcome in join_all(page.iter().cloned().map(forget)).await {
+            outcome??;
+        }
+    }
+    Ok(())
+}
+
+/// The entries of a scope, in the order of their keys.
+pub fn entries<'a>(
+    view: &'a View,
+    scope: &'a BinScope,
+) -> impl Iterator<Item = Result<BinEntry, Error>> + 'a {
+    let page = move |after: Option<&BinEntry>, limit| {
+        view.bin().entries(scope, after.map(BinEntry::key).as_deref(), limit)
+    };
+    scan(page).map(|entry| Ok(entry?))
+}
+
+impl Run<'_> {
+    /// Forgets the deletions whose grace period is over, after the entry `after`, which it advances. Returns whether it
+    /// has reached the end.
+    pub(super) async fn forget_deleted(&mut self, after: &mut Option<String>) -> Result<bool, Error> {
+        let until_ms = match self.wait {
+            Wait::Full => self.now_ms.saturating_sub(millis(self.local.settings.gc_grace)),
+            Wait::None => u64::MAX,
+        };
+        self.job.begin_step("entries of the bin checked", None);
+        loop {
+            let page = self.local.view()?.bin().entries(&BinScope::All, after.as_deref(), PAGE)?;
+            let Some(last) = page.last() else { return Ok(true) };
+            *after = Some(last.key());
+            self.job.advance(page.len());
+            let due = page.into_iter().filter(|entry| entry.time.since_ms <= until_ms);
+            let mut due = Vec::from_iter(due.map(|entry| (entry.repository, entry.digest)));
+            due.dedup();
+            forget_all(self.local, due, until_ms).await?;
+            if self.is_over() {
+                return Ok(false);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Removes those of some manifests and blobs that are unused; returns whether there was any.
+    async fn remove_deleted(
+        &mut self,
+        repository: &RepositoryName,
+        digests: &BTreeSet<Digest>,
+        if_used: IfUsed,
+    ) -> Result<bool, Error> {
+        let (view, mut due) = (self.local.view()?, Vec::new());
+        let is_forced = if_used != IfUsed::Keep;
+        for digest in digests {
+            if let Some(manifest) = view.unused_since(ReferenceKind::Manifest, repository, digest)?
+                && view.keeper(repository, digest)?.is_none()
+                && (is_forced || self.is_idle(&view, &manifest)?)
+            {
+                due.push(manifest);
+            }
+            if let Some(blob) = view.unused_since(ReferenceKind::Blob, repository, digest)?
+                && view.referenced_by(repository, digest)?.is_none()
+                && (is_forced || self.is_due(&blob, 0))
+            {
+                due.push(blob);
+            }
+        }
+        drop(view);
+        let mut removed = 0;
+        for page in due.chunks(PAGE) {
+            removed += match if_used {
+                IfUsed::Keep => self.remove_all(page.to_vec()).await?,
+                IfUsed::Remove { deleted_ms } => {
+                    self.remove_unless_wanted(page.to_vec(), deleted_ms, deleted_ms).await?
+                }
+            };
+        }
+        Ok(removed > 0)
+    }
+
+    /// Whether a manifest has been neither pushed nor pulled since its deletion.
+    fn is_idle(&self, view: &View, manifest: &Unused) -> Result<bool, Error> {
+        let pulled_ms = self.gc.uses.log.last_pull(view, &manifest.repository, &manifest.digest)?;
+        Ok(manifest.cause == UnusedCause::Released
+            && pulled_ms <= manifest.since_ms
+            && self.is_due(manifest, 0))
+    }
+}
+
+impl LocalBin {
+    pub(crate) fn new(gc: Arc<GarbageCollector>, evictor: Arc<Evictor>, fetcher: Arc<dyn Fetch>) -> Self {
+        Self { local: gc.local.clone(), gc, evictor, fetcher }
+    }
+
+    async fn begin_run(&self) -> Result<Run<'_>, Error> {
+        Run::new(&self.gc, &*self.fetcher, Wait::None, None, self.local.runtime.job(COLLECTION_JOB)).await
+    }
+
+    fn entries_of(&self, repository: &RepositoryName) -> Result<Vec<BinEntry>, Error> {
+        entries(&self.local.view()?, &BinScope::Repository(repository.clone())).collect()
+    }
+
+    /// Takes deleted images out of the repositories that `applies` accepts, and keeps them in the bin. Returns whether
+    /// there were any.
+    pub(crate) fn release<'a>(
+        &'a self,
+        applies: &'a (dyn Fn(&RepositoryName) -> bool + Sync),
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            let view = self.local.view()?;
+            let list = move || -> Result<BTreeSet<_>, Error> {
+                entries(&view, &BinScope::All).map(|entry| Ok(entry?.repository)).collect()
+            };
+            let mut has_released = false;
+            for repository in self.local.runtime.blocking("list the bin", list).await?? {
+                if applies(&repository) {
+                    has_released |= self.release_from(&repository).await?;
+                }
+            }
+            Ok(has_released)
+        })
+    }
+
+    async fn release_from(&self, repository: &RepositoryName) -> Result<bool, Error> {
+        let (mut run, mut has_released) = (self.begin_run().await?, false);
+        // Each round adds entries for the platforms, referrers and layers of what it has removed.
+        loop {
+            let digests = self.entries_of(repository)?.into_iter().map(|entry| entry.digest).collect();
+            if !run.remove_deleted(repository, &digests, IfUsed::Keep).await? {
+                return Ok(has_released);
+            }
+            has_released = true;
+        }
+    }
+
+    /// Gives up the bin of a repository; returns the freed bytes.
+    async fn evict(&self, repository: &RepositoryName) -> Result<u64, Error> {
+        self.local.writable()?;
+        self.release_from(repository).await?;
+        let digests = self.entries_of(repository)?.into_iter().map(|entry| entry.digest).collect();
+        forget(&self.local, repository, &digests, u64::MAX).await?;
+        let bytes = self.evictor.delete_files(digests).await?;
+        tracing::warn!(%repository, bytes, "emptied the bin to free space; these images can no longer be restored");
+        Ok(bytes)
+    }
+
+    /// Removes deleted images for good, with their platforms, signatures and layers. What other images of the
+    /// repository or of its bin need stays. Without `images`, all of the bin is meant. `parts` are further manifests and
+    /// blobs that belong to them, as other members know.
+    pub fn purge<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        images: Option<&'a BTreeSet<Digest>>,
+        parts: &'a BTreeSet<Digest>,
+        deleted_ms: u64,
+    ) -> BoxFuture<'a, Result<PurgedHere, Error>> {
+        Box::pin(async move {
+            self.local.writable()?;
+            let images = match images {
+                Some(images) => images.clone(),
+                None => self.entries_of(repository)?.into_iter().map(|entry| entry.digest).collect(),
+            };
+            let (view, name, roots, parts) =
+                (self.local.view()?, repository.clone(), images.clone(), parts.clone());
+            let select = move || content_to_purge(&view, &name, &roots, parts);
+            let (content, needed) = self.local.runtime.blocking("read the bin", select).await??;
+            let unneeded = &content - &needed;
+            let going = &unneeded | &images;
+            forget(&self.local, repository, &going, u64::MAX).await?;
+            let mut run = self.begin_run().await?;
+            while run.remove_deleted(repository, &unneeded, IfUsed::Remove { deleted_ms }).await? {}
+            for image in &images {
+                self.gc.note_deleted(repository, image)?;
+            }
+            let bytes = self.evictor.delete_files(unneeded).await?;
+            let mut kept = BTreeSet::new();
+            for digest in &content {
+                let view = self.local.view()?;
+                let is_manifest = view.manifest_head(repository, digest)?.is_some()
+                    || view.bin().manifest(repository, digest)?.is_some();
+                drop(view);
+                if is_manifest || self.local.has_file(digest).await? {
+                    kept.insert(digest.clone());
+                }
+            }
+            Ok(PurgedHere { content: going, kept, bytes })
+        })
+    }
+
+    /// Makes blobs part of their repository again, if this node still has them. Returns those that are.
+    pub async fn relink(&self, repository: &RepositoryName, blobs: &[Digest]) -> Result<Vec<Digest>, Error> {
+        self.local.writable()?;
+        let mut linked = Vec::new();
+        for digest in blobs {
+            let _staying = self.local.file_lock(digest).read().await;
+            // From itself: that begins its grace period anew, and is refused if the repository lacks it.
+            let (from, to) = (repository.clone(), repository.clone());
+            let mount = Command::MountBlob { from, repository: to, digest: digest.clone() };
+            let is_listed = self.local.view()?.blob(repository, digest)?.is_some();
+            let mut is_linked = is_listed && self.local.submit(mount).await?.is_ok();
+            let size = self.local.view()?.bin().blob(repository, digest)?;
+            if let Some(size) = size
+                && !is_linked
+                && self.local.has_file(digest).await?
+            {
+                let link = Command::LinkBlob { repository: repository.clone(), digest: digest.clone(), size };
+                is_linked = self.local.submit(link).await?.is_ok();
+            }
+            if is_linked {
+                linked.push(digest.clone());
+            }
+        }
+        Ok(linked)
+    }
+
+    /// For each repository, the time of its latest deletion and about how much its bin alone takes. Blocks.
+    fn sizes(&self) -> Result<BTreeMap<RepositoryName, (u64, u64)>, Error> {
+        let (view, mut sizes) = (self.local.view()?, BTreeMap::<_, (u64, u64)>::new());
+        let mut counted = BTreeSet::new();
+        for entry in entries(&view, &BinScope::All) {
+            let BinEntry { repository, digest, content, time } = entry?;
+            let mut blobs = Vec::new();
+            match content {
+                BinContent::Blob { size } => {
+                    if view.referenced_by(&repository, &digest)?.is_none() {
+                        blobs.push((digest, size));
+                    }
+                }
+                BinContent::Tag { .. } | BinContent::Part => {
+                    blobs = blobs_of_untagged(&view, &repository, digest)?;
+                }
+                BinContent::Manifest { .. } => {}
+            }
+            let mut bytes = 0;
+            for (blob, size) in blobs {
+                let is_only_here = view.blob_holders(&blob, None, 2)?.iter().all(|one| *one == repository);
+                if is_only_here && counted.insert(blob) {
+                    bytes += size;
+                }
+            }
+            let (latest_ms, sum) = sizes.entry(repository).or_default();
+            (*latest_ms, *sum) = (time.since_ms.max(*latest_ms), *sum + bytes);
+        }
+        Ok(sizes)
+    }
+}
+
+/// The blobs of an image and of its platforms, with their sizes, that no manifest with a tag references.
+fn blobs_of_untagged(
+    view: &View,
+    repository: &RepositoryName,
+    image: Digest,
+) -> Result<Vec<(Digest, u64)>, Error> {
+    let is_tagged = |manifest: &Digest| -> Result<bool, Error> {
+        Ok(matches!(view.keeper(repository, manifest)?, Some(Keeper::Tag { .. })))
+    };
+    let mut blobs = Vec::new();
+    'blobs: for digest in parts_of(view, repository, [image].into(), &BTreeMap::new())? {
+        let Some(size) = view.blob(repository, &digest)? else { continue };
+        for manifest in view.referencing(repository, &digest, PAGE)? {
+            if is_tagged(&manifest)? {
+                continue 'blobs;
+            }
+        }
+        blobs.push((digest, size));
+    }
+    Ok(blobs)
+}
+
+/// All that belongs to `images`, and all that the other entries of the bin need. Blocks.
+fn content_to_purge(
+    view: &View,
+    repository: &RepositoryName,
+    images: &BTreeSet<Digest>,
+    mut parts: BTreeSet<Digest>,
+) -> Result<(BTreeSet<Digest>, BTreeSet<Digest>), Error> {
+    let scope = BinScope::Repository(repository.clone());
+    let entries = entries(view, &scope).collect::<Result<Vec<_>, _>>()?;
+    let (roots, mut attached) = (images | &parts, BTreeMap::<Digest, Vec<Digest>>::new());
+    for entry in &entries {
+        let subject = match &entry.content {
+            BinContent::Manifest { subject, .. } => subject.clone(),
+            BinContent::Tag { tag, .. } => signature_subject(tag),
+            BinContent::Part | BinContent::Blob { .. } => None,
+        };
+        if subject.is_some() || entry.content == BinContent::Part {
+            parts.insert(entry.digest.clone());
+        }
+        if let Some(subject) = subject {
+            attached.entry(subject).or_default().push(entry.digest.clone());
+        }
+    }
+    let content = parts_of(view, repository, roots, &attached)?;
+    let is_other_image = |entry: &&BinEntry| match &entry.content {
+        _ if images.contains(&entry.digest) => false,
+        // A platform can have a tag of its own.
+        BinContent::Tag { tag, .. } if signature_subject(tag).is_none() => true,
+        BinContent::Tag { .. } | BinContent::Manifest { .. } => {
+            !parts.contains(&entry.digest) || !content.contains(&entry.digest)
+        }
+        BinContent::Part | BinContent::Blob { .. } => false,
+    };
+    let others = entries.iter().filter(is_other_image).map(|entry| entry.digest.clone()).collect();
+    Ok((content, parts_of(view, repository, others, &attached)?))
+}
+
+/// Some manifests with all that they reference and that refers to them, in the repository or in its bin.
+fn parts_of(
+    view: &View,
+    repository: &RepositoryName,
+    mut found: BTreeSet<Digest>,
+    attached: &BTreeMap<Digest, Vec<Digest>>,
+) -> Result<BTreeSet<Digest>, Error> {
+    let mut waiting = Vec::from_iter(found.iter().cloned());
+    while let Some(digest) = waiting.pop() {
+        let mut facts = view.facts(repository, &digest)?;
+        if facts.is_none()
+            && let Some((media_type, text)) = view.bin().manifest(repository, &digest)?
+        {
+            facts = ParsedManifest::parse(text.as_bytes(), Some(&media_type)).ok().map(|parsed| parsed.facts);
+        }
+        let Some(facts) = facts else { continue };
+        let mut parts = Vec::from_iter(facts.references.into_iter().map(|reference| reference.digest));
+        parts.extend(
+            view.referrers(repository, &digest, None, REFERRERS_MAX)?.into_iter().map(|one| one.digest),
+        );
+        parts.extend(attached.get(&digest).into_iter().flatten().cloned());
+        waiting.extend(parts.into_iter().filter(|part| found.insert(part.clone())));
+    }
+    Ok(found)
+}
+
+impl Evictable for LocalBin {
+    fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>> {
+        Box::pin(async move {
+            if !self.local.blobs.is_on_disk() || self.local.settings.read_only {
+                return Vec::new();
+            }
+            let this = self.clone();
+            let listed = self.local.runtime.blocking("list the bin", move || this.sizes()).await;
+            let sizes = listed.map_err(Error::from).flatten().unwrap_or_else(|error| {
+                tracing::warn!(%error, "listing the bin failed; nothing is evicted from it");
+                BTreeMap::new()
+            });
+            let mut found = Vec::new();
+            for (repository, (latest_ms, bytes)) in sizes {
+                if bytes > 0 {
+                    let this = self.clone();
+                    let evict = async move { Box::pin(this.evict(&repository)).await };
+                    found.push(entry(AFTER_CACHES_MS.saturating_add(latest_ms), bytes, evict));
+                }
+            }
+            found
+        })
+    }
+}

@@ -1,0 +1,406 @@
+//! The bin: what was deleted from a repository, for as long as the deletion can be undone.
+//!
+//! The formats of the journal and of snapshots are frozen, so the entries are rows of the table that holds the
+//! accounts. Earlier releases carry them along. They write none, and nothing else in the ledger depends on them.
+//!
+//! | row | value |
+//! | --- | --- |
+//! | `bin/REPOSITORY DIGEST :TAG`, `... manifest`, `... part`, `... blob` | a [`BinEntry`] |
+//! | `bin-manifests/REPOSITORY DIGEST` | the text of a manifest |
+//! | `bin-blobs/DIGEST REPOSITORY` | empty; garbage collection keeps the file of that blob |
+//!
+//! A blob gets an entry only if the repository had it. So a manifest that merely mentions the blob of another
+//! repository does not gain it by being deleted and restored.
+
+use dockless_oci::manifest::{ManifestFacts, ReferenceKind};
+use dockless_oci::{Digest, RepositoryName, Tag};
+use serde::{Deserialize, Serialize};
+
+use crate::command::Command;
+use crate::error::LedgerError;
+use crate::record::RecordError;
+use crate::row_kind::RowKind;
+use crate::rows::object::is_object_tag;
+use crate::rows::{self, ManifestRow, key};
+use crate::tables::{RANGE_ROWS_MAX, Table, TableError, TableRead, TableWrite};
+use crate::view::View;
+use crate::{history, scan_marks};
+
+/// The repositories of object storage. Objects have their own versions, and get no entries.
+const BUCKETS: &str = "s3/";
+
+/// Marks the time of a `RemoveUnused` that is about the bin. No content is listed with such a time, so the command
+/// changes nothing in earlier releases.
+const OF_BIN: u64 = 1 << 62;
+
+/// Something that was deleted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BinEntry {
+    /// Where it was.
+    pub repository: RepositoryName,
+    /// The manifest or blob; for a tag, its manifest.
+    pub digest: Digest,
+    /// What it is.
+    pub content: BinContent,
+    /// When it was deleted.
+    pub time: DeletionTime,
+}
+
+/// The kinds of entries.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BinContent {
+    /// A tag.
+    Tag {
+        /// Its name.
+        tag: Tag,
+        /// When it was set to the manifest, in milliseconds since 1970, if that is known.
+        pushed_ms: Option<u64>,
+    },
+    /// A manifest, whose text the bin has.
+    Manifest {
+        /// The media type it was pushed with.
+        media_type: String,
+        /// Whether it is the result of a scan.
+        is_scan: bool,
+        /// The manifest that it refers to.
+        subject: Option<Digest>,
+    },
+    /// A platform or referrer of a deleted manifest. The repository may still have it.
+    Part,
+    /// A blob, which the repository may still have.
+    Blob {
+        /// Its size in bytes.
+        size: u64,
+    },
+}
+
+/// The times of a deletion, in milliseconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeletionTime {
+    /// When this ledger applied it. The entry stays for the grace period from then on.
+    pub since_ms: u64,
+    /// Its stamp, if another member of a swarm made it.
+    pub stamp_ms: Option<u64>,
+}
+
+impl DeletionTime {
+    /// That of a deletion on this node or in its cluster.
+    pub(crate) const fn own(since_ms: u64) -> Self {
+        Self { since_ms, stamp_ms: None }
+    }
+
+    /// When it was made. All that one request deletes has the same time.
+    #[must_use]
+    pub fn deleted_ms(self) -> u64 {
+        self.stamp_ms.unwrap_or(self.since_ms)
+    }
+}
+
+impl Command {
+    /// Removes the entries of the bin with this digest that were made at or before `until_ms`.
+    #[must_use]
+    pub fn forget_deleted(repository: RepositoryName, digest: Digest, until_ms: u64) -> Self {
+        let since_ms = OF_BIN | until_ms.min(OF_BIN - 1);
+        Self::RemoveUnused { repository, digest, kind: ReferenceKind::Manifest, since_ms }
+    }
+}
+
+/// The `until_ms` of [`Command::forget_deleted`]; `None` for the time of an ordinary `RemoveUnused`.
+pub(crate) fn forgotten_until(since_ms: u64) -> Option<u64> {
+    (OF_BIN..2 * OF_BIN).contains(&since_ms).then(|| since_ms - OF_BIN)
+}
+
+fn entries_prefix(repository: &RepositoryName, digest: &Digest) -> String {
+    format!("{}{repository} {digest} ", RowKind::BinEntry.prefix())
+}
+
+fn text_key(repository: &RepositoryName, digest: &Digest) -> String {
+    format!("{}{repository} {digest}", RowKind::BinManifest.prefix())
+}
+
+fn blob_prefix(digest: &Digest) -> String {
+    format!("{}{digest} ", RowKind::BinBlob.prefix())
+}
+
+impl BinEntry {
+    /// The key of its row, by which entries are sorted.
+    #[must_use]
+    pub fn key(&self) -> String {
+        let prefix = entries_prefix(&self.repository, &self.digest);
+        match &self.content {
+            BinContent::Tag { tag, .. } => format!("{prefix}:{tag}"),
+            BinContent::Manifest { .. } => prefix + "manifest",
+            BinContent::Part => prefix + "part",
+            BinContent::Blob { .. } => prefix + "blob",
+        }
+    }
+
+    fn decode(value: &[u8]) -> Result<Self, RecordError> {
+        serde_json::from_slice(value).map_err(|_| RecordError::Invalid("entry of the bin"))
+    }
+}
+
+/// Adds the entries of one deletion in one repository.
+pub(crate) struct Deletion<'a> {
+    pub(crate) repository: &'a RepositoryName,
+    pub(crate) time: DeletionTime,
+}
+
+impl Deletion<'_> {
+    /// Notes a tag that is about to be deleted.
+    pub(crate) fn note_tag(
+        &self,
+        tables: &mut dyn TableWrite,
+        tag: &Tag,
+        digest: &Digest,
+    ) -> Result<(), TableError> {
+        if self.is_of_objects() || is_object_tag(tag) {
+            return Ok(());
+        }
+        let pushed_ms = rows::tagged_since(tables, self.repository, digest, tag)?;
+        self.add(tables, digest, BinContent::Tag { tag: tag.clone(), pushed_ms })
+    }
+
+    /// Notes a manifest that is about to be erased, with its blobs, platforms and referrers.
+    pub(crate) fn note_manifest(
+        &self,
+        tables: &mut dyn TableWrite,
+        digest: &Digest,
+        row: &ManifestRow,
+        facts: &ManifestFacts,
+    ) -> Result<(), TableError> {
+        if self.is_of_objects() {
+            return Ok(());
+        }
+        let text = tables.get(Table::Contents, &key::of_digest(digest))?;
+        // Only damaged bytes are no text.
+        let Some(text) = text.filter(|text| std::str::from_utf8(text).is_ok()) else { return Ok(()) };
+        tables.put(Table::Accounts, text_key(self.repository, digest).as_bytes(), &text)?;
+        let content = BinContent::Manifest {
+            media_type: row.media_type.clone(),
+            is_scan: scan_marks::is_scan(facts),
+            subject: facts.subject.clone(),
+        };
+        self.add(tables, digest, content)?;
+        for reference in &facts.references {
+            match reference.kind {
+                ReferenceKind::Manifest => self.add(tables, &reference.digest, BinContent::Part)?,
+                ReferenceKind::Blob => self.note_blob(tables, &reference.digest)?,
+            }
+        }
+        let prefix = key::of_content(self.repository, digest);
+        for referrer in rows::starting_with(tables, Table::Referrers, &prefix, RANGE_ROWS_MAX)? {
+            self.add(tables, &rows::decode_digest(&referrer.key[prefix.len()..])?, BinContent::Part)?;
+        }
+        Ok(())
+    }
+
+    /// Notes a blob, if the repository has it.
+    pub(crate) fn note_blob(&self, tables: &mut dyn TableWrite, digest: &Digest) -> Result<(), TableError> {
+        if self.is_of_objects() {
+            return Ok(());
+        }
+        let Some(size) = tables.get(Table::Links, &key::of_content(self.repository, digest))? else {
+            return Ok(());
+        };
+        tables.put(Table::Accounts, format!("{}{}", blob_prefix(digest), self.repository).as_bytes(), &[])?;
+        self.add(tables, digest, BinContent::Blob { size: rows::decode_integer(&size)? })
+    }
+
+    fn is_of_objects(&self) -> bool {
+        self.repository.as_str().starts_with(BUCKETS)
+    }
+
+    /// An entry that a later deletion has made stays as it is.
+    fn add(
+        &self,
+        tables: &mut dyn TableWrite,
+        digest: &Digest,
+        content: BinContent,
+    ) -> Result<(), TableError> {
+        let entry = BinEntry {
+            repository: self.repository.clone(),
+            digest: digest.clone(),
+            content,
+            time: self.time,
+        };
+        let key = entry.key();
+        if let Some(known) = tables.get(Table::Accounts, key.as_bytes())?
+            && BinEntry::decode(&known)?.time.since_ms > self.time.since_ms
+        {
+            return Ok(());
+        }
+        let value = serde_json::to_vec(&entry).expect("an entry has string keys and no failing serializer");
+        tables.put(Table::Accounts, key.as_bytes(), &value)
+    }
+}
+
+/// The time of the latest deletion that concerns a manifest: that of one of its tags, its index or its subject.
+pub(crate) fn latest_deletion(
+    tables: &dyn TableRead,
+    repository: &RepositoryName,
+    digest: &Digest,
+) -> Result<Option<DeletionTime>, TableError> {
+    let prefix = entries_prefix(repository, digest);
+    let mut times = Vec::new();
+    for row in rows::starting_with(tables, Table::Accounts, prefix.as_bytes(), RANGE_ROWS_MAX)? {
+        times.push(BinEntry::decode(&row.value)?.time);
+    }
+    Ok(times.into_iter().max_by_key(|time| time.since_ms))
+}
+
+/// Whether the bin has the text of a manifest.
+pub(crate) fn has_manifest(
+    tables: &dyn TableRead,
+    repository: &RepositoryName,
+    digest: &Digest,
+) -> Result<bool, TableError> {
+    let key = entries_prefix(repository, digest) + "manifest";
+    Ok(tables.get(Table::Accounts, key.as_bytes())?.is_some())
+}
+
+/// Removes the entry of a tag that points to its manifest again.
+pub(crate) fn on_tag_set(
+    tables: &mut dyn TableWrite,
+    repository: &RepositoryName,
+    tag: &Tag,
+    digest: &Digest,
+) -> Result<(), TableError> {
+    tables
+        .delete(Table::Accounts, format!("{}:{tag}", entries_prefix(repository, digest)).as_bytes())
+        .map(drop)
+}
+
+/// Removes the entry of a manifest that the repository has again.
+pub(crate) fn on_manifest_put(
+    tables: &mut dyn TableWrite,
+    repository: &RepositoryName,
+    digest: &Digest,
+) -> Result<(), TableError> {
+    if has_manifest(tables, repository, digest)? {
+        tables.delete(Table::Accounts, (entries_prefix(repository, digest) + "manifest").as_bytes())?;
+        tables.delete(Table::Accounts, text_key(repository, digest).as_bytes())?;
+    }
+    Ok(())
+}
+
+/// [`Command::forget_deleted`].
+pub(crate) fn forget(
+    tables: &mut dyn TableWrite,
+    repository: &RepositoryName,
+    digest: &Digest,
+    until_ms: u64,
+) -> Result<(), TableError> {
+    let prefix = entries_prefix(repository, digest);
+    let (mut from, end) = (prefix.clone().into_bytes(), key::after_prefix(prefix.as_bytes()));
+    loop {
+        let page = tables.range(Table::Accounts, &from, end.as_deref(), RANGE_ROWS_MAX)?;
+        for row in &page {
+            let entry = BinEntry::decode(&row.value)?;
+            if entry.time.since_ms > until_ms {
+                continue;
+            }
+            tables.delete(Table::Accounts, &row.key)?;
+            match entry.content {
+                BinContent::Manifest { .. } => {
+                    tables.delete(Table::Accounts, text_key(repository, digest).as_bytes())?;
+                    // An earlier release stores a manifest again without removing its entry.
+                    if tables.get(Table::Manifests, &key::of_content(repository, digest))?.is_none() {
+                        history::forget(tables, repository, digest)?;
+                    }
+                }
+                BinContent::Blob { .. } => {
+                    tables
+                        .delete(Table::Accounts, format!("{}{repository}", blob_prefix(digest)).as_bytes())?;
+                }
+                BinContent::Tag { .. } | BinContent::Part => {}
+            }
+        }
+        match page.last() {
+            Some(last) if page.len() == RANGE_ROWS_MAX => from = key::successor(&last.key),
+            _ => return Ok(()),
+        }
+    }
+}
+
+/// Which entries are read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BinScope {
+    /// Those of all repositories.
+    All,
+    /// Those of the repositories below a first component.
+    Namespace(String),
+    /// Those of one repository.
+    Repository(RepositoryName),
+}
+
+/// Reads the bin. For errors, see [`View`].
+#[derive(Clone, Copy)]
+pub struct BinView<'a>(&'a View);
+
+impl View {
+    /// What was deleted, and can be restored.
+    #[must_use]
+    pub fn bin(&self) -> BinView<'_> {
+        BinView(self)
+    }
+}
+
+#[expect(clippy::missing_errors_doc, reason = "they are those of every view")]
+impl BinView<'_> {
+    /// Up to `limit` entries after the one with the [key](BinEntry::key) `after`.
+    pub fn entries(
+        self,
+        scope: &BinScope,
+        after: Option<&str>,
+        limit: usize,
+    ) -> Result<Vec<BinEntry>, LedgerError> {
+        let prefix = RowKind::BinEntry.prefix();
+        let prefix = match scope {
+            BinScope::All => prefix.to_owned(),
+            BinScope::Namespace(name) => format!("{prefix}{name}/"),
+            BinScope::Repository(name) => format!("{prefix}{name} "),
+        };
+        let after = after.filter(|after| after.starts_with(&prefix));
+        let rows = self.0.accounts(&prefix, after, limit)?;
+        Ok(rows.iter().map(|(_, value)| BinEntry::decode(value.as_bytes())).collect::<Result<_, _>>()?)
+    }
+
+    /// The media type and the text of a deleted manifest.
+    pub fn manifest(
+        self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<Option<(String, String)>, LedgerError> {
+        let Some(BinContent::Manifest { media_type, .. }) = self.content(repository, digest, "manifest")?
+        else {
+            return Ok(None);
+        };
+        Ok(self.0.row(&text_key(repository, digest))?.map(|text| (media_type, text)))
+    }
+
+    /// The size of a blob that a repository had when it, or one of its manifests, was deleted.
+    pub fn blob(self, repository: &RepositoryName, digest: &Digest) -> Result<Option<u64>, LedgerError> {
+        match self.content(repository, digest, "blob")? {
+            Some(BinContent::Blob { size }) => Ok(Some(size)),
+            _ => Ok(None),
+        }
+    }
+
+    /// Whether any repository has an entry for a blob.
+    pub fn keeps_file(self, digest: &Digest) -> Result<bool, LedgerError> {
+        Ok(rows::any_with(self.0.tables(), Table::Accounts, blob_prefix(digest).as_bytes())?)
+    }
+
+    fn content(
+        self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        kind: &str,
+    ) -> Result<Option<BinContent>, LedgerError> {
+        let row = self.0.row(&(entries_prefix(repository, digest) + kind))?;
+        Ok(row.map(|row| BinEntry::decode(row.as_bytes())).transpose()?.map(|entry| entry.content))
+    }
+}

@@ -1,0 +1,232 @@
+//! The bin of the whole registry: lists deleted images, restores them, and purges them.
+//!
+//! Each ledger has its own bin ([`LocalBin`]). In a swarm, the member that took a deletion has its tags, and those that
+//! stored the images have their manifests and layers, so all are asked. The members of a cluster have the same entries,
+//! but each has its own files.
+
+mod entries;
+mod members;
+mod restore;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_contents::Authors;
+use dockless_fetch::Fetcher;
+use dockless_local::gc::bin::PurgedHere;
+use dockless_local::gc::millis;
+use dockless_local::{Error, LocalStorage};
+use dockless_meta::{BinContent, BinEntry, BinScope, ImageChange, View};
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_runtime::BoxFuture;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+
+use self::entries::Entries;
+pub(crate) use self::members::{BinMembers, KIND};
+pub use self::restore::Restored;
+use crate::push::Pusher;
+use crate::retention::RetentionRules;
+
+/// The repositories whose names are fetched from other members at the same time.
+const REFRESHED_AT_ONCE: usize = 16;
+
+/// A tag or an untagged image that was deleted. Its platforms and signatures belong to it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeletedImage {
+    /// Where it was.
+    pub repository: RepositoryName,
+    /// `None` for an image that had no tag.
+    pub tag: Option<Tag>,
+    /// Its manifest.
+    pub digest: Digest,
+    /// When the tag was pushed, in milliseconds since 1970, if that is known.
+    pub pushed_ms: Option<u64>,
+    /// When it was deleted. All that one deletion took has the same time.
+    pub deleted_ms: u64,
+    /// When garbage collection removes it from the bin.
+    pub until_ms: u64,
+}
+
+impl DeletedImage {
+    /// Its tag, or else its digest.
+    #[must_use]
+    pub fn reference(&self) -> Reference {
+        self.tag.clone().map_or_else(|| Reference::Digest(self.digest.clone()), Reference::Tag)
+    }
+}
+
+/// What the bin has.
+#[derive(Debug)]
+pub struct BinContents {
+    /// The latest deletion first.
+    pub images: Vec<DeletedImage>,
+    /// The members that have not answered, each with the reason.
+    pub missing: Vec<String>,
+}
+
+/// Which deletions are meant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Deletions {
+    /// The last one that has taken one of the images in question.
+    Latest,
+    /// The one with this time.
+    At(u64),
+    /// All from this time on.
+    Since(u64),
+}
+
+/// The result of a purge.
+#[derive(Debug)]
+pub struct Purged {
+    /// What the bin had listed.
+    pub images: Vec<DeletedImage>,
+    /// The size of the deleted files, on all members together.
+    pub bytes: u64,
+    /// The manifests and blobs of these images that some member still has, because something else needs them.
+    pub kept: BTreeSet<Digest>,
+    /// The members that have not confirmed it, each with the reason.
+    pub missing: Vec<String>,
+}
+
+/// Deleted images. Its methods check no permission.
+pub struct Bin {
+    pub(crate) local: Arc<LocalStorage>,
+    pub(crate) fetcher: Arc<Fetcher>,
+    pub(crate) members: Arc<BinMembers>,
+    pub(crate) authors: Arc<Authors>,
+    pub(crate) pusher: Arc<Pusher>,
+    pub(crate) retention: Arc<RetentionRules>,
+}
+
+impl Bin {
+    /// The deleted images of the repositories that `is_visible` accepts.
+    pub fn list<'a>(
+        &'a self,
+        scope: &'a BinScope,
+        is_visible: &'a (dyn Fn(&RepositoryName) -> bool + Sync),
+    ) -> BoxFuture<'a, Result<BinContents, Error>> {
+        Box::pin(async move {
+            let (entries, missing) = self.entries(scope, is_visible).await?;
+            Ok(BinContents { images: entries.images(self.grace_ms()), missing })
+        })
+    }
+
+    /// The user who has deleted each of the images, if that is known.
+    pub async fn deleted_by(&self, images: &[DeletedImage]) -> Result<Vec<Option<String>>, Error> {
+        let change = |image: &DeletedImage| ImageChange {
+            deleted: true,
+            repository: image.repository.clone(),
+            tag: image.tag.clone(),
+            digest: image.tag.is_none().then(|| image.digest.clone()),
+        };
+        self.authors
+            .of_deletions(images.iter().map(|image| (change(image), image.deleted_ms)).collect())
+            .await
+    }
+
+    /// Removes a deleted image from all members for good; without a `reference`, all of the repository.
+    ///
+    /// [`Error::ManifestUnknown`] if the bin has no such image.
+    pub fn purge<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        reference: Option<&'a Reference>,
+    ) -> BoxFuture<'a, Result<Purged, Error>> {
+        Box::pin(async move {
+            self.local.writable()?;
+            let (entries, missing) = self.entries_of(repository).await?;
+            let mut images = entries.images(self.grace_ms());
+            let digests = match reference {
+                Some(reference) => {
+                    let digests = entries.digests_of(reference);
+                    if digests.is_empty() {
+                        return Err(unknown(&missing));
+                    }
+                    images.retain(|image| digests.contains(&image.digest));
+                    Some(digests)
+                }
+                None => None,
+            };
+            let deleted_ms = images.iter().map(|image| image.deleted_ms).max().unwrap_or(0);
+            let mut purged = Purged { images, bytes: 0, kept: BTreeSet::new(), missing: Vec::new() };
+            let mut parts = BTreeSet::new();
+            // A member that has pulled only a part of an image learns in the second round what belongs to it.
+            for _ in 0..2 {
+                let (answers, missing) =
+                    self.members.purge(repository, digests.as_ref(), &parts, deleted_ms).await?;
+                if !parts.is_empty() {
+                    purged.kept.retain(|digest| !parts.contains(digest));
+                }
+                for PurgedHere { content, kept, bytes } in answers {
+                    parts.extend(content);
+                    purged.kept.extend(kept);
+                    purged.bytes += bytes;
+                }
+                purged.missing = missing;
+            }
+            if parts.is_empty() {
+                return Err(unknown(&purged.missing));
+            }
+            Ok(purged)
+        })
+    }
+
+    fn grace_ms(&self) -> u64 {
+        millis(self.grace())
+    }
+
+    /// How long deleted images can be restored.
+    #[must_use]
+    pub fn grace(&self) -> Duration {
+        self.local.settings.gc_grace
+    }
+
+    async fn entries_of(&self, repository: &RepositoryName) -> Result<(Entries, Vec<String>), Error> {
+        self.entries(&BinScope::Repository(repository.clone()), &|_| true).await
+    }
+
+    /// The entries of all members, and those that have not answered.
+    async fn entries(
+        &self,
+        scope: &BinScope,
+        is_visible: &(dyn Fn(&RepositoryName) -> bool + Sync),
+    ) -> Result<(Entries, Vec<String>), Error> {
+        let (mut all, missing) = self.members.entries(scope).await?;
+        let mut repositories = BTreeSet::from_iter(all.iter().map(|entry| entry.repository.clone()));
+        // What a mirror drops is only a copy.
+        repositories.retain(|name| is_visible(name) && !self.fetcher.sources.is_mirrored(name));
+        all.retain(|entry| repositories.contains(&entry.repository));
+        let refreshing = repositories.iter().map(|name| self.fetcher.names.refresh(name, None).boxed());
+        stream::iter(Vec::from_iter(refreshing)).buffer_unordered(REFRESHED_AT_ONCE).count().await;
+        let (view, mut entries) = (self.local.view()?, Entries::default());
+        for entry in all {
+            if !is_back(&view, &entry)? {
+                entries.add(entry);
+            }
+        }
+        Ok((entries, missing))
+    }
+}
+
+/// Whether the registry has a deleted tag or manifest again. A member keeps its entry until it learns of that.
+fn is_back(view: &View, BinEntry { repository, digest, content, .. }: &BinEntry) -> Result<bool, Error> {
+    Ok(match content {
+        BinContent::Tag { tag, .. } => view.tag(repository, tag)?.as_ref() == Some(digest),
+        BinContent::Manifest { .. } => {
+            let change = view.change(repository, &Reference::Digest(digest.clone()))?;
+            view.manifest_head(repository, digest)?.is_some()
+                || !view.tags_of(repository, digest, 1)?.is_empty()
+                || change.is_some_and(|change| change.target.is_some())
+        }
+        BinContent::Part | BinContent::Blob { .. } => false,
+    })
+}
+
+/// The error for something that the members which have answered do not have.
+fn unknown(missing: &[String]) -> Error {
+    if missing.is_empty() {
+        return Error::ManifestUnknown;
+    }
+    Error::Unavailable(format!("it may be in the bin of a member that is away ({})", missing.join("; ")))
+}

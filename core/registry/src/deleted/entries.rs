@@ -1,0 +1,115 @@
+//! Merges the entries of all members, and tells the images among them from their parts.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use dockless_local::signature_subject;
+use dockless_meta::{BinContent, BinEntry};
+use dockless_oci::{Digest, Reference, RepositoryName};
+
+use super::DeletedImage;
+
+type Place = (RepositoryName, Digest);
+
+/// One entry for each deleted tag, manifest and part.
+#[derive(Default)]
+pub(super) struct Entries(BTreeMap<Place, Vec<BinEntry>>);
+
+impl Entries {
+    /// Of two entries for the same thing, that of the member which took the deletion counts, or else the later one. The
+    /// others have the stamps of the names, which can differ within one deletion.
+    pub(super) fn add(&mut self, entry: BinEntry) {
+        let rank = |entry: &BinEntry| (entry.time.stamp_ms.is_none(), entry.time.deleted_ms());
+        let known = self.0.entry((entry.repository.clone(), entry.digest.clone())).or_default();
+        let is_same = |other: &&mut BinEntry| match (&other.content, &entry.content) {
+            (BinContent::Tag { tag: one, .. }, BinContent::Tag { tag: other, .. }) => one == other,
+            (one, other) => std::mem::discriminant(one) == std::mem::discriminant(other),
+        };
+        match known.iter_mut().find(is_same) {
+            Some(other) if rank(other) < rank(&entry) => *other = entry,
+            Some(_) => {}
+            None => known.push(entry),
+        }
+    }
+
+    fn all(&self) -> impl Iterator<Item = &BinEntry> {
+        self.0.values().flatten()
+    }
+
+    fn of(&self, repository: &RepositoryName, digest: &Digest) -> &[BinEntry] {
+        self.0.get(&(repository.clone(), digest.clone())).map_or(&[], Vec::as_slice)
+    }
+
+    /// The manifest together with which a signature or another referrer was deleted.
+    fn deleted_with(&self, entry: &BinEntry) -> Option<Digest> {
+        let subject = match &entry.content {
+            BinContent::Tag { tag, .. } => signature_subject(tag)?,
+            BinContent::Manifest { subject, .. } => subject.clone()?,
+            BinContent::Part | BinContent::Blob { .. } => return None,
+        };
+        let is_together = |other: &BinEntry| other.time.deleted_ms() == entry.time.deleted_ms();
+        self.of(&entry.repository, &subject).iter().any(is_together).then_some(subject)
+    }
+
+    /// Whether a manifest is listed under one of its tags, or was deleted with or before its index.
+    fn is_covered(&self, manifest: &BinEntry) -> bool {
+        let deleted_ms = manifest.time.deleted_ms();
+        self.of(&manifest.repository, &manifest.digest).iter().any(|other| match other.content {
+            BinContent::Tag { .. } | BinContent::Part => other.time.deleted_ms() >= deleted_ms,
+            BinContent::Manifest { .. } | BinContent::Blob { .. } => false,
+        })
+    }
+
+    /// The tags and untagged images, the latest deletion first.
+    pub(super) fn images(&self, grace_ms: u64) -> Vec<DeletedImage> {
+        let mut images = Vec::new();
+        for entry in self.all().filter(|entry| self.deleted_with(entry).is_none()) {
+            match &entry.content {
+                BinContent::Tag { .. } => {}
+                BinContent::Manifest { is_scan: false, .. } if !self.is_covered(entry) => {}
+                BinContent::Manifest { .. } | BinContent::Part | BinContent::Blob { .. } => continue,
+            }
+            images.push(image(entry, grace_ms));
+        }
+        images.sort_by_cached_key(|one| {
+            (Reverse(one.deleted_ms), one.repository.clone(), one.tag.is_none(), one.reference().to_string())
+        });
+        images
+    }
+
+    /// The signatures and other referrers of one repository, by the manifest with which they were deleted.
+    pub(super) fn attachments(&self) -> BTreeMap<Digest, Vec<DeletedImage>> {
+        let mut attached = BTreeMap::<Digest, Vec<DeletedImage>>::new();
+        for entry in self.all() {
+            if let Some(subject) = self.deleted_with(entry) {
+                attached.entry(subject).or_default().push(image(entry, 0));
+            }
+        }
+        attached
+    }
+
+    /// The manifests that a name has meant.
+    pub(super) fn digests_of(&self, reference: &Reference) -> BTreeSet<Digest> {
+        let is_named = |entry: &&BinEntry| match (reference, &entry.content) {
+            (Reference::Tag(wanted), BinContent::Tag { tag, .. }) => wanted == tag,
+            (Reference::Tag(_), _) => false,
+            (Reference::Digest(digest), _) => *digest == entry.digest,
+        };
+        self.all().filter(is_named).map(|entry| entry.digest.clone()).collect()
+    }
+}
+
+fn image(entry: &BinEntry, grace_ms: u64) -> DeletedImage {
+    let (tag, pushed_ms) = match &entry.content {
+        BinContent::Tag { tag, pushed_ms } => (Some(tag.clone()), *pushed_ms),
+        _ => (None, None),
+    };
+    DeletedImage {
+        repository: entry.repository.clone(),
+        tag,
+        digest: entry.digest.clone(),
+        pushed_ms,
+        deleted_ms: entry.time.deleted_ms(),
+        until_ms: entry.time.since_ms.saturating_add(grace_ms),
+    }
+}

@@ -1,0 +1,273 @@
+//! Puts one question to the bins of this node and of the other members, and answers theirs.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_contents::jobs::{JobError, Jobs, QueryHandler, Rank, Topology, Unanswered, Worker};
+use dockless_fetch::Fetcher;
+use dockless_local::gc::bin::{LocalBin, PurgedHere};
+use dockless_local::{Error, LocalStorage, Manifest};
+use dockless_meta::{BinContent, BinEntry, BinScope};
+use dockless_oci::{Digest, RepositoryName};
+use dockless_runtime::async_trait;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// The kind of the queries between members.
+pub(crate) const KIND: &str = "bin";
+
+/// The entries of one answer: about 1 MB.
+const PAGE: usize = 3_000;
+
+/// The entries of one list, about 200 MB.
+const ENTRIES_MAX: usize = 500_000;
+
+/// The members that are asked at once, and how long each may take.
+const MEMBERS_AT_ONCE: usize = 64;
+const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Question {
+    /// Answered with a [`Page`].
+    List { scope: BinScope, after: Option<String> },
+    /// Answered with the media type and the text, if the repository or its bin has them.
+    Manifest { repository: RepositoryName, digest: Digest },
+    /// See [`LocalBin::relink`].
+    Relink { repository: RepositoryName, blobs: Vec<Digest> },
+    /// See [`LocalBin::purge`].
+    Purge {
+        repository: RepositoryName,
+        images: Option<BTreeSet<Digest>>,
+        parts: BTreeSet<Digest>,
+        deleted_ms: u64,
+    },
+}
+
+/// Entries without those of blobs.
+#[derive(Serialize, Deserialize)]
+struct Page {
+    entries: Vec<BinEntry>,
+    next: Option<String>,
+}
+
+/// The bins of all members. Methods return their answers, and the members that gave none, each with the reason.
+pub(crate) struct BinMembers {
+    pub(crate) local: Arc<LocalStorage>,
+    pub(crate) fetcher: Arc<Fetcher>,
+    pub(crate) jobs: Arc<Jobs>,
+    pub(crate) own: Arc<LocalBin>,
+}
+
+impl BinMembers {
+    pub(super) async fn entries(&self, scope: &BinScope) -> Result<(Vec<BinEntry>, Vec<String>), Error> {
+        if let Some(cluster) = self.local.membership() {
+            cluster.catch_up().await?;
+        }
+        let members = self.others_with_own_ledger(scope);
+        let (mut all, mut missing) = (Vec::new(), Vec::new());
+        let reading = members.iter().map(Some).chain([None]).map(|one| self.entries_of(one, scope).boxed());
+        let mut lists = stream::iter(Vec::from_iter(reading)).buffered(MEMBERS_AT_ONCE);
+        while let Some(list) = lists.next().await {
+            match list? {
+                Ok(entries) => all.extend(entries),
+                Err(why) => missing.push(why),
+            }
+            if all.len() > ENTRIES_MAX {
+                return Err(too_many());
+            }
+        }
+        Ok((all, missing))
+    }
+
+    /// Those of another member, or else of this node.
+    async fn entries_of(
+        &self,
+        member: Option<&Worker>,
+        scope: &BinScope,
+    ) -> Result<Result<Vec<BinEntry>, String>, Error> {
+        let (mut all, mut after) = (Vec::new(), None);
+        loop {
+            let page = match member {
+                None => self.page(scope, after.as_deref())?,
+                Some(member) => match self.ask(member, &Question::List { scope: scope.clone(), after }).await
+                {
+                    Ok(page) => page,
+                    Err(why) => return Ok(Err(why)),
+                },
+            };
+            all.extend(page.entries);
+            if all.len() > ENTRIES_MAX {
+                return Err(too_many());
+            }
+            after = page.next;
+            if after.is_none() {
+                return Ok(Ok(all));
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// A manifest of the repository or of its bin.
+    pub(super) async fn manifest(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<(Option<Manifest>, Vec<String>), Error> {
+        let verified = |(media_type, text): (String, String)| {
+            let is_intact = Digest::of(digest.algorithm(), text.as_bytes()) == *digest;
+            is_intact.then(|| Manifest { digest: digest.clone(), media_type, bytes: text.into() })
+        };
+        if let Some(manifest) = self.own_manifest(repository, digest)?.and_then(verified) {
+            return Ok((Some(manifest), Vec::new()));
+        }
+        let members = self.others_with_own_ledger(&BinScope::Repository(repository.clone()));
+        let question = Question::Manifest { repository: repository.clone(), digest: digest.clone() };
+        let (answers, missing) = self.ask_all::<Option<(String, String)>>(&members, &question).await;
+        Ok((answers.into_iter().flatten().find_map(verified), missing))
+    }
+
+    /// Makes blobs part of their repository again wherever they are. Returns those that some member has.
+    pub(super) async fn relink(
+        &self,
+        repository: &RepositoryName,
+        blobs: &[Digest],
+    ) -> Result<(BTreeSet<Digest>, Vec<String>), Error> {
+        let mut linked = BTreeSet::from_iter(self.own.relink(repository, blobs).await?);
+        let is_cluster = self.jobs.workers().topology == Topology::Cluster;
+        if is_cluster && blobs.iter().all(|blob| linked.contains(blob)) {
+            return Ok((linked, Vec::new()));
+        }
+        let mut members = self.others(repository);
+        members.retain(|member| member.rank != Rank::Cache);
+        let question = Question::Relink { repository: repository.clone(), blobs: blobs.to_vec() };
+        let (answers, missing) = self.ask_all::<Vec<Digest>>(&members, &question).await;
+        linked.extend(answers.into_iter().flatten());
+        Ok((linked, missing))
+    }
+
+    pub(super) async fn purge(
+        &self,
+        repository: &RepositoryName,
+        images: Option<&BTreeSet<Digest>>,
+        parts: &BTreeSet<Digest>,
+        deleted_ms: u64,
+    ) -> Result<(Vec<PurgedHere>, Vec<String>), Error> {
+        let own = self.own.purge(repository, images, parts, deleted_ms).await?;
+        let question = Question::Purge {
+            repository: repository.clone(),
+            images: images.cloned(),
+            parts: parts.clone(),
+            deleted_ms,
+        };
+        let (mut answers, missing) = self.ask_all(&self.others(repository), &question).await;
+        answers.push(own);
+        Ok((answers, missing))
+    }
+
+    fn others(&self, repository: &RepositoryName) -> Vec<Worker> {
+        let mut members = self.jobs.workers().others;
+        // Nothing is known about what a member shares while it is away.
+        members.retain(|member| !member.is_reachable || self.jobs.shares_with(&member.id, repository));
+        members
+    }
+
+    /// The storage members of a swarm.
+    fn others_with_own_ledger(&self, scope: &BinScope) -> Vec<Worker> {
+        let workers = self.jobs.workers();
+        let mut members = match scope {
+            _ if workers.topology != Topology::Swarm => Vec::new(),
+            BinScope::Repository(repository) => self.others(repository),
+            BinScope::All | BinScope::Namespace(_) => workers.others,
+        };
+        members.retain(|member| member.rank != Rank::Cache);
+        members
+    }
+
+    async fn ask<T: DeserializeOwned>(&self, member: &Worker, question: &Question) -> Result<T, String> {
+        let within = (&*self.local.runtime.clock, ANSWER_WITHIN);
+        let answer = self.jobs.queries().ask(within, member, (KIND, json!(question))).await;
+        answer.map_err(|why: Unanswered| format!("{}: {why}", member.name))
+    }
+
+    async fn ask_all<T: DeserializeOwned + Send>(
+        &self,
+        members: &[Worker],
+        question: &Question,
+    ) -> (Vec<T>, Vec<String>) {
+        let asking = Vec::from_iter(members.iter().map(|member| self.ask(member, question).boxed()));
+        let (mut answers, mut missing) = (Vec::new(), Vec::new());
+        for answer in stream::iter(asking).buffered(MEMBERS_AT_ONCE).collect::<Vec<_>>().await {
+            match answer {
+                Ok(answer) => answers.push(answer),
+                Err(why) => missing.push(why),
+            }
+        }
+        (answers, missing)
+    }
+
+    fn page(&self, scope: &BinScope, after: Option<&str>) -> Result<Page, Error> {
+        let mut entries = self.local.view()?.bin().entries(scope, after, PAGE)?;
+        let next = if entries.len() == PAGE { entries.last().map(BinEntry::key) } else { None };
+        entries.retain(|entry| !matches!(entry.content, BinContent::Blob { .. }));
+        Ok(Page { entries, next })
+    }
+
+    fn own_manifest(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<Option<(String, String)>, Error> {
+        let view = self.local.view()?;
+        Ok(match view.manifest_record(repository, digest)? {
+            Some(record) => Some((record.media_type, String::from_utf8_lossy(&record.bytes).into_owned())),
+            None => view.bin().manifest(repository, digest)?,
+        })
+    }
+
+    async fn respond(&self, member: &str, question: Question) -> Result<Value, Error> {
+        if let Some(cluster) = self.local.membership() {
+            cluster.catch_up().await?;
+        }
+        Ok(match question {
+            Question::List { scope, after } => {
+                let mut page = self.page(&scope, after.as_deref())?;
+                page.entries.retain(|entry| self.jobs.shares_with(member, &entry.repository));
+                json!(page)
+            }
+            Question::Manifest { repository, digest } => json!(self.own_manifest(&repository, &digest)?),
+            Question::Relink { repository, blobs } => json!(self.own.relink(&repository, &blobs).await?),
+            Question::Purge { repository, images, parts, deleted_ms } => {
+                // A member that has only pulled the image does not know of its deletion yet.
+                if self.local.view()?.repository_exists(&repository)? {
+                    self.fetcher.names.refresh_list(&repository).await?;
+                }
+                json!(self.own.purge(&repository, images.as_ref(), &parts, deleted_ms).await?)
+            }
+        })
+    }
+}
+
+#[async_trait]
+impl QueryHandler for BinMembers {
+    async fn answer(&self, member: &str, body: Value) -> Result<Value, JobError> {
+        let question = serde_json::from_value(body).map_err(|_| JobError::Refused)?;
+        match &question {
+            Question::Manifest { repository, .. }
+            | Question::Relink { repository, .. }
+            | Question::Purge { repository, .. }
+                if !self.jobs.shares_with(member, repository) =>
+            {
+                Err(JobError::Refused)
+            }
+            _ => Box::pin(self.respond(member, question)).await.map_err(JobError::failed),
+        }
+    }
+}
+
+fn too_many() -> Error {
+    Error::Unavailable(format!("the bin has more than {ENTRIES_MAX} entries: name a repository"))
+}

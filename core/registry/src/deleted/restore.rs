@@ -1,0 +1,208 @@
+//! Brings deleted images back. Each is pushed again, so quotas, the trust policy and replication apply as to any push.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dockless_fetch::RequestContext;
+use dockless_local::{Error, Manifest};
+use dockless_oci::manifest::{ParsedManifest, ReferenceFact, ReferenceKind};
+use dockless_oci::{Digest, Reference, Tag};
+use dockless_runtime::BoxFuture;
+
+use super::{Bin, DeletedImage, Deletions, unknown};
+use crate::dated_tags::DatedTags;
+use crate::push::PutRequest;
+
+/// The maximum depth of indexes and referrers.
+const DEPTH_MAX: usize = 8;
+
+/// The result of a restore.
+#[derive(Debug, Default)]
+pub struct Restored {
+    /// What is back.
+    pub images: Vec<DeletedImage>,
+    /// Tags that have another image by now, and keep it.
+    pub replaced: Vec<DeletedImage>,
+    /// Images of which a manifest or layer is gone.
+    pub lost: Vec<DeletedImage>,
+    /// Restored tags that the retention rule of the repository will remove again.
+    pub expiring: Vec<Tag>,
+    /// The number of images of other deletions that stay in the bin of the repository.
+    pub others: usize,
+}
+
+impl Bin {
+    /// Restores what some deletions have taken from a repository, or only the image with this `reference`.
+    ///
+    /// [`Error::ManifestUnknown`] if the bin has nothing of that. After another error, a repetition goes on.
+    pub fn restore<'a>(
+        &'a self,
+        context: &'a RequestContext,
+        reference: Option<&'a Reference>,
+        deletions: Deletions,
+    ) -> BoxFuture<'a, Result<Restored, Error>> {
+        Box::pin(async move {
+            self.local.writable()?;
+            let (entries, missing) = self.entries_of(&context.repository).await?;
+            let all = entries.images(self.grace_ms());
+            let chosen = choose(&all, reference, deletions);
+            if chosen.is_empty() {
+                return Err(unknown(&missing));
+            }
+            let mut restored = Restored { others: all.len() - chosen.len(), ..Restored::default() };
+            let mut restore = Restore {
+                bin: self,
+                context,
+                attachments: entries.attachments(),
+                tags: DatedTags::new(&self.pusher, context),
+                stored: BTreeSet::new(),
+            };
+            let is_by_tag = matches!(reference, Some(Reference::Tag(_)));
+            for image in chosen {
+                match restore.image(&image, !is_by_tag, 0).await {
+                    Ok(()) => restored.images.push(image),
+                    Err(Error::TagChanged) => restored.replaced.push(image),
+                    Err(Error::ManifestUnknown | Error::BlobUnknown) => restored.lost.push(image),
+                    Err(error) => return Err(error),
+                }
+            }
+            restored.expiring = self.retention.expiring(&context.repository).await?;
+            let tags = BTreeSet::from_iter(restored.images.iter().filter_map(|image| image.tag.as_ref()));
+            restored.expiring.retain(|tag| tags.contains(tag));
+            Ok(restored)
+        })
+    }
+}
+
+/// The images that a request means, in the order of their pushes. `all` has the latest deletion first.
+fn choose(all: &[DeletedImage], reference: Option<&Reference>, deletions: Deletions) -> Vec<DeletedImage> {
+    let mut chosen = all.to_vec();
+    chosen.retain(|image| match reference {
+        Some(Reference::Tag(tag)) => image.tag.as_ref() == Some(tag),
+        Some(Reference::Digest(digest)) => image.digest == *digest,
+        None => true,
+    });
+    let times = match deletions {
+        Deletions::Latest => chosen.first().map_or(0..=0, |latest| latest.deleted_ms..=latest.deleted_ms),
+        Deletions::At(time_ms) => time_ms..=time_ms,
+        Deletions::Since(time_ms) => time_ms..=u64::MAX,
+    };
+    chosen.retain(|image| times.contains(&image.deleted_ms));
+    // A tag that was deleted several times gets its last image.
+    let mut seen = BTreeSet::new();
+    chosen.retain(|image| seen.insert(image.reference().to_string()));
+    chosen.sort_by_key(|image| image.pushed_ms);
+    chosen
+}
+
+/// One request's work.
+struct Restore<'a> {
+    bin: &'a Bin,
+    context: &'a RequestContext,
+    /// Those that are not restored yet, by their subject.
+    attachments: BTreeMap<Digest, Vec<DeletedImage>>,
+    tags: DatedTags<'a>,
+    /// The manifests that are back with all their parts.
+    stored: BTreeSet<Digest>,
+}
+
+impl Restore<'_> {
+    /// [`Error::TagChanged`] if the tag has another image. The manifest is then restored only `also_without_tag`.
+    fn image<'b>(
+        &'b mut self,
+        image: &'b DeletedImage,
+        also_without_tag: bool,
+        depth: usize,
+    ) -> BoxFuture<'b, Result<(), Error>> {
+        Box::pin(async move {
+            let Some(tag) = &image.tag else { return self.untagged(&image.digest, depth).await };
+            if self.tags.current(tag).await?.is_some_and(|current| current != image.digest) {
+                if also_without_tag {
+                    self.untagged(&image.digest, depth).await?;
+                }
+                return Err(Error::TagChanged);
+            }
+            let manifest = self.prepare(&image.digest, depth).await?;
+            self.tags.set(manifest, tag, image.pushed_ms, None).await?;
+            self.stored.insert(image.digest.clone());
+            Ok(())
+        })
+    }
+
+    fn untagged<'b>(&'b mut self, digest: &'b Digest, depth: usize) -> BoxFuture<'b, Result<(), Error>> {
+        Box::pin(async move {
+            if self.stored.contains(digest) {
+                return Ok(());
+            }
+            let Manifest { media_type, bytes, .. } = self.prepare(digest, depth).await?;
+            let request = PutRequest::new(Reference::Digest(digest.clone()), &media_type, bytes);
+            self.bin.pusher.put_manifest(self.context, request).await?;
+            self.stored.insert(digest.clone());
+            Ok(())
+        })
+    }
+
+    /// Restores all that belongs to a manifest, and returns it. Its signatures come before it, so that no pull finds
+    /// the image without them.
+    async fn prepare(&mut self, digest: &Digest, depth: usize) -> Result<Manifest, Error> {
+        if depth > DEPTH_MAX {
+            return Err(Error::ManifestInvalid(format!("the image has more than {DEPTH_MAX} levels")));
+        }
+        let (manifest, missing) = self.bin.members.manifest(&self.context.repository, digest).await?;
+        let manifest = manifest.ok_or_else(|| unknown(&missing))?;
+        if self.stored.contains(digest) {
+            return Ok(manifest);
+        }
+        let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type));
+        let references = parsed.map_err(|error| Error::ManifestInvalid(error.to_string()))?.facts.references;
+        let (blobs, platforms): (Vec<_>, Vec<_>) =
+            references.into_iter().partition(|reference| reference.kind == ReferenceKind::Blob);
+        self.link_blobs(&blobs).await?;
+        for platform in &platforms {
+            match self.untagged(&platform.digest, depth + 1).await {
+                // An index may have been pushed with only some of its platforms.
+                Ok(()) | Err(Error::ManifestUnknown) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        for attachment in self.attachments.remove(digest).unwrap_or_default() {
+            match self.image(&attachment, false, depth + 1).await {
+                // The image has newer signatures.
+                Ok(()) | Err(Error::TagChanged) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(manifest)
+    }
+
+    async fn link_blobs(&self, blobs: &[ReferenceFact]) -> Result<(), Error> {
+        if blobs.is_empty() {
+            return Ok(());
+        }
+        let (Bin { local, members, pusher, .. }, repository) = (self.bin, &self.context.repository);
+        let digests = Vec::from_iter(blobs.iter().map(|blob| blob.digest.clone()));
+        let (view, mut linked, mut new_bytes) = (local.view()?, Vec::new(), 0);
+        for blob in blobs {
+            match view.blob(repository, &blob.digest)? {
+                Some(_) => linked.push(blob.digest.clone()),
+                None if blob.foreign => {}
+                None => new_bytes += blob.size,
+            }
+        }
+        drop(view);
+        if new_bytes > 0 {
+            // Otherwise the quota would make room by releasing these.
+            members.own.relink(repository, &linked).await?;
+            pusher.quotas.check(repository, new_bytes, new_bytes).await?;
+        }
+        let (found, missing) = members.relink(repository, &digests).await?;
+        pusher.quotas.added(repository, new_bytes);
+        for blob in blobs.iter().filter(|blob| !blob.foreign && !found.contains(&blob.digest)) {
+            // A source may serve it in place.
+            match pusher.replicas.replicate_blob(self.context, &blob.digest).await {
+                Err(Error::BlobUnknown) if !missing.is_empty() => return Err(unknown(&missing)),
+                copied => copied?,
+            }
+        }
+        Ok(())
+    }
+}

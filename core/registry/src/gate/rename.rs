@@ -1,0 +1,188 @@
+//! Gives a repository another name: copies it without its layers, and then deletes it.
+//!
+//! The old name is deleted only when the new one has everything, so an interruption loses nothing. One of the two then
+//! has all tags of the other, and a repetition goes on from there.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dockless_access::Action;
+use dockless_fetch::RequestContext;
+use dockless_local::{Actor, Error, Freshness, Manifest, scan, signature_subject};
+use dockless_meta::{BinScope, ManifestRecord};
+use dockless_oci::{Digest, RepositoryName, Tag};
+use dockless_runtime::BoxFuture;
+
+use super::Gate;
+use crate::dated_tags::DatedTags;
+use crate::registry::Registry;
+
+/// How often the tags are copied again because pushes have changed them meanwhile.
+const ROUNDS_MAX: usize = 5;
+
+/// One step of the deletion of the old name. Further ones follow.
+const DELETED_WITHIN: Duration = Duration::from_secs(60);
+
+/// The image of each tag, and when it was pushed.
+type Tags = BTreeMap<Tag, (Digest, Option<u64>)>;
+
+/// The result of a rename.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Renamed {
+    /// The number of tags under the new name.
+    pub tags: u64,
+    /// Tags that were pushed to the old name at the last moment. They are in its bin.
+    pub in_bin: Vec<Tag>,
+}
+
+impl<'a> Gate<'a> {
+    /// Moves all images of `from` to `to`, with their signatures and push times.
+    pub fn rename(
+        self,
+        from: &'a RequestContext,
+        to: &'a RequestContext,
+    ) -> BoxFuture<'a, Result<Renamed, Error>> {
+        Box::pin(async move {
+            let registry = self.registry;
+            let (mut tags, mut copied) = self.check_rename(&from.repository, &to.repository).await?;
+            for _ in 0..ROUNDS_MAX {
+                Box::pin(self.copy_repository(from, to, &tags, &copied)).await?;
+                copied = std::mem::replace(&mut tags, tags_of(registry, &from.repository).await?);
+                if tags == copied {
+                    let in_bin = Box::pin(delete_copied(registry, &from.repository, &copied)).await?;
+                    let tags = registry.local.view()?.usage(&to.repository)?.tags;
+                    return Ok(Renamed { tags, in_bin });
+                }
+                for tag in copied.keys().filter(|tag| !tags.contains_key(tag)) {
+                    registry.deleter().delete_tag(&to.repository, tag).await?;
+                }
+            }
+            Err(Error::Unavailable(format!(
+                "pushes keep changing {}: stop them, remove the copy {}, and try again",
+                from.repository, to.repository
+            )))
+        })
+    }
+
+    /// Refuses what would fail halfway. Returns the tags of both names.
+    async fn check_rename(self, from: &RepositoryName, to: &RepositoryName) -> Result<(Tags, Tags), Error> {
+        let registry = self.registry;
+        registry.local.writable()?;
+        self.require(from, Action::Pull)?;
+        self.require(from, Action::Delete)?;
+        self.require(to, Action::Push)?;
+        if from == to {
+            return Err(Error::Denied(format!("{from} has that name already")));
+        }
+        for name in [from, to] {
+            registry.check_not_mirrored(name)?;
+            if !registry.holds_own_images(name) {
+                return Err(Error::Denied(format!("{name} is reserved for a volume or a bucket")));
+            }
+        }
+        let (tags, existing) = (tags_of(registry, from).await?, tags_of(registry, to).await?);
+        registry.contents().gather_manifests(from).await?;
+        let usage = registry.local.view()?.usage(from)?;
+        if usage.manifests == 0 && tags.is_empty() {
+            return Err(Error::NameUnknown);
+        }
+        if let Some(tag) = tags.keys().find(|tag| registry.local.settings().is_immutable(from, tag)) {
+            return Err(Error::Denied(format!(
+                "{from}:{tag} is immutable, so it cannot leave that name: change the rule, or use `dockless copy`"
+            )));
+        }
+        if !has_all(&tags, &existing) && !has_all(&existing, &tags) {
+            return Err(Error::Denied(format!("{to} exists already: remove it, or choose another name")));
+        }
+        if existing.is_empty() && registry.upkeep.quotas.differ(from, to) {
+            registry.check_quota(to, usage.bytes).await?;
+        }
+        Ok((tags, existing))
+    }
+
+    /// Copies all manifests that are not garbage, and the `tags`. `to` has the tags `copied` already.
+    async fn copy_repository(
+        self,
+        from: &RequestContext,
+        to: &RequestContext,
+        tags: &Tags,
+        copied: &Tags,
+    ) -> Result<(), Error> {
+        let (registry, local) = (self.registry, &self.registry.local);
+        registry.contents().gather_manifests(&from.repository).await?;
+        let (view, mut images) = (local.view()?, Vec::new());
+        for digest in scan(|after, limit| view.manifests(&from.repository, after, limit)) {
+            let digest = digest?;
+            let lifetime = registry.replicas.lifetime(&view, &from.repository, &digest)?;
+            let is_garbage =
+                lifetime.is_some_and(|lifetime| lifetime.until_ms <= local.runtime.clock.unix_ms());
+            // An index brings its platforms.
+            if !is_garbage && view.referenced_by(&from.repository, &digest)?.is_none() {
+                images.push(digest);
+            }
+        }
+        drop(view);
+        for image in &images {
+            self.copy_manifest(from, &to.repository, image).await?;
+        }
+        let mut oldest_first = Vec::from_iter(tags);
+        oldest_first.sort_by_key(|(_, (_, pushed_ms))| *pushed_ms);
+        let mut new_tags = DatedTags::new(&registry.pusher, to);
+        for (tag, (image, pushed_ms)) in oldest_first {
+            if local.view()?.manifest_head(&to.repository, image)?.is_none() {
+                self.copy_manifest(from, &to.repository, image).await?;
+            }
+            let record = local.view()?.manifest_record(&to.repository, image)?;
+            let ManifestRecord { digest, media_type, bytes, .. } = record.ok_or(Error::ManifestUnknown)?;
+            let replaced = copied.get(tag).map(|(earlier, _)| earlier.clone());
+            new_tags.set(Manifest { digest, media_type, bytes }, tag, *pushed_ms, replaced).await?;
+        }
+        registry.fetcher.names.replicated(&to.repository).await.map(drop)
+    }
+}
+
+async fn tags_of(registry: &Registry, repository: &RepositoryName) -> Result<Tags, Error> {
+    if registry.contents().repository(repository).await?.complete()?.1 != Freshness::Current {
+        let why = format!("a member that does not answer may have newer tags of {repository}: try again");
+        return Err(Error::Unavailable(why));
+    }
+    let (view, mut tags) = (registry.local.view()?, Tags::new());
+    let page = |after: Option<&(Tag, Digest)>, limit| {
+        view.tags(repository, after.map(|(tag, _)| tag.as_str()), limit)
+    };
+    for row in scan(page) {
+        let (tag, image) = row?;
+        let pushed_ms = view.tagged_since(repository, &tag, &image)?;
+        tags.insert(tag, (image, pushed_ms));
+    }
+    Ok(tags)
+}
+
+/// Whether `whole` has each tag of `part` with the same image and push time, as an interrupted rename leaves them.
+fn has_all(whole: &Tags, part: &Tags) -> bool {
+    part.iter().all(|(tag, (image, pushed_ms))| {
+        let Some((other, other_ms)) = whole.get(tag) else { return false };
+        let has_own_time = signature_subject(tag).is_some() || pushed_ms.is_none() || other_ms.is_none();
+        image == other && (has_own_time || pushed_ms == other_ms)
+    })
+}
+
+/// Deletes a repository. Returns the tags that went with it and are not among the `copied` ones.
+async fn delete_copied(
+    registry: &Registry,
+    repository: &RepositoryName,
+    copied: &Tags,
+) -> Result<Vec<Tag>, Error> {
+    let began_ms = registry.local.runtime.clock.unix_ms();
+    let deleting = async {
+        while !registry.deleter().delete_repository(repository, DELETED_WITHIN).await?.complete {}
+        Ok::<_, Error>(())
+    };
+    Actor::deleting_at(began_ms).run(deleting).await?;
+    let mut deleted = registry.bin().list(&BinScope::Repository(repository.clone()), &|_| true).await?.images;
+    deleted.retain(|image| {
+        let known = image.tag.as_ref().and_then(|tag| copied.get(tag));
+        image.deleted_ms >= began_ms && known.is_none_or(|(digest, _)| *digest != image.digest)
+    });
+    Ok(deleted.into_iter().filter_map(|image| image.tag).collect())
+}

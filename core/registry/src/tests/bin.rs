@@ -1,0 +1,272 @@
+//! The bin: any deletion can be undone, until it expires, gives way or is purged.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use dockless_local::gc::Wait;
+use dockless_local::{Error, Keep, Quota, StorageSettings, signature_tags};
+use dockless_oci::media_type::{OCI_INDEX, OCI_MANIFEST};
+use dockless_oci::{Digest, Reference, Tag};
+use dockless_runtime::Disk as _;
+use dockless_runtime::simulation::{Random, Simulation};
+use serde_json::json;
+
+use super::fixture::{Machine, context, image, name, on_both, tag};
+use crate::access::Pattern;
+use crate::{BinScope, Deletions, Restored, Settings};
+
+const HOUR: Duration = Duration::from_secs(3600);
+const TAGS: [&str; 4] = ["a", "b", "c", "d"];
+
+fn descriptor(manifest: &[u8]) -> serde_json::Value {
+    json!({ "mediaType": OCI_MANIFEST, "digest": Digest::sha256(manifest), "size": manifest.len() })
+}
+
+impl Machine {
+    /// Pushes an image with these layers, a moment after the last change. Returns its manifest.
+    fn push_layers(&self, repository: &str, reference: Option<&str>, layers: &[&[u8]]) -> Vec<u8> {
+        layers.iter().chain([&&b"{}"[..]]).for_each(|blob| drop(self.push_blob(repository, blob)));
+        self.push_bytes(repository, reference, image(layers, json!({})))
+    }
+
+    fn push_bytes(&self, repository: &str, reference: Option<&str>, manifest: Vec<u8>) -> Vec<u8> {
+        self.simulation.run_for(Duration::from_secs(1));
+        self.put(repository, reference.unwrap_or(Digest::sha256(&manifest).as_str()), &manifest).unwrap();
+        manifest
+    }
+
+    fn remove(&self, reference: &str) {
+        self.simulation.run_for(Duration::from_secs(1));
+        let reference = Reference::parse(reference).unwrap();
+        self.run(self.registry.deleter().delete(&context("app"), &reference, None)).unwrap();
+    }
+
+    fn remove_repository(&self) {
+        self.simulation.run_for(Duration::from_secs(1));
+        assert!(self.run(self.registry.deleter().delete_repository(&name("app"), HOUR)).unwrap().complete);
+    }
+
+    fn restore(&self, reference: Option<&str>) -> Result<Restored, Error> {
+        let reference = reference.map(|text| Reference::parse(text).unwrap());
+        self.run(self.registry.bin().restore(&context("app"), reference.as_ref(), Deletions::Latest))
+    }
+
+    fn in_bin(&self) -> Vec<String> {
+        let listed = self.run(self.registry.bin().list(&BinScope::All, &|_| true)).unwrap();
+        listed.images.iter().map(|image| image.reference().to_string()).collect()
+    }
+
+    fn keeps_file(&self, bytes: &[u8]) -> bool {
+        self.run(self.registry.local.has_file(&Digest::sha256(bytes))).unwrap()
+    }
+
+    /// All that clients and retention can learn about a repository.
+    fn answers(&self, repository: &str, manifests: &[Vec<u8>]) -> Vec<String> {
+        let (view, name) = (self.registry.stored().view().unwrap(), name(repository));
+        let mut answers = Vec::new();
+        for (tag, digest) in view.tags(&name, None, 100).unwrap() {
+            answers.push(format!("{tag} {digest} {:?}", view.tagged_since(&name, &tag, &digest).unwrap()));
+        }
+        for digest in manifests.iter().map(|bytes| Digest::sha256(bytes)) {
+            let referrers = view.referrers(&name, &digest, None, 100).unwrap();
+            answers.push(format!("{:?} {referrers:?}", view.manifest_record(&name, &digest).unwrap()));
+            for part in view.facts(&name, &digest).unwrap().unwrap_or_default().references {
+                answers.push(format!("{:?}", self.blob(repository, &part.digest)));
+            }
+        }
+        answers
+    }
+
+    fn histories(&self) -> Vec<Vec<Digest>> {
+        let history = |one| self.run(self.registry.contents().tag_history(&name("app"), &tag(one))).unwrap();
+        TAGS.iter().map(|one| history(one).into_iter().map(|image| image.digest).collect()).collect()
+    }
+
+    /// Images, indexes, referrers and signature tags, with tags that move between them.
+    fn push_at_random(&self, random: &mut Random) -> Vec<Vec<u8>> {
+        let mut images = vec![self.push_layers("app", Some("a"), &[b"base"])];
+        let mut others = Vec::new();
+        for number in 0..8 {
+            let (reference, earlier) = (Some(*random.pick(&TAGS)), random.pick(&images).clone());
+            let reference = if random.one_in(4) { None } else { reference };
+            match random.below(5) {
+                0 => {
+                    let index = json!({ "schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [descriptor(&earlier)] });
+                    others.push(self.push_bytes("app", reference, index.to_string().into_bytes()));
+                }
+                1 => {
+                    let more = json!({ "subject": descriptor(&earlier), "annotations": { "n": number.to_string() } });
+                    others.push(self.push_bytes("app", None, image(&[], more)));
+                }
+                2 => {
+                    let sbom = signature_tags(&Digest::sha256(&earlier)).pop().unwrap();
+                    others.push(self.push_layers("app", Some(sbom.as_str()), &[b"sbom", &[number]]));
+                }
+                _ => images.push(self.push_layers("app", reference, &[b"base", &[number]])),
+            }
+        }
+        images.append(&mut others);
+        images
+    }
+}
+
+#[test]
+fn any_deletion_and_its_undo_give_the_same_answers() {
+    for seed in 0..200 {
+        let (machine, mut random) = (Machine::memory(Settings::default()), Random::new(seed));
+        let manifests = machine.push_at_random(&mut random);
+        let before = (machine.answers("app", &manifests), machine.histories());
+        match random.below(4) {
+            0 => machine.remove(random.pick(&machine.tags("app")).as_str()),
+            1 => machine.remove(Digest::sha256(random.pick(&manifests).as_slice()).as_str()),
+            2 => machine.remove_repository(),
+            _ => {
+                let keep = Keep { newest: 1, ..Keep::default() };
+                let pruned = machine.run(machine.registry.retention().prune(&name("app"), keep, false));
+                if pruned.unwrap().removed.is_empty() {
+                    continue;
+                }
+            }
+        }
+        assert_ne!(machine.answers("app", &manifests), before.0, "seed {seed}");
+        machine.simulation.run_for(HOUR * random.below(3) as u32);
+        machine.collect(Wait::Full);
+        let restored = machine.restore(None).unwrap();
+        assert!(restored.lost.is_empty() && restored.replaced.is_empty(), "seed {seed}: {restored:?}");
+        assert_eq!((machine.answers("app", &manifests), machine.histories()), before, "seed {seed}");
+        assert_eq!(machine.in_bin(), [""; 0], "seed {seed}");
+    }
+}
+
+#[test]
+fn a_rename_keeps_all_answers_and_can_be_undone() {
+    for seed in 0..40 {
+        let machine = Machine::memory(Settings::default());
+        let manifests = machine.push_at_random(&mut Random::new(seed));
+        // The time of a signature does not count for retention.
+        let answers = |repository| {
+            let lines = machine.answers(repository, &manifests).into_iter();
+            Vec::from_iter(lines.map(|line| match line.split_once(" Some(") {
+                Some((signature, _)) if line.starts_with("sha256-") => signature.to_owned(),
+                _ => line,
+            }))
+        };
+        let (before, nothing) = (answers("app"), answers("new"));
+        for (from, to) in [("app", "new"), ("new", "app")] {
+            let renamed = machine.run(machine.registry.owner_gate().rename(&context(from), &context(to)));
+            assert_eq!(renamed.unwrap().in_bin, Vec::<Tag>::new(), "seed {seed}");
+            assert_eq!((&answers(to), &answers(from)), (&before, &nothing), "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn a_restore_leaves_a_newer_tag_and_an_earlier_deletion() {
+    on_both(|machine| {
+        for (number, reference) in TAGS.iter().enumerate() {
+            machine.push_layers("app", Some(reference), &[&[number as u8]]);
+        }
+        machine.remove("a");
+        machine.remove_repository();
+        let newer = machine.push_layers("app", Some("b"), &[b"newer"]);
+        let restored = machine.restore(None).unwrap();
+        assert_eq!((restored.replaced[0].tag.clone(), restored.others), (Some(tag("b")), 1));
+        assert_eq!(machine.tags("app"), ["b", "c", "d"]);
+        assert_eq!(machine.manifest("app", "b").unwrap(), newer);
+        assert_eq!(machine.in_bin(), ["b", "a"]);
+        machine.restore(Some("a")).unwrap();
+        assert_eq!(machine.tags("app"), TAGS);
+    });
+}
+
+#[test]
+fn the_bin_keeps_an_image_for_the_grace_period_and_leaves_no_row() {
+    on_both(|machine| {
+        // The other repository releases the layer earlier.
+        let other = machine.push_layers("other", Some("a"), &[b"layer"]);
+        machine.push_layers("app", Some("a"), &[b"layer"]);
+        machine.push_layers("app", Some("a"), &[b"layer", b"more"]);
+        machine
+            .run(machine.registry.deleter().delete_manifest(&name("other"), &Digest::sha256(&other)))
+            .unwrap();
+        machine.simulation.run_for(12 * HOUR);
+        machine.remove_repository();
+        machine.simulation.run_for(23 * HOUR);
+        machine.collect(Wait::Full);
+        assert!(machine.keeps_file(b"layer") && machine.in_bin().contains(&"a".to_owned()));
+        machine.simulation.run_for(2 * HOUR);
+        machine.collect(Wait::Full);
+        assert!(!machine.keeps_file(b"layer"));
+        assert_eq!(machine.restore(None).unwrap_err(), Error::ManifestUnknown);
+        assert_eq!(machine.registry.stored().view().unwrap().accounts("", None, 10).unwrap(), []);
+    });
+}
+
+#[test]
+fn a_restore_gains_no_blob_of_another_repository() {
+    on_both(|machine| {
+        let secret = machine.push_blob("private", b"secret");
+        machine.push_blob("app", b"{}");
+        machine.push_bytes("app", Some("a"), image(&[b"secret"], json!({})));
+        machine.remove_repository();
+        assert_eq!(machine.restore(None).unwrap().lost.len(), 1);
+        assert_eq!(machine.blob("app", &secret), Err(Error::BlobUnknown));
+    });
+}
+
+#[test]
+fn a_purge_removes_one_image_and_keeps_what_others_need() {
+    on_both(|machine| {
+        machine.push_layers("app", Some("a"), &[b"base", b"fine"]);
+        let leaked = machine.push_layers("app", Some("b"), &[b"base", b"secret"]);
+        machine.remove("b");
+        machine.remove_repository();
+        let reference = Reference::Tag(tag("b"));
+        let purged = machine.run(machine.registry.bin().purge(&name("app"), Some(&reference))).unwrap();
+        assert_eq!(purged.kept, BTreeSet::from([&b"base"[..], b"{}"].map(Digest::sha256)));
+        assert!(!machine.keeps_file(b"secret"));
+        assert_eq!(
+            machine.restore(Some(Digest::sha256(&leaked).as_str())).unwrap_err(),
+            Error::ManifestUnknown
+        );
+        assert_eq!(machine.restore(None).unwrap().images.len(), 1);
+        assert_eq!(machine.blob("app", &Digest::sha256(b"base")).unwrap(), &b"base"[..]);
+    });
+}
+
+#[test]
+fn deleted_images_make_room_in_a_quota_and_need_room_to_return() {
+    let quotas =
+        vec![Quota { repositories: vec![Pattern::parse("app").unwrap()], bytes: 15_000, each: false }];
+    let machine = Machine::memory(Settings::from(StorageSettings { quotas, ..Default::default() }));
+    let (first, second) = ([1; 10_000], [2; 10_000]);
+    machine.push_layers("app", Some("a"), &[&first]);
+    machine.remove("a");
+    machine.push_layers("app", Some("b"), &[&second]);
+    assert!(matches!(machine.restore(Some("a")), Err(Error::QuotaExceeded(_))));
+    machine.remove("b");
+    machine.restore(Some("a")).unwrap();
+    assert_eq!(machine.blob("app", &Digest::sha256(&first)).unwrap(), &first[..]);
+    assert_eq!(machine.in_bin(), ["b"]);
+}
+
+#[test]
+fn the_bin_gives_way_to_a_push_that_the_disk_has_no_room_for() {
+    for deletes_repository in [false, true] {
+        let machine = Machine::durable(Simulation::new(3), Settings::default());
+        let (first, second) = (vec![1; 4 << 20], vec![2; 4 << 20]);
+        machine.push_layers("app", Some("a"), &[&first]);
+        if deletes_repository {
+            machine.remove_repository()
+        } else {
+            machine.remove("a")
+        }
+        let disk = machine.simulation.disk();
+        disk.set_capacity(1 << 40);
+        let used = (1 << 40) - disk.free_bytes(Path::new("/")).unwrap();
+        disk.set_capacity(used + (4 << 20));
+        machine.push_layers("other", Some("b"), &[&second]);
+        assert!(!machine.keeps_file(&first) && machine.in_bin().is_empty());
+    }
+}

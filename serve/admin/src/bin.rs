@@ -1,0 +1,140 @@
+//! The bin: lists deleted images, restores them, and purges them.
+
+use std::cmp::Reverse;
+
+use dockless_common::body::response::ResponseBody;
+use dockless_common::call::Call;
+use dockless_common::error::ApiError;
+use dockless_common::lists::warn_if_partial;
+use dockless_oci::{ErrorCode, Reference, RepositoryName};
+use dockless_registry::access::Action;
+use dockless_registry::{BinScope, Deletions, Error};
+use dockless_rest::bin::{BinPage, DeletedImage, Purged, Restore, Restored};
+use dockless_rest::operations as op;
+use http::{Response, StatusCode};
+
+use super::{json, page, read, repository};
+
+fn row(image: dockless_registry::DeletedImage) -> DeletedImage {
+    let dockless_registry::DeletedImage { repository, tag, digest, pushed_ms, deleted_ms, until_ms } = image;
+    DeletedImage { repository, tag, digest, pushed_ms, deleted_ms, until_ms, deleted_by: None }
+}
+
+fn rows(images: Vec<dockless_registry::DeletedImage>) -> Vec<DeletedImage> {
+    images.into_iter().map(row).collect()
+}
+
+/// `GET bin?repository=&n=&after=`
+pub(super) async fn answer_list(call: &Call<'_>) -> Result<Response<ResponseBody>, ApiError> {
+    let listed = Box::pin(list(call, page(&call.query)?.0)).await?;
+    let mut response = json::<op::ListBin>(&listed)?;
+    if !listed.missing.is_empty() {
+        warn_if_partial(response.headers_mut(), &Err(Error::Unavailable(listed.missing.join("; "))));
+    }
+    Ok(response)
+}
+
+/// Up to `n` of the deleted images that the query selects and the caller could pull.
+pub async fn list(call: &Call<'_>, n: usize) -> Result<BinPage, ApiError> {
+    let named = call.query.get("repository").filter(|name| !name.is_empty()).map(repository).transpose()?;
+    let after = page(&call.query)?.1.map(|text| {
+        let after =
+            text.split_once(' ').and_then(|(ms, name)| Some((Reverse(ms.parse().ok()?), name.to_owned())));
+        after.ok_or_else(|| {
+            ApiError::bad(ErrorCode::Unsupported, "`after` must be the `next` of the previous page")
+        })
+    });
+    let after = after.transpose()?;
+    let is_visible = |name: &RepositoryName| call.caller.is_entitled(name, Action::Pull);
+    let (bin, scope) = (call.registry.bin(), named.map_or(BinScope::All, BinScope::Repository));
+    let mut found = bin.list(&scope, &is_visible).await?;
+    let position = |image: &dockless_registry::DeletedImage| {
+        (Reverse(image.deleted_ms), format!("{} {}", image.repository, image.reference()))
+    };
+    found.images.sort_by_cached_key(position);
+    found.images.retain(|image| after.as_ref().is_none_or(|after| position(image) > *after));
+    let has_more = found.images.len() > n;
+    found.images.truncate(n);
+    let last = if has_more { found.images.last().map(position) } else { None };
+    let users = bin.deleted_by(&found.images).await?;
+    let images = found.images.into_iter().zip(users);
+    Ok(BinPage {
+        images: images.map(|(image, deleted_by)| DeletedImage { deleted_by, ..row(image) }).collect(),
+        next: last.map(|(Reverse(deleted_ms), name)| format!("{deleted_ms} {name}")),
+        missing: shown(call, found.missing),
+    })
+}
+
+/// The names of members are for those who may see the state.
+fn shown(call: &Call<'_>, missing: Vec<String>) -> Vec<String> {
+    if call.may_see_state() {
+        missing
+    } else {
+        vec!["a member: it has not answered".to_owned(); missing.len()]
+    }
+}
+
+fn reference(image: Option<&str>) -> Result<Option<Reference>, ApiError> {
+    let parsed = image.map(Reference::parse).transpose();
+    parsed.map_err(|error| ApiError::bad(ErrorCode::ManifestInvalid, error.to_string()))
+}
+
+/// Says what the bin lacks, instead of what the repository does.
+fn refusal(error: Error, repository: &RepositoryName, image: Option<&Reference>) -> ApiError {
+    if error != Error::ManifestUnknown {
+        return error.into();
+    }
+    let message = match image {
+        Some(image) => format!("the bin of {repository} has no image {image} that matches"),
+        None => format!("the bin of {repository} has no such deletion"),
+    };
+    ApiError::new(StatusCode::NOT_FOUND, ErrorCode::ManifestUnknown, message)
+}
+
+/// `POST bin/restore?repository=`
+pub(super) async fn answer_restore(call: &mut Call<'_>) -> Result<Response<ResponseBody>, ApiError> {
+    let name = repository(call.query.get("repository").unwrap_or_default())?;
+    let request = read::<op::RestoreImages>(call).await?;
+    json::<op::RestoreImages>(&Box::pin(restore(call, &name, request)).await?)
+}
+
+/// Restores images for a caller who may push to the repository.
+pub async fn restore(
+    call: &Call<'_>,
+    repository: &RepositoryName,
+    Restore { image, deleted_ms, within_ms }: Restore,
+) -> Result<Restored, ApiError> {
+    let deletions = match (deleted_ms, within_ms) {
+        (None, None) => Deletions::Latest,
+        (Some(deleted_ms), None) => Deletions::At(deleted_ms),
+        (None, Some(within_ms)) => Deletions::Since(call.runtime.clock.unix_ms().saturating_sub(within_ms)),
+        (Some(_), Some(_)) => {
+            return Err(ApiError::bad(ErrorCode::Unsupported, "set either `deleted_ms` or `within_ms`"));
+        }
+    };
+    call.registry.check_not_mirrored(repository)?;
+    let (image, context) = (reference(image.as_deref())?, call.context(repository));
+    let done = call.registry.bin().restore(&context, image.as_ref(), deletions).await;
+    let done = done.map_err(|error| refusal(error, repository, image.as_ref()))?;
+    Ok(Restored {
+        restored: rows(done.images),
+        replaced: rows(done.replaced),
+        lost: rows(done.lost),
+        expiring: done.expiring.iter().map(|tag| format!("{repository}:{tag}")).collect(),
+        others: done.others as u64,
+    })
+}
+
+/// `POST bin/purge?repository=`
+pub(super) async fn purge(call: &mut Call<'_>) -> Result<Response<ResponseBody>, ApiError> {
+    let name = repository(call.query.get("repository").unwrap_or_default())?;
+    let image = reference(read::<op::PurgeImages>(call).await?.image.as_deref())?;
+    let done = call.registry.bin().purge(&name, image.as_ref()).await;
+    let done = done.map_err(|error| refusal(error, &name, image.as_ref()))?;
+    json::<op::PurgeImages>(&Purged {
+        purged: rows(done.images),
+        bytes: done.bytes,
+        kept: done.kept.into_iter().collect(),
+        missing: shown(call, done.missing),
+    })
+}
