@@ -136,7 +136,7 @@ impl Access {
         let guard = Guard {
             rules: current.clone(),
             passwords: passwords.clone(),
-            no_file: Arc::new(Htpasswd::parse(b"").expect("an empty file is valid")),
+            no_file: Arc::new(Htpasswd::empty()),
             accounts: Accounts::new(runtime.clone(), current.clone(), passwords),
             namespaces: std::sync::OnceLock::new(),
             logins: Logins::new(runtime.clone(), &settings),
@@ -273,7 +273,7 @@ impl Access {
         &self.service
     }
 
-    /// Why a changed password file is not in use. During an outage of the LDAP directory, also looks for its end.
+    /// Why a changed password file is not in use, or only in part. During an outage of the LDAP directory, also looks for its end.
     pub fn problem(&self) -> Option<String> {
         self.rules.load().ldap.iter().for_each(Ldap::recheck);
         let passwords = self.guard().and_then(|guard| guard.passwords.as_ref());

@@ -1,6 +1,6 @@
 //! The password file: lines `user:hash` with bcrypt hashes, as written by `htpasswd -B`.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use super::policy::{ANONYMOUS, AUTHENTICATED};
 use super::secret_file::{NotText, decode_text};
@@ -82,45 +82,54 @@ pub enum HtpasswdError {
         /// The reason.
         reason: String,
     },
-    /// A user has two lines.
-    #[error("line {line} of the password file: {user:?} already has a password in line {first}")]
-    Twice {
-        /// Counted from 1.
-        line: usize,
-        /// The first line of the user.
-        first: usize,
-        /// The user.
-        user: String,
-    },
 }
 
 impl Htpasswd {
     /// Parses a file in any encoding and with any line ends that editors write. Empty lines and comments (`#`) are
-    /// skipped, and so are blanks around fields and a third field, as in Apache and nginx. A single invalid line makes
-    /// the file invalid, so that a typing error is noticed.
+    /// skipped, and so are blanks around fields and a third field, as in Apache and nginx. The last line of a user
+    /// counts, as in distribution. A single invalid line makes the file invalid, so that a typing error is noticed.
     pub fn parse(bytes: &[u8]) -> Result<Self, HtpasswdError> {
-        if bytes.len() > FILE_BYTES_MAX {
-            return Err(HtpasswdError::TooLarge(bytes.len()));
+        match Self::parse_valid_lines(bytes) {
+            (file, None) => Ok(file),
+            (_, Some(error)) => Err(error),
         }
+    }
+
+    /// The users whose last line is valid, and the first error.
+    pub(crate) fn parse_valid_lines(bytes: &[u8]) -> (Self, Option<HtpasswdError>) {
+        if bytes.len() > FILE_BYTES_MAX {
+            return (Self::empty(), Some(HtpasswdError::TooLarge(bytes.len())));
+        }
+        let text = match decode_text(bytes) {
+            Ok(text) => text.replace("\r\n", "\n"),
+            Err(NotText { line }) => return (Self::empty(), Some(HtpasswdError::NotText { line })),
+        };
+        let lines: Vec<&str> = text.split(['\n', '\r']).map(str::trim).collect();
         let mut hashes = HashMap::new();
-        let mut lines: HashMap<Box<str>, usize> = HashMap::new();
+        let mut seen = HashSet::new();
         let mut cost_highest = None;
-        let text = decode_text(bytes).map_err(|NotText { line }| HtpasswdError::NotText { line })?;
-        let text = text.replace("\r\n", "\n");
-        for (line, text) in (1..).zip(text.split(['\n', '\r'])) {
-            let text = text.trim();
-            if text.is_empty() || text.starts_with('#') {
+        let mut first_error = None;
+        for (index, text) in lines.into_iter().enumerate().rev() {
+            let name = text.split(':').next().unwrap_or_default().trim();
+            if text.is_empty() || text.starts_with('#') || !seen.insert(name) {
                 continue;
             }
-            let (user, hash) = split_line(line, text)?;
-            let cost = check_hash(line, user, &hash)?;
-            cost_highest = cost_highest.max(Some(cost));
-            if let Some(first) = lines.insert(user.into(), line) {
-                return Err(HtpasswdError::Twice { line, first, user: user.to_owned() });
+            let checked = split_line(index + 1, text)
+                .and_then(|(user, hash)| Ok((check_hash(index + 1, user, &hash)?, hash)));
+            match checked {
+                Ok((cost, hash)) => {
+                    cost_highest = cost_highest.max(Some(cost));
+                    hashes.insert(name.into(), hash.into());
+                }
+                Err(error) => first_error = Some(error),
             }
-            hashes.insert(user.into(), hash.into());
         }
-        Ok(Self { hashes, decoy: decoy(cost_highest.unwrap_or_else(usual_cost)) })
+        (Self { hashes, decoy: decoy(cost_highest.unwrap_or_else(usual_cost)) }, first_error)
+    }
+
+    /// A file without users.
+    pub(crate) fn empty() -> Self {
+        Self { hashes: HashMap::new(), decoy: decoy(usual_cost()) }
     }
 
     /// The hash of a user. For an unknown one, a hash that no password matches and that is as expensive to check as the
@@ -281,6 +290,16 @@ mod tests {
     }
 
     #[test]
+    fn the_last_line_of_a_user_counts() {
+        let [old, new] = ["old", "new"].map(|password| hash_of(password, bcrypt::Version::TwoY));
+        let file = Htpasswd::parse(format!("a:{old}\nb:plain\na:{new}\nb:{new}").as_bytes()).unwrap();
+        assert_eq!((file.hash("a"), file.hash("b")), (Some(&*new), Some(&*new)));
+        let (file, error) = Htpasswd::parse_valid_lines(format!("a:{old}\nb:{old}\na:plain").as_bytes());
+        assert_eq!((file.hash("a"), file.hash("b")), (None, Some(&*old)));
+        assert!(matches!(error, Some(HtpasswdError::HashKind { line: 3, .. })));
+    }
+
+    #[test]
     fn every_bcrypt_kind_verifies() {
         for version in [bcrypt::Version::TwoA, bcrypt::Version::TwoB, bcrypt::Version::TwoY] {
             let text = format!("alice:{}", hash_of("secret", version));
@@ -325,10 +344,7 @@ mod tests {
         check_refused("alice:$2y$10$tooshort", "is damaged: it has 15 characters instead of 60");
         check_refused(&format!("\"alice:{good}\""), "is damaged: it has 61 characters instead of 60");
         check_refused(&format!("a:{}!", &good[..59]), "is damaged");
-        check_refused(
-            &format!("a:{good}\nb:{good}\na:{good}"),
-            "line 3 of the password file: \"a\" already has",
-        );
+        check_refused(&format!("a:{good}\nb:plain\na:plain"), "line 2");
         check_refused(&good.replacen("$04$", "$31$", 1).replacen("$2y", "a:$2y", 1), "has cost 31");
     }
 

@@ -1,18 +1,18 @@
 //! The password file in use, read again when it changes.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dockless_runtime::disk::read_file;
-use dockless_runtime::{Disk, Runtime, Stat};
+use dockless_runtime::{Runtime, Stat};
 use parking_lot::RwLock;
 
 use super::error::OpenError;
 use super::htpasswd::{FILE_BYTES_MAX, Htpasswd};
 
-/// The last valid password file, and whether it is up to date.
+/// The users of the password file, and whether they are up to date.
 pub(super) struct Passwords {
     runtime: Runtime,
     path: PathBuf,
@@ -22,10 +22,9 @@ pub(super) struct Passwords {
     loaded: RwLock<Loaded>,
 }
 
-#[derive(Clone)]
 struct Loaded {
     file: Arc<Htpasswd>,
-    /// The file's metadata when it was read, or when reading it failed.
+    /// The file's metadata when it was read; `None` if it could not be read.
     identity: Option<Stat>,
     problem: Option<Arc<str>>,
     /// When `file` was read, in milliseconds since 1970.
@@ -35,19 +34,16 @@ struct Loaded {
 impl Passwords {
     /// Reads the file. A node does not start with an invalid password file.
     pub(super) fn open(runtime: Runtime, path: PathBuf, check_every: Duration) -> Result<Self, OpenError> {
-        let (identity, file) = load(&*runtime.disk, &path)?;
-        let loaded = Loaded {
-            file: Arc::new(file),
-            identity: Some(identity),
-            problem: None,
-            read_ms: runtime.clock.unix_ms(),
-        };
+        let (loaded, error) = load(&runtime, &path);
+        if let Some(error) = error {
+            return Err(error);
+        }
         let checked_ms = AtomicU64::new(millis(runtime.clock.monotonic()));
         Ok(Self { runtime, path, check_every, checked_ms, loaded: RwLock::new(loaded) })
     }
 
     /// The current users. Checks at most once per `check_every` whether the file changed. If the new file is invalid,
-    /// the last valid one stays in use and [`Passwords::problem`] has the reason.
+    /// only its valid lines count, and [`Passwords::problem`] has the reason.
     pub(super) async fn current(self: &Arc<Self>) -> Arc<Htpasswd> {
         // The users of an empty file are about to be written, as by a test that copies it into a running container.
         if self.due() || self.loaded.read().file.is_empty() {
@@ -79,7 +75,7 @@ impl Passwords {
         loaded.read_ms / 1000 < time_s && loaded.file.hash(user).is_some()
     }
 
-    /// Why the current file is not in use.
+    /// Why the current file is not in use, or only in part.
     pub(super) fn problem(&self) -> Option<Arc<str>> {
         self.loaded.read().problem.clone()
     }
@@ -97,41 +93,38 @@ impl Passwords {
         if found.is_some() && found == self.loaded.read().identity {
             return;
         }
-        let mut next = self.loaded.read().clone();
-        match load(&*self.runtime.disk, &self.path) {
-            Ok((identity, file)) => {
-                tracing::info!(path = %self.path.display(), users = file.len(), "the password file was read again");
-                next = Loaded {
-                    file: Arc::new(file),
-                    identity: Some(identity),
-                    problem: None,
-                    read_ms: self.runtime.clock.unix_ms(),
-                };
+        let (loaded, error) = load(&self.runtime, &self.path);
+        match error {
+            None => {
+                tracing::info!(path = %self.path.display(), users = loaded.file.len(), "the password file was read again")
             }
-            Err(error) => {
-                let problem = error.to_string();
-                if next.problem.as_deref() != Some(&*problem) {
-                    tracing::error!(%problem, "the changed password file is invalid; the last valid one stays in use");
-                }
-                next.problem = Some(problem.into());
-                next.identity = found;
+            Some(problem) if loaded.problem != self.problem() => {
+                tracing::error!(%problem, "only users with a valid line in the password file can log in with it")
             }
+            Some(_) => {}
         }
-        *self.loaded.write() = next;
+        *self.loaded.write() = loaded;
     }
 }
 
-/// The metadata is read first, so that a change during the read is noticed at the next check.
-fn load(disk: &dyn Disk, path: &std::path::Path) -> Result<(Stat, Htpasswd), OpenError> {
-    let unreadable = |source| OpenError::Unreadable { path: path.to_owned(), source };
-    let identity = disk.stat(path).map_err(unreadable)?;
-    let bytes = read_file(disk, path, FILE_BYTES_MAX).map_err(unreadable)?;
-    let file =
-        Htpasswd::parse(&bytes).map_err(|cause| OpenError::Htpasswd { path: path.to_owned(), cause })?;
-    if file.is_empty() {
-        tracing::warn!(path = %path.display(), "the password file has no users, so nobody can log in; add one with: htpasswd -B FILE USER");
-    }
-    Ok((identity, file))
+/// Reads the valid lines. Nothing of an earlier content stays valid: the change may have removed a user or a password.
+fn load(runtime: &Runtime, path: &Path) -> (Loaded, Option<OpenError>) {
+    let disk = &*runtime.disk;
+    // The metadata is read first, so that a change during the read is noticed at the next check.
+    let read = disk.stat(path).and_then(|identity| Ok((identity, read_file(disk, path, FILE_BYTES_MAX)?)));
+    let path = path.to_owned();
+    let (identity, file, error) = match read {
+        Ok((identity, bytes)) => {
+            let (file, cause) = Htpasswd::parse_valid_lines(&bytes);
+            if file.is_empty() && cause.is_none() {
+                tracing::warn!(path = %path.display(), "the password file has no users, so nobody can log in; add one with: htpasswd -B FILE USER");
+            }
+            (Some(identity), file, cause.map(|cause| OpenError::Htpasswd { path, cause }))
+        }
+        Err(source) => (None, Htpasswd::empty(), Some(OpenError::Unreadable { path, source })),
+    };
+    let problem = error.as_ref().map(|error| error.to_string().into());
+    (Loaded { file: Arc::new(file), identity, problem, read_ms: runtime.clock.unix_ms() }, error)
 }
 
 fn millis(duration: Duration) -> u64 {

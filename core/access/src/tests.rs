@@ -369,16 +369,17 @@ fn a_changed_password_file_is_in_force_within_seconds() {
 }
 
 #[test]
-fn a_password_file_that_breaks_or_goes_leaves_the_last_good_one_in_force() {
+fn a_password_file_that_breaks_or_goes_keeps_no_old_password_valid() {
     let fixture = Fixture::new(rules());
-    write(&fixture.simulation, "alice:plain\n");
+    write(&fixture.simulation, &format!("alice:plain\n{}", line("carol", "x")));
     fixture.simulation.run_for(Duration::from_secs(3));
-    assert!(fixture.login("alice", "secret").is_ok());
+    assert!(fixture.login("alice", "secret").is_err() && fixture.login("bob", "hunter2").is_err());
+    assert!(fixture.login("carol", "x").is_ok());
     let problem = fixture.access.problem().unwrap();
     assert!(problem.contains("line 1") && problem.contains(FILE), "{problem}");
     dockless_runtime::Disk::remove(&*fixture.simulation.disk(), Path::new(FILE)).unwrap();
     fixture.simulation.run_for(Duration::from_secs(3));
-    assert!(fixture.login("alice", "secret").is_ok());
+    assert!(fixture.login("carol", "x").is_err());
     assert!(fixture.access.problem().unwrap().contains("cannot be read"));
     write(&fixture.simulation, &line("alice", "mended"));
     fixture.simulation.run_for(Duration::from_secs(3));
