@@ -119,7 +119,8 @@ impl TestNode {
         });
         let handler = handler.expect("the settings of the test are valid");
         let socket = ListenerSocket::Tcp(listener);
-        let listener = BoundListener { socket, plain: true, tls: false, admin: false, objects: None };
+        let listener =
+            BoundListener { socket, plain: true, tls: false, admin: false, debug: false, objects: None };
         let (trigger, requested) = shutdown();
         let (done, served) = oneshot::channel();
         runtime.spawn("test-node", async move {

@@ -1,5 +1,6 @@
 //! The container image: where its data goes, and what it has been given.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use dockless_oci::distribution::ROOT;
@@ -13,6 +14,9 @@ pub(crate) const VARIABLE: &str = "DOCKLESS_IN_IMAGE";
 
 /// The volume of the image's own data directory.
 const OWN_DATA: &str = "/var/lib/dockless";
+
+/// The data directory of a node that only serves a read-only mount, if its user cannot open [`OWN_DATA`].
+const SCRATCH_DATA: &str = "/tmp/dockless";
 
 /// The data directory within distribution's root directory.
 pub(crate) const DATA_FOLDER: &str = "dockless";
@@ -42,8 +46,7 @@ struct Candidate {
 impl<'a> Container<'a> {
     /// `None` outside the image.
     pub fn find(disk: &'a dyn Disk, environment: &[(String, String)]) -> Option<Self> {
-        let is_inside = environment.iter().any(|(name, value)| name == VARIABLE && value == "true");
-        is_inside.then(|| Self { disk, mounts: MountTable::read(disk).unwrap_or_default() })
+        is_in_image(environment).then(|| Self { disk, mounts: MountTable::read(disk).unwrap_or_default() })
     }
 
     /// Whether a path lies in a volume or directory that the user has mounted, and so outlasts the container.
@@ -106,19 +109,73 @@ impl<'a> Container<'a> {
         self.keeps(root) || self.exists(&root.join(ROOT))
     }
 
-    /// The data directory: the image's own, or one in distribution's root directory, where files can be shared.
-    pub(crate) fn data(&self, root: &Path) -> PathBuf {
-        let (own, beside) = (Path::new(OWN_DATA), root.join(DATA_FOLDER));
-        let has_node = |path: &Path| self.exists(&path.join("format"));
-        let is_read_only =
-            self.mounts.containing(&resolve_links(root)).is_some_and(|mount| mount.is_read_only);
-        let of_own = Candidate { has_data: has_node(own), is_kept: self.keeps(own) };
-        let of_root = Candidate {
-            has_data: has_node(&beside) || self.exists(&root.join(ROOT)),
-            is_kept: self.keeps(root),
-        };
-        if is_read_only || prefers_own(of_own, of_root) { own.to_owned() } else { beside }
+    /// Where the user's volume for distribution's images is: at its root directory, or on the way to [`ROOT`].
+    pub(crate) fn volume(&self, root: &Path) -> Option<PathBuf> {
+        let content = root.join(ROOT);
+        let folders = content.ancestors().take_while(|folder| folder.starts_with(root));
+        folders.filter(|folder| self.keeps(folder)).last().map(Path::to_owned)
     }
+
+    fn has_node(&self, data: &Path) -> bool {
+        // Another user's directory cannot be looked into.
+        !self.disk.stat(&data.join("format")).is_err_and(|error| error.kind() != ErrorKind::PermissionDenied)
+    }
+
+    /// Whether distribution's images are on a read-only mount.
+    pub(crate) fn is_read_only(&self, root: &Path) -> bool {
+        let volume = self.volume(root).unwrap_or_else(|| root.to_owned());
+        self.mounts.containing(&resolve_links(&volume)).is_some_and(|mount| mount.is_read_only)
+    }
+
+    /// The data directory: the image's own, or one in the volume of distribution, where files can be shared.
+    pub(crate) fn data(&self, root: &Path) -> PathBuf {
+        let own = Path::new(OWN_DATA);
+        if self.is_read_only(root) {
+            let is_usable = self.keeps(own) || self.disk.list(own).is_ok();
+            return if is_usable { own.to_owned() } else { SCRATCH_DATA.into() };
+        }
+        let volume = self.volume(root);
+        let beside = match &volume {
+            Some(volume) if !self.has_node(&root.join(DATA_FOLDER)) => volume.join(DATA_FOLDER),
+            _ => root.join(DATA_FOLDER),
+        };
+        let of_own = Candidate { has_data: self.exists(&own.join("format")), is_kept: self.keeps(own) };
+        let of_root = Candidate {
+            has_data: self.has_node(&beside) || self.exists(&root.join(ROOT)),
+            is_kept: volume.is_some(),
+        };
+        if prefers_own(of_own, of_root) { own.to_owned() } else { beside }
+    }
+
+    /// Why a node with the data directory `data`, which no volume keeps, would hide or lose images.
+    pub(crate) fn fault_of_mounts(&self, root: &Path, data: &Path) -> Option<String> {
+        let Some(volume) = self.volume(root) else {
+            let inner = self.mounts.points().find(|point| point.starts_with(root.join(ROOT)))?;
+            // A node that has run before has been warned, and must go on for its data to be saved.
+            if self.has_node(data) {
+                return None;
+            }
+            return Some(format!(
+                "`{}` is mounted, but no folder above it, so new images would be lost with the container; mount a \
+                 volume at `{}` too",
+                inner.display(),
+                root.display()
+            ));
+        };
+        let hidden = volume.join(DATA_FOLDER);
+        (self.is_read_only(root) && self.has_node(&hidden)).then(|| {
+            format!(
+                "the images in `{}` cannot be served from a read-only mount; mount it writable, and set \
+                 `DOCKLESS_READ_ONLY=true` to refuse changes",
+                hidden.display()
+            )
+        })
+    }
+}
+
+/// Whether this program runs in a container of the image.
+pub fn is_in_image(environment: &[(String, String)]) -> bool {
+    environment.iter().any(|(name, value)| name == VARIABLE && value == "true")
 }
 
 /// Data stays where it is. A new node takes the volume that the user has mounted.
@@ -180,6 +237,31 @@ mod tests {
             assert_eq!(container.keeps(Path::new("/no/such/dockless")), is_kept, "{root}");
             assert!(!container.keeps(Path::new("/no/other")));
         }
+    }
+
+    #[test]
+    fn the_data_is_in_the_volume_wherever_that_is_mounted() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = resolve_links(folder.path());
+        let with = |point: &str, options: &str| {
+            let point = root.join(point);
+            let table = format!(
+                "1 0 0:1 / / rw - overlay overlay rw\n2 1 8:1 /images {} {options} - ext4 /dev/a rw\n",
+                point.display()
+            );
+            Container { disk: &RealDisk, mounts: MountTable::parse(&table) }
+        };
+        dockless_runtime::disk::create_dir_durable(&RealDisk, &root.join(ROOT).join("blobs")).unwrap();
+        for point in ["", "docker", "docker/registry", ROOT] {
+            assert_eq!(with(point, "rw").volume(&root), Some(root.join(point)));
+            assert!(!with(point, "rw").is_read_only(&root) && with(point, "ro").is_read_only(&root));
+            assert_eq!(with(point, "ro").fault_of_mounts(&root, &root.join("new")), None);
+        }
+        let fault = with("docker/registry/v2/blobs", "rw").fault_of_mounts(&root, &root.join("new"));
+        assert!(fault.unwrap().contains("would be lost"));
+
+        dockless_store::DataDirectory::open(&RealDisk, &root.join(ROOT).join(DATA_FOLDER)).unwrap();
+        assert!(with(ROOT, "ro").fault_of_mounts(&root, &root.join("new")).unwrap().contains("read-only"));
     }
 
     #[test]

@@ -36,6 +36,12 @@ pub struct Distribution {
     pub cache_of: Option<String>,
     /// Its password file, which need not exist yet.
     pub password_file: Option<PathBuf>,
+    /// The addresses of its debug port.
+    pub debug_listen: Vec<String>,
+    /// The path of the metrics there.
+    pub(crate) debug_metrics_path: Option<String>,
+    /// Why no node may start with the mounts of the container.
+    pub unusable_mounts: Option<String>,
     pub(crate) refuses_deletes: bool,
     /// The path below which it answers, without a slash at the end.
     pub(crate) prefix: Option<String>,
@@ -57,6 +63,11 @@ impl Distribution {
 }
 
 impl Settings {
+    /// Whether the node may be in the place of distribution: it has that configuration, or runs in the image.
+    pub fn replaces_distribution(&self) -> bool {
+        self.is_in_image || self.distribution != Distribution::default()
+    }
+
     /// The bucket of the registry that this node replaces, with the folder of its content as the prefix.
     ///
     /// # Errors

@@ -1,6 +1,6 @@
 //! Puts the keys of distribution and of the container image below those that the user has given Dockless.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use dockless_runtime::Disk;
 use toml::{Table, Value};
@@ -65,19 +65,13 @@ impl Layers<'_> {
         }
         let chosen = [&self.overrides, &of_image, &translation.keys, &self.file]
             .map(|keys| keys.get("data")?.as_str());
-        let is_lost = container
-            .as_ref()
-            .zip(chosen.into_iter().flatten().next())
-            .is_some_and(|(container, data)| !container.keeps(Path::new(data)));
-        if is_lost && translation.rest.has_bucket() {
-            translation.set("storage.save_metadata_every", SAVED_WITHOUT_VOLUME);
+        let chosen = chosen.into_iter().flatten().next().map(PathBuf::from);
+        if let (Some(container), Some(data)) = (&container, chosen)
+            && !container.keeps(&data)
+        {
+            guard_against_loss(&mut translation, container, &data, is_set(&own, "data"));
         }
         let Translation { mut keys, mut rest, .. } = translation;
-        if is_lost
-            && (rest.has_bucket() || container.as_ref().is_some_and(|container| container.keeps(&root)))
-        {
-            rest.warnings.push(lost_data(&root, rest.has_bucket()));
-        }
         [self.file, of_image, self.overrides].into_iter().for_each(|over| merge(&mut keys, over));
         rest.warnings.extend(crate::shared::periods::warnings(&keys.clone().into()));
         let mut settings = settings(keys)?;
@@ -97,16 +91,34 @@ fn settings(keys: Table) -> Result<Settings, ConfigError> {
     keys.try_into().map_err(|error: toml::de::Error| ConfigError::Contradiction(error.to_string()))
 }
 
-fn lost_data(root: &Path, has_bucket: bool) -> String {
-    let root = root.display();
-    match has_bucket {
-        true => format!(
+/// Adapts the settings to a data directory that is lost with the container.
+fn guard_against_loss(
+    translation: &mut Translation<'_>,
+    container: &Container<'_>,
+    data: &Path,
+    is_named: bool,
+) {
+    let root = translation.root();
+    if translation.rest.has_bucket() {
+        translation.set("storage.save_metadata_every", SAVED_WITHOUT_VOLUME);
+        translation.rest.warnings.push(format!(
             "tags are saved into the bucket every {SAVED_WITHOUT_VOLUME} and at a stop, so a crash can lose the latest pushes; \
-             mount a volume at `{root}` to prevent that"
-        ),
-        false => format!(
-            "the data directory is in no mounted volume, and is lost with the container; copy it to `{root}/{DATA_FOLDER}`, and \
-             create the container anew without its anonymous volumes"
-        ),
+             mount a volume at `{}` to prevent that",
+            root.display()
+        ));
+        return;
     }
+    if !is_named {
+        translation.rest.unusable_mounts = container.fault_of_mounts(&root, data);
+    }
+    let Some(volume) = container.volume(&root) else { return };
+    if container.is_read_only(&root) && !is_named {
+        translation.set("read_only", true);
+        return;
+    }
+    translation.rest.warnings.push(format!(
+        "the data directory is in no mounted volume, and is lost with the container; copy it to `{}`, and create the \
+         container anew without its anonymous volumes",
+        volume.join(DATA_FOLDER).display()
+    ));
 }

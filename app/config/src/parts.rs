@@ -152,6 +152,8 @@ impl Settings {
             barred: self.distribution.barred(),
             prefix: self.distribution.prefix.clone(),
             basic_realm: self.distribution.basic_realm.clone(),
+            title_case_headers: self.replaces_distribution(),
+            debug_metrics_path: self.distribution.debug_metrics_path.clone(),
         }
     }
 

@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use dockless_config::Settings;
 use dockless_config::failure::Failure;
 use dockless_runtime::Runtime;
 use dockless_runtime::tcp::limit_unsent;
@@ -87,6 +88,18 @@ pub(super) async fn bind(
         }
     }
     Ok(bound)
+}
+
+/// Opens the debug port of distribution, if that is configured and free.
+pub(super) async fn debug_port(runtime: &Runtime, settings: &Settings) -> Vec<Bound> {
+    let addresses = &settings.distribution.debug_listen;
+    if addresses.is_empty() {
+        return Vec::new();
+    }
+    bind(runtime, addresses, Vec::new(), false).await.unwrap_or_else(|failure| {
+        tracing::warn!("`http.debug.addr` has no effect; give it another port: {}", failure.message);
+        Vec::new()
+    })
 }
 
 /// Opens a unix socket that only this user can use.

@@ -31,10 +31,8 @@ pub(super) async fn open(runtime: &Runtime, data: &Path) -> Result<DataDirectory
     opened.map_err(failed("cannot open the data directory"))?.map_err(|error| {
         let failure = Failure::failed(error.to_string());
         match error {
-            DataDirectoryError::Locked { .. } => failure.hint(
-                "stop that one (`dockless status` shows it), or give another directory with `--data`. A Deployment \
-                 of Kubernetes needs the strategy `Recreate`",
-            ),
+            DataDirectoryError::Locked { .. } => failure
+                .hint("stop that one (`dockless status` shows it), or give another directory with `--data`"),
             DataDirectoryError::Io { error, .. } if is_of_path(error.kind()) => {
                 failure.hint("give a directory that this user may write with `--data`")
             }

@@ -54,6 +54,7 @@ impl Embedded {
                 admin,
                 plain: true,
                 tls: false,
+                debug: false,
                 objects: None,
             };
             let (clients, own) =

@@ -34,6 +34,7 @@ pub mod processes;
 mod protection;
 pub mod release;
 pub mod restore;
+mod rollout;
 mod server;
 mod serving;
 mod settings;
@@ -143,12 +144,17 @@ pub fn run(start: Start<'_>) -> LocalBoxFuture<'_, Result<Ended, Failure>> {
 }
 
 async fn run_until_stopped(mut start: Start<'_>) -> Result<Ended, Failure> {
-    let passed = std::mem::take(&mut start.sockets);
+    let mut passed = std::mem::take(&mut start.sockets);
     let mut signals = Signals::catch()?;
-    let context = Context::open(Runtime::real(), &start.settings, &start.data).await?;
+    let machine = Runtime::real();
+    let clients = tokio::select! {
+        clients = Box::pin(rollout::wait_for_turn(&machine, &start.settings, &start.data, &mut passed)) => clients?,
+        () = signals.stop() => return Ok(Ended::Stopped),
+    };
+    let context = Context::open(machine, &start.settings, &start.data).await?;
     let Context { runtime, settings, data, .. } = &context;
     let stateful_set = StatefulSet::open(runtime, settings, data).await?;
-    let sockets = Sockets::bind(&context, passed).await?;
+    let sockets = Sockets::bind(&context, passed, clients).await?;
     tokio::select! {
         resumed = Box::pin(old_registry::resume_from_bucket(runtime, settings, &context.directory)) => resumed?,
         () = signals.stop() => return Err(Failure::failed("stopped before the node had read its bucket")),
@@ -221,6 +227,9 @@ struct Context<'a> {
 
 impl<'a> Context<'a> {
     async fn open(machine: Runtime, settings: &'a Settings, data: &Path) -> Result<Self, Failure> {
+        if let Some(fault) = &settings.distribution.unusable_mounts {
+            return Err(Failure::usage(fault.clone()));
+        }
         let metrics = Arc::new(MetricRegistry::new());
         let data = std::path::absolute(data)
             .map_err(|error| Failure::failed(format!("{}: {error}", data.display())))?;

@@ -88,7 +88,7 @@ impl Listening {
 
     /// Warns about what a node exposes that other machines can reach.
     pub(super) fn warn(&self, settings: &Settings, login: bool, tls: Option<&Certificates>) {
-        if settings.is_in_image || settings.distribution != Default::default() {
+        if settings.replaces_distribution() {
             // k3d and test libraries wait for these words of distribution.
             self.wide.iter().for_each(|address| tracing::info!("listening on {address}"));
         }

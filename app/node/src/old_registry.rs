@@ -141,7 +141,7 @@ pub(super) fn start(context: &Context<'_>, old: Option<Arc<OldRegistry>>, regist
     let (within, registry) = (runtime.clone(), registry.clone());
     runtime.spawn("take over the old registry", async move {
         let reporter = within.reporter();
-        if let Some(takeover) = takeover {
+        if let Some(takeover) = &takeover {
             takeover.run(&reporter).await;
         }
         if let Some(request) = request
@@ -150,6 +150,9 @@ pub(super) fn start(context: &Context<'_>, old: Option<Arc<OldRegistry>>, regist
             tracing::warn!(%error, "cannot delete the untagged manifests for `garbage-collect`; the next start tries again");
         }
         drop(registry);
+        if let Some(takeover) = takeover {
+            takeover.follow().await;
+        }
         // The problem lasts as long as its reporter.
         std::future::pending::<()>().await;
     });

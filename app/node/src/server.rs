@@ -19,7 +19,9 @@ use super::address::Address;
 use super::bind::{self, Bound};
 use super::listening::Listening;
 use super::serving::Serving;
-use super::{Context, Services, admin_socket, audit, mounts, namespaces, objects, swarm, volume_service};
+use super::{
+    Context, Services, admin_socket, audit, mounts, namespaces, objects, rollout, swarm, volume_service,
+};
 
 /// The bound sockets. Connections wait in the kernel until the server starts.
 pub(super) struct Sockets {
@@ -32,11 +34,19 @@ pub(super) struct Sockets {
 }
 
 impl Sockets {
-    pub(super) async fn bind(context: &Context<'_>, passed: Vec<PassedSocket>) -> Result<Self, Failure> {
+    /// Opens them, except for those of `clients` if they are open already.
+    pub(super) async fn bind(
+        context: &Context<'_>,
+        passed: Vec<PassedSocket>,
+        clients: Option<Vec<Bound>>,
+    ) -> Result<Self, Failure> {
         let Context { runtime, settings, directory, .. } = context;
         let (admin, admin_path) =
             admin_socket::bind(runtime, directory, settings.admin_socket.as_deref()).await?;
-        let clients = bind::bind(runtime, &settings.listen, passed, !settings.tls.domains.is_empty()).await?;
+        let clients = match clients {
+            Some(clients) => clients,
+            None => bind::bind(runtime, &settings.listen, passed, !settings.tls.domains.is_empty()).await?,
+        };
         Ok(Self { admin, admin_path, clients, objects: objects::bind(runtime, settings).await? })
     }
 
@@ -47,7 +57,14 @@ impl Sockets {
         objects: &Arc<dyn ObjectApi>,
         settings: &Settings,
     ) -> (Vec<BoundListener>, Vec<BoundListener>) {
-        let own = |socket, admin| BoundListener { socket, admin, plain: admin, tls: false, objects: None };
+        let own = |socket, admin| BoundListener {
+            socket,
+            admin,
+            plain: admin,
+            tls: false,
+            debug: false,
+            objects: None,
+        };
         let clients = self.clients.into_iter().map(|bound| listener(bound, None, settings));
         let of_objects = self.objects.into_iter().map(|bound| listener(bound, Some(objects), settings));
         let own =
@@ -155,7 +172,8 @@ impl Server {
         let volumes = volume_service::start(context, services.volumes.clone(), registry, &daemon).await?;
         handler.add_volumes(volumes.service.clone(), settings.volumes.dockyard.clone());
         let admin_path = sockets.admin_path.clone();
-        let (clients, own) = sockets.into_listeners(members, &objects, settings);
+        let (mut clients, own) = sockets.into_listeners(members, &objects, settings);
+        clients.extend(further_listeners(context).await);
         let serving = Serving::start(runtime, &handler, clients, own);
         let handler = Arc::downgrade(&handler);
         Ok(Self { listening, handler, serving, admin_path, volumes, audit, daemon })
@@ -199,5 +217,27 @@ fn listener(bound: Bound, objects: Option<&Arc<dyn ObjectApi>>, settings: &Setti
             (ListenerSocket::Unix(listener), true, false)
         }
     };
-    BoundListener { socket, admin: false, plain, tls, objects: objects.cloned() }
+    BoundListener { socket, admin: false, plain, tls, debug: false, objects: objects.cloned() }
+}
+
+/// The listeners with which a node stands in for distribution: its debug port, and the ports of a successor.
+async fn further_listeners(context: &Context<'_>) -> Vec<BoundListener> {
+    let Context { runtime, settings, data, .. } = context;
+    let for_debugging =
+        |bound| BoundListener { plain: true, tls: false, debug: true, ..listener(bound, None, settings) };
+    // Its usual number is that of a swarm or cluster, which has opened its own port by now.
+    let mut listeners: Vec<_> =
+        bind::debug_port(runtime, settings).await.into_iter().map(for_debugging).collect();
+    if let Some(ports) = rollout::borrow_ports(settings, data) {
+        let (socket, plain) = (ListenerSocket::Borrowed(ports), settings.http.plain_http);
+        listeners.push(BoundListener {
+            socket,
+            plain,
+            tls: !plain,
+            admin: false,
+            debug: false,
+            objects: None,
+        });
+    }
+    listeners
 }

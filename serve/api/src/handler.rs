@@ -210,6 +210,7 @@ impl Handler {
             // Whatever a guest says, its requests are not those of a client on this machine.
             parts.headers.insert(reply::AGENT, HeaderValue::from_static("1"));
         }
+        let routed = if connection.debug { self.route_debug_request(&mut parts) } else { Ok(()) };
         let prefix = self.strip_prefix(&mut parts);
         ollama::move_token_to_header(&mut parts);
         let origin = self.proxies.origin(connection, &parts.uri, &parts.headers);
@@ -222,7 +223,7 @@ impl Handler {
         let current = self.await_settings(&parts, connection).await;
         let is_open_read = parts.method.is_safe() && !connection.admin && !self.access.required();
         let initiator = self.initiator(&parts, connection, &origin);
-        let mut response = match (current, &connection.objects) {
+        let mut response = match (routed.and(current), &connection.objects) {
             (Err(error), _) => error.into_response(),
             (_, Some(api)) if !self.refuses_plain(connection) => {
                 // Object storage decides itself, because signed requests of other origins are legitimate.

@@ -21,4 +21,4 @@ pub use dockless_common::telemetry::details::Details as AuditDetails;
 pub use dockless_common::telemetry::recent::RecentEvents;
 pub use dockless_common::telemetry::{ContinueTrace, Telemetry};
 pub use handler::{BUCKETS_PREFIX, Handler, HandlerParts};
-pub use server::{BoundListener, Duplex, ListenerSocket, MemberStream, Served, serve};
+pub use server::{BorrowedListeners, BoundListener, Duplex, ListenerSocket, MemberStream, Served, serve};

@@ -12,6 +12,8 @@ pub(crate) mod stream;
 mod tests;
 mod timer;
 
+use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,7 +23,8 @@ use dockless_common::objects::ObjectApi;
 pub use dockless_runtime::Duplex;
 use dockless_runtime::{Shutdown, shutdown, timeout};
 use futures_util::future::{BoxFuture, join_all};
-use tokio::net::{TcpListener, UnixListener};
+use futures_util::stream::BoxStream;
+use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::handler::Handler;
@@ -44,6 +47,17 @@ pub enum ListenerSocket {
     Unix(UnixListener),
     /// Connections from other members of the swarm, accepted and authenticated elsewhere.
     Members(mpsc::Receiver<MemberStream>),
+    /// The TCP ports of other processes.
+    Borrowed(BorrowedListeners),
+}
+
+/// The connections to the ports that other processes have lent to this one. Each is accepted when it is asked for.
+pub struct BorrowedListeners(pub BoxStream<'static, io::Result<(TcpStream, SocketAddr)>>);
+
+impl std::fmt::Debug for BorrowedListeners {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("BorrowedListeners").finish_non_exhaustive()
+    }
 }
 
 /// A connection to the port for members.
@@ -71,6 +85,8 @@ pub struct BoundListener {
     pub tls: bool,
     /// Whether `/admin/v1` is served. Only for a unix socket that nobody but the operator can open.
     pub admin: bool,
+    /// Whether only the health and the metrics are served, as at `http.debug.addr` of distribution.
+    pub debug: bool,
     /// Answers all requests on this socket instead of the registry.
     pub objects: Option<Arc<dyn ObjectApi>>,
 }
@@ -84,6 +100,7 @@ impl BoundListener {
             }
             ListenerSocket::Unix(_) => "a unix socket".to_owned(),
             ListenerSocket::Members(_) => "the port for other members".to_owned(),
+            ListenerSocket::Borrowed(_) => "the port of another process".to_owned(),
         }
     }
 }

@@ -75,6 +75,8 @@ pub struct Connection {
     pub scheme: Scheme,
     /// Whether `/admin/v1` is served: only on the operator's socket.
     pub admin: bool,
+    /// Whether only the health and the metrics are served, as at `http.debug.addr` of distribution.
+    pub debug: bool,
     /// Whether requests are refused because the listener accepts only HTTPS.
     pub refuse_plain: bool,
     /// Answers the requests instead of the registry.
@@ -86,6 +88,6 @@ pub struct Connection {
 impl Connection {
     /// A connection without a socket, for requests from within the process.
     pub fn new(peer: Peer, scheme: Scheme, admin: bool) -> Self {
-        Self { peer, scheme, admin, refuse_plain: false, objects: None, activity: None }
+        Self { peer, scheme, admin, debug: false, refuse_plain: false, objects: None, activity: None }
     }
 }

@@ -44,6 +44,10 @@ pub struct Settings {
     /// The realm of challenges for Basic authentication. They replace those for tokens while all users have the same
     /// permissions.
     pub basic_realm: Option<String>,
+    /// Whether header names have capitals over HTTP/1.1, as in distribution. Scripts search for them in that form.
+    pub title_case_headers: bool,
+    /// The path of the metrics on a debug listener; `None` if it has none.
+    pub debug_metrics_path: Option<String>,
 }
 
 /// Which older protocols are answered. All show the same images and obey the same access rules.
@@ -86,6 +90,8 @@ impl Default for Settings {
             barred: Actions::NONE,
             prefix: None,
             basic_realm: None,
+            title_case_headers: false,
+            debug_metrics_path: None,
         }
     }
 }

@@ -25,6 +25,12 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// How long the old storage is still asked after the last image, for requests that had missed it in the ledger.
 const ASKED_AFTERWARDS: Duration = Duration::from_secs(60);
 
+/// For how long after a node's first start the old registry may still take pushes, as during a rolling update.
+const OVERLAP: Duration = Duration::from_secs(600);
+
+/// The least pause between two searches for those pushes.
+const FOLLOW_EVERY: Duration = Duration::from_secs(5);
+
 /// The deepest nesting of indexes.
 const DEPTH_MAX: usize = 8;
 
@@ -116,6 +122,40 @@ impl Takeover {
         })
     }
 
+    /// Also takes the tags that the old registry gets while it still runs beside a new node.
+    pub fn follow(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if self.store.is_none() || self.old.is_cache() {
+                return;
+            }
+            let clock = &self.runtime.clock;
+            let mut pause = FOLLOW_EVERY;
+            while Duration::from_millis(clock.unix_ms().saturating_sub(self.old.record.began_ms)) < OVERLAP {
+                clock.sleep(pause).await;
+                let began = clock.monotonic();
+                if let Err(Obstacle::NoLinks(_)) = self.take_new_tags().await {
+                    return;
+                }
+                // A large storage is searched for at most a fifth of the time.
+                pause = FOLLOW_EVERY.max(clock.monotonic().saturating_sub(began) * 4);
+            }
+        })
+    }
+
+    async fn take_new_tags(&self) -> Result<(), Obstacle> {
+        for repository in self.old.storage.repositories().await? {
+            for tag in self.old.storage.tags(&repository).await? {
+                let taken = self.take_tag(&repository, &tag).await;
+                self.old.record.save().await.map_err(|error| Obstacle::ForNow(error.to_string()))?;
+                // Each start names the images that are damaged.
+                if !matches!(taken, Err(Obstacle::Image(_))) {
+                    taken?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the number of tags and manifests that are left in the old storage because of a fault.
     async fn take_all(&self) -> Result<usize, Obstacle> {
         let pending = self.old.pending().await?;
@@ -137,7 +177,7 @@ impl Takeover {
         if left == 0 {
             tracing::info!(
                 "all images of the old registry are taken over; deleting an image frees its space once you have deleted the \
-                 folder `docker` of the old storage"
+                 folders `blobs` and `repositories` of the old storage"
             );
             let (old, clock) = (self.old.clone(), self.runtime.clock.clone());
             self.runtime.spawn("leave the old registry", async move {

@@ -1,6 +1,7 @@
 //! The keys of distribution that have no key of Dockless.
 
 use dockless_testkit::process::binary;
+use dockless_testkit::wait::blocking::until;
 
 use super::Site;
 use crate::inside::network::Network;
@@ -79,14 +80,41 @@ fn below_a_prefix_all_addresses_have_it() {
     site.push_new("app:1", 1);
     site.push("1", "app:2").ok();
     let begun = site.curl("--include --request POST", "/my/registry/v2/app/blobs/uploads/").ok();
-    let upload = begun.lines().find_map(|line| line.strip_prefix("location: ")).unwrap();
+    let upload = begun.lines().find_map(|line| line.strip_prefix("Location: ")).unwrap();
     assert!(upload.starts_with("/my/registry/v2/app/blobs/uploads/"), "{upload}");
     assert_eq!(site.status("", upload), 204);
     contains_all(
         &site.curl("--include", "/my/registry/v2/app/tags/list?n=1").ok(),
-        &["link: </my/registry/v2/app/tags/list?"],
+        &["Link: </my/registry/v2/app/tags/list?"],
     );
     assert_eq!(site.status("", "/my/registry/"), 200);
+}
+
+#[test]
+fn scripts_find_headers_with_their_capitals_in_both_registries() {
+    let mut site = Site::new();
+    let old = site.old();
+    let digest = format!("\nDocker-Content-Digest: {}", site.push_new("app:1", 1).digest);
+    let options = "--head --header Accept:application/vnd.oci.image.manifest.v1+json";
+    let expected = [digest.as_str(), "\nContent-Type: ", "\nContent-Length: ", "\nEtag: "];
+    contains_all(&site.curl(options, "/v2/app/manifests/1").ok(), &expected);
+    drop(old);
+    let _node = site.node();
+    contains_all(&site.curl(options, "/v2/app/manifests/1").ok(), &expected);
+}
+
+#[test]
+fn the_debug_port_has_the_health_and_the_metrics_and_nothing_else() {
+    let (site, debug) = (Site::new(), Site::new());
+    let keys =
+        format!("debug: {{addr: '127.0.0.1:{}', prometheus: {{enabled: true, path: /m}}}}", debug.port);
+    site.configure("", &keys, "");
+    let _node = site.node();
+    assert_eq!(debug.status("", "/debug/health"), 200);
+    contains_all(&debug.curl("", "/m").ok(), &["# TYPE dockless_"]);
+    for path in ["/", "/v2/", "/v2/_catalog", "/metrics", "/api/v1/status"] {
+        assert_eq!(debug.status("", path), 404, "{path}");
+    }
 }
 
 #[test]
@@ -115,4 +143,37 @@ fn in_the_image_plain_http_ends_when_logins_begin() {
     site.sandbox.write("settings.toml", "access.accounts = true");
     site.dockless("settings apply --yes settings.toml").ok();
     assert_eq!([status("http"), status("https")], ["400", "401"]);
+}
+
+#[test]
+fn in_the_image_a_second_node_on_the_volume_answers_and_takes_over() {
+    let (mut site, mut next) = (Site::new(), Site::new());
+    let data = site.sandbox.path("volume/dockless");
+    let variables = [("DOCKLESS_IN_IMAGE", "true"), ("DOCKLESS_DATA", data.to_str().unwrap())];
+    let first = site.start(binary(), &variables);
+    let before = site.push_new("app:1", 1);
+    // One that is withdrawn frees its port.
+    drop(next.start(binary(), &variables));
+    until("the port is free", || std::net::TcpListener::bind(("127.0.0.1", next.port)).is_ok());
+
+    let _second = next.start(binary(), &variables);
+    let during = next.push_new("app:2", 2);
+    contains_all(&site.curl("--head", "/v2/app/manifests/2").ok(), &[during.digest.as_str()]);
+    drop(first);
+    next.serves("app:2", &during);
+    contains_all(&next.curl("--head", "/v2/app/manifests/1").ok(), &[before.digest.as_str()]);
+    next.push_new("app:3", 3);
+}
+
+#[test]
+fn in_the_image_a_second_node_says_why_it_cannot_answer() {
+    let (site, next) = (Site::new(), Site::new());
+    let first = site.node();
+    let data = site.sandbox.path("volume/dockless");
+    let _second =
+        next.start(binary(), &[("DOCKLESS_IN_IMAGE", "true"), ("DOCKLESS_DATA", data.to_str().unwrap())]);
+    assert_eq!(next.status("", "/"), 200);
+    contains_all(&next.curl("--head", "/v2/").ok(), &["503", "takes over when"]);
+    drop(first);
+    until("it serves", || next.curl("--fail", "/v2/").run().succeeded());
 }

@@ -229,3 +229,22 @@ fn a_bucket_keeps_old_and_new_images_without_a_volume() {
     site.serves("team/app:2", &pushed);
     contains_all(&site.curl("", "/v2/team/app/tags/list").ok(), &[r#"["1","2"]"#]);
 }
+
+#[test]
+fn pushes_that_the_old_registry_takes_during_a_rollout_arrive() {
+    let (mut before, site) = (Site::new(), Site::new());
+    let _old = before.old();
+    before.push_new("app:1", 1);
+    let volume = before.sandbox.path("volume");
+    let _node =
+        site.start(binary(), &[("REGISTRY_STORAGE_FILESYSTEM_ROOTDIRECTORY", volume.to_str().unwrap())]);
+    site.logs(TAKEN_OVER);
+    let (moved, added) = (before.push_new("app:1", 2), before.push_new("other:1", 3));
+    for (repository, image) in [("app", moved), ("other", added)] {
+        until("the node has the tag", || {
+            let head = site.curl("--head", &format!("/v2/{repository}/manifests/1")).ok();
+            head.contains(image.digest.as_str())
+                && fs::metadata(before.old_layer(&image)).unwrap().nlink() == 2
+        });
+    }
+}

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use dockless_config::failure::{Exit, Failure};
 use dockless_node::PRUNE_FILE;
+use dockless_oci::distribution::ROOT;
 use dockless_registry::access::Namespace;
 use dockless_rest::operations as op;
 use dockless_rest::storage::{Prune, Pruned};
@@ -59,7 +60,7 @@ impl GarbageCollect {
                 .run()
                 .await?;
         }
-        let old = settings.distribution.directory.map(|root| root.join("docker"));
+        let old = settings.distribution.directory.map(|root| root.join(ROOT).join("blobs"));
         if let Some(old) = old.filter(|old| Runtime::real().disk.stat(old).is_ok()) {
             output::note(&format!(
                 "note: images of the old registry keep their space while `{}` exists",

@@ -41,6 +41,7 @@ impl<'a> Translation<'a> {
         this.check_keys()?;
         this.copy_keys()?;
         this.address()?;
+        this.debug_port()?;
         this.url()?;
         this.logins()?;
         this.proxy()?;
@@ -152,20 +153,43 @@ impl<'a> Translation<'a> {
             return Err(values.invalid("http.tls.letsencrypt", "needs the names of the registry in `hosts`"));
         }
         let Some(address) = values.text("http.addr")? else { return Ok(()) };
-        let listen = match (values.text("http.net")?, address.rsplit_once(':')) {
-            (Some("unix"), _) => vec![format!("unix:{address}")],
-            // Go listens on both kinds of address for each of these.
-            (_, Some(("" | "0.0.0.0" | "[::]", port))) if port.parse::<u16>().is_ok() => {
-                vec![format!("0.0.0.0:{port}"), format!("[::]:{port}")]
-            }
-            _ => {
-                let found =
-                    address.to_socket_addrs().ok().and_then(|all| all.min_by_key(|one| one.is_ipv6()));
-                let why = "is not an address of this machine with a port, such as `:5000`";
-                vec![found.ok_or_else(|| values.invalid("http.addr", why))?.to_string()]
-            }
+        let listen = match values.text("http.net")? {
+            Some("unix") => vec![format!("unix:{address}")],
+            _ => self.tcp_addresses("http.addr", address)?,
         };
         self.set("listen", listen);
+        Ok(())
+    }
+
+    /// The addresses to listen on for the value of the key `path`.
+    fn tcp_addresses(&self, path: &str, address: &str) -> Result<Vec<String>, ConfigError> {
+        // Go listens on both kinds of address for each of these.
+        if let Some(("" | "0.0.0.0" | "[::]", port)) = address.rsplit_once(':')
+            && port.parse::<u16>().is_ok()
+        {
+            return Ok(vec![format!("0.0.0.0:{port}"), format!("[::]:{port}")]);
+        }
+        let found = address.to_socket_addrs().ok().and_then(|all| all.min_by_key(|one| one.is_ipv6()));
+        let why = "is not an address of this machine with a port, such as `:5000`";
+        Ok(vec![found.ok_or_else(|| self.values.invalid(path, why))?.to_string()])
+    }
+
+    fn debug_port(&mut self) -> Result<(), ConfigError> {
+        let values = self.values;
+        let Some(address) = values.text("http.debug.addr")? else { return Ok(()) };
+        if !values.names("http.debug.tls").is_empty() {
+            return Ok(());
+        }
+        match self.tcp_addresses("http.debug.addr", address) {
+            Ok(addresses) => self.rest.debug_listen = addresses,
+            Err(_) => {
+                self.warn(&values.origin("http.debug.addr"), "it is no address with a port, such as `:5001`")
+            }
+        }
+        if values.switch("http.debug.prometheus.enabled")? == Some(true) {
+            let path = values.text("http.debug.prometheus.path")?.unwrap_or("/metrics");
+            self.rest.debug_metrics_path = Some(path.to_owned());
+        }
         Ok(())
     }
 
@@ -191,7 +215,7 @@ impl<'a> Translation<'a> {
             );
         }
         if !origins.is_empty() {
-            self.set("http.allowed_origins", origins);
+            self.set("http.allowed_origins", origins.iter().map(|url| without_path(url)).collect::<Vec<_>>());
         }
         Ok(())
     }
@@ -387,4 +411,9 @@ impl<'a> Translation<'a> {
         }
         Ok(())
     }
+}
+
+/// The origin of a page's address.
+fn without_path(url: &str) -> &str {
+    url.match_indices('/').nth(2).map_or(url, |(slash, _)| &url[..slash])
 }

@@ -90,6 +90,11 @@ fn variables_become_keys() {
             "http.allowed_origins",
             r#"["http://ui.lan"]"#,
         ),
+        (
+            &["REGISTRY_HTTP_HEADERS_Access-Control-Allow-Origin=[http://ui.lan:81/registry/]"],
+            "http.allowed_origins",
+            r#"["http://ui.lan:81"]"#,
+        ),
         (&["REGISTRY_STORAGE_MAINTENANCE_READONLY={\"enabled\":true}"], "read_only", "true"),
         (&["REGISTRY_STORAGE_MAINTENANCE_READONLY_ENABLED=Yes"], "read_only", "true"),
         (&["REGISTRY_AUTH=htpasswd", "REGISTRY_AUTH_HTPASSWD_PATH=\"/a b\""], "access.htpasswd", r#""/a b""#),

@@ -1,8 +1,11 @@
-//! Where a node that replaces CNCF distribution answers as that registry does: below a prefix, and with Basic challenges.
+//! Where a node that replaces CNCF distribution answers as that registry does: below a prefix, with Basic challenges, and
+//! on a debug port.
 
 use dockless_common::body::response::ResponseBody;
 use dockless_common::connection::{Connection, Peer};
+use dockless_common::error::ApiError;
 use dockless_common::reply;
+use dockless_oci::ErrorCode;
 use http::request::Parts;
 use http::{Response, StatusCode, header};
 
@@ -21,6 +24,20 @@ impl Handler {
         parts.uri = http::Uri::from_parts(uri).ok()?;
         reply::set(&mut parts.headers, FORWARDED_PREFIX, prefix);
         Some(prefix)
+    }
+
+    /// Gives a request to the debug port the path that the node has for it. Nothing else is served there.
+    pub(super) fn route_debug_request(&self, parts: &mut Parts) -> Result<(), ApiError> {
+        let path = parts.uri.path();
+        if path == "/debug/health" {
+            parts.uri = http::Uri::from_static("/healthz");
+        } else if self.settings.debug_metrics_path.as_deref() == Some(path) {
+            parts.uri = http::Uri::from_static("/metrics");
+        } else {
+            let message = "the debug port has only `/debug/health`, and the metrics if `http.debug.prometheus` enables them";
+            return Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::Unsupported, message));
+        }
+        Ok(())
     }
 
     /// Asks for a password instead of a token, if tokens could add nothing. Other nodes always get tokens.

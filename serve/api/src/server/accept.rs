@@ -36,6 +36,7 @@ pub(super) async fn run(
         plain: listener.plain,
         tls: listener.tls,
         admin: listener.admin,
+        debug: listener.debug,
         objects: listener.objects.clone(),
     };
     let serve = |socket, peer, permit: OwnedSemaphorePermit| {
@@ -124,12 +125,17 @@ impl Admission<'_> {
 }
 
 fn poll_accept(socket: &mut ListenerSocket, context: &mut Context<'_>) -> Poll<io::Result<(Socket, Peer)>> {
+    let of_tcp = |(stream, address): (TcpStream, _)| {
+        // Responses are written whole, so waiting to fill a packet would only add delay.
+        let _ = stream.set_nodelay(true);
+        (Socket::Tcp(stream), Peer::Tcp(address))
+    };
     match socket {
-        ListenerSocket::Tcp(listener) => listener.poll_accept(context).map_ok(|(stream, address)| {
-            // Responses are written whole, so waiting to fill a packet would only add delay.
-            let _ = stream.set_nodelay(true);
-            (Socket::Tcp(stream), Peer::Tcp(address))
-        }),
+        ListenerSocket::Tcp(listener) => listener.poll_accept(context).map_ok(of_tcp),
+        ListenerSocket::Borrowed(listeners) => match listeners.0.as_mut().poll_next(context) {
+            Poll::Ready(Some(accepted)) => Poll::Ready(accepted.map(of_tcp)),
+            Poll::Ready(None) | Poll::Pending => Poll::Pending,
+        },
         ListenerSocket::Unix(listener) => {
             listener.poll_accept(context).map_ok(|(stream, _)| (Socket::Unix(stream), Peer::Unix))
         }

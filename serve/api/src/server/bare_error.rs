@@ -16,7 +16,10 @@ pub(crate) fn replacement(head: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
     let text = std::str::from_utf8(head).ok()?;
-    if !text.ends_with("\r\n\r\n") || text.contains("x-request-id") || !text.contains("content-length: 0\r\n")
+    let lower = text.to_ascii_lowercase();
+    if !text.ends_with("\r\n\r\n")
+        || lower.contains("x-request-id")
+        || !lower.contains("content-length: 0\r\n")
     {
         return None;
     }
@@ -54,6 +57,7 @@ mod tests {
         let replacement = String::from_utf8(replacement(bare).unwrap()).unwrap();
         assert!(replacement.starts_with("HTTP/1.1 431 Request Header Fields Too Large\r\n"), "{replacement}");
         assert!(replacement.contains("the request head is too large"), "{replacement}");
+        assert!(super::replacement(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n").is_some());
         for ours in [
             &b"HTTP/1.1 404 Not Found\r\nx-request-id: 1\r\ncontent-length: 0\r\n\r\n"[..],
             b"HTTP/1.1 204 No Content\r\ncontent-length: 0\r\n\r\n",

@@ -53,11 +53,12 @@ const CONNECTION_WINDOW: u32 = 4 << 20;
 /// Applies the HTTP/1.1 settings. A macro, because the builder for both versions and the one for HTTP/1.1 share no
 /// type.
 macro_rules! set_http1 {
-    ($builder:expr, $timer:expr, $settings:expr) => {
+    ($builder:expr, $timer:expr, $settings:expr, $title_case:expr) => {
         $builder
             .timer($timer)
             // hyper's clock runs while a connection is idle, too; `Stream` has the shorter one for heads.
             .header_read_timeout($settings.keep_alive_timeout)
+            .title_case_headers($title_case)
             .max_headers(HEADERS_MAX)
             .max_buf_size(BUFFER_BYTES)
     };
@@ -69,6 +70,7 @@ pub(super) struct ListenerPolicy {
     pub(super) plain: bool,
     pub(super) tls: bool,
     pub(super) admin: bool,
+    pub(super) debug: bool,
     pub(super) objects: Option<Arc<dyn ObjectApi>>,
 }
 
@@ -79,12 +81,42 @@ pub(super) enum Socket {
     Member(Box<dyn Duplex>),
 }
 
+/// What hyper makes connections from.
+struct Builders {
+    /// For a connection that may be HTTP/2.
+    any: auto::Builder<SpawnExecutor>,
+    http1: http1::Builder,
+}
+
+impl Builders {
+    fn new(handler: &Handler, title_case: bool) -> Self {
+        let settings = &handler.settings;
+        let timer = ClockTimer::new(handler.runtime.clock.clone());
+        let mut builder = auto::Builder::new(SpawnExecutor(handler.runtime.clone()));
+        set_http1!(builder.http1(), timer.clone(), settings, title_case);
+        let mut http1 = http1::Builder::new();
+        set_http1!(http1, timer.clone(), settings, title_case);
+        builder
+            .http2()
+            .timer(timer)
+            .max_concurrent_streams(STREAMS_MAX)
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .max_send_buf_size(BUFFER_BYTES)
+            .max_header_list_size(u32::try_from(BUFFER_BYTES).unwrap_or(u32::MAX))
+            .keep_alive_interval(settings.keep_alive_timeout / 4)
+            .keep_alive_timeout(settings.header_timeout);
+        Self { any: builder, http1 }
+    }
+}
+
 /// Shared by all connections.
 pub(super) struct Server {
     pub(super) handler: Arc<Handler>,
     pub(super) connections: Connections,
-    builder: auto::Builder<SpawnExecutor>,
-    pub(super) http1: http1::Builder,
+    builders: Builders,
+    /// Clients of object storage take the names of an object's metadata from headers, so these stay in lower case.
+    builders_for_objects: Builders,
     pub(super) limits: StreamLimits,
     placeholder: Placeholder,
     pub(super) draining: Shutdown,
@@ -100,26 +132,11 @@ impl Server {
             header_timeout: settings.header_timeout,
             idle_timeout: settings.idle_timeout,
         };
-        let timer = ClockTimer::new(handler.runtime.clock.clone());
-        let mut builder = auto::Builder::new(SpawnExecutor(handler.runtime.clone()));
-        set_http1!(builder.http1(), timer.clone(), settings);
-        let mut http1 = http1::Builder::new();
-        set_http1!(http1, timer.clone(), settings);
-        builder
-            .http2()
-            .timer(timer)
-            .max_concurrent_streams(STREAMS_MAX)
-            .initial_stream_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(CONNECTION_WINDOW)
-            .max_send_buf_size(BUFFER_BYTES)
-            .max_header_list_size(u32::try_from(BUFFER_BYTES).unwrap_or(u32::MAX))
-            .keep_alive_interval(settings.keep_alive_timeout / 4)
-            .keep_alive_timeout(settings.header_timeout);
         let connections = Connections::new(&handler.runtime, super::connections_max(&handler));
         Self {
             connections,
-            builder,
-            http1,
+            builders: Builders::new(&handler, settings.title_case_headers),
+            builders_for_objects: Builders::new(&handler, false),
             limits,
             placeholder: Placeholder::default(),
             draining,
@@ -174,6 +191,7 @@ impl Server {
             let stream = SendfileStream::new(stream, sendfile);
             let mut connection = Connection::new(peer, Scheme::Http, policy.admin);
             connection.refuse_plain = !policy.plain;
+            connection.debug = policy.debug;
             connection.objects.clone_from(&policy.objects);
             return Box::pin(self.http(stream, activity, connection, !may_be_http2(first))).await;
         }
@@ -257,6 +275,7 @@ impl Server {
     {
         let stream = Stream::new(io, activity.clone(), self.handler.runtime.clock.clone(), self.limits);
         connection.activity = Some(activity.clone());
+        let builders = if connection.objects.is_some() { &self.builders_for_objects } else { &self.builders };
         let connection = Arc::new(connection);
         let handler = self.handler.clone();
         let service = service_fn(move |request| {
@@ -264,10 +283,10 @@ impl Server {
             async move { Ok::<_, Infallible>(handler.handle(request, &connection).await) }
         });
         if only_http1 {
-            return self.http1(stream, &activity, service).await;
+            return self.http1(&builders.http1, stream, &activity, service).await;
         }
         // Boxed, so that other connections do not reserve the space.
-        let mut serving = Box::pin(self.builder.serve_connection(TokioIo::new(stream), service));
+        let mut serving = Box::pin(builders.any.serve_connection(TokioIo::new(stream), service));
         let ended = tokio::select! {
             ended = serving.as_mut() => ended,
             () = self.closing(Some(&activity)) => {

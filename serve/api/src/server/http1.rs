@@ -10,6 +10,7 @@ use dockless_common::body::response::ResponseBody;
 use dockless_common::connection::activity::Activity;
 use dockless_runtime::timeout;
 use hyper::body::Incoming;
+use hyper::server::conn::http1::Builder;
 use hyper::service::HttpService;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
@@ -26,6 +27,7 @@ impl Server {
     /// Serves an HTTP/1.1 connection until it ends.
     pub(super) async fn http1<S, H>(
         &self,
+        builder: &Builder,
         mut stream: Stream<S>,
         activity: &Activity,
         mut service: H,
@@ -38,7 +40,7 @@ impl Server {
         loop {
             let heads = activity.heads();
             // Boxed, so that a parked connection does not reserve the space.
-            let mut serving = Box::new(self.http1.serve_connection(TokioIo::new(stream), service));
+            let mut serving = Box::new(builder.serve_connection(TokioIo::new(stream), service));
             let is_idle = tokio::select! {
                 biased;
                 ended = &mut serving => return ended.map_err(io::Error::other),

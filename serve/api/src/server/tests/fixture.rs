@@ -64,6 +64,7 @@ impl RunningServer {
             plain: speaks.plain,
             tls: speaks.tls,
             admin: false,
+            debug: false,
             objects: None,
         };
         let (stop, stopping) = shutdown();

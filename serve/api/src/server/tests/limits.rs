@@ -116,7 +116,14 @@ async fn listeners_without_clients_leave_the_limit_to_the_others() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         addresses.push(listener.local_addr().unwrap());
         let socket = ListenerSocket::Tcp(listener);
-        listeners.push(BoundListener { socket, plain: true, tls: false, admin: false, objects: None });
+        listeners.push(BoundListener {
+            socket,
+            plain: true,
+            tls: false,
+            admin: false,
+            debug: false,
+            objects: None,
+        });
     }
     let (_stop, stopping) = shutdown();
     let serving = serve(server.handler.clone(), listeners, stopping);
@@ -142,7 +149,7 @@ async fn listeners_without_clients_leave_the_limit_to_the_others() {
 async fn an_idle_connection_reserves_no_room_for_a_tls_handshake() {
     let running = RunningServer::plain(Settings::default()).await;
     let server = Server::new(running.handler.clone(), shutdown().1, shutdown().1);
-    let policy = ListenerPolicy { plain: true, tls: true, admin: false, objects: None };
+    let policy = ListenerPolicy { plain: true, tls: true, admin: false, debug: false, objects: None };
     let socket = Socket::Tcp(running.connect().await.0);
     let bytes = size_of_val(&server.connection(socket, Peer::Unix, &policy));
     assert!(bytes <= 2048, "{bytes}");

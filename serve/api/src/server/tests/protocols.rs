@@ -136,7 +136,8 @@ async fn the_operators_socket_serves_the_admin_api() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("admin.sock");
     let socket = ListenerSocket::Unix(UnixListener::bind(&path).unwrap());
-    let listener = BoundListener { socket, plain: true, tls: false, admin: true, objects: None };
+    let listener =
+        BoundListener { socket, plain: true, tls: false, admin: true, debug: false, objects: None };
     let (_stop, stopping) = shutdown();
     server.handler.runtime.spawn("serve", {
         let serving = serve(server.handler.clone(), vec![listener], stopping);
