@@ -1,5 +1,6 @@
 //! `cargo xtask image`: writes the container image of the node without a container engine.
 
+pub(crate) mod busybox;
 pub(crate) mod layout;
 pub(crate) mod tar;
 #[cfg(test)]
@@ -16,17 +17,21 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use crate::architecture::Architecture;
-use crate::binary::{Linking, Selection, is_optimised};
+use crate::binary::{Binary, Linking, Selection, is_optimised};
 use crate::linked::Linked;
-use layout::Image;
+use busybox::Busybox;
+use layout::{Image, Platform};
 
 /// `cargo xtask image [--json]`, with the arguments of a [`Selection`].
 pub(crate) fn run(root: &Path, target: &Path, words: &[&str]) -> Result<(), String> {
     let (json, words): (Vec<&str>, Vec<&str>) = words.iter().partition(|word| **word == "--json");
     let asked = Selection::parse(&words)?;
     let (path, binaries) = (path(target, asked.profile), asked.binaries(root, Linking::Static)?);
-    let contents: Vec<_> =
-        binaries.iter().map(|binary| (binary.architecture.name, &binary.bytes[..])).collect();
+    let has_shell = Busybox::is_available();
+    if !has_shell {
+        eprintln!("warning: the image gets no shell; that is Debian's busybox, which needs apt-get");
+    }
+    let contents = platforms(target, &binaries, has_shell)?;
     let Image { bytes, digest, id } = layout::write(&contents, &Linked::read(root)?.notices()?)?;
     let failed = |error: std::io::Error| format!("{}: {error}", path.display());
     path.parent().map_or(Ok(()), fs::create_dir_all).map_err(failed)?;
@@ -42,7 +47,7 @@ pub(crate) fn run(root: &Path, target: &Path, words: &[&str]) -> Result<(), Stri
         copies.push(copy);
     }
     let (shown, size) = (path.display(), bytes.len());
-    let names: Vec<_> = contents.iter().map(|(name, _)| *name).collect();
+    let names: Vec<_> = contents.iter().map(|platform| platform.architecture).collect();
     if !json.is_empty() {
         let said = json!({
             "path": path, "name": layout::NAME, "digest": digest, "id": id, "size": size, "binary": copies[0],
@@ -63,6 +68,19 @@ pub(crate) fn run(root: &Path, target: &Path, words: &[&str]) -> Result<(), Stri
     copies.iter().for_each(|copy| println!("binary  {}", copy.display()));
     println!("next: docker load -i {shown}   (podman load and skopeo copy oci-archive:{shown} take it too)");
     Ok(())
+}
+
+/// What the image has for each of the binaries.
+pub(crate) fn platforms<'a>(
+    target: &Path,
+    binaries: &'a [Binary],
+    has_shell: bool,
+) -> Result<Vec<Platform<'a>>, String> {
+    let platform = |binary: &'a Binary| {
+        let busybox = if has_shell { Some(Busybox::download(target, binary.architecture)?) } else { None };
+        Ok(Platform { architecture: binary.architecture.name, binary: &binary.bytes, busybox })
+    };
+    binaries.iter().map(platform).collect()
 }
 
 /// The path of the image for a profile, in cargo's target directory.

@@ -103,8 +103,8 @@ impl Linked {
         Ok(page)
     }
 
-    /// The bill of materials in the format CycloneDX 1.5.
-    pub(crate) fn bill_of_materials(&self) -> Result<Value, String> {
+    /// The bill of materials in the format CycloneDX 1.5, with the components of other `programs` that ship.
+    pub(crate) fn bill_of_materials(&self, programs: Vec<Value>) -> Result<Value, String> {
         let component = |one: &Crate| {
             let purl = format!("pkg:cargo/{}@{}", one.name, one.version.replace('+', "%2B"));
             Ok(json!({
@@ -116,9 +116,11 @@ impl Linked {
             "type": "application", "name": PRODUCT, "version": env!("CARGO_PKG_VERSION"),
             "licenses": [{ "expression": env!("CARGO_PKG_LICENSE") }],
         });
+        let mut components = self.0.iter().map(component).collect::<Result<Vec<_>, String>>()?;
+        components.extend(programs);
         Ok(json!({
             "bomFormat": "CycloneDX", "specVersion": "1.5", "version": 1, "metadata": { "component": product },
-            "components": self.0.iter().map(component).collect::<Result<Vec<_>, String>>()?,
+            "components": components,
         }))
     }
 }
@@ -169,7 +171,7 @@ mod tests {
         for part in ["\ntokio 1.", "Tokio Contributors", "(aws-lc/LICENSE)", "(zstd/LICENSE)"] {
             assert!(notices.contains(part), "{part}");
         }
-        let bill = linked.bill_of_materials().unwrap();
+        let bill = linked.bill_of_materials(Vec::new()).unwrap();
         let has = |name: &str| bill["components"].as_array().unwrap().iter().any(|one| one["name"] == name);
         assert!(has("hyper") && !has("serde_derive") && !has("cc") && !has("dockless-store"));
         assert!(linked.0.iter().all(|one| !one.licence().unwrap().contains('/')));

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use crate::binary::{Linking, Selection, is_optimised};
 use crate::image::tar::Archive;
-use crate::image::{gzip, layout, sha256};
+use crate::image::{gzip, layout, platforms, sha256};
 use crate::linked::Linked;
 use crate::package;
 use crate::program::Program;
@@ -35,17 +35,18 @@ pub(crate) fn run(root: &Path, target: &Path, words: &[&str]) -> Result<(), Stri
     let mut folder = Folder::create(&path.with_file_name("release.partial"))?;
     folder.add("LICENSE", 0o644, text("LICENSE")?.as_bytes())?;
     folder.add("CHANGELOG.md", 0o644, text("CHANGELOG.md")?.as_bytes())?;
-    folder.add("NOTICES", 0o644, notices.as_bytes())?;
-    let bill = format!("{:#}\n", linked.bill_of_materials()?);
-    folder.add(&format!("dockless-{VERSION}.cdx.json"), 0o644, bill.as_bytes())?;
     folder.add(&format!("dockless-{VERSION}.tgz"), 0o644, &chart(root)?)?;
 
     let binaries = asked.binaries(root, Linking::Static)?;
     for binary in &binaries {
         folder.add(&format!("dockless-linux-{}", binary.architecture.name), 0o755, &binary.bytes)?;
     }
-    let contents =
-        Vec::from_iter(binaries.iter().map(|binary| (binary.architecture.name, &binary.bytes[..])));
+    let contents = platforms(target, &binaries, true)?;
+    let shells: Vec<_> = contents.iter().filter_map(|platform| platform.busybox.as_ref()).collect();
+    let of_shell = shells.first().map(|busybox| busybox.notice()).unwrap_or_default();
+    folder.add("NOTICES", 0o644, format!("{notices}{of_shell}").as_bytes())?;
+    let bill = linked.bill_of_materials(shells.iter().map(|busybox| busybox.component()).collect())?;
+    folder.add(&format!("dockless-{VERSION}.cdx.json"), 0o644, format!("{bill:#}\n").as_bytes())?;
     folder.add("dockless-image.tar", 0o644, &layout::write(&contents, &notices)?.bytes)?;
     for package in package::write_all(root, target, &asked, &notices)? {
         let bytes = fs::read(&package).map_err(|error| format!("{}: {error}", package.display()))?;

@@ -399,6 +399,10 @@ fn run() -> u8 {
     if words.get(1).and_then(|word| word.to_str()).is_some_and(config::container::is_yaml) {
         words.insert(1, "serve".into());
     }
+    if let Some(failure) = node::entrypoint::run_other_program(&words) {
+        output::failure(&failure);
+        return failure.exit as u8;
+    }
     let mut matches = definition.try_get_matches_from_mut(words).unwrap_or_else(|error| error.exit());
     if let Some(words) = addresses::with_default_ports(&definition, &matches) {
         matches = definition.try_get_matches_from_mut(words).unwrap_or_else(|error| error.exit());

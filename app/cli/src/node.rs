@@ -2,6 +2,7 @@
 pub(crate) mod allocator;
 pub(crate) mod check_config;
 pub(crate) mod engines;
+pub(crate) mod entrypoint;
 pub(crate) mod healthcheck;
 pub(crate) mod hold_mounts;
 pub(crate) mod pulls;

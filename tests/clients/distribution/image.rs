@@ -188,6 +188,10 @@ fn the_data_is_in_the_volume_that_was_mounted() {
         ("-v own:/var/lib/dockless dockless", "/var/lib/dockless"),
         ("-v own:/var/lib/dockless -v empty:/var/lib/registry dockless", "/var/lib/dockless"),
         ("--user 1000 --read-only -v images:/var/lib/registry dockless", "/var/lib/registry/dockless"),
+        (
+            "-v below:/var/lib/registry/docker/registry/v2 dockless",
+            "/var/lib/registry/docker/registry/v2/dockless",
+        ),
         (&file, "/srv/dockless"),
     ] {
         let start = || {
@@ -206,6 +210,21 @@ fn the_data_is_in_the_volume_that_was_mounted() {
         contains_all(&machine.docker("exec registry dockless ls").ok(), &["app"]);
         machine.docker("rm --force --volumes registry").ok();
     }
+}
+
+#[test]
+#[ignore = "long: needs a build as it ships"]
+fn start_scripts_and_health_checks_have_a_shell_and_wget() {
+    let machine = Machine::with(&[]);
+    machine
+        .docker("run -d --name registry -p 5000:5000 dockless /bin/sh -c")
+        .arg("mkdir /auth && exec registry serve /etc/docker/registry/config.yml")
+        .ok();
+    machine.await_registry();
+    machine.docker("exec registry wget -q --spider http://localhost:5000/v2/").ok();
+    machine.docker("exec registry wget -q --spider http://localhost:5000/v2/none/tags/list").fails();
+    contains_all(&machine.docker("exec registry cat /licenses/NOTICES").ok(), &["BusyBox", "busybox (= "]);
+    machine.docker("exec registry dockless sync").fails();
 }
 
 #[test]

@@ -3,6 +3,7 @@
 
 use serde_json::{Value, json};
 
+use super::busybox::Busybox;
 use super::tar::Archive;
 use super::{gzip, sha256};
 
@@ -31,12 +32,21 @@ pub(crate) struct Image {
     pub(crate) id: String,
 }
 
-/// The image of static binaries, each with its architecture in the notation of OCI. The format of docker has no
+/// The programs of the image for one architecture.
+pub(crate) struct Platform<'a> {
+    /// In the notation of OCI.
+    pub(crate) architecture: &'a str,
+    /// The static binary of the node.
+    pub(crate) binary: &'a [u8],
+    pub(crate) busybox: Option<Busybox>,
+}
+
+/// The image for these platforms. The format of docker has no
 /// platforms, so there the first one gets [`NAME`], and each other one its architecture as its tag.
-pub(crate) fn write(binaries: &[(&str, &[u8])], notices: &str) -> Result<Image, String> {
+pub(crate) fn write(contents: &[Platform<'_>], notices: &str) -> Result<Image, String> {
     let (mut blobs, mut platforms, mut docker, mut id) = (Vec::new(), Vec::new(), Vec::new(), None);
-    for (architecture, binary) in binaries {
-        let files = layer(binary, notices)?;
+    for Platform { architecture, binary, busybox } in contents {
+        let files = layer(binary, busybox.as_ref(), notices)?;
         let layer = Blob::new("application/vnd.oci.image.layer.v1.tar+gzip", gzip(&files)?);
         let config = configuration(architecture, &format!("sha256:{}", sha256(&files)));
         let config = Blob::json("application/vnd.oci.image.config.v1+json", &config);
@@ -82,14 +92,24 @@ pub(crate) fn write(binaries: &[(&str, &[u8])], notices: &str) -> Result<Image, 
     Ok(Image { bytes: archive.finish(), digest, id: id.ok_or("an image needs a binary")? })
 }
 
-/// The files of the container: the binary with its other names and its licences, and required directories.
-fn layer(binary: &[u8], notices: &str) -> Result<Vec<u8>, String> {
+/// The files of the container: the programs with their other names and their licences, and required directories.
+fn layer(binary: &[u8], busybox: Option<&Busybox>, notices: &str) -> Result<Vec<u8>, String> {
     let mut archive = Archive::default();
     archive.file(&BINARY[1..], 0o755, binary)?;
     // Commands and charts for distribution's image name these.
     archive.folder("bin/", 0o755)?;
     archive.link("bin/registry", "../dockless")?;
     archive.link("entrypoint.sh", "dockless")?;
+    let mut notices = notices.to_owned();
+    if let Some(busybox) = busybox {
+        archive.file("bin/busybox", 0o755, &busybox.bytes)?;
+        for tool in &busybox.tools {
+            archive.link(&format!("bin/{tool}"), "busybox")?;
+        }
+        archive.folder("usr/", 0o755)?;
+        archive.link("usr/bin", "../bin")?;
+        notices.push_str(&busybox.notice());
+    }
     archive.folder("licenses/", 0o755)?;
     archive.file("licenses/LICENSE", 0o644, include_bytes!("../../../LICENSE"))?;
     archive.file("licenses/NOTICES", 0o644, notices.as_bytes())?;

@@ -5,7 +5,7 @@ use std::io::Read as _;
 
 use serde_json::Value;
 
-use super::layout::{self, Image};
+use super::layout::{self, Image, Platform};
 use super::tar::Archive;
 
 /// Reads the files of an archive independently of the code that writes it.
@@ -35,8 +35,12 @@ fn value(files: &BTreeMap<String, (u8, Vec<u8>)>, path: &str) -> Value {
     serde_json::from_slice(&files[path].1).unwrap()
 }
 
+fn platform<'a>(architecture: &'a str, binary: &'a [u8]) -> Platform<'a> {
+    Platform { architecture, binary, busybox: None }
+}
+
 fn image() -> Image {
-    layout::write(&[("amd64", b"not really a binary")], "notices").unwrap()
+    layout::write(&[platform("amd64", b"not really a binary")], "notices").unwrap()
 }
 
 #[test]
@@ -74,7 +78,7 @@ fn entries_too_large_for_a_header_are_rejected() {
 #[test]
 fn the_same_binary_gives_the_same_image() {
     assert_eq!(image().bytes, image().bytes);
-    let other = layout::write(&[("amd64", b"another binary")], "notices").unwrap();
+    let other = layout::write(&[platform("amd64", b"another binary")], "notices").unwrap();
     assert_ne!((image().digest, image().id), (other.digest, other.id));
 }
 
@@ -129,7 +133,7 @@ fn both_formats_refer_to_the_same_blobs() {
 
 #[test]
 fn one_name_leads_to_the_binary_of_each_architecture() {
-    let mut binaries: [(&str, &[u8]); 2] = [("arm64", b"for arm64"), ("amd64", b"for amd64")];
+    let mut binaries = [platform("arm64", b"for arm64"), platform("amd64", b"for amd64")];
     let image = layout::write(&binaries, "").unwrap();
     let files = files(&image.bytes);
     let path =
