@@ -24,6 +24,8 @@ const NOTICED_AFTER_SECONDS: u64 = 6;
 impl Run {
     pub(super) async fn undo_slip(&mut self, at: usize, slip: Slip, fault: Option<Fault>) -> Checked {
         self.calm().await?;
+        // A member learns at its next check that an outage of the bucket has ended.
+        self.wait(NOTICED_AFTER_SECONDS).await;
         let members = Vec::from_iter(self.group.numbers());
         let [deleter, restorer, victim] = [1, 2, 5].map(|share| members[self.turn / share % members.len()]);
         for (tag, image) in PUSHED {

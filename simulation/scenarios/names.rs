@@ -176,3 +176,27 @@ fn an_immutable_tag_keeps_its_age_when_it_is_pushed_again_with_a_login() {
         assert_eq!(pruned["removed"], json!(["old"]));
     });
 }
+
+#[test]
+fn a_repository_is_one_deletion_at_members_without_its_images_and_with_slow_clocks() {
+    for (deleter, ahead_ms) in [(1, 0), (2, 0), (1, 20_000), (2, 20_000)] {
+        play(swarm(3, 1), "", async move |scene| {
+            scene.group.host(0).set_clock_ahead(ahead_ms);
+            scene.push(0, APP, "v1", IMAGE).await;
+            scene.push(0, APP, "v2", super::PLATFORM).await;
+            let untag = Change::DeleteTag { repository: APP, tag: "v2", by_rest: false };
+            scene.users.change(scene.group.host(0), untag).await.expect(202);
+            scene.group.host(0).set_clock_ahead(0);
+            scene.wait(2).await;
+            scene.users.change(scene.group.host(deleter), Change::RemoveRepository(APP)).await.expect(200);
+
+            let listed = scene.admin(0, "GET", &format!("bin?repository={APP}"), Value::Null).await;
+            let mut images = listed["images"].as_array().unwrap().clone();
+            images.retain(|image| image["tag"] != "v2");
+            assert!(images.iter().any(|image| image["tag"] == "v1"), "{listed}");
+            assert!(images.iter().all(|image| image["deleted_ms"] == images[0]["deleted_ms"]), "{listed}");
+            let first = scene.users.images[IMAGE].manifest.digest.as_str();
+            assert_eq!(images.iter().filter(|image| image["digest"] == first).count(), 1, "{listed}");
+        });
+    }
+}

@@ -5,7 +5,7 @@
 //!
 //! | row | value |
 //! | --- | --- |
-//! | `bin/REPOSITORY DIGEST :TAG`, `... manifest`, `... part`, `... blob` | a [`BinEntry`] |
+//! | `bin/REPOSITORY DIGEST :TAG`, `... manifest`, `... part`, `... blob`, `... stamp` | a [`BinEntry`] |
 //! | `bin-manifests/REPOSITORY DIGEST` | the text of a manifest |
 //! | `bin-blobs/DIGEST REPOSITORY` | empty; garbage collection keeps the file of that blob |
 //!
@@ -73,6 +73,12 @@ pub enum BinContent {
         /// Its size in bytes.
         size: u64,
     },
+    /// The stamp with which this member has deleted a manifest that others store, if that is not the time of the
+    /// deletion: it must be later than the push, whose clock may be ahead.
+    Stamp {
+        /// The time in the entries of those members.
+        stamp_ms: u64,
+    },
 }
 
 /// The times of a deletion, in milliseconds since 1970.
@@ -133,6 +139,7 @@ impl BinEntry {
             BinContent::Manifest { .. } => prefix + "manifest",
             BinContent::Part => prefix + "part",
             BinContent::Blob { .. } => prefix + "blob",
+            BinContent::Stamp { .. } => prefix + "stamp",
         }
     }
 
@@ -206,6 +213,20 @@ impl Deletion<'_> {
         };
         tables.put(Table::Accounts, format!("{}{}", blob_prefix(digest), self.repository).as_bytes(), &[])?;
         self.add(tables, digest, BinContent::Blob { size: rows::decode_integer(&size)? })
+    }
+
+    /// Notes the stamp of this deletion for a manifest that the repository does not have here.
+    pub(crate) fn note_stamp(
+        &self,
+        tables: &mut dyn TableWrite,
+        digest: &Digest,
+        stamp_ms: u64,
+    ) -> Result<(), TableError> {
+        let is_own = self.time.stamp_ms.is_none();
+        if !is_own || stamp_ms == self.time.since_ms || self.is_of_objects() {
+            return Ok(());
+        }
+        self.add(tables, digest, BinContent::Stamp { stamp_ms })
     }
 
     fn is_of_objects(&self) -> bool {
@@ -314,7 +335,7 @@ pub(crate) fn forget(
                     tables
                         .delete(Table::Accounts, format!("{}{repository}", blob_prefix(digest)).as_bytes())?;
                 }
-                BinContent::Tag { .. } | BinContent::Part => {}
+                BinContent::Tag { .. } | BinContent::Part | BinContent::Stamp { .. } => {}
             }
         }
         match page.last() {

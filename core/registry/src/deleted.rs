@@ -22,7 +22,7 @@ use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 
-use self::entries::Entries;
+use self::entries::{Entries, restore_times};
 pub(crate) use self::members::{BinMembers, KIND};
 pub use self::restore::Restored;
 use crate::push::Pusher;
@@ -199,6 +199,7 @@ impl Bin {
         all.retain(|entry| repositories.contains(&entry.repository));
         let refreshing = repositories.iter().map(|name| self.fetcher.names.refresh(name, None).boxed());
         stream::iter(Vec::from_iter(refreshing)).buffer_unordered(REFRESHED_AT_ONCE).count().await;
+        restore_times(&mut all);
         let (view, mut entries) = (self.local.view()?, Entries::default());
         for entry in all {
             if !is_back(&view, &entry)? {
@@ -219,7 +220,7 @@ fn is_back(view: &View, BinEntry { repository, digest, content, .. }: &BinEntry)
                 || !view.tags_of(repository, digest, 1)?.is_empty()
                 || change.is_some_and(|change| change.target.is_some())
         }
-        BinContent::Part | BinContent::Blob { .. } => false,
+        BinContent::Part | BinContent::Blob { .. } | BinContent::Stamp { .. } => false,
     })
 }
 

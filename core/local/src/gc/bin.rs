@@ -310,7 +310,7 @@ impl LocalBin {
                 BinContent::Tag { .. } | BinContent::Part => {
                     blobs = blobs_of_untagged(&view, &repository, digest)?;
                 }
-                BinContent::Manifest { .. } => {}
+                BinContent::Manifest { .. } | BinContent::Stamp { .. } => {}
             }
             let mut bytes = 0;
             for (blob, size) in blobs {
@@ -362,7 +362,7 @@ fn content_to_purge(
         let subject = match &entry.content {
             BinContent::Manifest { subject, .. } => subject.clone(),
             BinContent::Tag { tag, .. } => signature_subject(tag),
-            BinContent::Part | BinContent::Blob { .. } => None,
+            BinContent::Part | BinContent::Blob { .. } | BinContent::Stamp { .. } => None,
         };
         if subject.is_some() || entry.content == BinContent::Part {
             parts.insert(entry.digest.clone());
@@ -379,7 +379,7 @@ fn content_to_purge(
         BinContent::Tag { .. } | BinContent::Manifest { .. } => {
             !parts.contains(&entry.digest) || !content.contains(&entry.digest)
         }
-        BinContent::Part | BinContent::Blob { .. } => false,
+        BinContent::Part | BinContent::Blob { .. } | BinContent::Stamp { .. } => false,
     };
     let others = entries.iter().filter(is_other_image).map(|entry| entry.digest.clone()).collect();
     Ok((content, parts_of(view, repository, others, &attached)?))

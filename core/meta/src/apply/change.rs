@@ -113,6 +113,9 @@ pub(super) fn merge(
                 }
             }
             (Reference::Digest(digest), None) => {
+                if find(tables, repository, name)?.is_some_and(|known| known.target.is_some()) {
+                    deletion.note_stamp(tables, digest, stamp.time_ms)?;
+                }
                 manifest::keep_in_bin(tables, &deletion, digest)?;
                 events.extend(manifest::erase_held(tables, &mut counts, repository, digest, time_ms)?);
             }

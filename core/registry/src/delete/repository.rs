@@ -131,7 +131,7 @@ impl Removal<'_> {
             if let Some(member) = self.member
                 && !unlinked.is_empty()
             {
-                self.write_tombstones(member, &unlinked).await?;
+                self.write_tombstones(member, ReferenceKind::Blob, &unlinked).await?;
             }
             self.blobs.extend(unlinked);
             return Ok(true);
@@ -150,7 +150,7 @@ impl Removal<'_> {
             if self.is_late() {
                 break;
             }
-            has_new |= self.write_tombstones(member, digests).await?;
+            has_new |= self.write_tombstones(member, kind, digests).await?;
             let done = if kind == ReferenceKind::Blob { &mut self.blobs } else { &mut self.manifests };
             done.extend(digests.iter().cloned());
             if !has_new {
@@ -169,6 +169,7 @@ impl Removal<'_> {
     async fn write_tombstones(
         &self,
         Member { node, accounts }: Member,
+        kind: ReferenceKind,
         digests: &[Digest],
     ) -> Result<bool, Error> {
         let (Deleter { local, fetcher, .. }, repository) = (self.deleter, self.repository);
@@ -177,9 +178,16 @@ impl Removal<'_> {
         let (mut changes, mut has_new) = (Vec::new(), false);
         for name in names {
             let known = local.view()?.change(repository, &name)?;
-            has_new |= known.as_ref().is_none_or(|known| known.target.is_some());
+            let is_new = known.as_ref().is_none_or(|known| known.target.is_some());
+            has_new |= is_new;
+            let now_ms = local.runtime.clock.unix_ms();
+            let earliest_ms = match Actor::deletion_ms(now_ms) {
+                // The bins of other members list a manifest under its stamp, together with the rest of this deletion.
+                Some(deletion_ms) if is_new && kind == ReferenceKind::Manifest => deletion_ms,
+                _ => now_ms + 1,
+            };
             let after_ms = known.map_or(0, |known| known.stamp.time_ms);
-            let stamp = Stamp { time_ms: local.runtime.clock.unix_ms().max(after_ms) + 1, node };
+            let stamp = Stamp { time_ms: earliest_ms.max(after_ms + 1), node };
             let repository = repository.clone();
             changes.push(NameChange { repository, name, target: None, stamp, accounts, signature: None });
         }

@@ -11,6 +11,23 @@ use super::DeletedImage;
 
 type Place = (RepositoryName, Digest);
 
+/// Gives the entries that members have made from stamps the times of their deletions, and drops those that name the stamps.
+pub(super) fn restore_times(entries: &mut Vec<BinEntry>) {
+    let mut times = BTreeMap::new();
+    entries.retain(|entry| {
+        let BinContent::Stamp { stamp_ms } = entry.content else { return true };
+        times.insert((entry.repository.clone(), stamp_ms), entry.time.deleted_ms());
+        false
+    });
+    for entry in entries {
+        if let Some(stamp_ms) = &mut entry.time.stamp_ms
+            && let Some(deleted_ms) = times.get(&(entry.repository.clone(), *stamp_ms))
+        {
+            *stamp_ms = *deleted_ms;
+        }
+    }
+}
+
 /// One entry for each deleted tag, manifest and part.
 #[derive(Default)]
 pub(super) struct Entries(BTreeMap<Place, Vec<BinEntry>>);
@@ -45,7 +62,7 @@ impl Entries {
         let subject = match &entry.content {
             BinContent::Tag { tag, .. } => signature_subject(tag)?,
             BinContent::Manifest { subject, .. } => subject.clone()?,
-            BinContent::Part | BinContent::Blob { .. } => return None,
+            _ => return None,
         };
         let is_together = |other: &BinEntry| other.time.deleted_ms() == entry.time.deleted_ms();
         self.of(&entry.repository, &subject).iter().any(is_together).then_some(subject)
@@ -56,7 +73,7 @@ impl Entries {
         let deleted_ms = manifest.time.deleted_ms();
         self.of(&manifest.repository, &manifest.digest).iter().any(|other| match other.content {
             BinContent::Tag { .. } | BinContent::Part => other.time.deleted_ms() >= deleted_ms,
-            BinContent::Manifest { .. } | BinContent::Blob { .. } => false,
+            _ => false,
         })
     }
 
@@ -67,7 +84,7 @@ impl Entries {
             match &entry.content {
                 BinContent::Tag { .. } => {}
                 BinContent::Manifest { is_scan: false, .. } if !self.is_covered(entry) => {}
-                BinContent::Manifest { .. } | BinContent::Part | BinContent::Blob { .. } => continue,
+                _ => continue,
             }
             images.push(image(entry, grace_ms));
         }
