@@ -188,6 +188,9 @@ fn one_of_two_servers_answers_alone_and_marks_its_answers() {
         scene.pull(1, "v1", IMAGE).await;
         scene.push(1, APP, "v2", PLATFORM).await;
         assert_eq!(scene.unconfirmed(1).await, ["one_copy", "members_away"]);
+        let tag = Change::SetTag { repository: APP, tag: "v3", image: PLATFORM };
+        scene.users.change(scene.group.host(1), tag).await.expect(200);
+        assert_eq!(scene.unconfirmed(1).await[..2], ["one_copy", "one_copy"]);
         assert!(scene.problems(1).await.contains("without confirmation"));
         scene.group.heal().await.unwrap();
         scene.wait(70).await;

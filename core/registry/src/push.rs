@@ -385,13 +385,13 @@ impl Pusher {
         Ok(true)
     }
 
-    /// Sets a tag to a manifest of the repository, which any member may have.
+    /// Sets a tag to a manifest of the repository, which any member may have. Returns whether others have the tag too.
     pub fn set_tag<'a>(
         &'a self,
         repository: &'a RepositoryName,
         tag: &'a Tag,
         digest: &'a Digest,
-    ) -> BoxFuture<'a, Result<(), Error>> {
+    ) -> BoxFuture<'a, Result<Copies, Error>> {
         Box::pin(async move {
             self.local.writable()?;
             self.fetcher
@@ -422,7 +422,7 @@ impl Pusher {
                 cluster.catch_up().await?;
             }
             if self.keeps_immutable_tag(repository, tag, digest).await? {
-                return self.complete(repository, digest, std::slice::from_ref(tag), None).await.map(drop);
+                return self.complete(repository, digest, std::slice::from_ref(tag), None).await;
             }
             let repeated = self.local.repeated_tags(repository, digest, std::slice::from_ref(tag))?;
             let command = Command::SetTag {
@@ -443,7 +443,7 @@ impl Pusher {
             self.replicas.renew_push(repository, digest).await?;
             self.local.outlast_expiry(repository, digest, repeated).await?;
             self.local.statistics.push(Content::Tag);
-            self.complete(repository, digest, std::slice::from_ref(tag), None).await.map(drop)
+            self.complete(repository, digest, std::slice::from_ref(tag), None).await
         })
     }
 }

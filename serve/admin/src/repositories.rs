@@ -6,10 +6,12 @@ use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::lists::{warn_if_partial, warn_if_stale};
+use dockless_common::unconfirmed;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName, Tag};
 use dockless_registry::access::Action;
 use dockless_registry::{
-    Completeness, Error, Freshness, ImageSummary, Page, PullCount, Registry, RepositoryView, SearchTerms,
+    Completeness, Copies, Doubt, Error, Freshness, ImageSummary, Page, PullCount, Registry, RepositoryView,
+    SearchTerms,
 };
 use dockless_rest::operations as op;
 use dockless_rest::repositories::{
@@ -189,8 +191,13 @@ pub(super) async fn set_tag(
     if source != repository {
         call.gate().copy_manifest(&call.context(source), repository, &digest).await?;
     }
-    registry.pusher().set_tag(repository, &new.tag, &digest).await?;
-    json::<op::SetTag>(&SetTag { repository: repository.clone(), tag: new.tag, digest })
+    let copies = registry.pusher().set_tag(repository, &new.tag, &digest).await?;
+    let done = SetTag { repository: repository.clone(), tag: new.tag, digest };
+    let mut response = json::<op::SetTag>(&done)?;
+    if copies == Copies::OnlyHere {
+        unconfirmed::mark(call, &mut response, Doubt::OneCopy, repository, Some(&done.tag), &done.digest);
+    }
+    Ok(response)
 }
 
 /// `POST rename?repository=`

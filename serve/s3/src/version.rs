@@ -237,6 +237,7 @@ impl Versions {
             .pusher()
             .set_tag(&place.repository, &tag, &found.digest)
             .await
+            .map(drop)
             .map_err(of_registry)
     }
 
@@ -345,7 +346,13 @@ impl Versions {
         let versions = self.versions(place, key, &[], 2).await?;
         let Some(next) = versions.into_iter().find(|entry| entry.digest != *latest) else { return Ok(()) };
         let tag = name::tag(OBJECT, key, "");
-        self.store.registry.pusher().set_tag(&place.repository, &tag, &next.digest).await.map_err(of_registry)
+        self.store
+            .registry
+            .pusher()
+            .set_tag(&place.repository, &tag, &next.digest)
+            .await
+            .map(drop)
+            .map_err(of_registry)
     }
 
     pub(crate) async fn versioning(

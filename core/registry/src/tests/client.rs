@@ -160,7 +160,7 @@ impl Client {
     async fn set_tag(&self, repository: usize, at: usize, number: usize) -> Vec<(Value, Effect)> {
         let digest = manifest_digest(number);
         match self.registry.pusher().set_tag(&name(REPOSITORIES[repository]), &tag(TAGS[at]), &digest).await {
-            Ok(()) => vec![
+            Ok(_) => vec![
                 (Value::Manifest(repository, number), Effect::Is(Some(0))),
                 (Value::Tag(repository, at), Effect::Set(number)),
             ],

@@ -28,7 +28,7 @@ fn changes(machine: &Machine) -> Vec<Result<(), Error>> {
             registry.uploads().cancel_upload(&caller, &repository, &id).await,
             registry.gate(&caller).mount(&repository, &digest, None).await.map(drop),
             registry.pusher().put_manifest(&context("a"), request).await.map(drop),
-            registry.pusher().set_tag(&repository, &tag("v1"), &digest).await,
+            registry.pusher().set_tag(&repository, &tag("v1"), &digest).await.map(drop),
             registry.deleter().delete_tag(&repository, &tag("v1")).await,
             registry.deleter().delete_manifest(&repository, &digest).await,
             registry.deleter().delete_blob(&repository, &digest).await,

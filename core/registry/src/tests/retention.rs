@@ -315,7 +315,7 @@ fn a_push_that_races_with_retention_keeps_its_tag() {
         let (clock, registry) = (machine.simulation.runtime().clock, &machine.registry);
         let pushing = async {
             clock.sleep(Duration::from_micros(100 * seed)).await;
-            registry.pusher().set_tag(&repository, &reference, &digest).await
+            registry.pusher().set_tag(&repository, &reference, &digest).await.map(drop)
         };
         let (pruned, pushed) = machine.run(futures_util::future::join(
             registry.retention().prune(&repository, keep.clone(), false),

@@ -179,7 +179,8 @@ async fn set_tag(
 ) -> Result<(), ApiError> {
     let tagged = chains::known_to_pusher(legacy, call, repository).await?;
     if let Some(existing) = tagged.into_iter().find(|tagged| tagged.ids.last() == Some(&id)) {
-        return Ok(call.registry.pusher().set_tag(repository, &tag, &existing.digest).await?);
+        call.registry.pusher().set_tag(repository, &tag, &existing.digest).await?;
+        return Ok(());
     }
     let mut chain = chains::find(legacy, call, repository, id).await?.ok_or_else(images::unknown)?;
     chain.reverse();
