@@ -295,3 +295,21 @@ async fn a_pushed_layer_is_indexed_without_a_download() {
     let read: usize = bucket.state().log.iter().map(|(_, _, bytes)| bytes).sum();
     assert!(read < 100_000, "{read} bytes were read");
 }
+
+#[tokio::test]
+async fn a_node_logs_in_with_the_role_of_its_machine_and_asks_for_encryption() {
+    let bucket = Bucket::start();
+    let mut machine = machine(&bucket, &[("S3_MACHINE_ROLE", "true"), ("S3_ENCRYPT", "true")]);
+    machine.options.environment.retain(|(name, _)| !name.contains("ACCESS_KEY"));
+    machine.set("AWS_EC2_METADATA_SERVICE_ENDPOINT", &service::metadata_service("OFTHEROLE"));
+    machine.start();
+    machine.push("1", &image(1)).await;
+
+    let mut writes = bucket.heads.lock().unwrap().clone();
+    writes.retain(|head| head.starts_with("PUT ") && head.contains("/blobs/"));
+    assert!(writes.len() >= 2, "{writes:?}");
+    for head in writes {
+        assert!(head.contains("Credential=OFTHEROLE/"), "{head}");
+        assert!(head.contains("x-amz-server-side-encryption: AES256"), "{head}");
+    }
+}

@@ -15,17 +15,20 @@ use dockless_testkit::bucket::{Request, State};
 pub(crate) struct Bucket {
     pub(crate) address: SocketAddr,
     state: Arc<Mutex<State>>,
+    /// The line and the headers of each request.
+    pub(crate) heads: Arc<Mutex<Vec<String>>>,
 }
 
 impl Bucket {
     pub(crate) fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let bucket = Self { address: listener.local_addr().unwrap(), state: Arc::default() };
-        let state = Arc::downgrade(&bucket.state);
+        let bucket =
+            Self { address: listener.local_addr().unwrap(), state: Arc::default(), heads: Arc::default() };
+        let (state, heads) = (Arc::downgrade(&bucket.state), bucket.heads.clone());
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten().take_while(|_| state.strong_count() > 0) {
-                let state = state.clone();
-                std::thread::spawn(move || serve(&stream, &state));
+                let (state, heads) = (state.clone(), heads.clone());
+                std::thread::spawn(move || serve(&stream, &state, &heads));
             }
         });
         bucket
@@ -63,10 +66,10 @@ impl Bucket {
     }
 }
 
-fn serve(mut stream: &TcpStream, state: &Weak<Mutex<State>>) -> io::Result<()> {
+fn serve(mut stream: &TcpStream, state: &Weak<Mutex<State>>, heads: &Mutex<Vec<String>>) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut input = BufReader::new(stream);
-    while let Some((request, state)) = read(&mut input)?.zip(state.upgrade()) {
+    while let Some((request, state)) = read(&mut input, heads)?.zip(state.upgrade()) {
         let delay = state.lock().unwrap().delay();
         std::thread::sleep(delay);
         let slow = state.lock().unwrap().slow;
@@ -88,9 +91,31 @@ fn serve(mut stream: &TcpStream, state: &Weak<Mutex<State>>) -> io::Result<()> {
     Ok(())
 }
 
-fn read(input: &mut BufReader<&TcpStream>) -> io::Result<Option<Request>> {
-    let lines = input.by_ref().lines().take_while(|line| !line.as_ref().is_ok_and(String::is_empty));
-    let lines = lines.collect::<io::Result<Vec<_>>>()?;
+/// Starts the metadata service of a machine whose role has the access key `id`; returns its address.
+pub(crate) fn metadata_service(id: &'static str) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = format!("http://{}", listener.local_addr().unwrap());
+    let answer = move |mut stream: &TcpStream| {
+        let body = match read_head(&mut BufReader::new(stream))?.first() {
+            Some(line) if line.contains("/security-credentials/role") => format!(
+                r#"{{"AccessKeyId": "{id}", "SecretAccessKey": "s", "Token": "t", "Expiration": "2100-01-01T00:00:00Z"}}"#
+            ),
+            // Also as the token of the session.
+            _ => "role".to_owned(),
+        };
+        write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}", body.len())
+    };
+    std::thread::spawn(move || listener.incoming().flatten().for_each(|stream| drop(answer(&stream))));
+    address
+}
+
+fn read_head(input: &mut BufReader<&TcpStream>) -> io::Result<Vec<String>> {
+    input.by_ref().lines().take_while(|line| !line.as_ref().is_ok_and(String::is_empty)).collect()
+}
+
+fn read(input: &mut BufReader<&TcpStream>, heads: &Mutex<Vec<String>>) -> io::Result<Option<Request>> {
+    let lines = read_head(input)?;
+    heads.lock().unwrap().push(lines.join("\n"));
     let Some(mut request) = Request::parse(&lines) else { return Ok(None) };
     input.read_exact(&mut request.body)?;
     Ok(Some(request))

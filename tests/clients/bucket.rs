@@ -77,6 +77,7 @@ fn amazon(endpoint: String, daemon: Option<Daemon>) -> Cloud {
         service: Service::S3 {
             region: "us-east-1".to_owned(),
             login: S3Login::Key { id: KEY.to_owned(), secret: KEY.to_owned(), session_token: None },
+            encryption: None,
         },
         list: list_with_aws(&endpoint),
         endpoint,

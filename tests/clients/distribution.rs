@@ -7,8 +7,10 @@ mod storage;
 
 use std::ffi::OsStr;
 use std::net::TcpStream;
+use std::path::PathBuf;
 use std::process::Command;
 
+use dockless_oci::distribution::{ROOT, blob_path};
 use dockless_testkit::process::{binary, free_port};
 use dockless_testkit::wait::blocking::until;
 
@@ -18,6 +20,8 @@ use crate::inside::{Daemon, Flavour, Layout, Sandbox, Stored};
 /// The media types of all manifests.
 const ACCEPT: &str = "Accept: application/vnd.oci.image.manifest.v1+json, application/vnd.oci.image.index.v1+json, \
                       application/vnd.docker.distribution.manifest.v2+json";
+
+const TAKEN_OVER: &str = "all images of the old registry are taken over";
 
 /// One `config.yml`, on which Debian's docker-registry and a node run in turn.
 struct Site {
@@ -74,6 +78,11 @@ impl Site {
     #[track_caller]
     fn logs(&self, part: &str) {
         until(part, || self.log().contains(part));
+    }
+
+    /// The file of the last layer in the old storage.
+    fn old_layer(&self, image: &Stored) -> PathBuf {
+        self.sandbox.path("volume").join(ROOT).join(blob_path(&image.children.last().unwrap().digest))
     }
 
     /// A command for the node.

@@ -1,5 +1,6 @@
 //! The commands for what a node stores: usage, cleaning, checks and backups.
 pub(crate) mod backup;
+mod brief_node;
 pub(crate) mod du;
 pub(crate) mod fsck;
 pub(crate) mod garbage_collect;

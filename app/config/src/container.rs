@@ -18,6 +18,9 @@ const OWN_DATA: &str = "/var/lib/dockless";
 /// The data directory of a node that only serves a read-only mount, if its user cannot open [`OWN_DATA`].
 const SCRATCH_DATA: &str = "/tmp/dockless";
 
+/// The data directory, within one of those two, of a node that serves another one from a read-only mount.
+const COPY_FOLDER: &str = "read-only-copy";
+
 /// The data directory within distribution's root directory.
 pub(crate) const DATA_FOLDER: &str = "dockless";
 
@@ -127,12 +130,31 @@ impl<'a> Container<'a> {
         self.mounts.containing(&resolve_links(&volume)).is_some_and(|mount| mount.is_read_only)
     }
 
+    /// The data directory of a node in distribution's volume, if that is mounted read-only.
+    fn read_only_data(&self, root: &Path) -> Option<PathBuf> {
+        let folders = [Some(root.to_owned()), self.volume(root)].into_iter().flatten();
+        let data = folders.map(|folder| folder.join(DATA_FOLDER)).find(|data| self.has_node(data))?;
+        self.is_read_only(root).then_some(data)
+    }
+
+    /// The data directory on a read-only mount for which `data` only holds a copy of the tags.
+    pub(crate) fn original_of(&self, root: &Path, data: &Path) -> Option<PathBuf> {
+        let is_copy =
+            [OWN_DATA, SCRATCH_DATA].iter().any(|folder| data == Path::new(folder).join(COPY_FOLDER));
+        if is_copy { self.read_only_data(root) } else { None }
+    }
+
     /// The data directory: the image's own, or one in the volume of distribution, where files can be shared.
     pub(crate) fn data(&self, root: &Path) -> PathBuf {
         let own = Path::new(OWN_DATA);
         if self.is_read_only(root) {
             let is_usable = self.keeps(own) || self.disk.list(own).is_ok();
-            return if is_usable { own.to_owned() } else { SCRATCH_DATA.into() };
+            let folder = if is_usable { own } else { Path::new(SCRATCH_DATA) };
+            let has_own_node = self.keeps(own) && self.exists(&own.join("format"));
+            if self.read_only_data(root).is_some() && !has_own_node {
+                return folder.join(COPY_FOLDER);
+            }
+            return folder.to_owned();
         }
         let volume = self.volume(root);
         let beside = match &volume {
@@ -147,29 +169,19 @@ impl<'a> Container<'a> {
         if prefers_own(of_own, of_root) { own.to_owned() } else { beside }
     }
 
-    /// Why a node with the data directory `data`, which no volume keeps, would hide or lose images.
+    /// Why a node with the data directory `data`, which no volume keeps, would lose images.
     pub(crate) fn fault_of_mounts(&self, root: &Path, data: &Path) -> Option<String> {
-        let Some(volume) = self.volume(root) else {
-            let inner = self.mounts.points().find(|point| point.starts_with(root.join(ROOT)))?;
-            // A node that has run before has been warned, and must go on for its data to be saved.
-            if self.has_node(data) {
-                return None;
-            }
-            return Some(format!(
-                "`{}` is mounted, but no folder above it, so new images would be lost with the container; mount a \
-                 volume at `{}` too",
-                inner.display(),
-                root.display()
-            ));
-        };
-        let hidden = volume.join(DATA_FOLDER);
-        (self.is_read_only(root) && self.has_node(&hidden)).then(|| {
-            format!(
-                "the images in `{}` cannot be served from a read-only mount; mount it writable, and set \
-                 `DOCKLESS_READ_ONLY=true` to refuse changes",
-                hidden.display()
-            )
-        })
+        // A node that has run before has been warned, and must go on for its data to be saved.
+        if self.volume(root).is_some() || self.has_node(data) {
+            return None;
+        }
+        let inner = self.mounts.points().find(|point| point.starts_with(root.join(ROOT)))?;
+        Some(format!(
+            "`{}` is mounted, but no folder above it, so new images would be lost with the container; mount a volume at \
+             `{}` too",
+            inner.display(),
+            root.display()
+        ))
     }
 }
 
@@ -261,7 +273,10 @@ mod tests {
         assert!(fault.unwrap().contains("would be lost"));
 
         dockless_store::DataDirectory::open(&RealDisk, &root.join(ROOT).join(DATA_FOLDER)).unwrap();
-        assert!(with(ROOT, "ro").fault_of_mounts(&root, &root.join("new")).unwrap().contains("read-only"));
+        let read_only = with(ROOT, "ro");
+        let original = read_only.original_of(&root, &read_only.data(&root));
+        assert_eq!(original, Some(root.join(ROOT).join(DATA_FOLDER)));
+        assert_eq!(read_only.original_of(&root, Path::new("/named")), None);
     }
 
     #[test]

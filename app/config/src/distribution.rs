@@ -8,10 +8,11 @@ mod values;
 mod yaml;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use dockless_oci::distribution::ROOT;
-use dockless_registry::Action;
 use dockless_registry::access::Actions;
+use dockless_registry::{Action, LayerUrls};
 use dockless_runtime::Disk;
 use dockless_store::BucketSettings;
 
@@ -34,6 +35,8 @@ pub struct Distribution {
     pub(crate) bucket: Option<(Driver, String)>,
     /// The name of the upstream whose cache it is.
     pub cache_of: Option<String>,
+    /// How long that cache keeps an image that nobody pulls.
+    pub cache_ttl: Option<Duration>,
     /// Its password file, which need not exist yet.
     pub password_file: Option<PathBuf>,
     /// The addresses of its debug port.
@@ -42,6 +45,9 @@ pub struct Distribution {
     pub(crate) debug_metrics_path: Option<String>,
     /// Why no node may start with the mounts of the container.
     pub unusable_mounts: Option<String>,
+    /// The data directory on a read-only mount whose images the node serves.
+    pub read_only_data: Option<PathBuf>,
+    pub(crate) layer_urls: LayerUrls,
     pub(crate) refuses_deletes: bool,
     /// The path below which it answers, without a slash at the end.
     pub(crate) prefix: Option<String>,

@@ -66,10 +66,13 @@ impl Layers<'_> {
         let chosen = [&self.overrides, &of_image, &translation.keys, &self.file]
             .map(|keys| keys.get("data")?.as_str());
         let chosen = chosen.into_iter().flatten().next().map(PathBuf::from);
-        if let (Some(container), Some(data)) = (&container, chosen)
-            && !container.keeps(&data)
-        {
-            guard_against_loss(&mut translation, container, &data, is_set(&own, "data"));
+        if let (Some(container), Some(data)) = (&container, chosen) {
+            if let Some(original) = container.original_of(&root, &data) {
+                translation.rest.read_only_data = Some(original);
+                crate::insert(&mut of_image, "read_only", true.into());
+            } else if !container.keeps(&data) {
+                guard_against_loss(&mut translation, container, &data, is_set(&own, "data"));
+            }
         }
         let Translation { mut keys, mut rest, .. } = translation;
         [self.file, of_image, self.overrides].into_iter().for_each(|over| merge(&mut keys, over));

@@ -33,6 +33,12 @@ impl Settings {
         self.storage.reserve.unwrap_or(self.limits.disk_free_min)
     }
 
+    /// The same on a disk of this size, of which the default takes at most a quarter.
+    pub fn reserve_of(&self, disk_bytes: u64) -> Size {
+        let is_default = self.storage.reserve.is_none() && self.reserve() == Self::default().reserve();
+        if is_default { Size(self.reserve().0.min(disk_bytes / 4)) } else { self.reserve() }
+    }
+
     /// The settings of the ledger.
     pub fn ledger(&self) -> dockless_meta::Settings {
         dockless_meta::Settings {
@@ -69,6 +75,7 @@ impl Settings {
             storage,
             require_blobs: self.manifests.require_blobs,
             manifest_bytes_max: in_memory(self.manifests.bytes_max),
+            layer_urls: self.distribution.layer_urls.clone(),
             decryption: Vec::new(),
             signature_api: self.trust.signature_api,
             policy: Vec::new(),

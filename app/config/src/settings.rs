@@ -368,7 +368,7 @@ pub struct Storage {
     /// the secrets of the settings. `dockless restore --from-bucket` needs the same file, so keep a copy elsewhere.
     pub(crate) metadata_key_file: Option<PathBuf>,
     /// Pushes leave this much of the data directory's disk free, caches twice as much, and volumes half of it. Pulls and
-    /// deletes always work. If not set: `limits.disk_free_min`, its older name.
+    /// deletes always work. If not set: `limits.disk_free_min`, its older name; by default at most a quarter of the disk.
     pub reserve: Option<Size>,
     /// Quotas. Every quota that matches a repository applies. Uploaded bytes count at once, so concurrent pushes cannot
     /// exceed a quota together.

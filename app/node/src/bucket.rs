@@ -208,6 +208,12 @@ impl Upkeep {
                 Ok(_) => every.max(took.saturating_sub(SAVING_SHORT) * SAVING_SHARE),
                 Err(_) => every.min(RETRY_AFTER),
             };
+            if is_last
+                && result.is_ok()
+                && let Err(error) = bucket.leave_to_successor().await
+            {
+                tracing::debug!(%error, "cannot tell the next node that this one has stopped; it will wait longer");
+            }
             saved = result.ok().or(saved);
         }
     }

@@ -1,14 +1,18 @@
 //! Watches the disk of a node, and keeps its caches within the free space and within their limit.
 
+use std::path::Path;
 use std::time::Duration;
 
 use dockless_config::Settings;
-use dockless_registry::Registry;
-use dockless_runtime::Runtime;
+use dockless_registry::{Error, Registry};
+use dockless_runtime::{BoxFuture, Runtime};
 use dockless_store::DataDirectory;
 
 /// The least pause between two checks of `limits.copies_bytes_max`.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
+
+/// The longest pause between two checks of distribution's `proxy.ttl`.
+const EXPIRE_EVERY_MAX: Duration = Duration::from_secs(3600);
 
 /// The checks take at most one part in so many of the time.
 const CHECKING_SHARE: u32 = 20;
@@ -18,15 +22,41 @@ pub(super) fn watch(runtime: &Runtime, settings: &Settings, registry: &Registry,
     // Each may be on a disk of its own.
     runtime.spawn("watch the disk", runtime.clone().watch_disk(vec![directory.ledger(), directory.store()]));
     runtime.spawn("watch the free space", runtime.budget.clone().watch());
-    let Some(bytes_max) = settings.limits.copies_bytes_max.map(|size| size.0) else { return };
+    if let Some(bytes_max) = settings.limits.copies_bytes_max {
+        repeat(runtime, registry, CHECK_EVERY, move |registry| {
+            registry.collector().evict_copies(bytes_max.0)
+        });
+    }
+    if let Some(ttl) = settings.distribution.cache_ttl.filter(|_| !settings.read_only) {
+        let every = (ttl / 10).clamp(CHECK_EVERY, EXPIRE_EVERY_MAX);
+        repeat(runtime, registry, every, move |registry| registry.collector().expire_copies(ttl));
+    }
+}
+
+/// Runs an eviction regularly.
+fn repeat(
+    runtime: &Runtime,
+    registry: &Registry,
+    every: Duration,
+    evict: impl Fn(&Registry) -> BoxFuture<'_, Result<u64, Error>> + Send + 'static,
+) {
     let (clock, registry) = (runtime.clock.clone(), registry.clone());
     runtime.spawn("limit the cache of mirrors", async move {
         loop {
             let began = clock.monotonic();
-            if let Err(error) = registry.collector().evict_copies(bytes_max).await {
+            let evicting = evict(&registry);
+            if let Err(error) = evicting.await {
                 tracing::debug!(%error, "evicting cached images of mirrored registries failed; retrying");
             }
-            clock.sleep(CHECK_EVERY.max(clock.monotonic().saturating_sub(began) * CHECKING_SHARE)).await;
+            clock.sleep(every.max(clock.monotonic().saturating_sub(began) * CHECKING_SHARE)).await;
         }
     });
+}
+
+/// The bytes that pushes leave free on the disk of a data directory, which need not exist yet.
+pub(super) fn reserve(settings: &Settings, data: &Path) -> u64 {
+    let disk = data.ancestors().find_map(|folder| rustix::fs::statvfs(folder).ok());
+    // Some file systems report no size.
+    let bytes = disk.map(|disk| disk.f_blocks.saturating_mul(disk.f_frsize)).filter(|bytes| *bytes > 0);
+    settings.reserve_of(bytes.unwrap_or(u64::MAX)).0
 }

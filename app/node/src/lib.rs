@@ -32,6 +32,8 @@ mod old_registry;
 pub mod port_holder;
 pub mod processes;
 mod protection;
+mod read_only_copy;
+mod readable;
 pub mod release;
 pub mod restore;
 mod rollout;
@@ -91,7 +93,7 @@ const NOT_RELOADED: ProblemKind = ProblemKind::warning(
 
 pub use dockless_swarm::{DETACH_FILE, LEFT_BEHIND_FILE};
 pub use guests::FILE as GUEST_FILE;
-pub use old_registry::PRUNE_FILE;
+pub use old_registry::{COLLECT_FILE, PRUNE_FILE};
 
 /// Loads the configuration from the same sources as at the start.
 pub type LoadSettings<'a> = &'a dyn Fn() -> Result<Settings, Failure>;
@@ -131,7 +133,8 @@ pub struct Start<'a> {
 pub enum Ended {
     /// A signal has stopped it.
     Stopped,
-    /// It must be started again, [with the token](joining::with_joined_token) that it was given, or that its file has now.
+    /// It must be started again, [with the token](joining::with_joined_token) that it was given, or that its file has now,
+    /// or with a new copy of a read-only mount.
     Joined,
 }
 
@@ -156,7 +159,7 @@ async fn run_until_stopped(mut start: Start<'_>) -> Result<Ended, Failure> {
     let stateful_set = StatefulSet::open(runtime, settings, data).await?;
     let sockets = Sockets::bind(&context, passed, clients).await?;
     tokio::select! {
-        resumed = Box::pin(old_registry::resume_from_bucket(runtime, settings, &context.directory)) => resumed?,
+        resumed = Box::pin(old_registry::resume_from_bucket(&context, &sockets.clients)) => resumed?,
         () = signals.stop() => return Err(Failure::failed("stopped before the node had read its bucket")),
     }
     let (services, members) = Services::open(&context, &sockets.clients).await?;
@@ -234,11 +237,13 @@ impl<'a> Context<'a> {
         let data = std::path::absolute(data)
             .map_err(|error| Failure::failed(format!("{}: {error}", data.display())))?;
         let parts = BudgetParts { blobs: data.join("store"), volumes: data.join(dockless_volume::DIRECTORY) };
-        let runtime =
-            counting_syncs(machine, &metrics).with_budget_of_parts(&data, Some(parts), settings.reserve().0);
+        let machine = counting_syncs(readable::for_backups(machine, settings, &data), &metrics);
+        let runtime = machine.with_budget_of_parts(&data, Some(parts), disk::reserve(settings, &data));
+        let restart = Arc::<Notify>::default();
         let directory = data::open(&runtime, &data).await?;
+        read_only_copy::make(&runtime, settings, &data, restart.clone()).await?;
         let old_storage = old_registry::OldStorage::find(&runtime, settings, &data).await?;
-        Ok(Self { runtime, settings, metrics, data, directory, restart: Arc::default(), old_storage })
+        Ok(Self { runtime, settings, metrics, data, directory, restart, old_storage })
     }
 }
 
@@ -379,7 +384,7 @@ async fn until_stopped(
     };
     if why == Ended::Joined {
         notifier.tell(State::Reloading);
-        tracing::info!("starting again with a new token");
+        tracing::info!("starting again");
     } else {
         notifier.tell(State::Stopping);
         tracing::info!("stopping: waiting for running requests; a second signal stops at once");
@@ -429,7 +434,9 @@ async fn open_registry(
     let opened = settings::Opened::new(context, &*ledger, access, unsaved_key, via).await?;
     let blobs = Box::pin(blobs::open(runtime, settings, directory, blobs?, cluster.ledger())).await?;
     let last_snapshot = bucket::start(context, &blobs.buckets, &cluster, access)?;
-    let old_registry = context.old_storage.as_ref().map(|old| old.source(settings, ledger.clone()));
+    let old_registry =
+        context.old_storage.as_ref().map(|old| old.source(context, ledger.clone())).transpose()?;
+    readable::keep_secrets(context, &ledger).await?;
     let own_blobs = blobs.store;
     swarm.share_uploads(own_blobs.clone());
     let blobs =

@@ -1,7 +1,8 @@
 //! Connects a node to the storage of the distribution registry that it replaces.
 
+use std::cell::Cell;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,16 +11,26 @@ use dockless_config::failure::Failure;
 use dockless_distribution::{Files, OldRegistry, Record, Takeover};
 use dockless_meta::Ledger;
 use dockless_oci::distribution::ROOT;
+use dockless_registry::gc::{Cursor, Wait};
 use dockless_registry::{Error, InternalRegistry};
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::{create_dir_durable, remove_durable, write_file_durable};
 use dockless_store::{BucketFiles, DataDirectory, StoreError};
 
-use super::{Context, failed, restore};
+use super::bind::Bound;
+use super::{Context, failed, restore, rollout};
 
-/// The file of a data directory with the time, in milliseconds since 1970, at which `garbage-collect --delete-untagged`
-/// found no node that could delete.
+/// The file of a data directory that says that `garbage-collect --delete-untagged` found no node that could delete.
 pub const PRUNE_FILE: &str = "prune-untagged";
+
+/// The same for `garbage-collect`.
+pub const COLLECT_FILE: &str = "collect-garbage";
+
+/// How long one step of that collection takes.
+const COLLECTED_WITHIN: Duration = Duration::from_secs(10);
+
+/// The pause between two attempts to take a bucket over.
+const RESUME_AFTER: Duration = Duration::from_millis(100);
 
 /// Repositories that are read at once.
 const PAGE: usize = 1_000;
@@ -77,18 +88,47 @@ impl OldStorage {
     }
 
     /// The source for its images.
-    pub(super) fn source(&self, settings: &Settings, ledger: Arc<dyn Ledger>) -> Arc<OldRegistry> {
-        let cache_of = settings.distribution.cache_of.clone();
-        OldRegistry::new(&self.place, self.files.clone(), self.record.clone(), ledger, cache_of)
+    pub(super) fn source(
+        &self,
+        context: &Context<'_>,
+        ledger: Arc<dyn Ledger>,
+    ) -> Result<Arc<OldRegistry>, Failure> {
+        let (clock, cache_of) =
+            (context.runtime.clock.clone(), context.settings.distribution.cache_of.clone());
+        OldRegistry::new(clock, &self.place, self.files.clone(), self.record.clone(), ledger, cache_of)
+            .map_err(failed("cannot read what was taken over from the old registry"))
     }
 }
 
 /// Distribution keeps nothing but its bucket, so its containers are replaced without a volume. A node with a new data
 /// directory therefore goes on from the snapshot that the last one has saved there.
-pub(super) async fn resume_from_bucket(
+///
+/// In a rollout, that one still runs. This node then waits for it, and answers probes at the ports of its `clients`.
+pub(super) async fn resume_from_bucket(context: &Context<'_>, clients: &[Bound]) -> Result<(), Failure> {
+    let Context { runtime, settings, directory, .. } = context;
+    let is_in_use = Cell::new(false);
+    let resumed = try_to_resume(runtime, settings, directory, &is_in_use).await;
+    if !is_in_use.take() || !rollout::takes_part(settings) {
+        return resumed;
+    }
+    let waiting = async {
+        loop {
+            runtime.clock.sleep(RESUME_AFTER).await;
+            let resumed = try_to_resume(runtime, settings, directory, &is_in_use).await;
+            if !is_in_use.take() {
+                return resumed;
+            }
+        }
+    };
+    rollout::wait_for_bucket(runtime, settings, clients, waiting).await
+}
+
+/// Sets `is_in_use` if it fails because another node runs on the bucket.
+async fn try_to_resume(
     runtime: &Runtime,
     settings: &Settings,
     directory: &DataDirectory,
+    is_in_use: &Cell<bool>,
 ) -> Result<(), Failure> {
     let disk = &*runtime.disk;
     if !settings.distribution.has_bucket() || disk.stat(&directory.ledger()).is_ok() {
@@ -99,21 +139,18 @@ pub(super) async fn resume_from_bucket(
     let Some(bucket) = bucket else { return Ok(()) };
     let refused = |error: StoreError| {
         let failure = failed("cannot go on from the bucket")(&error);
-        match error {
-            StoreError::Unavailable(_) => failure.hint(
-                "one node at a time can use a bucket in this way: stop the other one first; in Kubernetes, give the Deployment \
-                 one replica and the strategy `Recreate`",
-            ),
-            _ => failure,
+        if !matches!(error, StoreError::Unavailable(_)) {
+            return failure;
         }
+        is_in_use.set(true);
+        failure.hint("one node at a time can use a bucket in this way: use the other one, or stop it first")
     };
     if dockless_store::release_unless_saved(runtime, &bucket).await.map_err(refused)? {
-        tracing::info!(
-            "the data directory is new; restoring the tags from the bucket, if no other node answers there"
-        );
+        tracing::debug!("restoring the tags from the bucket, if no other node answers there");
         let key = settings.metadata_key(disk)?;
         let recovered =
             restore::from_bucket(runtime, &bucket, key.as_ref(), None, directory, &refused).await?;
+        tracing::info!("the data directory is new; restored the tags from the bucket");
         if recovered.missing_blobs > 0 {
             let first = recovered.missing.first().map(tracing::field::display);
             tracing::warn!(
@@ -129,25 +166,23 @@ pub(super) async fn resume_from_bucket(
 /// Takes the old images over in the background, then does what `garbage-collect` has left to do.
 pub(super) fn start(context: &Context<'_>, old: Option<Arc<OldRegistry>>, registry: &InternalRegistry) {
     let Context { runtime, settings, directory, data, .. } = context;
-    // A bucket would get a second copy of each blob.
-    let can_link = !settings.read_only && settings.storage.driver == Default::default();
-    let (store, request) = (can_link.then(|| directory.store()), data.join(PRUNE_FILE));
-    let request = (!settings.read_only && runtime.disk.stat(&request).is_ok()).then_some(request);
+    let store = (settings.storage.driver == Default::default()).then(|| directory.store());
+    let is_requested = |file: &str| !settings.read_only && runtime.disk.stat(&data.join(file)).is_ok();
+    let is_pruning = is_requested(PRUNE_FILE);
+    let is_collecting = is_pruning || is_requested(COLLECT_FILE);
     let takeover =
         old.map(|old| Takeover { runtime: runtime.clone(), old, registry: registry.clone(), store });
-    if takeover.is_none() && request.is_none() {
+    if takeover.is_none() && !is_collecting {
         return;
     }
-    let (within, registry) = (runtime.clone(), registry.clone());
+    let (within, registry, data) = (runtime.clone(), registry.clone(), data.clone());
     runtime.spawn("take over the old registry", async move {
         let reporter = within.reporter();
         if let Some(takeover) = &takeover {
             takeover.run(&reporter).await;
         }
-        if let Some(request) = request
-            && let Err(error) = prune(&within, &registry, request).await
-        {
-            tracing::warn!(%error, "cannot delete the untagged manifests for `garbage-collect`; the next start tries again");
+        if is_collecting && let Err(error) = collect(&within, &registry, &data, is_pruning).await {
+            tracing::warn!(%error, "cannot do what `garbage-collect` has asked for; the next start tries again");
         }
         drop(registry);
         if let Some(takeover) = takeover {
@@ -158,9 +193,38 @@ pub(super) fn start(context: &Context<'_>, old: Option<Arc<OldRegistry>>, regist
     });
 }
 
+/// Does the work of `garbage-collect`, and removes its request.
+async fn collect(
+    runtime: &Runtime,
+    registry: &InternalRegistry,
+    data: &Path,
+    is_pruning: bool,
+) -> Result<(), Error> {
+    if is_pruning {
+        prune(registry).await?;
+    }
+    let (mut cursor, mut bytes) = (Cursor::default(), 0);
+    loop {
+        let (done, next) = registry.collector().collect_from(cursor, Wait::None, COLLECTED_WITHIN).await?;
+        bytes += done.bytes;
+        if done.complete {
+            break;
+        }
+        cursor = next;
+    }
+    bytes += registry.deleter().sweep_old_registry().await?.bytes;
+    tracing::info!(bytes, "freed the space of deleted images, as `garbage-collect` has asked");
+    let (disk, requests) = (runtime.disk.clone(), [PRUNE_FILE, COLLECT_FILE].map(|file| data.join(file)));
+    let remove = move || {
+        let mut existing = requests.iter().filter(|request| disk.stat(request).is_ok());
+        existing.try_for_each(|request| remove_durable(&*disk, request))
+    };
+    let removed = runtime.blocking("remove a request", remove).await?;
+    removed.map_err(|error| Error::Internal(format!("cannot remove the request: {error}")))
+}
+
 /// Deletes the manifests without a tag. As in distribution, pulls do not count: after a kill they are unknown.
-async fn prune(runtime: &Runtime, registry: &InternalRegistry, request: PathBuf) -> Result<(), Error> {
-    let internal = |error: &dyn std::fmt::Display| Error::Internal(format!("`{PRUNE_FILE}`: {error}"));
+async fn prune(registry: &InternalRegistry) -> Result<(), Error> {
     let (mut after, mut count) = (None::<String>, 0);
     loop {
         let page = registry.stored().view()?.repositories(after.as_deref(), PAGE)?;
@@ -171,9 +235,5 @@ async fn prune(runtime: &Runtime, registry: &InternalRegistry, request: PathBuf)
         }
     }
     tracing::info!(count, "deleted the untagged manifests, as `garbage-collect` has asked");
-    let disk = runtime.disk.clone();
-    runtime
-        .blocking("remove a request", move || remove_durable(&*disk, &request))
-        .await?
-        .map_err(|error| internal(&error))
+    Ok(())
 }

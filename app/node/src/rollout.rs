@@ -4,6 +4,7 @@
 //! *successor* opens its ports and lends them to the running node, which then answers at the addresses of both. When that
 //! node stops, new connections wait in the kernel until the successor has started.
 
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
@@ -38,9 +39,28 @@ const PROBES: [&str; 3] = ["/", "/healthz", "/debug/health"];
 const CANNOT_PASS_ON: &str = "another process uses the data directory and takes no requests from this one, because it is an \
                               earlier release or on another machine; this one takes over when that one has stopped";
 
+const BUCKET_IN_USE: &str = "another node uses the bucket; this one takes over when that one has stopped";
+
 /// Whether a node takes part in rollouts. An agent has the ports of its machine, and never runs twice there.
-fn takes_part(settings: &Settings) -> bool {
-    settings.is_in_image && !settings.agent.is_on()
+pub(super) fn takes_part(settings: &Settings) -> bool {
+    let has_port = settings.listen.iter().any(|address| !address.starts_with("unix:"));
+    settings.is_in_image && has_port && !settings.agent.is_on()
+}
+
+/// Answers probes until `resumed` ends. The node that has the bucket is on another disk, and cannot take the ports.
+pub(super) async fn wait_for_bucket<T>(
+    runtime: &Runtime,
+    settings: &Settings,
+    clients: &[Bound],
+    resumed: impl Future<Output = T>,
+) -> T {
+    tracing::warn!("{BUCKET_IN_USE}");
+    let debug = bind::debug_port(runtime, settings).await;
+    tokio::select! {
+        result = resumed => result,
+        never = answer_probes(runtime, clients, BUCKET_IN_USE) => match never {},
+        never = answer_probes(runtime, &debug, BUCKET_IN_USE) => match never {},
+    }
 }
 
 /// Waits until no other process uses the data directory. Returns the ports for clients if it had to open them for that.
@@ -68,7 +88,7 @@ pub(super) async fn wait_for_turn(
     tokio::select! {
         () = is_free => {}
         () = keep_lending(runtime, data, &clients) => {}
-        () = answer_probes(runtime, &debug) => {}
+        never = answer_probes(runtime, &debug, CANNOT_PASS_ON) => match never {},
     }
     Ok(Some(clients))
 }
@@ -93,7 +113,7 @@ async fn keep_lending(runtime: &Runtime, data: &Path, clients: &[Bound]) {
         channel = connect() => channel,
         () = async {
             tracing::warn!("{CANNOT_PASS_ON}");
-            answer_probes(runtime, clients).await;
+            answer_probes(runtime, clients, CANNOT_PASS_ON).await;
         } => return,
     };
     loop {
@@ -113,26 +133,25 @@ async fn lend(channel: &Channel, clients: &[Bound]) -> io::Result<()> {
     channel.receive().await.map(drop)
 }
 
-/// Answers in plain HTTP that this process lives, and why it serves nothing. Never returns.
-async fn answer_probes(runtime: &Runtime, bound: &[Bound]) {
+/// Answers in plain HTTP that this process lives, and `why` it serves nothing.
+async fn answer_probes(runtime: &Runtime, bound: &[Bound], why: &str) -> Infallible {
     loop {
         let Ok((connection, _)) = accept_any(|| tcp_listeners(bound)).await else {
             runtime.clock.sleep(CHECK_EVERY).await;
             continue;
         };
         // The client may be gone.
-        let _ = timeout(&*runtime.clock, REQUEST_WITHIN, answer_probe(connection)).await;
+        let _ = timeout(&*runtime.clock, REQUEST_WITHIN, answer_probe(connection, why)).await;
     }
 }
 
-async fn answer_probe(mut connection: TcpStream) -> io::Result<()> {
+async fn answer_probe(mut connection: TcpStream, why: &str) -> io::Result<()> {
     let mut request = vec![0; 16 << 10];
     let length = connection.read(&mut request).await?;
     let request = String::from_utf8_lossy(&request[..length]);
     let is_probe = request.split(' ').nth(1).is_some_and(|path| PROBES.contains(&path));
     // Engines show the status line, but no body.
-    let status =
-        if is_probe { "200 OK".to_owned() } else { format!("503 Service Unavailable: {CANNOT_PASS_ON}") };
+    let status = if is_probe { "200 OK".to_owned() } else { format!("503 Service Unavailable: {why}") };
     let response = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
     connection.write_all(response.as_bytes()).await
 }

@@ -31,7 +31,7 @@ pub use exact::{read_exact_at, read_kernel_file, write_all_at, write_all_vectore
 pub use foreign::{ForeignFile, ForeignRoot};
 pub use mounts::{Mount, MountTable};
 pub use real::{RealDisk, is_pipe, link_file, read_file_or_pipe, resolve_links, restrict_to_owner};
-pub use tree::remove_tree;
+pub use tree::{remove_file_counting, remove_tree};
 pub use watch::{DiskWatch, HUNG_DISK, HungDisk};
 
 /// Gives access to files. Paths are as in the operating system.
@@ -91,6 +91,14 @@ pub trait Disk: Send + Sync {
     /// `NotFound`, or another error of the disk.
     fn used_bytes(&self, path: &Path) -> io::Result<u64> {
         Ok(self.stat(path)?.size)
+    }
+
+    /// Whether a file has further hard links, so that removing it frees nothing.
+    ///
+    /// # Errors
+    /// `NotFound`, or another error of the disk.
+    fn has_other_names(&self, _path: &Path) -> io::Result<bool> {
+        Ok(false)
     }
 }
 

@@ -41,7 +41,7 @@ pub use mirror::Mirror;
 pub use read_ahead::ReadAhead;
 pub use source::{
     ArrivingFile, BlobSender, BlobStream, RequestContext, Source, SourceBlob, SourceError, SourceKind,
-    SourceStatus, SourceTraits, StreamedBlob, Upstream, UpstreamName, fits_unconfirmed,
+    SourceStatus, SourceTraits, StreamedBlob, Swept, Upstream, UpstreamName, fits_unconfirmed,
 };
 pub use sources::report::{STATUS_MAX, SourceReport};
 pub use verified_stream::{OpenedStream, verified_blob};

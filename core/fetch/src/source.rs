@@ -376,8 +376,23 @@ pub trait Source: Send + Sync {
         None
     }
 
+    /// Deletes the files of images that were deleted from this registry, if the source is the storage of one that this
+    /// node replaces.
+    async fn sweep(&self) -> Result<Swept, SourceError> {
+        Ok(Swept::default())
+    }
+
     /// Its current status.
     async fn status(&self) -> SourceStatus;
+}
+
+/// What a source has deleted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Swept {
+    /// The files whose space is free now.
+    pub files: u64,
+    /// Their bytes.
+    pub bytes: u64,
 }
 
 /// A registry that this node mirrors. The names of its repositories here begin with its own:

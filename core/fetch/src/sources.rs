@@ -14,7 +14,7 @@ use dockless_local::Origin;
 use dockless_oci::RepositoryName;
 use dockless_runtime::{Clock, MetricRegistry};
 
-use crate::source::{RequestContext, Source, SourceKind, UpstreamName};
+use crate::source::{RequestContext, Source, SourceError, SourceKind, Swept, UpstreamName};
 use crate::sources::tracked::{Answers, TrackedSource};
 
 /// The sources of a node, in the configured order. Other code refers to a source by its position, so a name keeps its
@@ -44,6 +44,20 @@ impl Sources {
     /// Whether a source restricts access. Then users do not share lookups.
     pub fn is_private(&self) -> bool {
         self.list.load().iter().any(|tracked| tracked.source.is_private())
+    }
+
+    /// Lets each of them [sweep](Source::sweep).
+    ///
+    /// # Errors
+    /// That of the first one that fails.
+    pub async fn sweep(&self) -> Result<Swept, SourceError> {
+        let mut all = Swept::default();
+        for tracked in self.all().iter() {
+            let swept = tracked.source.sweep().await?;
+            all.files += swept.files;
+            all.bytes += swept.bytes;
+        }
+        Ok(all)
     }
 
     /// Whether there are no sources.

@@ -95,6 +95,11 @@ impl Collector {
         Box::pin(async move { self.evictor.limit_mirrors(bytes_max).await })
     }
 
+    /// Evicts the images of mirrored registries that were not used for some time; returns the freed bytes.
+    pub fn expire_copies(&self, unused_for: Duration) -> BoxFuture<'_, Result<u64, Error>> {
+        Box::pin(async move { self.evictor.expire_mirrors(unused_for).await })
+    }
+
     /// Why the latest collection could not delete files. It may name paths and the bucket, so it is only for operators.
     pub fn deletion_problem(&self) -> Option<String> {
         self.gc.deletion_problem.lock().clone()

@@ -104,6 +104,8 @@ kinds! {
     RuleAges = "immutable/rules", Ledger;
     /// The members of a cluster that had volumes before they joined.
     VolumeFounders = "volumes/founders", Ledger;
+    /// Some of the things that were taken over from the bucket of a distribution registry.
+    TakenOver = "taken-over/", Ledger;
     /// A [`SharedBlob`](crate::SharedBlob) of a bucket, by digest.
     SharedBlob = "~bucket/blobs/", Ledger;
     /// The claim of this ledger to its bucket.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dockless_contents::{Contents, PullCounts};
-use dockless_fetch::{Fetcher, RequestContext};
+use dockless_fetch::{Fetcher, RequestContext, Swept};
 use dockless_local::gc::GarbageCollector;
 use dockless_local::{Actor, Content, Error, Fetch, LocalStorage, scan};
 use dockless_meta::command::{Command, TagCondition};
@@ -72,6 +72,16 @@ impl Deleter {
                 return Err(Error::HeldElsewhere { by });
             }
             self.fetcher.unless_unreachable(&context.repository, Some(reference), deleted).await
+        })
+    }
+
+    /// Deletes the files of deleted images from the storage of the registry that this node replaces.
+    pub fn sweep_old_registry(&self) -> BoxFuture<'_, Result<Swept, Error>> {
+        Box::pin(async move {
+            self.local.writable()?;
+            let failed =
+                |error| Error::Unavailable(format!("cannot free the files of the old registry: {error}"));
+            self.fetcher.sources.sweep().await.map_err(failed)
         })
     }
 

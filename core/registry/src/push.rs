@@ -168,6 +168,7 @@ impl Pusher {
         }
         let size = request.bytes.len() as u64;
         let Prepared { digest, parsed } = self.prepare(&request).await?;
+        self.settings.load().layer_urls.check(&request.bytes)?;
         let manifest = Manifest {
             digest: digest.clone(),
             media_type: parsed.media_type.clone(),

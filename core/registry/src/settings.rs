@@ -11,6 +11,8 @@ use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_trust::encryption::DecryptionKeys;
 use dockless_trust::signatures::Trust;
 
+use crate::layer_urls::LayerUrls;
+
 /// Settings of a [`Registry`](crate::Registry).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -20,6 +22,8 @@ pub struct Settings {
     pub require_blobs: bool,
     /// `manifests.bytes_max`: the maximum size of a manifest in bytes; the default of 4 MiB is also the maximum.
     pub manifest_bytes_max: usize,
+    /// `validation.manifests.urls` of distribution.
+    pub layer_urls: LayerUrls,
     /// `trust.policy`: what images must meet to be served; of each list, the first matching rule applies.
     pub policy: Vec<Arc<PolicyRule>>,
     /// `scan`: which scans the images of which repositories get.
@@ -36,6 +40,7 @@ impl Default for Settings {
             storage: StorageSettings::default(),
             require_blobs: false,
             manifest_bytes_max: MANIFEST_BYTES_MAX,
+            layer_urls: LayerUrls::default(),
             policy: Vec::new(),
             scans: Vec::new(),
             signature_api: false,

@@ -57,6 +57,9 @@ pub struct Freed {
 pub struct Collect {
     /// Do not wait for `gc.grace`.
     pub now: bool,
+    /// Also delete the files of deleted images from the storage of the distribution registry that the node replaces.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub old_registry: bool,
     /// The `after` of the previous response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after: Option<String>,

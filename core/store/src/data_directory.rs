@@ -15,7 +15,8 @@
 //! bucket.shared  exists while the node has no blobs below that prefix, because it uses a shared one
 //! scrub.json   the progress of scrubbing, and the damaged blobs
 //! taken-over   what was taken over from the storage of a distribution registry
-//! prune-untagged  exists while `garbage-collect` has left work for the next start
+//! prune-untagged, collect-garbage  exist while `garbage-collect` has left work for the next start
+//! successor.sock  the socket at which the node takes the ports of the container that replaces it
 //! engines/     a cache of layers that container engines exported
 //! index/       the indexes of stored layers
 //! spans/       a cache of parts of layers, and the layers of mounted images

@@ -50,13 +50,18 @@ pub async fn run(registry: &Registry, run: Collect) -> Result<Collected, ApiErro
             (error, _) => error,
         })?;
     let after = serde_json::to_string(&cursor).ok().filter(|_| !done.complete);
-    let deleted = Deleted {
+    let mut deleted = Deleted {
         tags: done.tags,
         manifests: done.manifests,
         blobs: done.blobs,
         files: done.files,
         bytes: done.bytes,
     };
+    if run.old_registry && done.complete {
+        let swept = registry.deleter().sweep_old_registry().await?;
+        deleted.files += swept.files;
+        deleted.bytes += swept.bytes;
+    }
     Ok(Collected {
         deleted,
         complete: done.complete,

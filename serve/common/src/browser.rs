@@ -102,12 +102,22 @@ impl Guard {
         }
         // Browsers send `Sec-Fetch-Site` only to loopback names and over TLS, which a proxy may have terminated.
         let used_tls = origin.map_or(site.is_some(), |origin| origin.starts_with("https://"));
+        let is_trusted = arrival.any_host || used_tls || self.is_from_allowed_page(headers);
         match host.map(host_name) {
-            Some(name) if !arrival.any_host && !used_tls && !self.knows(&name) => {
-                Initiator::UnknownHost(name)
-            }
+            Some(name) if !is_trusted && !self.knows(&name) => Initiator::UnknownHost(name),
             _ => Initiator::Direct,
         }
+    }
+
+    /// The proxy of a web interface may send any `Host`, but no page can name another site as its own.
+    fn is_from_allowed_page(&self, headers: &HeaderMap) -> bool {
+        let Some(page) = text(headers, header::ORIGIN).or_else(|| text(headers, header::REFERER)) else {
+            return false;
+        };
+        let is_of = |origin: &String| {
+            page.strip_prefix(origin.as_str()).is_some_and(|path| path.is_empty() || path.starts_with('/'))
+        };
+        self.origins.iter().any(is_of)
     }
 
     fn knows(&self, name: &str) -> bool {
@@ -116,6 +126,11 @@ impl Guard {
             || name.parse::<IpAddr>().is_ok()
             || PRIVATE_DOMAINS.iter().any(|domain| name.ends_with(domain))
             || self.hosts.iter().any(matches)
+            || self
+                .origins
+                .iter()
+                .filter_map(|origin| origin.split_once("://"))
+                .any(|(_, host)| host_name(host) == name)
     }
 }
 

@@ -71,7 +71,8 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
 /// Collects garbage for some seconds. What is within its grace period stays, as a push may rely on it.
 pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
     visit.permit(op::Collect::at()).await?;
-    let request = Collect { after: visit.form().await?.get("after").map(str::to_owned), now: false };
+    let request =
+        Collect { after: visit.form().await?.get("after").map(str::to_owned), ..Collect::default() };
     let Collected { deleted, after, warning, .. } =
         dockless_admin::gc::run(visit.call.registry, request).await?;
     let content = html! {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Bytes, BytesMut};
 use dockless_fetch::{BlobStream, SourceError};
+use dockless_runtime::disk::{remove_file_counting, remove_tree};
 use dockless_runtime::{Disk, OpenMode, Runtime};
 use dockless_store::{BucketFiles, READ_BYTES_MAX, StoreError};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -47,9 +48,35 @@ impl Files {
         }
     }
 
-    /// When a file on a disk was last written, in milliseconds since 1970.
+    /// Removes a folder with all that it has.
+    pub(crate) async fn remove_folder(&self, folder: &str) -> Result<(), SourceError> {
+        match self {
+            Self::Bucket(bucket) => bucket.remove_folder(folder).await.map(drop).map_err(of_bucket),
+            Self::Directory(runtime, root) => {
+                on_disk(runtime, root.join(folder), remove_tree).await.map(drop)
+            }
+        }
+    }
+
+    /// Removes a file with its folder. Returns the freed bytes: none if the node's store has the same file.
+    pub(crate) async fn remove_with_folder(&self, name: &str) -> Result<u64, SourceError> {
+        let folder = name.rsplit_once('/').map_or(name, |(folder, _)| folder);
+        match self {
+            Self::Bucket(bucket) => bucket.remove_folder(folder).await.map_err(of_bucket),
+            Self::Directory(runtime, root) => {
+                let freed = on_disk(runtime, root.join(name), remove_file_counting).await?;
+                self.remove_folder(folder).await?;
+                Ok(freed.unwrap_or(0))
+            }
+        }
+    }
+
+    /// When a file was last written, in milliseconds since 1970.
     pub(crate) async fn modified_ms(&self, name: &str) -> Option<u64> {
-        let Self::Directory(runtime, root) = self else { return None };
+        let (runtime, root) = match self {
+            Self::Bucket(bucket) => return bucket.modified_ms(name).await.ok(),
+            Self::Directory(runtime, root) => (runtime, root),
+        };
         // `Disk` reports only the change time, which a copy of the directory does not preserve.
         let stat = on_disk(runtime, root.join(name), |_, path| Ok(rustix::fs::stat(path)?)).await.ok()??;
         u64::try_from(i128::from(stat.st_mtime) * 1_000 + i128::from(stat.st_mtime_nsec) / 1_000_000).ok()
@@ -107,7 +134,7 @@ async fn on_disk<T: Send + 'static>(
     let work = move || match work(&*disk, &path) {
         Ok(result) => Ok(Some(result)),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
-        Err(error) => Err(SourceError::Refused(format!("cannot read `{}`: {error}", path.display()))),
+        Err(error) => Err(SourceError::Refused(format!("cannot use `{}`: {error}", path.display()))),
     };
     let done = runtime.blocking("read the old registry", work).await;
     done.map_err(|lost| SourceError::Unavailable(lost.to_string()))?

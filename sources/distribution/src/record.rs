@@ -1,11 +1,13 @@
 //! Remembers what was taken over, so that what is deleted afterwards does not come back from the old storage.
 //!
-//! The file has rows of 16 bytes: the time of the first start, then a hash for each [`Entry`].
+//! The file has rows of 16 bytes: the time of the first start, then a hash for each [`Entry`]. A node with a bucket may
+//! get only its ledger back in a new container, so it has the hashes in there too.
 
 use std::collections::HashSet;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use dockless_meta::{AccountChange, Command, Ledger, LedgerError, RowKind};
 use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_runtime::disk::{read_file, write_all_at, write_file_durable};
 use dockless_runtime::{OpenMode, Runtime};
@@ -16,6 +18,9 @@ const FILE: &str = "taken-over";
 
 const ROW_BYTES: usize = 16;
 
+/// The hashes in one row of the ledger.
+const HASHES_PER_ROW: usize = 1_000;
+
 /// The size for 64 million tags, manifests and blobs.
 const FILE_BYTES_MAX: usize = 1 << 30;
 
@@ -25,6 +30,8 @@ pub(crate) enum Entry<'a> {
     Tag(&'a Tag, &'a Digest),
     Manifest(&'a Digest),
     Blob(&'a Digest),
+    /// Some of its layers are only in the old storage.
+    LayersInPlace,
 }
 
 type Row = [u8; ROW_BYTES];
@@ -35,6 +42,7 @@ impl Entry<'_> {
             Self::Tag(tag, digest) => format!("tag {repository} {tag} {digest}"),
             Self::Manifest(digest) => format!("manifest {repository} {digest}"),
             Self::Blob(digest) => format!("blob {repository} {digest}"),
+            Self::LayersInPlace => format!("in place {repository}"),
         };
         let mut row = Row::default();
         row.iter_mut().zip(Digest::sha256(text.as_bytes()).bytes()).for_each(|(to, byte)| *to = byte);
@@ -75,6 +83,29 @@ impl Record {
         });
         let (rows, unsaved) = (RwLock::new(rows.collect()), RwLock::default());
         Ok(Self { runtime: runtime.clone(), path, began_ms, rows, unsaved })
+    }
+
+    /// Adds the entries that a ledger has.
+    pub(crate) fn load(&self, ledger: &dyn Ledger) -> Result<(), LedgerError> {
+        for hashes in ledger.view()?.rows_below(RowKind::TakenOver.prefix())?.values() {
+            let hashes = hashes.split(' ').filter_map(|hash| u128::from_str_radix(hash, 16).ok());
+            self.rows.write().extend(hashes.map(u128::to_be_bytes));
+        }
+        Ok(())
+    }
+
+    /// Writes the added entries into a ledger, after the images that they stand for. Comes before [`Record::save`].
+    pub(crate) async fn copy_to(&self, ledger: &dyn Ledger) -> Result<(), LedgerError> {
+        let unsaved = self.unsaved.read().clone();
+        for rows in unsaved.chunks(HASHES_PER_ROW) {
+            let hashes = Vec::from_iter(rows.iter().map(|row| format!("{:x}", u128::from_be_bytes(*row))));
+            let key = format!("{}{}", RowKind::TakenOver.prefix(), hashes[0]);
+            let before = ledger.view()?.row(&key)?;
+            let changes = vec![AccountChange { key, before, after: Some(hashes.join(" ")) }];
+            let outcome = ledger.submit(Command::ChangeAccounts { changes }).await?.outcome;
+            outcome.map_err(|rejection| LedgerError::Unavailable(rejection.to_string()))?;
+        }
+        Ok(())
     }
 
     pub(crate) fn is_empty(&self) -> bool {

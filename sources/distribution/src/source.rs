@@ -6,49 +6,123 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use dockless_fetch::{
     Manifest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind, SourceStatus,
-    SourceTraits, verified_blob,
+    SourceTraits, Swept, verified_blob,
 };
-use dockless_meta::{Ledger, LedgerError};
+use dockless_meta::{BinContent, BinScope, Ledger, LedgerError};
 use dockless_oci::distribution::blob_path;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_runtime::async_trait;
+use dockless_runtime::{Clock, async_trait};
 use parking_lot::Mutex;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, watch};
 
 use crate::files::Files;
 use crate::record::{Entry, Record};
-use crate::storage::Storage;
+use crate::storage::{Repository, Storage, tag_link};
+use crate::sweep::{Sweep, Witness};
+
+/// The entries of the bin that are read at once.
+const PAGE: usize = 1_000;
 
 /// Serves what the node's own registry lacks from the old storage, unless it was taken over and then deleted.
 pub struct OldRegistry {
     traits: SourceTraits,
+    clock: Arc<dyn Clock>,
     pub(crate) storage: Arc<Storage>,
     pub(crate) record: Arc<Record>,
-    ledger: Arc<dyn Ledger>,
+    pub(crate) ledger: Arc<dyn Ledger>,
     /// The name of the upstream, if the old registry was its cache.
     cache_of: Option<String>,
     /// The repositories with images that are not taken over.
     pending: OnceCell<Mutex<BTreeSet<RepositoryName>>>,
-    pub(crate) is_needed: AtomicBool,
+    /// Whether it may have tags and manifests that the ledger lacks.
+    pub(crate) has_names: AtomicBool,
+    /// Whether images in the ledger have their layers only here.
+    pub(crate) has_layers: AtomicBool,
+    /// Whether the first attempt to take the images over has ended.
+    pub(crate) was_tried: watch::Sender<bool>,
 }
 
 impl OldRegistry {
-    /// `place` names the storage in messages. Of a registry that was the `cache_of` an upstream, only the blobs are used,
-    /// because its tags may be outdated.
+    /// `place` names the storage in messages. Of a registry that was the `cache_of` an upstream, only the blobs are served
+    /// in place. Its tags may be outdated, so they become copies of a mirror, which the node checks.
+    ///
+    /// # Errors
+    /// If the ledger cannot be read.
     pub fn new(
+        clock: Arc<dyn Clock>,
         place: &str,
         files: Arc<Files>,
         record: Arc<Record>,
         ledger: Arc<dyn Ledger>,
         cache_of: Option<String>,
-    ) -> Arc<Self> {
-        let traits = SourceTraits::new(format!("old registry {place}"), SourceKind::Beside);
-        let (storage, is_needed) = (Arc::new(Storage { files }), AtomicBool::new(true));
-        Arc::new(Self { traits, storage, record, ledger, cache_of, pending: OnceCell::new(), is_needed })
+    ) -> Result<Arc<Self>, LedgerError> {
+        record.load(&*ledger)?;
+        Ok(Arc::new(Self {
+            traits: SourceTraits::new(format!("old registry {place}"), SourceKind::Beside),
+            clock,
+            storage: Arc::new(Storage { files }),
+            record,
+            ledger,
+            cache_of,
+            pending: OnceCell::new(),
+            has_names: AtomicBool::new(true),
+            has_layers: AtomicBool::new(false),
+            was_tried: watch::Sender::new(false),
+        }))
     }
 
     pub(crate) fn is_cache(&self) -> bool {
         self.cache_of.is_some()
+    }
+
+    fn serves_names(&self) -> bool {
+        !self.is_cache() && self.has_names.load(Ordering::Relaxed)
+    }
+
+    /// `None` if its name at this node would be too long.
+    pub(crate) fn repository(&self, old: RepositoryName) -> Option<Repository> {
+        let own = match &self.cache_of {
+            Some(upstream) => RepositoryName::parse(&format!("{upstream}/{old}")).ok()?,
+            None => old.clone(),
+        };
+        Some(Repository { old, own })
+    }
+
+    /// Makes the entries of the record durable.
+    pub(crate) async fn save_record(&self) -> Result<(), SourceError> {
+        if let Files::Bucket(_) = *self.storage.files {
+            self.record.copy_to(&*self.ledger).await.map_err(unavailable)?;
+        }
+        self.record.save().await.map_err(unavailable)
+    }
+
+    /// Whether a tag that is not taken over yet was pushed to this node and deleted, since the old registry has set it.
+    pub(crate) async fn was_withdrawn(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+    ) -> Result<bool, SourceError> {
+        let Some(deleted_ms) = self.deleted_ms(repository, tag).map_err(unavailable)? else {
+            return Ok(false);
+        };
+        let set_ms = self.storage.files.modified_ms(&tag_link(repository, tag)).await;
+        Ok(set_ms.is_none_or(|set_ms| set_ms <= deleted_ms))
+    }
+
+    /// When a tag was last deleted, if it is in the bin.
+    fn deleted_ms(&self, repository: &RepositoryName, wanted: &Tag) -> Result<Option<u64>, LedgerError> {
+        let (view, scope) = (self.ledger.view()?, BinScope::Repository(repository.clone()));
+        let (mut after, mut latest) = (None, None);
+        loop {
+            let page = view.bin().entries(&scope, after.as_deref(), PAGE)?;
+            let Some(last) = page.last() else { return Ok(latest) };
+            after = Some(last.key());
+            for entry in &page {
+                if matches!(&entry.content, BinContent::Tag { tag, .. } if tag == wanted) {
+                    latest = latest.max(Some(entry.time.deleted_ms()));
+                }
+            }
+        }
     }
 
     /// The repositories are listed once, as the old registry no longer runs.
@@ -64,15 +138,21 @@ impl OldRegistry {
                 Entry::Tag(tag, digest) => view.tag(repository, tag)?.as_ref() != Some(digest),
                 Entry::Manifest(digest) => view.manifest_head(repository, digest)?.is_none(),
                 Entry::Blob(digest) => view.blob(repository, digest)?.is_none(),
+                Entry::LayersInPlace => false,
             })
         };
-        let unavailable = |error: LedgerError| SourceError::Unavailable(error.to_string());
         Ok(self.record.has(repository, entry) && is_absent().map_err(unavailable)?)
     }
 
     async fn resolve(&self, repository: &RepositoryName, tag: &Tag) -> Result<Option<Digest>, SourceError> {
         let Some(digest) = self.storage.tag(repository, tag).await? else { return Ok(None) };
-        Ok((!self.is_deleted(repository, Entry::Tag(tag, &digest))?).then_some(digest))
+        let entry = Entry::Tag(tag, &digest);
+        let is_deleted = if self.record.has(repository, entry) {
+            self.is_deleted(repository, entry)?
+        } else {
+            self.was_withdrawn(repository, tag).await?
+        };
+        Ok((!is_deleted).then_some(digest))
     }
 
     /// The name of a repository in the old storage.
@@ -89,7 +169,7 @@ impl Source for OldRegistry {
     }
 
     fn is_present(&self) -> bool {
-        self.is_needed.load(Ordering::Relaxed)
+        self.has_names.load(Ordering::Relaxed) || self.has_layers.load(Ordering::Relaxed)
     }
 
     async fn manifest(
@@ -98,7 +178,7 @@ impl Source for OldRegistry {
         reference: &Reference,
     ) -> Result<Option<Manifest>, SourceError> {
         let digest = match reference {
-            _ if self.is_cache() => None,
+            _ if !self.serves_names() => None,
             Reference::Tag(tag) => self.resolve(repository, tag).await?,
             Reference::Digest(digest) => Some(digest.clone()),
         };
@@ -131,7 +211,7 @@ impl Source for OldRegistry {
         &self,
         RequestContext { repository, .. }: &RequestContext,
     ) -> Result<Option<Vec<Tag>>, SourceError> {
-        if self.is_cache() {
+        if !self.serves_names() {
             return Ok(None);
         }
         let mut tags = Vec::new();
@@ -148,7 +228,26 @@ impl Source for OldRegistry {
         Ok(if self.is_cache() { Vec::new() } else { self.pending().await?.lock().iter().cloned().collect() })
     }
 
+    async fn sweep(&self) -> Result<Swept, SourceError> {
+        // What is not taken over cannot have been deleted, but the caller wants all to be considered.
+        let _never_closed = self.was_tried.subscribe().wait_for(|was_tried| *was_tried).await.map(drop);
+        let witness = Witness { record: &self.record, ledger: &*self.ledger, is_cache: self.is_cache() };
+        let (found, invalid) = self.storage.all_repositories().await?;
+        let count = found.len();
+        let repositories = Vec::from_iter(found.into_iter().filter_map(|old| self.repository(old)));
+        if !invalid.is_empty() || repositories.len() < count {
+            return Err(SourceError::Refused(
+                "a repository has a name that this node cannot use, so its layers are unknown; remove its folder".into(),
+            ));
+        }
+        Sweep::new(&self.storage, witness).run(&repositories, self.clock.unix_ms()).await
+    }
+
     async fn status(&self) -> SourceStatus {
         SourceStatus { description: self.traits.label.clone(), ..SourceStatus::default() }
     }
+}
+
+fn unavailable(error: impl std::fmt::Display) -> SourceError {
+    SourceError::Unavailable(error.to_string())
 }

@@ -14,14 +14,32 @@ use crate::files::Files;
 /// Folders that are listed at the same time. In a bucket, each takes a round trip.
 const LISTED_AT_ONCE: usize = 16;
 
+/// A repository of the old registry.
+pub(crate) struct Repository {
+    /// Its name there.
+    pub(crate) old: RepositoryName,
+    /// Its name at this node. That of a cache begins with the upstream.
+    pub(crate) own: RepositoryName,
+}
+
 /// As in the old registry, content is readable only through a repository that links it.
 pub(crate) struct Storage {
     pub(crate) files: Arc<Files>,
 }
 
+/// The folder of a tag, which also names its earlier manifests.
+pub(crate) fn tag_folder(repository: &RepositoryName, tag: &Tag) -> String {
+    format!("repositories/{repository}/_manifests/tags/{tag}")
+}
+
 /// The file that links a tag to its manifest.
 pub(crate) fn tag_link(repository: &RepositoryName, tag: &Tag) -> String {
-    format!("repositories/{repository}/_manifests/tags/{tag}/current/link")
+    format!("{}/current/link", tag_folder(repository, tag))
+}
+
+/// The file that links a blob to a repository.
+pub(crate) fn layer_link(repository: &RepositoryName, digest: &Digest) -> String {
+    format!("repositories/{repository}/_layers/{}/{}/link", digest.algorithm(), digest.hex())
 }
 
 /// The file that links a manifest to a repository.
@@ -31,7 +49,22 @@ pub(crate) fn manifest_link(repository: &RepositoryName, digest: &Digest) -> Str
 
 impl Storage {
     pub(crate) async fn repositories(&self) -> Result<BTreeSet<RepositoryName>, SourceError> {
-        let (mut found, mut level) = (BTreeSet::new(), vec![String::new()]);
+        let (found, invalid) = self.all_repositories().await?;
+        for folder in invalid {
+            tracing::warn!(
+                folder,
+                "a repository of the old registry is not served, because its name is invalid"
+            );
+        }
+        Ok(found)
+    }
+
+    /// The repositories, and the folders of those whose names are invalid.
+    pub(crate) async fn all_repositories(
+        &self,
+    ) -> Result<(BTreeSet<RepositoryName>, Vec<String>), SourceError> {
+        let (mut found, mut invalid) = (BTreeSet::new(), Vec::new());
+        let mut level = vec![String::new()];
         while !level.is_empty() {
             let list = |folder: String| async move {
                 let names = self.files.folders(&format!("repositories{folder}")).await?;
@@ -43,16 +76,14 @@ impl Storage {
                 if names.iter().any(|name| name == "_manifests") {
                     match RepositoryName::parse(folder.trim_start_matches('/')) {
                         Ok(repository) => drop(found.insert(repository)),
-                        Err(error) => {
-                            tracing::warn!(folder, %error, "a repository of the old registry is not served")
-                        }
+                        Err(_) => invalid.push(folder.clone()),
                     }
                 }
                 let inner = names.iter().filter(|name| !name.starts_with('_'));
                 level.extend(inner.map(|name| format!("{folder}/{name}")));
             }
         }
-        Ok(found)
+        Ok((found, invalid))
     }
 
     pub(crate) async fn tags(&self, repository: &RepositoryName) -> Result<Vec<Tag>, SourceError> {
@@ -62,8 +93,30 @@ impl Storage {
 
     /// The digests of the manifests, including deleted ones, whose folders stay.
     pub(crate) async fn revisions(&self, repository: &RepositoryName) -> Result<Vec<Digest>, SourceError> {
-        let (folder, mut digests) = (format!("repositories/{repository}/_manifests/revisions"), Vec::new());
-        for algorithm in self.files.folders(&folder).await? {
+        self.digests_in(&format!("repositories/{repository}/_manifests/revisions")).await
+    }
+
+    /// The digests of the blobs that a repository links.
+    pub(crate) async fn layers(&self, repository: &RepositoryName) -> Result<Vec<Digest>, SourceError> {
+        self.digests_in(&format!("repositories/{repository}/_layers")).await
+    }
+
+    /// The digests of all blobs and manifests.
+    pub(crate) async fn blobs(&self) -> Result<Vec<Digest>, SourceError> {
+        let mut digests = Vec::new();
+        for algorithm in self.files.folders("blobs").await? {
+            for shard in self.files.folders(&format!("blobs/{algorithm}")).await? {
+                let names = self.files.folders(&format!("blobs/{algorithm}/{shard}")).await?;
+                digests
+                    .extend(names.iter().filter_map(|hex| Digest::parse(&format!("{algorithm}:{hex}")).ok()));
+            }
+        }
+        Ok(digests)
+    }
+
+    async fn digests_in(&self, folder: &str) -> Result<Vec<Digest>, SourceError> {
+        let mut digests = Vec::new();
+        for algorithm in self.files.folders(folder).await? {
             let names = self.files.folders(&format!("{folder}/{algorithm}")).await?;
             digests.extend(names.iter().filter_map(|hex| Digest::parse(&format!("{algorithm}:{hex}")).ok()));
         }
@@ -107,8 +160,7 @@ impl Storage {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<Option<u64>, SourceError> {
-        let link = format!("repositories/{repository}/_layers/{}/{}/link", digest.algorithm(), digest.hex());
-        match self.files.size(&link).await? {
+        match self.files.size(&layer_link(repository, digest)).await? {
             Some(_) => self.files.size(&blob_path(digest)).await,
             None => Ok(None),
         }

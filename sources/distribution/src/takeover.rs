@@ -1,12 +1,12 @@
 //! Adds the images of the old storage to the node's registry, so that they can be deleted, backed up and replicated.
 
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dockless_fetch::SourceError;
+use dockless_fetch::{RequestContext, Source as _, SourceError};
 use dockless_oci::distribution::blob_path;
 use dockless_oci::manifest::{ManifestFacts, ReferenceKind};
 use dockless_oci::{Digest, RepositoryName, Tag};
@@ -17,7 +17,7 @@ use dockless_store::incoming_path;
 
 use crate::record::Entry;
 use crate::source::OldRegistry;
-use crate::storage::{manifest_link, tag_link};
+use crate::storage::{Repository, manifest_link, tag_link};
 
 /// The pause after a failure of the node or of the bucket.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
@@ -30,6 +30,9 @@ const OVERLAP: Duration = Duration::from_secs(600);
 
 /// The least pause between two searches for those pushes.
 const FOLLOW_EVERY: Duration = Duration::from_secs(5);
+
+/// The sweeps of an old cache take at most one part in so many of the time.
+const SWEEPING_SHARE: u32 = 100;
 
 /// The deepest nesting of indexes.
 const DEPTH_MAX: usize = 8;
@@ -52,8 +55,6 @@ const LEFT: ProblemKind = ProblemKind::warning(
 enum Obstacle {
     /// It concerns this image.
     Image(String),
-    /// The files cannot get a second name in the data directory.
-    NoLinks(io::Error),
     /// It may pass.
     ForNow(String),
 }
@@ -90,7 +91,7 @@ pub struct Takeover {
     pub old: Arc<OldRegistry>,
     /// Where they go.
     pub registry: InternalRegistry,
-    /// The directory of the node's store; `None` if the images must stay where they are.
+    /// The directory of the node's store; `None` if its blobs are in a bucket, which would get a second copy of each.
     pub store: Option<PathBuf>,
 }
 
@@ -99,19 +100,13 @@ impl Takeover {
     pub fn run<'a>(&'a self, reporter: &'a Reporter) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             loop {
-                match self.take_all().await {
+                let taken = self.take_all().await;
+                self.old.was_tried.send_replace(true);
+                match taken {
                     Ok(left) => {
                         reporter
                             .set((left > 0).then(|| LEFT.with(format_args!("{left} tags and manifests"))));
                         return;
-                    }
-                    Err(Obstacle::NoLinks(error)) => {
-                        reporter.set(None);
-                        return tracing::warn!(
-                            %error,
-                            "the files of the old registry cannot be hard-linked into the data directory, so its images \
-                             are served from where they are and cannot be deleted; `dockless import` copies them"
-                        );
                     }
                     Err(Obstacle::Image(why) | Obstacle::ForNow(why)) => {
                         reporter.set(Some(INTERRUPTED.with(why)))
@@ -122,31 +117,60 @@ impl Takeover {
         })
     }
 
-    /// Also takes the tags that the old registry gets while it still runs beside a new node.
+    /// Keeps up with what happens afterwards: pushes to the old registry, or evictions from a cache.
     pub fn follow(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            if self.store.is_none() || self.old.is_cache() {
-                return;
-            }
-            let clock = &self.runtime.clock;
-            let mut pause = FOLLOW_EVERY;
-            while Duration::from_millis(clock.unix_ms().saturating_sub(self.old.record.began_ms)) < OVERLAP {
-                clock.sleep(pause).await;
-                let began = clock.monotonic();
-                if let Err(Obstacle::NoLinks(_)) = self.take_new_tags().await {
-                    return;
-                }
-                // A large storage is searched for at most a fifth of the time.
-                pause = FOLLOW_EVERY.max(clock.monotonic().saturating_sub(began) * 4);
+            match (self.is_read_only(), self.old.is_cache()) {
+                (true, _) => {}
+                (false, true) => self.follow_evictions().await,
+                (false, false) => self.follow_pushes().await,
             }
         })
     }
 
+    fn is_read_only(&self) -> bool {
+        self.registry.settings().storage.read_only
+    }
+
+    /// Takes the tags that the old registry gets while it still runs beside a new node.
+    async fn follow_pushes(&self) {
+        let clock = &self.runtime.clock;
+        let mut pause = FOLLOW_EVERY;
+        while Duration::from_millis(clock.unix_ms().saturating_sub(self.old.record.began_ms)) < OVERLAP {
+            clock.sleep(pause).await;
+            let began = clock.monotonic();
+            // The next search tries again, and so does each start.
+            let _interrupted = self.take_new_tags().await;
+            // A large storage is searched for at most a fifth of the time.
+            pause = FOLLOW_EVERY.max(clock.monotonic().saturating_sub(began) * 4);
+        }
+    }
+
+    /// Sweeps an old cache, whose files would otherwise keep the space of evicted images.
+    async fn follow_evictions(&self) {
+        let (clock, mut swept_at) = (&self.runtime.clock, None);
+        let mut pause = FOLLOW_EVERY;
+        loop {
+            clock.sleep(pause).await;
+            let index = Some(*self.old.ledger.applied().borrow());
+            if index == swept_at {
+                continue;
+            }
+            let began = clock.monotonic();
+            match self.old.sweep().await {
+                Ok(_) => swept_at = index,
+                Err(error) => tracing::debug!(%error, "freeing the files of the old cache failed; retrying"),
+            }
+            pause = FOLLOW_EVERY.max(clock.monotonic().saturating_sub(began) * SWEEPING_SHARE);
+        }
+    }
+
     async fn take_new_tags(&self) -> Result<(), Obstacle> {
-        for repository in self.old.storage.repositories().await? {
-            for tag in self.old.storage.tags(&repository).await? {
+        let (names, _invalid) = self.old.storage.all_repositories().await?;
+        for repository in names.into_iter().filter_map(|name| self.old.repository(name)) {
+            for tag in self.old.storage.tags(&repository.old).await? {
                 let taken = self.take_tag(&repository, &tag).await;
-                self.old.record.save().await.map_err(|error| Obstacle::ForNow(error.to_string()))?;
+                self.old.save_record().await?;
                 // Each start names the images that are damaged.
                 if !matches!(taken, Err(Obstacle::Image(_))) {
                     taken?;
@@ -159,113 +183,124 @@ impl Takeover {
     /// Returns the number of tags and manifests that are left in the old storage because of a fault.
     async fn take_all(&self) -> Result<usize, Obstacle> {
         let pending = self.old.pending().await?;
-        let repositories = pending.lock().clone();
-        if repositories.is_empty() {
-            self.old.is_needed.store(false, Ordering::Relaxed);
+        let names = pending.lock().clone();
+        if names.is_empty() {
+            self.old.has_names.store(false, Ordering::Relaxed);
             return Ok(0);
         }
-        if self.store.is_none() || self.old.is_cache() {
+        if self.is_read_only() {
             return Ok(0);
         }
         let mut left = 0;
-        for repository in &repositories {
-            match self.take_repository(repository).await? {
-                0 => drop(pending.lock().remove(repository)),
+        for repository in names.into_iter().filter_map(|name| self.old.repository(name)) {
+            if self.old.record.has(&repository.own, Entry::LayersInPlace) {
+                self.old.has_layers.store(true, Ordering::Relaxed);
+            }
+            match self.take_repository(&repository).await? {
+                0 => drop(pending.lock().remove(&repository.old)),
                 count => left += count,
             }
         }
         if left == 0 {
-            tracing::info!(
-                "all images of the old registry are taken over; deleting an image frees its space once you have deleted the \
-                 folders `blobs` and `repositories` of the old storage"
-            );
+            if self.old.has_layers.load(Ordering::Relaxed) {
+                tracing::info!(
+                    "all tags and manifests of the old registry are taken over; their layers are served from its storage, \
+                     which must stay"
+                );
+            } else {
+                tracing::info!("all images of the old registry are taken over");
+            }
             let (old, clock) = (self.old.clone(), self.runtime.clock.clone());
             self.runtime.spawn("leave the old registry", async move {
                 clock.sleep(ASKED_AFTERWARDS).await;
-                old.is_needed.store(false, Ordering::Relaxed);
+                old.has_names.store(false, Ordering::Relaxed);
             });
         }
         Ok(left)
     }
 
-    async fn take_repository(&self, repository: &RepositoryName) -> Result<usize, Obstacle> {
-        let (storage, record, mut left) = (&self.old.storage, &self.old.record, 0);
+    async fn take_repository(&self, repository: &Repository) -> Result<usize, Obstacle> {
+        let (Repository { old, own }, mut left) = (repository, 0);
         let mut note = async |name: String, taken: Result<(), Obstacle>| {
-            record.save().await.map_err(|error| Obstacle::ForNow(error.to_string()))?;
+            self.old.save_record().await?;
             let Err(Obstacle::Image(why)) = taken else { return taken };
             tracing::warn!("cannot take over {name} from the old registry: {why}");
             left += 1;
             Ok(())
         };
-        for tag in storage.tags(repository).await? {
-            note(format!("{repository}:{tag}"), self.take_tag(repository, &tag).await).await?;
+        for tag in self.old.storage.tags(old).await? {
+            note(format!("{old}:{tag}"), self.take_tag(repository, &tag).await).await?;
         }
-        for digest in storage.revisions(repository).await? {
-            if !record.has(repository, Entry::Manifest(&digest)) {
+        for digest in self.old.storage.revisions(old).await? {
+            if !self.old.record.has(own, Entry::Manifest(&digest)) {
                 let taken = self.take_manifest(repository, &digest, DEPTH_MAX).await;
-                note(format!("{repository}@{digest}"), taken).await?;
+                note(format!("{old}@{digest}"), taken).await?;
             }
         }
         Ok(left)
     }
 
-    async fn take_tag(&self, repository: &RepositoryName, tag: &Tag) -> Result<(), Obstacle> {
+    async fn take_tag(&self, repository: &Repository, tag: &Tag) -> Result<(), Obstacle> {
+        let Repository { old, own } = repository;
         let (storage, record) = (&self.old.storage, &self.old.record);
-        let Some(digest) = storage.tag(repository, tag).await? else { return Ok(()) };
-        if record.has(repository, Entry::Tag(tag, &digest)) {
+        let Some(digest) = storage.tag(old, tag).await? else { return Ok(()) };
+        if record.has(own, Entry::Tag(tag, &digest)) {
             return Ok(());
         }
         // Without its manifest, the old registry does not serve the tag either.
-        let Some(manifest) = storage.manifest(repository, &digest).await? else { return Ok(()) };
-        let condition = match self.registry.stored().view()?.tag(repository, tag)? {
+        let Some(manifest) = storage.manifest(old, &digest).await? else { return Ok(()) };
+        let here = self.registry.stored().view()?.tag(own, tag)?;
+        let condition = match here {
+            None if self.old.was_withdrawn(own, tag).await? => None,
             None => Some(TagCondition::Absent),
             // The old registry has run again, and moved a tag that is unchanged here.
-            Some(here) if record.has(repository, Entry::Tag(tag, &here)) => {
+            Some(here) if record.has(own, Entry::Tag(tag, &here)) => {
                 Some(TagCondition::MatchOneOf(vec![here]))
             }
             Some(_) => None,
         };
         if let Some(condition) = condition {
             self.take_references(repository, &manifest.1, DEPTH_MAX).await?;
-            let pushed_ms = self.pushed_ms(&tag_link(repository, tag)).await;
+            let pushed_ms = self.pushed_ms(&tag_link(old, tag)).await;
             match self
                 .registry
-                .import_manifest(repository, manifest, Some((tag.clone(), condition)), pushed_ms)
+                .import_manifest(own, manifest, Some((tag.clone(), condition)), pushed_ms)
                 .await
             {
-                Ok(()) => record.add(repository, Entry::Manifest(&digest)),
+                Ok(()) => record.add(own, Entry::Manifest(&digest)),
                 Err(Error::TagChanged) => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        record.add(repository, Entry::Tag(tag, &digest));
+        record.add(own, Entry::Tag(tag, &digest));
         Ok(())
     }
 
     /// Takes a manifest without a tag. A missing one is a deleted image, or a platform that the old registry lacks too.
     fn take_manifest<'a>(
         &'a self,
-        repository: &'a RepositoryName,
+        repository: &'a Repository,
         digest: &'a Digest,
         depth: usize,
     ) -> BoxFuture<'a, Result<(), Obstacle>> {
         Box::pin(async move {
-            if self.registry.stored().view()?.manifest_head(repository, digest)?.is_none() {
-                let Some(manifest) = self.old.storage.manifest(repository, digest).await? else {
+            let Repository { old, own } = repository;
+            if self.registry.stored().view()?.manifest_head(own, digest)?.is_none() {
+                let Some(manifest) = self.old.storage.manifest(old, digest).await? else {
                     return Ok(());
                 };
                 self.take_references(repository, &manifest.1, depth).await?;
-                let pushed_ms = self.pushed_ms(&manifest_link(repository, digest)).await;
-                self.registry.import_manifest(repository, manifest, None, pushed_ms).await?;
+                let pushed_ms = self.pushed_ms(&manifest_link(old, digest)).await;
+                self.registry.import_manifest(own, manifest, None, pushed_ms).await?;
             }
-            self.old.record.add(repository, Entry::Manifest(digest));
+            self.old.record.add(own, Entry::Manifest(digest));
             Ok(())
         })
     }
 
     async fn take_references(
         &self,
-        repository: &RepositoryName,
+        repository: &Repository,
         facts: &ManifestFacts,
         depth: usize,
     ) -> Result<(), Obstacle> {
@@ -281,42 +316,65 @@ impl Takeover {
             }
             // Keeps it from a collection until the manifest is stored.
             let collected = |_| Obstacle::ForNow(format!("{} is being collected", reference.digest));
-            self.registry.collector().want(repository, &reference.digest).map_err(collected)?;
+            self.registry.collector().want(&repository.own, &reference.digest).map_err(collected)?;
         }
         Ok(())
     }
 
-    async fn take_blob(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Obstacle> {
-        let missing = || Obstacle::Image(format!("its blob {digest} is missing"));
-        if self.registry.stored().view()?.blob(repository, digest)?.is_none() {
-            self.old.storage.blob_size(repository, digest).await?.ok_or_else(missing)?;
-            let holder = self.registry.stored().view()?.blob_holders(digest, None, 1)?.pop();
-            // A blob that another repository has need not be hashed again.
-            if holder.is_none()
-                || !self.registry.owner_gate().mount(repository, digest, holder.as_ref()).await?
-            {
-                self.link(digest).await?;
-                self.registry.uploads().take_over(repository, digest).await?.ok_or_else(missing)?;
+    async fn take_blob(&self, Repository { old, own }: &Repository, digest: &Digest) -> Result<(), Obstacle> {
+        if self.registry.stored().view()?.blob(own, digest)?.is_none() {
+            if self.old.storage.blob_size(old, digest).await?.is_none() {
+                // A cache has only the layers that somebody has pulled.
+                return if self.old.is_cache() { Ok(()) } else { Err(missing(digest)) };
+            }
+            if !self.store_blob(own, digest).await? {
+                self.old.record.add(own, Entry::LayersInPlace);
+                self.old.has_layers.store(true, Ordering::Relaxed);
+                return Ok(());
             }
         }
-        self.old.record.add(repository, Entry::Blob(digest));
+        self.old.record.add(own, Entry::Blob(digest));
         Ok(())
     }
 
-    /// Gives the file of a blob a second name, where the store takes files over.
-    async fn link(&self, digest: &Digest) -> Result<(), Obstacle> {
+    /// Gives a repository of this node a blob of the old storage; returns false if it stays only there.
+    async fn store_blob(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Obstacle> {
+        let holder = self.registry.stored().view()?.blob_holders(digest, None, 1)?.pop();
+        // A blob that another repository has need not be hashed again.
+        if holder.is_some() && self.registry.owner_gate().mount(repository, digest, holder.as_ref()).await? {
+            return Ok(true);
+        }
+        if self.link(digest).await? {
+            self.registry.uploads().take_over(repository, digest).await?.ok_or_else(|| missing(digest))?;
+            return Ok(true);
+        }
+        let has_members =
+            self.old.ledger.is_replicated() || self.registry.stored().view()?.member()?.is_some();
+        if !has_members || self.old.is_cache() {
+            return Ok(false);
+        }
+        // The others will have the tag, and may not reach the old storage.
+        self.registry.replicas().replicate_blob(&RequestContext::by_owner(repository), digest).await?;
+        Ok(true)
+    }
+
+    /// Gives the file of a blob a second name, where the store takes files over; returns false if that is not possible.
+    async fn link(&self, digest: &Digest) -> Result<bool, Obstacle> {
         let paths = self.old.storage.files.path(&blob_path(digest)).zip(self.store.as_ref());
-        let (from, store) = paths.ok_or_else(|| Obstacle::NoLinks(ErrorKind::Unsupported.into()))?;
+        let Some((from, store)) = paths else { return Ok(false) };
         let to = incoming_path(store, digest);
         let linked =
             self.runtime.blocking("link a blob of the old registry", move || link_file(&from, &to)).await;
         match linked.map_err(|lost| Obstacle::ForNow(lost.to_string()))? {
-            Ok(()) => Ok(()),
+            Ok(()) => Ok(true),
             Err(error) => match error.kind() {
                 // From an attempt that failed later. The store checks its digest.
-                ErrorKind::AlreadyExists => Ok(()),
+                ErrorKind::AlreadyExists => Ok(true),
                 ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Err(Obstacle::ForNow(error.to_string())),
-                _ => Err(Obstacle::NoLinks(error)),
+                _ => {
+                    tracing::debug!(%digest, %error, "cannot hard-link a blob of the old registry");
+                    Ok(false)
+                }
             },
         }
     }
@@ -326,4 +384,8 @@ impl Takeover {
         let latest_ms = self.old.record.began_ms.saturating_sub(1);
         self.old.storage.files.modified_ms(link).await.map_or(latest_ms, |time_ms| time_ms.min(latest_ms))
     }
+}
+
+fn missing(blob: &Digest) -> Obstacle {
+    Obstacle::Image(format!("its blob {blob} is missing"))
 }

@@ -3,7 +3,7 @@
 use dockless_testkit::process::binary;
 use dockless_testkit::wait::blocking::until;
 
-use super::Site;
+use super::{Site, TAKEN_OVER};
 use crate::inside::network::Network;
 use crate::inside::tool::contains_all;
 
@@ -57,10 +57,11 @@ fn a_proxy_answers_for_all_names_and_takes_no_pushes() {
     drop(old);
 
     let _node = site.node();
+    site.logs(TAKEN_OVER);
     site.serves("team/app:1", &cached);
     let layer = cached.children[1].digest.hex();
     assert_eq!(
-        site.sandbox.tool("find").words(&format!("volume/dockless -name {layer}")).ok(),
+        site.sandbox.tool("find").words(&format!("volume/dockless/store/blobs -name {layer} -links 1")).ok(),
         "",
         "a second copy"
     );
@@ -70,6 +71,59 @@ fn a_proxy_answers_for_all_names_and_takes_no_pushes() {
     assert_eq!(site.status("--request POST", "/v2/new/blobs/uploads/"), 405);
     drop(remote);
     site.serves("other:1", &other);
+}
+
+#[test]
+fn an_old_cache_is_served_without_its_upstream_until_it_expires() {
+    let (mut upstream, mut site) = (Site::new(), Site::new());
+    let remote = upstream.old();
+    let cached = upstream.push_new("team/app:1", 1);
+    std::mem::swap(&mut site.layout, &mut upstream.layout);
+    site.configure("", "", &format!("proxy: {{remoteurl: 'http://127.0.0.1:{}'}}", upstream.port));
+    let old = site.old();
+    site.serves("team/app:1", &cached);
+    until("the old cache has the layer", || site.old_layer(&cached).exists());
+    drop((old, remote));
+
+    let node = site.node();
+    site.logs(TAKEN_OVER);
+    site.serves("team/app:1", &cached);
+    drop(node);
+
+    let _node = site.start(binary(), &[("REGISTRY_PROXY_TTL", "1s")]);
+    until("both names of the layer are gone", || {
+        let large = site.sandbox.tool("find").words("volume/docker volume/dockless/store -size +200k").run();
+        large.succeeded() && large.everything().is_empty()
+    });
+}
+
+#[test]
+fn foreign_layers_need_an_allowed_address() {
+    let mut site = Site::new();
+    site.configure("", "", "validation: {manifests: {urls: {allow: ['^https://example[.]com/']}}}");
+    for start in [Site::old, Site::node] {
+        let _registry = start(&site);
+        let config = site.push_new("app:1", 1).children.remove(0);
+        for (url, status) in [("https://example.com/layer", 201), ("https://example.org/layer", 400)] {
+            let kind = "application/vnd.docker.distribution.manifest.v2+json";
+            let manifest = serde_json::json!({
+                "schemaVersion": 2,
+                "mediaType": kind,
+                "config": { "mediaType": "application/vnd.docker.container.image.v1+json", "digest": config.digest, "size": config.size },
+                "layers": [{
+                    "mediaType": dockless_oci::media_type::DOCKER_LAYER_FOREIGN,
+                    "digest": dockless_oci::Digest::sha256(b"elsewhere"),
+                    "size": 9,
+                    "urls": [url],
+                }],
+            });
+            site.sandbox.write("manifest.json", &manifest.to_string());
+            let put = format!("--request PUT --header Content-Type:{kind} --data-binary @manifest.json");
+            let answer = site.status(&put, "/v2/app/manifests/foreign");
+            // Distribution 2 refuses with 500.
+            assert_eq!(answer.min(400), status, "{url}");
+        }
+    }
 }
 
 #[test]

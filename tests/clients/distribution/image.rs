@@ -13,7 +13,7 @@ use crate::inside::sandbox::tools;
 use crate::inside::tool::{Tool, contains_all};
 use crate::inside::{Daemon, Dockerd, DockerdOptions, Sandbox};
 
-pub(super) const PAGE: &str = "docs/guides/replace-distribution.md";
+const PAGE: &str = "docs/guides/replace-distribution.md";
 
 /// What the image of distribution 3 configures, as far as clients notice it.
 const DEFAULTS: &str = "version: 0.1\nstorage: {filesystem: {rootdirectory: /var/lib/registry}, delete: {enabled: true}}\nhttp: {addr: ':5000'}\n";
@@ -162,13 +162,15 @@ fn the_compose_file_of_the_guide_changes_one_line_and_back() {
     machine.shell("docker compose down").ok();
     let job =
         "docker compose run --rm -T registry bin/registry garbage-collect /etc/docker/registry/config.yml";
-    assert!(machine.shell(job).ok().contains("no longer needed"));
+    assert!(machine.shell(job).ok().contains("freed"));
     up(&theirs);
     machine.runs("127.0.0.1:5000/old:1");
     up(&ours);
-    machine.shell(&fill(&block(PAGE, "Free the old files"), &[("sudo ", "")])).ok();
-    machine.await_registry();
+    machine.shell(&block(PAGE, "Free space")).ok();
     machine.runs("127.0.0.1:5000/old:1");
+    machine.runs("127.0.0.1:5000/new:1");
+    machine.shell(&block(PAGE, "Go back")).ok();
+    up(&theirs);
     machine.runs("127.0.0.1:5000/new:1");
 }
 
@@ -210,6 +212,11 @@ fn the_data_is_in_the_volume_that_was_mounted() {
         contains_all(&machine.docker("exec registry dockless ls").ok(), &["app"]);
         machine.docker("rm --force --volumes registry").ok();
     }
+
+    machine.docker("run -d --name registry -p 5000:5000 -v images:/var/lib/registry:ro dockless").ok();
+    machine.await_registry();
+    machine.runs("127.0.0.1:5000/app:1");
+    machine.docker("push 127.0.0.1:5000/app:1").fails();
 }
 
 #[test]

@@ -7,7 +7,6 @@ use dockless_testkit::wait::blocking::until;
 
 use super::ACCEPT;
 use super::image::Machine;
-use super::image::PAGE;
 use crate::guides::{block, read_page};
 use crate::inside::Daemon;
 use crate::inside::layout::GREETING;
@@ -223,7 +222,7 @@ fn recipes_run_with_only_the_name_changed() {
             differences.insert(format!("| `{request}` | {theirs} | {ours} |"));
         }
     }
-    let page = read_page(PAGE);
+    let page = read_page("docs/reference/http.md");
     let rows = page.lines().filter(|line| {
         ["GET", "POST", "PUT", "DELETE"].iter().any(|method| line.starts_with(&format!("| `{method} ")))
     });

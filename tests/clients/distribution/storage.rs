@@ -4,23 +4,22 @@ use std::fs;
 use std::io::Read as _;
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
 
-use dockless_oci::distribution::{ROOT, blob_path};
 use dockless_testkit::process::binary;
 use dockless_testkit::wait::blocking::{eventually, until};
 
-use super::Site;
+use super::{Site, TAKEN_OVER};
 use crate::inside::Stored;
 use crate::inside::tool::contains_all;
 use crate::objects::{KEY, Objects};
 
-const TAKEN_OVER: &str = "all images of the old registry are taken over";
-
 impl Site {
-    /// The file of the last layer in the old storage.
-    fn old_layer(&self, image: &Stored) -> PathBuf {
-        self.sandbox.path("volume").join(ROOT).join(blob_path(&image.children.last().unwrap().digest))
+    #[track_caller]
+    fn delete(&self, repository: &str, image: &Stored) {
+        assert_eq!(
+            self.status("--request DELETE", &format!("/v2/{repository}/manifests/{}", image.digest)),
+            202
+        );
     }
 
     /// The names and checksums of all files of the old storage.
@@ -167,10 +166,14 @@ fn old_images_cause_no_notifications() {
 }
 
 #[test]
-fn garbage_collect_deletes_untagged_images_now_or_at_the_next_start() {
+fn garbage_collect_frees_both_names_of_a_layer_in_any_state_of_the_node() {
     let mut site = Site::new();
     let old = site.old();
     let (first, second) = (site.push_new("app:1", 1), site.push_new("app:1", 2));
+    let (deleted, kept) = (site.push_new("app:deleted", 4), site.push_new("app:kept", 5));
+    site.push("1", "other:1").ok();
+    let orphan = site.push_new("app:orphan", 6);
+    site.delete("app", &orphan);
     drop(old);
     // An image without a tag that has just been pushed may be a platform whose index is about to follow.
     site.sandbox.tool("find").words("volume -name link -exec touch --date yesterday {} +").ok();
@@ -180,24 +183,63 @@ fn garbage_collect_deletes_untagged_images_now_or_at_the_next_start() {
 
     let node = site.node();
     site.logs(TAKEN_OVER);
-    site.dockless("garbage-collect config.yml").ok();
+    contains_all(&site.dockless("garbage-collect config.yml").ok(), &["freed 30"]);
+    assert!(!site.old_layer(&orphan).exists());
     contains_all(
         &site.dockless("garbage-collect --dry-run -m config.yml").ok(),
         &["would remove", first.digest.as_str()],
     );
     assert!(has(&site, &first));
     let printed = site.dockless("garbage-collect config.yml --delete-untagged=true").run().everything();
-    contains_all(&printed, &["removed 1 untagged manifest", "keep their space"]);
+    contains_all(&printed, &["removed 1 untagged manifest", "freed 0"]);
     assert!(!has(&site, &first));
     let third = site.push_new("app:1", 3);
+    site.delete("app", &deleted);
     drop(node);
 
-    contains_all(&site.dockless("garbage-collect config.yml").ok(), &["no longer needed"]);
+    contains_all(&site.dockless("garbage-collect config.yml").ok(), &["freed 30"]);
+    assert!(!site.old_layer(&deleted).exists() && site.old_layer(&second).exists());
+
+    site.configure("maintenance: {readonly: {enabled: true}}", "", "");
+    let node = site.node();
     contains_all(&site.dockless("garbage-collect -m config.yml").ok(), &["next start"]);
-    let _node = site.node();
-    site.logs("deleted the untagged manifests");
-    assert!(!has(&site, &second));
+    drop(node);
+    site.configure("", "", "");
+    let node = site.node();
+    site.logs("freed the space of deleted images");
+    assert!(!has(&site, &second) && !site.old_layer(&second).exists());
     site.serves("app:1", &third);
+    drop(node);
+
+    let _old = site.old();
+    site.serves("app:kept", &kept);
+    site.serves("other:1", &first);
+    contains_all(&site.curl("", "/v2/app/tags/list").ok(), &[r#"["kept"]"#]);
+}
+
+#[test]
+fn whoever_can_read_the_old_images_can_back_up_the_new_ones() {
+    let mut site = Site::new();
+    let old = site.old();
+    site.push_new("app:old", 1);
+    drop(old);
+    let node = site.node();
+    let pushed = site.push_new("app:new", 2);
+    drop(node);
+    let as_nobody = |site: &Site, words: &str| {
+        let setpriv = site.sandbox.tool("setpriv").words("--reuid=65534 --regid=65534 --clear-groups");
+        setpriv.words(words).within(site.sandbox.path("volume"))
+    };
+    site.sandbox.tool("install").words("--directory --mode=777 volume/backup").ok();
+    as_nobody(&site, "tar --create --ignore-failed-read --file backup/all.tar docker dockless").ok();
+    site.sandbox.tool("rm").words("--recursive volume/docker volume/dockless").ok();
+    site.sandbox.tool("tar").words("--extract --directory volume --file volume/backup/all.tar").ok();
+
+    let _node = site.node();
+    site.serves("app:new", &pushed);
+    site.sandbox.write("settings.toml", "access.accounts = true");
+    site.dockless("settings apply --yes settings.toml").ok();
+    until("the ledger is private", || !as_nobody(&site, "ls dockless/ledger").run().succeeded());
 }
 
 #[test]
@@ -206,12 +248,15 @@ fn a_bucket_keeps_old_and_new_images_without_a_volume() {
     objects.aws(&site.sandbox).words("s3 mb s3://images").ok();
     let old = site.old();
     let app = site.push_new("team/app:1", 1);
+    let (deleted, replaced) = (site.push_new("team/app:deleted", 3), site.push_new("team/app:latest", 4));
     drop(old);
     objects.aws(&site.sandbox).words("s3 sync volume s3://images/root").ok();
     let s3 = format!(
         "region: us-east-1, bucket: images, rootdirectory: /root, accesskey: {KEY}, secretkey: {KEY}"
     );
-    site.configure(&format!("s3: {{{s3}, regionendpoint: '{}'}}", objects.endpoint()), "", "");
+    let storage =
+        format!("s3: {{{s3}, regionendpoint: '{}'}}\n  delete: {{enabled: true}}", objects.endpoint());
+    site.configure(&storage, "", "");
     let start = |site: &Site, data: &str| {
         site.start(binary(), &[("DOCKLESS_DATA", site.sandbox.path(data).to_str().unwrap())])
     };
@@ -223,11 +268,34 @@ fn a_bucket_keeps_old_and_new_images_without_a_volume() {
     let second = site.dockless("serve config.yml --listen 127.0.0.1:0 --data second").fails();
     contains_all(&second, &["another node"]);
     drop(node);
+    // A job without the node's directory must leave the bucket to it.
+    contains_all(&site.dockless("garbage-collect config.yml").fails(), &["no node has run"]);
+    let node = start(&site, "first");
+    site.logs("are taken over");
+    site.delete("team/app", &deleted);
+    let withdrawn = site.push_new("team/app:latest", 5);
+    site.delete("team/app", &withdrawn);
 
-    let _node = start(&site, "third");
-    site.serves("team/app:1", &app);
-    site.serves("team/app:2", &pushed);
-    contains_all(&site.curl("", "/v2/team/app/tags/list").ok(), &[r#"["1","2"]"#]);
+    let mut next = Site::new();
+    next.configure(&storage, "", "");
+    let data = next.sandbox.path("third");
+    let _next =
+        next.start(binary(), &[("DOCKLESS_IN_IMAGE", "true"), ("DOCKLESS_DATA", data.to_str().unwrap())]);
+    contains_all(&next.curl("--head", "/v2/").ok(), &["503", "another node uses the bucket"]);
+    let last = site.push_new("team/app:3", 6);
+    drop(node);
+    next.logs("are taken over");
+    std::mem::swap(&mut site.layout, &mut next.layout);
+    contains_all(&next.curl("", "/v2/team/app/tags/list").ok(), &[r#"["1","2","3"]"#]);
+    assert_eq!(next.status("", "/v2/team/app/manifests/latest"), 404);
+
+    next.dockless("garbage-collect config.yml").env("DOCKLESS_DATA", &data).ok();
+    let keys = objects.aws(&site.sandbox).words("s3 ls --recursive s3://images/root/docker").ok();
+    let has = |image: &Stored| keys.contains(image.children.last().unwrap().digest.hex());
+    assert_eq!([&app, &replaced, &deleted].map(has), [true, true, false]);
+    for (name, image) in [("team/app:1", &app), ("team/app:2", &pushed), ("team/app:3", &last)] {
+        next.serves(name, image);
+    }
 }
 
 #[test]

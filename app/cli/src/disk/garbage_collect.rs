@@ -3,16 +3,17 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use dockless_config::Settings;
 use dockless_config::failure::{Exit, Failure};
-use dockless_node::PRUNE_FILE;
-use dockless_oci::distribution::ROOT;
+use dockless_node::{COLLECT_FILE, PRUNE_FILE};
 use dockless_registry::access::Namespace;
 use dockless_rest::operations as op;
-use dockless_rest::storage::{Prune, Pruned};
+use dockless_rest::storage::{Collect, Deleted, Prune, Pruned};
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::write_file_durable;
 
-use super::gc::Gc;
+use super::brief_node::BriefNode;
+use super::gc::{self, Gc};
 use crate::NodeArgs;
 use crate::admin_client::AdminClient;
 use crate::terminal::output;
@@ -35,39 +36,85 @@ pub(crate) struct GarbageCollect {
 }
 
 impl GarbageCollect {
-    /// Lets a running node collect. A stopped or read-only one does so once it runs and takes changes.
+    /// Lets the node collect. If none runs, one is started for that. A read-only one does it once it takes changes.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let (settings, environment) =
             crate::load_with(None, self.distribution.as_deref(), toml::Table::new())?;
         let data = crate::data_directory(&settings, &environment)?;
-        let (dry_run, is_pruning) = (self.dry_run == Some(true), self.delete_untagged == Some(true));
-        let mut client = match AdminClient::connect(&data).await {
-            Ok(client) if dry_run || !settings.read_only => client,
-            Err(failure) if failure.exit != Exit::Unreachable || dry_run => return Err(failure),
-            _ if is_pruning => return leave_to_node(&data),
-            _ => {
-                return output::line(
-                    "this is no longer needed: a running node collects its garbage by itself",
-                );
+        if settings.distribution.read_only_data.is_some() && !self.is_dry_run() {
+            return Err(
+                Failure::failed("the volume is mounted read-only").hint("mount it writable for this command")
+            );
+        }
+        match AdminClient::connect(&data).await {
+            Ok(client) if self.is_dry_run() || !settings.read_only => {
+                return self.collect(client, &data).await;
             }
-        };
+            Ok(_) => return self.leave_to_node(&data, "the node is read-only"),
+            Err(failure) if failure.exit != Exit::Unreachable => return Err(failure),
+            Err(_) => {}
+        }
+        // A new node would not know what the real one needs, and would take its bucket away.
+        if Runtime::real().disk.stat(&data.join("ledger")).is_err() {
+            return Err(Failure::failed(format!(
+                "no node has run with the data directory `{}`",
+                data.display()
+            ))
+            .hint("give this job the registry's volume, or run the command in its running container"));
+        }
+        if !settings.replaces_distribution() || is_member(&settings, &data) {
+            return self.leave_to_node(&data, "the node does not run");
+        }
+        let (node, client) = BriefNode::start(self.distribution.as_deref(), &data).await?;
+        let collected = self.collect(client, &data).await;
+        collected.and(node.stop().await)
+    }
+
+    fn is_dry_run(&self) -> bool {
+        self.dry_run == Some(true)
+    }
+
+    fn is_pruning(&self) -> bool {
+        self.delete_untagged == Some(true)
+    }
+
+    async fn collect(&self, mut client: AdminClient, data: &Path) -> Result<(), Failure> {
         client.wait_for_jobs();
-        if is_pruning {
-            self.prune(&mut client, dry_run).await?;
+        if self.is_dry_run() {
+            if self.is_pruning() {
+                return self.prune(&mut client, true).await;
+            }
+            let node = NodeArgs { remote: None, data: Some(data.to_owned()), config: None, json: false };
+            return Gc::dry_run(node).run().await;
         }
-        if !(dry_run && is_pruning) {
-            Gc::at_once(NodeArgs { remote: None, data: Some(data), config: None, json: false }, dry_run)
-                .run()
-                .await?;
+        let (request, mut all) = (Collect { now: true, old_registry: true, after: None }, Deleted::default());
+        // This also waits until the old images are taken over, so that the untagged ones among them are known.
+        let mut warning = gc::collect(&mut client, request.clone(), &mut all).await?;
+        if self.is_pruning() {
+            self.prune(&mut client, false).await?;
+            warning = gc::collect(&mut client, request, &mut all).await?;
         }
-        let old = settings.distribution.directory.map(|root| root.join(ROOT).join("blobs"));
-        if let Some(old) = old.filter(|old| Runtime::real().disk.stat(old).is_ok()) {
-            output::note(&format!(
-                "note: images of the old registry keep their space while `{}` exists",
-                old.display()
-            ));
+        if let Some(warning) = warning {
+            output::note(&warning);
         }
-        Ok(())
+        gc::show_freed(&all)
+    }
+
+    /// Asks for the collection at the next start, `because` it cannot be done now.
+    fn leave_to_node(&self, data: &Path, because: &str) -> Result<(), Failure> {
+        let Runtime { disk, .. } = Runtime::real();
+        if self.is_dry_run() {
+            return Err(Failure {
+                exit: Exit::Unreachable,
+                message: because.to_owned(),
+                hint: Some("start it".to_owned()),
+            });
+        }
+        let request = data.join(if self.is_pruning() { PRUNE_FILE } else { COLLECT_FILE });
+        let written = write_file_durable(&*disk, &request, b"", false);
+        written.map_err(|error| Failure::failed(format!("cannot write to `{}`: {error}", data.display())))?;
+        output::line(&format!("{because}; it collects at its next start without read-only mode"))?;
+        output::line("it need not be stopped or read-only for this command")
     }
 
     async fn prune(&self, client: &mut AdminClient, dry_run: bool) -> Result<(), Failure> {
@@ -96,14 +143,9 @@ impl GarbageCollect {
     }
 }
 
-fn leave_to_node(data: &Path) -> Result<(), Failure> {
+/// Whether a node with this directory would need other members to know what is deleted.
+fn is_member(settings: &Settings, data: &Path) -> bool {
     let Runtime { disk, .. } = Runtime::real();
-    if disk.stat(&data.join("ledger")).is_err() {
-        return Err(Failure::failed(format!("no node has run with the data directory `{}`", data.display()))
-            .hint("run the command in the registry's running container; it need not be stopped"));
-    }
-    let written = write_file_durable(&*disk, &data.join(PRUNE_FILE), b"", false);
-    written.map_err(|error| Failure::failed(format!("cannot write to `{}`: {error}", data.display())))?;
-    output::line("the node deletes the untagged manifests at its next start without read-only mode")?;
-    output::line("it need not be stopped or read-only for this command")
+    let has_files = |folder: &str| disk.list(&data.join(folder)).is_ok_and(|files| !files.is_empty());
+    settings.agent.is_on() || has_files("swarm") || has_files("raft")
 }

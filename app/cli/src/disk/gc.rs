@@ -49,9 +49,9 @@ struct Output {
 }
 
 impl Gc {
-    /// With `--now`, or else `--dry-run`.
-    pub(super) fn at_once(node: NodeArgs, dry_run: bool) -> Self {
-        Self { now: !dry_run, dry_run, repositories: Vec::new(), node }
+    /// With `--dry-run`.
+    pub(super) fn dry_run(node: NodeArgs) -> Self {
+        Self { now: false, dry_run: true, repositories: Vec::new(), node }
     }
 
     /// Collects until all unused content is deleted.
@@ -64,7 +64,10 @@ impl Gc {
             return self.show_plan(&mut client).await;
         }
         client.wait_for_jobs();
-        let (all, warning) = jobs::follow(&self.node, COLLECTION_JOB, self.collect(&mut client)).await?;
+        let mut all = Deleted::default();
+        let request = Collect { now: self.now, ..Collect::default() };
+        let warning =
+            jobs::follow(&self.node, COLLECTION_JOB, collect(&mut client, request, &mut all)).await?;
         if let Some(warning) = &warning {
             output::note(warning);
         }
@@ -72,32 +75,39 @@ impl Gc {
         if self.node.json {
             return output::json(&Output { deleted: all, warning, unused });
         }
-        if all.tags > 0 {
-            output::note(&format!("retention removed {}", output::count(all.tags, "tag")));
-        }
-        let manifests = output::count(all.manifests, "manifest");
-        let files = output::count(all.files, "blob");
-        output::line(&format!("freed {}: {manifests}, {files}", output::size(all.bytes)))?;
+        show_freed(&all)?;
         output::text(&outlook(&unused))
     }
+}
 
-    /// Returns what was deleted, and the node's warning.
-    async fn collect(&self, client: &mut AdminClient) -> Result<(Deleted, Option<String>), Failure> {
-        let (mut all, mut request) = (Deleted::default(), Collect { now: self.now, after: None });
-        loop {
-            let Collected { deleted, complete, after, warning } =
-                client.tell(op::Collect::at(), &request).await?;
-            all.tags += deleted.tags;
-            all.manifests += deleted.manifests;
-            all.blobs += deleted.blobs;
-            all.files += deleted.files;
-            all.bytes += deleted.bytes;
-            if complete {
-                return Ok((all, warning));
-            }
-            request.after = after;
+/// Adds what the node deletes to `all`; returns its warning.
+pub(super) async fn collect(
+    client: &mut AdminClient,
+    mut request: Collect,
+    all: &mut Deleted,
+) -> Result<Option<String>, Failure> {
+    loop {
+        let Collected { deleted, complete, after, warning } =
+            client.tell(op::Collect::at(), &request).await?;
+        all.tags += deleted.tags;
+        all.manifests += deleted.manifests;
+        all.blobs += deleted.blobs;
+        all.files += deleted.files;
+        all.bytes += deleted.bytes;
+        if complete {
+            return Ok(warning);
         }
+        request.after = after;
     }
+}
+
+pub(super) fn show_freed(all: &Deleted) -> Result<(), Failure> {
+    if all.tags > 0 {
+        output::note(&format!("retention removed {}", output::count(all.tags, "tag")));
+    }
+    let manifests = output::count(all.manifests, "manifest");
+    let files = output::count(all.files, "blob");
+    output::line(&format!("freed {}: {manifests}, {files}", output::size(all.bytes)))
 }
 
 /// The output with `--dry-run --json`.

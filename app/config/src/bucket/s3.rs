@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use dockless_runtime::disk::Disk;
-use dockless_store::{BucketSettings, S3Login, Service};
+use dockless_store::{BucketSettings, S3Encryption, S3Login, Service};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -44,6 +44,12 @@ pub struct S3 {
     web_identity_token_file: Option<PathBuf>,
     /// The token service for that role. When not given: `https://sts.REGION.amazonaws.com`.
     sts_endpoint: Option<String>,
+    /// Log in with the role of the EC2 machine, ECS task or EKS pod, instead of an access key.
+    machine_role: bool,
+    /// Let the service encrypt new objects, whatever the default of the bucket is.
+    encrypt: bool,
+    /// The KMS key for that. When not given, the service uses a key of its own.
+    kms_key_id: Option<String>,
 }
 
 impl Default for S3 {
@@ -64,6 +70,9 @@ impl Default for S3 {
             role_arn: None,
             web_identity_token_file: None,
             sts_endpoint: None,
+            machine_role: false,
+            encrypt: false,
+            kms_key_id: None,
         }
     }
 }
@@ -86,7 +95,14 @@ impl S3 {
             count(self.session_token.is_some(), &self.session_token_file),
         );
         let role = count(self.role_arn.is_some(), &self.web_identity_token_file);
+        if self.kms_key_id.is_some() && !self.encrypt {
+            return contradiction("`storage.s3.kms_key_id` needs `encrypt = true`");
+        }
         match (key, role, &self.sts_endpoint) {
+            ((0, 0, 0), 0, None) if self.machine_role => Ok(()),
+            _ if self.machine_role => contradiction(
+                "`storage.s3.machine_role` takes the place of an access key and of a web identity",
+            ),
             ((1, 1, 0 | 1), 0, None) => Ok(()),
             ((0, 0, 0), 2, Some(endpoint)) if !endpoint.starts_with("https://") => contradiction(
                 "`storage.s3.sts_endpoint` must begin with `https://`, because it gets the token",
@@ -104,6 +120,11 @@ impl S3 {
     }
 
     fn login(&self, disk: &dyn Disk) -> Result<S3Login, ConfigError> {
+        if self.machine_role {
+            let mut variables = crate::environment()?;
+            variables.retain(|(name, value)| name.starts_with("AWS_") && !value.is_empty());
+            return Ok(S3Login::Machine { variables });
+        }
         if let Some((role, token_file)) = self.role_arn.clone().zip(self.web_identity_token_file.clone()) {
             let of_region = || format!("https://sts.{}.amazonaws.com", self.region);
             let endpoint = self.sts_endpoint.clone().unwrap_or_else(of_region);
@@ -123,7 +144,9 @@ impl S3 {
         if !self.is_set() {
             return Ok(None);
         }
-        let service = Service::S3 { region, login: self.login(disk)? };
+        let encryption =
+            self.encrypt.then(|| self.kms_key_id.clone().map_or(S3Encryption::Managed, S3Encryption::Kms));
+        let service = Service::S3 { region, login: self.login(disk)?, encryption };
         Ok(Some(BucketSettings {
             service,
             endpoint,

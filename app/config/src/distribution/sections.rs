@@ -2,7 +2,9 @@
 
 use std::net::ToSocketAddrs as _;
 use std::path::PathBuf;
+use std::time::Duration;
 
+use dockless_registry::LayerUrls;
 use dockless_upstream::UpstreamAddress;
 use toml::{Table, Value};
 
@@ -46,6 +48,7 @@ impl<'a> Translation<'a> {
         this.logins()?;
         this.proxy()?;
         this.storage()?;
+        this.validation()?;
         this.notifications()?;
         this.log()?;
         Ok(this)
@@ -120,7 +123,9 @@ impl<'a> Translation<'a> {
                 Rule::Text(key) => (key, values.text(path)?.map(Value::from)),
                 Rule::Switch(key) => (key, values.switch(path)?.map(Value::from)),
                 Rule::Opposite(key) => (key, values.switch(path)?.map(|is_on| Value::from(!is_on))),
-                Rule::Time(key) => (key, self.time(path)?.map(Value::from)),
+                Rule::Time(key) => {
+                    (key, self.time(path)?.map(|time| format!("{}ms", time.as_millis()).into()))
+                }
                 _ => continue,
             };
             value.into_iter().for_each(|value| self.set(key, value));
@@ -129,12 +134,12 @@ impl<'a> Translation<'a> {
     }
 
     /// A length of time as Go writes it, such as `1h30m`; a bare number counts nanoseconds. Zero means the default.
-    fn time(&self, path: &str) -> Result<Option<String>, ConfigError> {
+    fn time(&self, path: &str) -> Result<Option<Duration>, ConfigError> {
         let Some(text) = self.values.text(path)? else { return Ok(None) };
         let time = text.parse().map(jiff::SignedDuration::from_nanos).or_else(|_| text.parse());
         let time =
             time.map_err(|_| self.values.invalid(path, "is not a length of time such as `90s` or `168h`"))?;
-        Ok((time.as_millis() > 0).then(|| format!("{}ms", time.as_millis())))
+        Ok((time.as_millis() > 0).then(|| time.unsigned_abs()))
     }
 
     fn variable(&self, name: &str) -> Option<&'a str> {
@@ -291,6 +296,7 @@ impl<'a> Translation<'a> {
         }
         self.set("upstream", vec![upstream]);
         self.rest.cache_of = Some(address.name().to_owned());
+        self.rest.cache_ttl = self.time("proxy.ttl")?;
         Ok(())
     }
 
@@ -351,6 +357,11 @@ impl<'a> Translation<'a> {
             None => format!("https://s3.{region}.amazonaws.com"),
         };
         self.set("storage.s3.endpoint", endpoint);
+        if let Some(key) = values.text("storage.s3.keyid")?
+            && values.switch("storage.s3.encrypt")? == Some(true)
+        {
+            self.set("storage.s3.kms_key_id", key);
+        }
         let has_own_login = ["access_key_id", "access_key_id_file", "role_arn"]
             .map(|key| is_set(self.own, &format!("storage.s3.{key}")));
         let variables: &[_] = match values.text("storage.s3.accesskey")? {
@@ -364,13 +375,27 @@ impl<'a> Translation<'a> {
             }
             None if self.variable("AWS_ROLE_ARN").is_some() => &["role_arn", "web_identity_token_file"],
             None => {
-                let why = "needs `accesskey` and `secretkey`, or the `AWS_*` variables of a key or a web identity: a node does not ask for the role of its machine";
-                return Err(values.invalid("storage.s3", why));
+                self.set("storage.s3.machine_role", true);
+                &[]
             }
         };
         for key in variables {
             let text = self.variable(&format!("AWS_{}", key.to_uppercase()));
             text.into_iter().for_each(|text| self.set(&format!("storage.s3.{key}"), text));
+        }
+        Ok(())
+    }
+
+    fn validation(&mut self) -> Result<(), ConfigError> {
+        let values = self.values;
+        let is_on = values.switch("validation.enabled")? == Some(true)
+            || values.switch("validation.disabled")? != Some(true);
+        if is_on {
+            let [allowed, denied] =
+                ["allow", "deny"].map(|list| values.list(&format!("validation.manifests.urls.{list}")));
+            self.rest.layer_urls = LayerUrls::new(&allowed, &denied).map_err(|why| {
+                values.invalid("validation.manifests.urls", &format!("has an invalid expression: {why}"))
+            })?;
         }
         Ok(())
     }

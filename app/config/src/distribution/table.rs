@@ -34,7 +34,6 @@ const ALL_EVENTS: Rule = Ignored("all pushes and deletions of tags and manifests
 const RETRIED: Rule = Ignored("a request may take 30 s, and is retried until it is accepted");
 const NO_VERIFY: Rule =
     Ignored("certificates are always verified; name the authority in `ca` of the bucket's section");
-const DEFAULT_ENCRYPTION: Rule = Refused(&[], "turn on the default encryption of the bucket instead");
 const AZURE_KEY: &str = "log in with `accountkey`, or with `storage.azure.sas_token` of Dockless";
 
 /// The keys of versions 2 and 3. Positions in lists are left out.
@@ -102,7 +101,12 @@ pub(super) const KEYS: &[(&str, Rule)] = &[
     ("proxy.username", Section("`username` of that upstream")),
     ("proxy.password", Section("`password` of that upstream")),
     ("proxy.exec", Ignored("name a credential helper in `auth_file` of an `upstream` instead")),
-    ("proxy.ttl", Ignored("images are evicted when the disk is needed, or above `limits.copies_bytes_max`")),
+    (
+        "proxy.ttl",
+        Section(
+            "images that nobody has pulled for so long are evicted; without it, only when the disk is needed",
+        ),
+    ),
     ("proxy.cachewritetimeout", NO_TUNING),
     (
         "storage.delete.enabled",
@@ -124,7 +128,9 @@ pub(super) const KEYS: &[(&str, Rule)] = &[
     ("storage.s3.secure", Section("the scheme of an endpoint that has none")),
     (
         "storage.s3.accesskey",
-        Section("`storage.s3.access_key_id`; else the `AWS_*` variables of a key or a web identity"),
+        Section(
+            "`storage.s3.access_key_id`; else the `AWS_*` variables of a key or a web identity; else the role of the machine",
+        ),
     ),
     ("storage.s3.secretkey", Text("storage.s3.secret_access_key")),
     ("storage.s3.rootdirectory", OWN_PREFIX),
@@ -133,8 +139,8 @@ pub(super) const KEYS: &[(&str, Rule)] = &[
     ("storage.s3.skipverify", NO_VERIFY),
     ("storage.s3.storageclass", Ignored("objects get the default class of the bucket")),
     ("storage.s3.objectacl", Ignored("objects are private, unless a policy of the bucket opens them")),
-    ("storage.s3.encrypt", DEFAULT_ENCRYPTION),
-    ("storage.s3.keyid", DEFAULT_ENCRYPTION),
+    ("storage.s3.encrypt", Switch("storage.s3.encrypt")),
+    ("storage.s3.keyid", Section("`storage.s3.kms_key_id`")),
     ("storage.s3.usefipsendpoint", Refused(&[], "name that endpoint in `regionendpoint` instead")),
     ("storage.azure", NO_TUNING),
     ("storage.azure.accountname", Text("storage.azure.account_name")),
@@ -172,7 +178,14 @@ pub(super) const KEYS: &[(&str, Rule)] = &[
         Section("`manifests.require_blobs`, which is on unless this is `none` or `list`"),
     ),
     ("validation.manifests.indexes.platformlist", Ignored("no platform is required")),
-    ("validation.manifests.urls", Refused(&[], "the node does not check the URLs of foreign layers")),
+    (
+        "validation.manifests.urls.allow",
+        Section("the addresses that foreign layers may have; without both lists, all"),
+    ),
+    ("validation.manifests.urls.deny", Section("those that they must not have")),
+    ("validation.manifests.urls", Refused(&[], "the lists are called `allow` and `deny`")),
+    ("validation.disabled", Section("turns these two lists off")),
+    ("validation.enabled", Section("wins over `validation.disabled`")),
     ("validation", Ignored("manifests are always validated")),
     ("middleware.storage", Ignored("the node sends blobs itself")),
     ("middleware", Refused(&[], "the node runs no middleware")),

@@ -177,7 +177,8 @@ fn a_protection_that_would_be_lost_stops_the_start() {
         (&["REGISTRY_MIDDLEWARE={repository: [{name: acl}]}"], "no middleware"),
         (&["REGISTRY_STORAGE_MAINTENANCE_READONLY_ENABLED=maybe"], "neither `true` nor `false`"),
         (&["REGISTRY_STORAGE_MAINTENANCE_READONLY_ENABLED=[true]"], "one value"),
-        (&[s3, "REGISTRY_STORAGE_S3_ENCRYPT=true"], "default encryption"),
+        (&[s3, "REGISTRY_STORAGE_S3_USEFIPSENDPOINT=true"], "regionendpoint"),
+        (&["REGISTRY_VALIDATION_MANIFESTS_URLS_ALLOW=['(']"], "invalid expression"),
     ];
     for (variables, cause) in table {
         let error = load(VERSION_2.as_bytes(), variables).unwrap_err().to_string();

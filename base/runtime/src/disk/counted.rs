@@ -64,6 +64,10 @@ impl Disk for CountedDisk {
     fn used_bytes(&self, path: &Path) -> io::Result<u64> {
         self.disk.used_bytes(path)
     }
+
+    fn has_other_names(&self, path: &Path) -> io::Result<bool> {
+        self.disk.has_other_names(path)
+    }
 }
 
 impl DiskFile for CountedFile {

@@ -147,6 +147,10 @@ impl Disk for RealDisk {
         // The unit of `st_blocks`.
         Ok(std::fs::symlink_metadata(path)?.blocks() * 512)
     }
+
+    fn has_other_names(&self, path: &Path) -> io::Result<bool> {
+        Ok(std::fs::symlink_metadata(path)?.nlink() > 1)
+    }
 }
 
 impl DiskFile for RealFile {

@@ -8,6 +8,21 @@ use crate::disk::Disk;
 /// The deepest supported nesting. A loop of mounts ends here instead of overflowing the stack.
 const DEPTH_MAX: usize = 32;
 
+/// Removes a file, which may be missing. Returns the freed bytes: none if it has another name.
+///
+/// # Errors
+/// Any error of the disk.
+pub fn remove_file_counting(disk: &dyn Disk, path: &Path) -> io::Result<u64> {
+    let remove = || {
+        let freed = if disk.has_other_names(path)? { 0 } else { disk.stat(path)?.size };
+        disk.remove(path).map(|()| freed)
+    };
+    match remove() {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
+        removed => removed,
+    }
+}
+
 /// Removes a file or a directory with its content. It may be missing. Durable once the parent directory is synced.
 ///
 /// # Errors

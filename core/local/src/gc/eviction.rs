@@ -112,6 +112,24 @@ impl Evictor {
         Ok(freed)
     }
 
+    /// Evicts the images of mirrored registries that were not used for some time; returns the freed bytes.
+    pub(crate) async fn expire_mirrors(self: &Arc<Self>, unused_for: Duration) -> Result<u64, Error> {
+        self.gc.uses.synchronize().await?;
+        let this = self.clone();
+        let list = move || -> Result<_, Error> {
+            let view = this.local.view()?;
+            this.idle_images(&view, &repositories(&view, |repository| this.fetcher.is_mirrored(repository))?)
+        };
+        let (images, mut freed) = (self.local.runtime.blocking("list cached images", list).await??, 0);
+        for image in images.iter().rev() {
+            if self.is_within(image.used_ms, unused_for.max(LIMITED_AFTER)) {
+                break;
+            }
+            freed += self.remove(image, Extent::Everything).await?;
+        }
+        Ok(freed)
+    }
+
     fn is_within(&self, at_ms: u64, time: Duration) -> bool {
         self.local.runtime.clock.unix_ms() < at_ms.saturating_add(millis(time))
     }

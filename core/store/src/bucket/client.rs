@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dockless_runtime::Runtime;
 use dockless_runtime::simulation::ambient;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, AwsCredentialProvider};
 use object_store::azure::{AzureCredential, MicrosoftAzureBuilder};
 use object_store::client::{HttpClient, HttpConnector};
 use object_store::gcp::GoogleCloudStorageBuilder;
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::azure::AzureSigner;
 use super::failed;
-use super::settings::{AzureLogin, BucketSettings, S3Login, Service};
+use super::settings::{AzureLogin, BucketSettings, S3Encryption, S3Login, Service};
 use super::simulated::SimulatedHttp;
 use crate::error::StoreError;
 
@@ -28,6 +28,14 @@ const CONNECT_MAX: Duration = Duration::from_secs(5);
 
 /// The longest pause between retries, and so the longest delay after an outage has ended.
 pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(3);
+
+/// The variables by which EC2, ECS and EKS name the service that has the keys of a role.
+const ROLE_VARIABLES: [(&str, AmazonS3ConfigKey); 4] = [
+    ("AWS_EC2_METADATA_SERVICE_ENDPOINT", AmazonS3ConfigKey::MetadataEndpoint),
+    ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", AmazonS3ConfigKey::ContainerCredentialsRelativeUri),
+    ("AWS_CONTAINER_CREDENTIALS_FULL_URI", AmazonS3ConfigKey::ContainerCredentialsFullUri),
+    ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", AmazonS3ConfigKey::ContainerAuthorizationTokenFile),
+];
 
 /// What the clients of all three services can do.
 pub(super) trait Client: ObjectStore + Signer {}
@@ -81,7 +89,7 @@ impl Connector {
     }
 
     /// A client that retries for `retry_timeout`. It always gets its credentials here: without any, the library would ask
-    /// the metadata service of the machine for some.
+    /// the metadata service of the machine for some, which only [`S3Login::Machine`] allows.
     pub(super) fn connect(&self, retry_timeout: Duration) -> Result<Arc<dyn Client>, StoreError> {
         let backoff = BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };
         // So many that the time is the limit.
@@ -90,7 +98,7 @@ impl Connector {
         let BucketSettings { service, endpoint, bucket, .. } = &self.settings;
         let endpoint = endpoint.trim_end_matches('/');
         match service {
-            Service::S3 { region, login } => {
+            Service::S3 { region, login, encryption } => {
                 let client = AmazonS3Builder::new()
                     .with_endpoint(endpoint)
                     .with_bucket_name(bucket)
@@ -98,8 +106,18 @@ impl Connector {
                     // Not every service has it, and objects are deleted one by one anyway.
                     .with_disable_bulk_delete(true)
                     .with_http_connector(self.network.client(retry_timeout))
-                    .with_retry(retry);
+                    .with_retry(retry.clone());
+                let client = match encryption {
+                    None => client,
+                    Some(S3Encryption::Managed) => {
+                        client.with_config("aws_server_side_encryption".parse().map_err(failed)?, "AES256")
+                    }
+                    Some(S3Encryption::Kms(key)) => client.with_sse_kms_encryption(key),
+                };
                 let client = match login {
+                    S3Login::Machine { variables } => {
+                        client.with_credentials(machine_role(variables, retry)?)
+                    }
                     S3Login::Key { .. } => client.with_credentials(self.amazon.clone()),
                     S3Login::WebIdentity { role, token_file, endpoint } => client
                         .with_config(AmazonS3ConfigKey::RoleArn, role)
@@ -133,6 +151,25 @@ impl Connector {
             }
         }
     }
+}
+
+/// The keys of the machine's role. Their service is on the machine, so no proxy reaches it.
+fn machine_role(
+    variables: &[(String, String)],
+    retry: RetryConfig,
+) -> Result<AwsCredentialProvider, StoreError> {
+    let builder = dockless_http::direct_client(None).map_err(|error| StoreError::Io(error.to_string()))?;
+    let direct = builder.timeout(CONNECT_MAX).build().map_err(|error| StoreError::Io(error.to_string()))?;
+    let mut client = AmazonS3Builder::new()
+        .with_bucket_name("unused")
+        .with_http_connector(Http(HttpClient::new(direct)))
+        .with_retry(retry);
+    for (name, value) in variables {
+        if let Some((_, key)) = ROLE_VARIABLES.iter().find(|(known, _)| known == name) {
+            client = client.with_config(*key, value.trim_end_matches('/'));
+        }
+    }
+    Ok(client.build().map_err(failed)?.credentials().clone())
 }
 
 enum Network {

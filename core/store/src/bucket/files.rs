@@ -1,4 +1,4 @@
-//! Reads the objects that another program has stored in a bucket.
+//! Reads and deletes the objects that another program has stored in a bucket.
 
 use std::sync::Arc;
 
@@ -56,6 +56,28 @@ impl BucketFiles {
             }
             found => Ok(Some(found.map_err(failed)?.size)),
         }
+    }
+
+    /// When an object was written, in milliseconds since 1970.
+    ///
+    /// # Errors
+    /// [`StoreError::Io`], also if it does not exist.
+    pub async fn modified_ms(&self, name: &str) -> Result<u64, StoreError> {
+        let object = self.bucket.head(&self.place(name)).await.map_err(failed)?;
+        Ok(u64::try_from(object.last_modified.timestamp_millis()).unwrap_or(0))
+    }
+
+    /// Deletes all objects in a folder; returns their bytes.
+    ///
+    /// # Errors
+    /// [`StoreError::Io`].
+    pub async fn remove_folder(&self, folder: &str) -> Result<u64, StoreError> {
+        let objects: Vec<_> =
+            self.bucket.list(Some(&self.place(folder))).try_collect().await.map_err(failed)?;
+        for object in &objects {
+            existing(self.bucket.delete(&object.location).await)?;
+        }
+        Ok(objects.iter().map(|object| object.size).sum())
     }
 
     /// The bytes of an object from `offset` on, if it exists.

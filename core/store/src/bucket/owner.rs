@@ -6,8 +6,11 @@ use dockless_runtime::entropy::hex_id;
 use futures_util::TryStreamExt as _;
 use object_store::path::Path;
 
-use super::{Inside, failed};
+use super::{BucketStore, Inside, failed};
 use crate::error::StoreError;
+
+/// The last word of the marker of a node that has saved everything and stopped.
+pub(super) const STOPPED: &str = "stopped";
 
 /// A node's claim to a prefix.
 pub(super) struct Owner {
@@ -38,6 +41,22 @@ pub(super) fn marker_in(prefix: &Path) -> Path {
 pub(super) fn refused(why: String) -> StoreError {
     tracing::warn!("{why}");
     StoreError::Unavailable(why)
+}
+
+impl BucketStore {
+    /// Tells a recovery that this node has saved its last snapshot, so that it need not wait. The node can store and
+    /// delete no more blobs afterwards.
+    ///
+    /// # Errors
+    /// [`StoreError::Io`]; [`StoreError::Unavailable`] if the prefix is no longer this node's.
+    pub async fn leave_to_successor(&self) -> Result<(), StoreError> {
+        let inside = &self.inside;
+        let Some(marker) = inside.owner.as_ref().and_then(|owner| owner.marker.as_deref()) else {
+            return Ok(());
+        };
+        inside.check_owner().await?;
+        inside.put(&inside.marker(), format!("{} {STOPPED}\n", marker.trim_end()).into()).await
+    }
 }
 
 impl Inside {

@@ -7,6 +7,7 @@ use dockless_runtime::Clock;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 
+use super::owner::{STOPPED, marker_in};
 use super::{BucketStore, failed, read_text};
 use crate::error::StoreError;
 
@@ -51,10 +52,19 @@ impl Probe<'_> {
     pub(super) async fn ask(&self, clock: &dyn Clock) -> Result<(), StoreError> {
         self.bucket.put(&place_in(self.prefix), REQUEST.into()).await.map_err(failed)?;
         for _ in 0..WAITED_SECONDS {
+            if self.has_stopped().await? {
+                return Ok(());
+            }
             clock.sleep(POLL_EVERY).await;
             self.check().await?;
         }
         Ok(())
+    }
+
+    /// Whether the owner of the prefix has said that it has stopped.
+    async fn has_stopped(&self) -> Result<bool, StoreError> {
+        let marker = read_text(self.bucket, &marker_in(self.prefix)).await?;
+        Ok(marker.is_some_and(|text| text.split_whitespace().nth(2) == Some(STOPPED)))
     }
 
     /// Fails if a node has answered so far.

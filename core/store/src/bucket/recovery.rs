@@ -67,25 +67,12 @@ pub fn recover<'a>(
         let connector = Connector::new(settings)?;
         let (probe, bucket) = (connector.connect(RETRIED_AT_START)?, connector.connect(RETRIED_MAX)?);
         let prefix = Path::from(settings.shared_prefix.as_deref().unwrap_or(&settings.prefix));
-        let mut saved = metadata::list(&*probe, &prefix).await.map_err(|error| settings.explain(error))?;
-        let count = saved.len();
-        saved.retain(|saved| until_ms.is_none_or(|until_ms| saved.time_ms <= until_ms));
-        let saved = saved.pop().ok_or_else(|| {
-            let which = if count == 0 { "no metadata" } else { "only newer metadata" };
-            StoreError::Io(format!("`{}` has {which} below `{prefix}/`", settings.bucket))
-        })?;
-        if saved.is_encrypted() != key.is_some() {
-            let why = if key.is_some() {
-                "is not encrypted, so anybody who can write to the bucket may have made it: to use it, leave out \
-                 `storage.metadata_key_file` for this command"
-            } else {
-                "is encrypted: set `storage.metadata_key_file` to the key of the lost registry"
-            };
-            return Err(StoreError::Io(format!("`{}` {why}", saved.place)));
-        }
+        newest_snapshot(&*probe, settings, &prefix, key, until_ms).await?;
         let running = Probe { bucket: &*bucket, prefix: &prefix };
         let recovering = async {
             running.ask(&*runtime.clock).await?;
+            // A node that was stopping has saved another one meanwhile.
+            let saved = newest_snapshot(&*bucket, settings, &prefix, key, until_ms).await?;
             download(runtime, &*bucket, &saved, key, directory).await?;
             let ledger =
                 LocalLedger::open(runtime.clone(), directory.to_owned(), dockless_meta::Settings::default())
@@ -106,6 +93,33 @@ pub fn recover<'a>(
             Err(error) => Err(failed(error)),
         }
     })
+}
+
+/// The snapshot to recover; an error if there is none, or `key` does not fit it.
+async fn newest_snapshot(
+    bucket: &dyn ObjectStore,
+    settings: &BucketSettings,
+    prefix: &Path,
+    key: Option<&MetadataKey>,
+    until_ms: Option<u64>,
+) -> Result<Saved, StoreError> {
+    let mut saved = metadata::list(bucket, prefix).await.map_err(|error| settings.explain(error))?;
+    let count = saved.len();
+    saved.retain(|saved| until_ms.is_none_or(|until_ms| saved.time_ms <= until_ms));
+    let saved = saved.pop().ok_or_else(|| {
+        let which = if count == 0 { "no metadata" } else { "only newer metadata" };
+        StoreError::Io(format!("`{}` has {which} below `{prefix}/`", settings.bucket))
+    })?;
+    if saved.is_encrypted() != key.is_some() {
+        let why = if key.is_some() {
+            "is not encrypted, so anybody who can write to the bucket may have made it: to use it, leave out \
+                 `storage.metadata_key_file` for this command"
+        } else {
+            "is encrypted: set `storage.metadata_key_file` to the key of the lost registry"
+        };
+        return Err(StoreError::Io(format!("`{}` {why}", saved.place)));
+    }
+    Ok(saved)
 }
 
 /// Prepares a prefix for a node with a new disk. Returns whether it has a snapshot to [`recover`]. If it has neither that
@@ -130,6 +144,9 @@ pub fn release_unless_saved<'a>(
             let asked = running.ask(&*runtime.clock).await;
             running.end().await;
             asked?;
+            if !metadata::list(&*bucket, &prefix).await?.is_empty() {
+                return Ok(true);
+            }
             bucket.delete(&marker).await.map_err(failed)?;
         }
         Ok(false)

@@ -43,6 +43,8 @@ pub enum Service {
         region: String,
         /// What logs in to it.
         login: S3Login,
+        /// How the service must encrypt new objects; `None` leaves that to the bucket.
+        encryption: Option<S3Encryption>,
     },
     /// Azure Blob Storage.
     Azure {
@@ -79,6 +81,20 @@ pub enum S3Login {
         /// The address of the token service.
         endpoint: String,
     },
+    /// The role of the machine or container, whose temporary keys a service on it hands out.
+    Machine {
+        /// The variables of the environment, of which the `AWS_*` ones may name that service.
+        variables: Vec<(String, String)>,
+    },
+}
+
+/// Server-side encryption.
+#[derive(Clone, PartialEq, Eq)]
+pub enum S3Encryption {
+    /// With a key that the service manages.
+    Managed,
+    /// With the KMS key that has this id.
+    Kms(String),
 }
 
 /// What logs in to Azure Blob Storage.
@@ -112,7 +128,11 @@ impl BucketSettings {
         let StoreError::Io(text) = &error else { return error };
         let has = |codes: &[&str]| codes.iter().any(|code| text.contains(code));
         let Self { endpoint, bucket, .. } = self;
-        if has(&MISSING) {
+        if matches!(self.service, Service::S3 { login: S3Login::Machine { .. }, .. }) && !has(&[endpoint]) {
+            StoreError::Io(format!(
+                "no access key for `{bucket}` is configured, and the machine's role cannot be used: {text}"
+            ))
+        } else if has(&MISSING) {
             StoreError::Io(format!("`{bucket}` does not exist at {endpoint}"))
         } else if is_refusal(&error) {
             let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>"));

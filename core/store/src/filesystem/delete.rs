@@ -34,7 +34,7 @@ impl FilesystemStore {
         Ok(bytes)
     }
 
-    /// Deletes a blob and returns the size of its file, or 0 if there is none. Current readers can finish. Not durable:
+    /// Deletes a blob and returns the freed bytes. Current readers can finish. Not durable:
     /// after a power failure the blob may be back, undamaged.
     ///
     /// # Errors

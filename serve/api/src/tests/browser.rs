@@ -77,3 +77,17 @@ fn a_forwarded_request_is_never_local() {
         node.send("GET /api/v1/pulls", &headers, "").expect(403);
     }
 }
+
+#[test]
+fn an_allowed_origin_may_have_a_proxy_that_sends_any_host() {
+    let allowed_origins = vec!["http://ui.example.org:8080".to_owned()];
+    let node =
+        Node::guarded_with(Settings { allowed_origins, anonymous_writes: true, ..Settings::default() });
+    let get = |host, page| {
+        node.send("GET /login", &[("user-agent", "Mozilla/5.0"), ("host", host), ("referer", page)], "")
+    };
+    get("ui.example.org", "").expect(200);
+    get("node.example", "http://ui.example.org:8080/#/tags").expect(200);
+    get("node.example", "http://ui.example.org:8080.node.example/").expect(403);
+    get("node.example", "http://node.example/").expect(403);
+}

@@ -132,11 +132,7 @@ impl BlobFiles {
         let (disk, layout) = (self.context.disk(), &self.context.layout);
         self.open.forget(digest);
         self.verified.remove(digest);
-        let remove =
-            |path: &Path| match disk.stat(path).and_then(|stat| disk.remove(path).map(|()| stat.size)) {
-                Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
-                removed => removed,
-            };
+        let remove = |path: &Path| dockless_runtime::disk::remove_file_counting(disk, path);
         let bytes = remove(&layout.blob(digest))? + remove(&layout.quarantined(digest))?;
         // Its few bytes are not counted.
         remove(&layout.chain(digest))?;
