@@ -24,3 +24,12 @@ jobs:
       - run: .ci/run ${{ matrix.half }}
       - name: Keep only the dependencies and clients in the cache
         run: cargo clean --workspace --target-dir /var/cache/dockless-ci/target
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup default 1.95.0
+      - run: cargo xtask test
+      - run: cargo build --locked
+      - run: tests/send-without-engine.sh target/debug/dockless

@@ -25,14 +25,29 @@ jobs:
             DOCKLESS_PACKAGE="$(ls "$PWD"/target/shipped/*_amd64.deb)" cargo xtask test --long installs
       - uses: actions/upload-artifact@v4
         with: { name: release, path: target/shipped }
+  # The frameworks for certificates and proxies are only in Apple's SDK, so zig cannot link this binary.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup default 1.95.0
+      - run: cargo build --locked --profile dist --package dockless
+      - run: tests/send-without-engine.sh target/dist/dockless
+      - run: cp target/dist/dockless dockless-macos-arm64
+      - uses: actions/upload-artifact@v4
+        with: { name: macos, path: dockless-macos-arm64 }
   publish:
-    needs: build
+    needs: [build, macos]
     runs-on: ubuntu-24.04
     # Only this job can sign, and it runs no code of the project or its dependencies.
     permissions: { contents: write, id-token: write }
     steps:
       - uses: actions/download-artifact@v4
         with: { name: release }
+      - uses: actions/download-artifact@v4
+        with: { name: macos }
+      - run: sha256sum dockless-macos-arm64 >> SHA256SUMS
       - uses: sigstore/cosign-installer@v3
       - run: cosign sign-blob --yes --bundle SHA256SUMS.bundle SHA256SUMS
       - name: Make a draft with the changelog of this version

@@ -114,8 +114,11 @@ impl Server {
 
     /// Adds the arguments that send to this machine.
     fn reached_by(&self, send: Tool, filter: &str) -> Tool {
-        let send = self.ssh_options(filter).iter().fold(send, |send, option| send.args(["-o", option]));
-        send.args(["root@server", "--json", "--into", self.engine])
+        self.with_options(send, filter).args(["root@server", "--json", "--into", self.engine])
+    }
+
+    fn with_options(&self, send: Tool, filter: &str) -> Tool {
+        self.ssh_options(filter).iter().fold(send, |send, option| send.args(["-o", option]))
     }
 }
 
@@ -181,6 +184,13 @@ fn only_what_is_missing_travels(server: Server) {
     let (layers, bytes) = deploy(&server, "three");
     assert!(layers == 1 && bytes < 20_000, "{layers} layers, {bytes} bytes");
     assert_eq!(sent(server.reached_by(laptop.send("app:1"), "cat")).0, 0);
+    assert_eq!(
+        server.run(
+            if server.engine == "podman" { "docker.io/library/app:1" } else { "app:1" },
+            "/bin/cat /app/version"
+        ),
+        "three"
+    );
     // The image is whole, and has no other name.
     let (list, export) = match server.engine {
         "containerd" => {
@@ -279,6 +289,8 @@ fn an_image_of_podman_is_sent_without_its_service() {
     let (laptop, mut server) = (Server::podman(), Server::docker());
     let context = laptop.sandbox.context(4);
     laptop.shell(&format!("podman build --quiet --tag app:1 {}", context.display())).ok();
+    // podman itself prefers the build to this.
+    laptop.shell("tar --create sshd_config | podman import --quiet - docker.io/library/app:1").ok();
     let send = || dockless(&laptop.sandbox).env("DOCKER_HOST", "unix:///nowhere").words("send app:1");
     assert_eq!(sent(server.reached_by(send(), "cat")).0, 1);
     assert_eq!(server.run("app:1", ""), GREETING);
@@ -306,6 +318,27 @@ fn the_guide_reaches_two_servers_and_a_room() {
     machine.run(&fill(&block("README.md", "Send an image to a server"), &[("you@", "root@")]));
     assert_eq!(servers[0].run("app:1", ""), GREETING);
 
+    machine.sandbox.write("compose.yaml", "name: shop\nservices: {app: {image: 'app:1'}, web: {build: .}}");
+    machine.run("printf 'FROM app:1\\nCOPY compose.yaml /\\n' > web; tar -c web compose.yaml | docker build -q -f web -t shop-web -");
+    let printed = machine.run(&fill(&block(GUIDE, "A whole project"), &[("you@", "root@")]));
+    assert_eq!(
+        [" 0 of 1 layers", " 1 of 2 layers"].map(|sent| printed.matches(sent).count()),
+        [2, 2],
+        "{printed}"
+    );
+    assert_eq!(servers[1].run("shop-web", ""), GREETING);
+    contains_all(
+        &machine.run(&fill(&block(GUIDE, "From a server"), &[("you@", "root@")])),
+        &["0 of 1 layers"],
+    );
+    contains_all(
+        &machine.run(&fill(
+            &block(GUIDE, "As `docker send`"),
+            &[("you@", "root@"), ("~/.docker", "$DOCKER_CONFIG")],
+        )),
+        &["docker on root@web1"],
+    );
+
     let _offer = machine.start("offer", block(GUIDE, "To a room").trim(), "grep -q 'shows the id' offer.log");
     let log = fs::read_to_string(machine.sandbox.path("offer.log")).unwrap();
     let line = log.lines().find(|line| line.starts_with("curl ")).unwrap();
@@ -327,4 +360,34 @@ fn the_guide_reaches_two_servers_and_a_room() {
             "{request}"
         );
     }
+}
+
+#[test]
+fn an_image_is_fetched_from_a_server_as_a_delta() {
+    let (laptop, server, home) = (Laptop::new(), Server::docker().with_dockless(), Server::classic_docker());
+    let fetch = |version: &str| {
+        laptop.build(version);
+        server.reached_by(laptop.send("app:1"), "cat").ok();
+        let fetch =
+            dockless(&home.sandbox).arg("send").env("DOCKER_HOST", home.docker.as_ref().unwrap().host());
+        let sent = sent(server.with_options(fetch, "cat").words("--from root@server app:1 --json"));
+        assert_eq!(home.run("app:1", "/bin/cat /app/version"), version);
+        sent
+    };
+    assert_eq!(fetch("one").0, 2);
+    let (layers, bytes) = fetch("two");
+    assert!(layers == 1 && bytes < 20_000, "{layers} layers, {bytes} bytes");
+    assert_eq!(server.shell("ls home/.cache/dockless/from").ok(), "");
+
+    let id = laptop.docker.docker(&laptop.sandbox).words("images --quiet app:1").ok();
+    server.reached_by(laptop.send(id.trim()), "cat").ok();
+    assert_eq!(server.run(&format!("sent:{}", id.trim()), "/bin/cat /app/version"), "two");
+}
+
+#[test]
+fn an_archive_is_offered_but_not_by_a_job_without_servers() {
+    let sandbox = Sandbox::new();
+    contains_all(&dockless(&sandbox).env("CI", "true").words("send app:1").fails(), &["--listen"]);
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/send-without-engine.sh");
+    sandbox.tool(script).arg(binary()).env("CI", "true").env("DOCKLESS_DATA", sandbox.path("no-node")).ok();
 }

@@ -127,7 +127,7 @@ enum Commands {
     Du(du::Du),
     /// Copy images between this node and other registries
     Copy(copy::CopyImages),
-    /// Put an image into the engines of other machines over ssh, or offer it on the LAN
+    /// Put images into the engines of other machines over ssh
     Send(send::SendImage),
     /// The other end of `send`
     #[command(hide = true, subcommand)]
@@ -392,6 +392,10 @@ fn run() -> u8 {
     }
     let mut definition = help::short(Cli::command());
     let mut words: Vec<_> = std::env::args_os().collect();
+    if send::plugin::is_asked_for_metadata(&words) {
+        return send::plugin::print_metadata().map_or(1, |()| 0);
+    }
+    send::plugin::translate(&mut words);
     // The image of distribution takes a whole command line, or only its file, as the command.
     if words.get(1).and_then(|word| word.to_str()).is_some_and(config::container::is_program) {
         words.remove(1);

@@ -145,7 +145,7 @@ impl<'a> Archive<'a> {
             let (size, mut written) = (content.size(), 0);
             let mut reader: Box<dyn Read> = match content {
                 Content::Text(text) => Box::new(io::Cursor::new(text.clone())),
-                Content::Stored(layer) => Box::new(self.image.source.open(&layer.blob)?),
+                Content::Stored(layer) => self.image.source.open(&layer.blob)?,
                 Content::Unpacked(layer, _) => decompressed(self.image.source.open(&layer.blob)?)?,
             };
             output.write_all(&header(path, size))?;

@@ -2,6 +2,7 @@
 
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 
+use dockless_oci::media_type;
 use flate2::bufread::MultiGzDecoder;
 use flate2::write::GzEncoder;
 
@@ -11,8 +12,8 @@ const ZSTD_LEVEL: i32 = 9;
 /// A window of 32 MiB. Decoders accept up to 128 MiB without an option.
 const ZSTD_WINDOW_LOG: u32 = 25;
 
-pub(crate) const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
-pub(crate) const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Codec {
@@ -42,6 +43,18 @@ impl Codec {
             }
         }
     }
+}
+
+/// The size and the media type of a layer, from the output of `wc -c` and `od -An -tu1 -N4`.
+pub(crate) fn layer_type(answer: &str) -> Option<(u64, &'static str)> {
+    let mut numbers = answer.split_whitespace().filter_map(|word| word.parse::<u64>().ok());
+    let size = numbers.next().filter(|size| *size > 0)?;
+    let kind = match Vec::from_iter(numbers.map(|byte| byte as u8)) {
+        start if start.starts_with(&GZIP_MAGIC) => media_type::OCI_LAYER_GZIP,
+        start if start.starts_with(&ZSTD_MAGIC) => media_type::OCI_LAYER_ZSTD,
+        _ => media_type::OCI_LAYER,
+    };
+    Some((size, kind))
 }
 
 /// The content of a layer, whatever compressed it.

@@ -16,9 +16,10 @@ use crate::codec::Codec;
 use crate::delta::{self, Chunking};
 use crate::image::{Image, Layer};
 use crate::inventory::Inventory;
+use crate::remote::{Base, Fetched, RemoteImage};
+use crate::shell::CommandError;
 use crate::source::ImageSource;
-use crate::ssh::{CommandError, Ssh};
-use crate::target::{EngineKind, Target};
+use crate::target::Target;
 
 /// Missing layers of fewer bytes are sent whole: for a delta, the target exports an image.
 const DELTA_BYTES_MIN: u64 = 256 << 10;
@@ -30,10 +31,6 @@ const BASE_FACTOR: u64 = 4;
 pub struct Delivery<'a> {
     /// For random numbers.
     pub runtime: &'a Runtime,
-    /// The image.
-    pub source: &'a ImageSource,
-    /// The engine of the targets; by default the first that each has.
-    pub into: Option<EngineKind>,
     /// The platform of the image; by default that of each target.
     pub platform: Option<&'a Platform>,
     /// The counters.
@@ -47,6 +44,8 @@ pub struct Delivered {
     pub engine: &'static str,
     /// The namespace, for containerd.
     pub namespace: Option<String>,
+    /// Whether the engine was used with sudo.
+    pub sudo: bool,
     /// The platform of the image.
     pub platform: String,
     /// The id of the image there.
@@ -78,32 +77,39 @@ struct Prepared {
 
 impl Delivery<'_> {
     /// Returns when the engine of the machine can run the image.
-    pub fn deliver(&self, ssh: &Ssh) -> Result<Delivered, Failure> {
-        let target = Target::probe(ssh, self.into, &self.source.name)?;
-        let image = Image::read(self.source, Some(self.platform.unwrap_or(&target.platform)))?;
-        let inventory = Inventory::take(&target, &image)?;
+    pub fn deliver(&self, target: &Target<'_>, source: &ImageSource) -> Result<Delivered, Failure> {
+        let image = Image::read(source, Some(self.platform.unwrap_or(&target.platform)))?;
+        let inventory = Inventory::take(target, &image)?;
         let missing = || image.layers.iter().filter(|layer| !inventory.held.contains_key(&layer.diff_id));
-        let wants_delta =
-            target.has("dockless") && missing().map(|layer| layer.blob.size).sum::<u64>() >= DELTA_BYTES_MIN;
+        let is_large = missing().map(|layer| layer.blob.size).sum::<u64>() >= DELTA_BYTES_MIN;
+        let wants_delta = target.has("dockless") && is_large;
         let base = inventory.predecessor.as_deref().filter(|_| wants_delta);
+        let fetched = match source.remote() {
+            Some(remote) => {
+                Some(self.fetch(remote, target, &inventory, &Vec::from_iter(missing()), is_large)?)
+            }
+            None => None,
+        };
+        // From another machine to this one, the way here is what counts.
+        let fetched = fetched.filter(|_| target.shell.is_local());
+        let is_plain = base.is_some() || fetched.is_some_and(|fetched| fetched.hash_bytes > 0);
         // The same for a repeated transfer, which can then resume.
-        let unique = Digest::sha256(format!("{} {}", self.source.name, image.id()).as_bytes());
+        let unique = Digest::sha256(format!("{} {}", source.name, image.id()).as_bytes());
         let temporary = format!("dockless.invalid/incoming:{:.16}", unique.hex());
         let format = if target.keeps_blobs { Format::Layout } else { Format::Saved };
-        let unpack =
-            |layer: &Layer| base.is_some() || !target.reads_zstd && layer.blob.media_type.contains("zstd");
+        let unpack = |layer: &Layer| is_plain || !target.reads_zstd && layer.blob.media_type.contains("zstd");
         let archive = Archive::new(&image, &temporary, format, &inventory.held, unpack);
-        let archive = archive.map_err(|error| self.source.unreadable(error))?;
+        let archive = archive.map_err(|error| source.unreadable(error))?;
         let (prepared, warning) =
-            match wants_delta.then(|| self.prepare(&target, &archive, &inventory, base)).transpose() {
+            match wants_delta.then(|| self.prepare(target, &archive, &inventory, base)).transpose() {
                 // As without a home directory. The engine alone still takes the archive.
                 Err(CommandError::Failed(said)) => {
                     (None, Some(format!("its dockless failed, so whole layers were sent: {said}")))
                 }
                 prepared => (prepared.map_err(|error| error.failure("cannot prepare the transfer"))?, None),
             };
-        let (said, bytes) = self.load(&target, &archive, prepared.as_ref()).map_err(|error| {
-            if !matches!(error, CommandError::Disconnected(_)) {
+        let (said, bytes) = self.load(target, &archive, prepared.as_ref()).map_err(|error| {
+            if !matches!(error, CommandError::Disconnected(_) | CommandError::Silent(_)) {
                 target.discard(&temporary);
             }
             error.failure(&format!("{} cannot load the image", target.kind.name()))
@@ -112,15 +118,50 @@ impl Delivery<'_> {
             id: target.publish(&image, &archive.manifest, &temporary, &said)?,
             engine: target.kind.name(),
             namespace: target.namespace.as_ref().map(|(namespace, _)| namespace.clone()),
+            sudo: target.uses_sudo,
             platform: image.platform.to_string(),
             layers: image.layers.len(),
             layers_sent: missing().count(),
             image_bytes: image.layers.iter().map(|layer| layer.blob.size).sum(),
-            bytes,
-            hash_bytes: prepared.as_ref().map_or(0, |prepared| 8 * prepared.hashes.len() as u64),
+            bytes: fetched.map_or(bytes, |fetched| fetched.bytes),
+            hash_bytes: match &prepared {
+                Some(prepared) => 8 * prepared.hashes.len() as u64,
+                None => fetched.map_or(0, |fetched| fetched.hash_bytes),
+            },
             resumed_bytes: prepared.map_or(0, |prepared| prepared.offset),
             warning,
         })
+    }
+
+    /// Brings the layers of another machine's image here. They come as a delta if they are meant for this machine.
+    fn fetch(
+        &self,
+        remote: &RemoteImage,
+        target: &Target<'_>,
+        inventory: &Inventory,
+        missing: &[&Layer],
+        is_large: bool,
+    ) -> Result<Fetched, Failure> {
+        let blobs = Vec::from_iter(missing.iter().map(|layer| &layer.blob));
+        let wants_delta = is_large && target.shell.is_local() && remote.makes_deltas();
+        let fetched = match &inventory.predecessor {
+            Some(base) if wants_delta => {
+                let chunking = self.chunking(blobs.iter().map(|blob| blob.size).sum());
+                let base = Base {
+                    shell: target.shell,
+                    export: target.export_command(base),
+                    shared: shared(inventory),
+                };
+                remote.fetch_delta(&blobs, &chunking, &base)
+            }
+            _ => remote.fetch(&blobs),
+        };
+        fetched.map_err(|error| error.failure("cannot fetch the image"))
+    }
+
+    /// For a delta that stands for so many bytes.
+    fn chunking(&self, bytes: u64) -> Chunking {
+        Chunking { salt: hex_id(&*self.runtime.entropy, 8), base_bytes_max: BASE_FACTOR * bytes + (16 << 20) }
     }
 
     /// Lets the receiver make the base of a delta, and say what it has.
@@ -131,15 +172,12 @@ impl Delivery<'_> {
         inventory: &Inventory,
         base: Option<&str>,
     ) -> Result<Prepared, CommandError> {
-        let (salt, base_bytes_max) =
-            (hex_id(&*self.runtime.entropy, 8), BASE_FACTOR * archive.size() + (16 << 20));
+        let Chunking { salt, base_bytes_max } = self.chunking(archive.size());
         let names = format!("{} {salt}", archive.key().hex());
         let export = base.map_or_else(|| "true".to_owned(), |base| target.export_command(base));
-        let shared = String::from_iter(
-            inventory.held.iter().map(|(diff_id, blob)| format!(" {diff_id} {}", blob.size)),
-        );
-        let script = format!("{export} | dockless receive prepare {names} {base_bytes_max}{shared}");
-        let answer = target.ssh.pipe(&script, |_| Ok(()))?;
+        let shared = shared(inventory).join(" ");
+        let script = format!("{export} | dockless receive prepare {names} {base_bytes_max} {shared}");
+        let answer = target.shell.pipe(&script, |_| Ok(()))?;
         let mut numbers = answer.as_chunks().0.iter().copied().map(u64::from_le_bytes);
         let offset = numbers.next().ok_or_else(|| CommandError::Failed("no answer".to_owned()))?;
         let command = format!("dockless receive finish {names} {offset} | ");
@@ -164,7 +202,7 @@ impl Delivery<'_> {
             None => target.codec(),
         };
         let mut sent = 0;
-        let said = target.ssh.pipe(&format!("{decoder}{}", target.load_command()), |input| {
+        let said = target.shell.pipe(&format!("{decoder}{}", target.load_command()), |input| {
             let mut input = Counted { output: input, skipped: 0, written: &mut sent };
             codec.encode(&mut input, |output| match prepared {
                 None => archive.write_to(output, self.progress),
@@ -180,6 +218,11 @@ impl Delivery<'_> {
         })?;
         Ok((said, sent))
     }
+}
+
+/// The diffIDs and sizes of the layers that a target has of the new image, and which are therefore no base.
+fn shared(inventory: &Inventory) -> Vec<String> {
+    inventory.held.iter().flat_map(|(diff_id, blob)| [diff_id.to_string(), blob.size.to_string()]).collect()
 }
 
 /// Counts what is written, and passes on what follows the first `skipped` bytes.

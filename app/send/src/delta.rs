@@ -154,8 +154,10 @@ pub(crate) fn encode(
     });
     write(&mut chunker)?;
     chunker.finish()?;
-    // The second record is empty.
-    record.write()?;
+    if !record.literal.is_empty() || !record.copy.is_empty() {
+        record.write()?;
+    }
+    // An empty one.
     record.write()
 }
 

@@ -28,15 +28,15 @@ pub(crate) struct Layer {
 }
 
 #[derive(Deserialize)]
-struct Config {
+pub(crate) struct Config {
     #[serde(flatten)]
     platform: Platform,
-    rootfs: RootFs,
+    pub(crate) rootfs: RootFs,
 }
 
 #[derive(Deserialize)]
-struct RootFs {
-    diff_ids: Option<Vec<Digest>>,
+pub(crate) struct RootFs {
+    pub(crate) diff_ids: Option<Vec<Digest>>,
 }
 
 /// Parses `linux/arm64` or `linux/arm/v7`.

@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use dockless_config::failure::Failure;
 use dockless_engines::TaggedName;
 use dockless_oci::layout::blob_path;
-use dockless_oci::{Descriptor, Digest, ImageManifest, Index, media_type};
+use dockless_oci::{Descriptor, Digest, ImageManifest, Index};
 use serde::de::DeserializeOwned;
 
 use crate::archive::HeldLayers;
-use crate::codec::{GZIP_MAGIC, ZSTD_MAGIC};
+use crate::codec::layer_type;
 use crate::image::Image;
 use crate::ssh::quoted;
+use crate::store::is_same_repository;
 use crate::target::Target;
 
 /// The label with which containerd notes the diffID of a blob that it has unpacked.
@@ -64,9 +65,8 @@ impl Inventory {
 
 /// The first of `names` with the same tag, or else with the same repository.
 fn predecessor<'a>(name: &TaggedName, names: impl Iterator<Item = &'a String>) -> Option<String> {
-    let of_podman = format!("localhost/{}", name.typed);
     let parsed = names.filter_map(|text| Some((text, TaggedName::parse(text)?)));
-    let related = parsed.filter(|(_, other)| other.complete == name.complete || other.complete == of_podman);
+    let related = parsed.filter(|(_, other)| is_same_repository(name, other));
     related.min_by_key(|(_, other)| other.tag != name.tag).map(|(text, _)| text.clone())
 }
 
@@ -80,7 +80,7 @@ fn list(target: &Target<'_>, image: &Image<'_>) -> Result<Vec<Listed>, Failure> 
     let script = format!(
         r#"ids=$({engine} image ls -aq --no-trunc) || exit 1; echo "$ids" | uniq | xargs {engine} image inspect -f "{format}" 2>/dev/null | grep -F -e {lowest} -e {repository}; true"#
     );
-    let answer = target.ssh.run(&script).map_err(|error| error.failure("cannot list its images"))?;
+    let answer = target.shell.run(&script).map_err(|error| error.failure("cannot list its images"))?;
     let parse = |line: &str| {
         let mut words = line.splitn(3, ' ');
         let (id, diff_ids) =
@@ -96,7 +96,8 @@ fn blobs_of_docker(target: &Target<'_>, image: &Image<'_>, other: &Listed) -> Op
         serde_json::from_str(text).ok()
     }
     let export = target.export_command(&other.id);
-    let read = |digest: &Digest| target.ssh.run(&format!("{export} | tar -xOf - {}", blob_path(digest))).ok();
+    let read =
+        |digest: &Digest| target.shell.run(&format!("{export} | tar -xOf - {}", blob_path(digest))).ok();
     let root = read(&Digest::parse(&other.id).ok()?)?;
     let manifest: ImageManifest = parsed(&root).or_else(|| {
         let index: Index = parsed(&root)?;
@@ -116,7 +117,8 @@ fn blobs_of_docker(target: &Target<'_>, image: &Image<'_>, other: &Listed) -> Op
 
 /// The blobs in containerd's content store that are layers of an image, however they are compressed.
 fn blobs_of_containerd(target: &Target<'_>, image: &Image<'_>) -> Result<HeldLayers, Failure> {
-    let run = |script: &str| target.ssh.run(script).map_err(|error| error.failure("cannot list its layers"));
+    let run =
+        |script: &str| target.shell.run(script).map_err(|error| error.failure("cannot list its layers"));
     let (engine, mut held) = (&target.program, HeldLayers::new());
     let filters = image.layers.iter().flat_map(|layer| {
         let (own, plain) = (&layer.blob.digest, &layer.diff_id);
@@ -140,14 +142,9 @@ fn blobs_of_containerd(target: &Target<'_>, image: &Image<'_>) -> Result<HeldLay
             // The list has only rounded sizes.
             let get = format!("{engine} content get {digest}");
             let answer = run(&format!("{get} | wc -c; {get} 2>/dev/null | od -An -tu1 -N4"))?;
-            let mut numbers = answer.split_whitespace().filter_map(|word| word.parse::<u64>().ok());
-            let (size, start) = (numbers.next().unwrap_or(0), Vec::from_iter(numbers.map(|byte| byte as u8)));
-            let kind = match start {
-                start if start.starts_with(&GZIP_MAGIC) => media_type::OCI_LAYER_GZIP,
-                start if start.starts_with(&ZSTD_MAGIC) => media_type::OCI_LAYER_ZSTD,
-                _ => media_type::OCI_LAYER,
-            };
-            held.extend((size > 0).then(|| (layer.diff_id.clone(), Descriptor::new(kind, digest, size))));
+            if let Some((size, kind)) = layer_type(&answer) {
+                held.insert(layer.diff_id.clone(), Descriptor::new(kind, digest, size));
+            }
         }
     }
     Ok(held)

@@ -58,6 +58,10 @@ impl Offer {
         progress: &Progress,
     ) -> Result<Self, Failure> {
         let image = Image::read(source, platform)?;
+        if let Some(remote) = source.remote() {
+            let blobs = Vec::from_iter(image.layers.iter().map(|layer| &layer.blob));
+            remote.fetch(&blobs).map_err(|error| error.failure("cannot fetch the image"))?;
+        }
         let name = format!("{}:{}", source.name.complete, source.name.tag);
         // docker reads zstd only since version 23.
         let archive = Archive::new(&image, &name, Format::Any, &HeldLayers::new(), |layer| {

@@ -4,6 +4,7 @@
 use std::io::{self, BufWriter, Read, Write};
 use std::ops::Range;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_oci::Digest;
@@ -78,23 +79,26 @@ impl Receiver {
 
     /// Writes the whole archive: what has arrived before `offset`, and then what the compressed delta gives.
     pub fn finish(&self, offset: u64, delta: impl Read, output: &mut dyn Write) -> io::Result<()> {
-        let base = RealDisk.open(&self.base, OpenMode::Read)?;
+        let base = self.take_base()?;
+        let file = RealDisk.open(&self.archive, OpenMode::ReadWriteOrCreate)?;
+        copy_range(&*file, 0..offset, output)?;
+        let mut both =
+            BufWriter::with_capacity(128 << 10, Tee { output, copy: Some(FileWriter { file, offset }) });
+        base.apply(&mut zstd::Decoder::new(delta)?, &mut both)?;
+        // If the engine refuses it, the next attempt must not continue it. Another transfer may have removed it.
+        let _ = RealDisk.remove(&self.archive);
+        both.flush()
+    }
+
+    /// The base that [`Receiver::prepare`] has made. Its files go with it.
+    pub(crate) fn take_base(&self) -> io::Result<PreparedBase> {
+        let file = RealDisk.open(&self.base, OpenMode::Read)?;
         let ends = read_file(&RealDisk, &self.ends, 8 * CHUNKS_MAX)?;
         let ends =
             Vec::from_iter([0].into_iter().chain(ends.as_chunks().0.iter().copied().map(u64::from_le_bytes)));
         RealDisk.remove(&self.base)?;
         RealDisk.remove(&self.ends)?;
-        let file = RealDisk.open(&self.archive, OpenMode::ReadWriteOrCreate)?;
-        copy_range(&*file, 0..offset, output)?;
-        let mut both =
-            BufWriter::with_capacity(128 << 10, Tee { output, copy: Some(FileWriter { file, offset }) });
-        delta::decode(&mut zstd::Decoder::new(delta)?, &mut both, |chunks, output| {
-            let range = ends.get(chunks.start).zip(ends.get(chunks.end)).ok_or(io::ErrorKind::InvalidData)?;
-            copy_range(&*base, *range.0..*range.1, output)
-        })?;
-        // If the engine refuses it, the next attempt must not continue it. Another transfer may have removed it.
-        let _ = RealDisk.remove(&self.archive);
-        both.flush()
+        Ok(PreparedBase { file, ends })
     }
 
     fn remove_expired(&self, now_ms: u64) -> io::Result<()> {
@@ -105,6 +109,24 @@ impl Receiver {
             }
         }
         Ok(())
+    }
+}
+
+/// A base whose hashes the sender has.
+pub(crate) struct PreparedBase {
+    file: Arc<dyn DiskFile>,
+    /// The offsets between its chunks.
+    ends: Vec<u64>,
+}
+
+impl PreparedBase {
+    /// Writes what the next delta in `deltas` stands for.
+    pub(crate) fn apply(&self, deltas: &mut dyn Read, output: &mut dyn Write) -> io::Result<()> {
+        delta::decode(deltas, output, |chunks, output| {
+            let range = self.ends.get(chunks.start).zip(self.ends.get(chunks.end));
+            let (start, end) = range.ok_or(io::ErrorKind::InvalidData)?;
+            copy_range(&*self.file, *start..*end, output)
+        })
     }
 }
 

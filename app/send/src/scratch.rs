@@ -1,8 +1,9 @@
 //! The temporary files of one run.
 
-use std::io::{self, Write};
+use std::io::{self, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use dockless_runtime::disk::{RealDisk, remove_tree, write_all_at};
 use dockless_runtime::entropy::hex_id;
@@ -16,6 +17,8 @@ pub struct Scratch {
     pub(crate) sockets: PathBuf,
     /// The directories above `files` that did not exist, the deepest first.
     created: Vec<PathBuf>,
+    /// The number of names that were given out.
+    named: AtomicUsize,
     _lock: Arc<dyn DiskFile>,
 }
 
@@ -39,7 +42,17 @@ impl Scratch {
         let lock = RealDisk.open(&files.join("lock"), OpenMode::CreateNewPrivate)?;
         lock.try_lock()?;
         RealDisk.rename(&files.join("lock"), &files.join("locked"))?;
-        Ok(Self { files, sockets, created, _lock: lock })
+        Ok(Self { files, sockets, created, named: AtomicUsize::new(0), _lock: lock })
+    }
+
+    /// A path that nothing else has.
+    pub(crate) fn new_file(&self, purpose: &str) -> PathBuf {
+        self.files.join(format!("{purpose}-{}", self.named.fetch_add(1, Ordering::Relaxed)))
+    }
+
+    /// The same for a socket.
+    pub(crate) fn new_socket(&self) -> PathBuf {
+        self.sockets.join(self.named.fetch_add(1, Ordering::Relaxed).to_string())
     }
 
     /// Removes them now, before the process is ended.
@@ -64,6 +77,35 @@ fn remove(directories: [&Path; 2]) {
     for directory in directories {
         // What is left only takes space.
         let _ = remove_tree(&RealDisk, directory);
+    }
+}
+
+/// Creates a file with what `write` writes.
+pub(crate) fn write_file(
+    path: &Path,
+    write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut file = BufWriter::with_capacity(128 << 10, FileWriter::create(path)?);
+    write(&mut file).and_then(|()| file.flush())
+}
+
+/// Reads a file from its beginning.
+pub(crate) struct FileReader {
+    file: Arc<dyn DiskFile>,
+    offset: u64,
+}
+
+impl FileReader {
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        Ok(Self { file: RealDisk.open(path, OpenMode::Read)?, offset: 0 })
+    }
+}
+
+impl Read for FileReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.file.read_at(buffer, self.offset)?;
+        self.offset += length as u64;
+        Ok(length)
     }
 }
 

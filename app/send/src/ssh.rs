@@ -1,30 +1,32 @@
-//! Runs shell commands on another machine, with the user's own `ssh` and its configuration.
+//! Logs in to another machine, with the user's own `ssh` and its configuration.
 
-use std::io::{self, BufRead as _, BufReader, Write};
-use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
 
 use dockless_config::failure::{Failure, InvalidArgument};
+use dockless_runtime::Disk as _;
+use dockless_runtime::disk::RealDisk;
 
-use crate::background::tied_to_input;
+use crate::background::{ErrorLog, pause, tied_to_input};
 use crate::scratch::Scratch;
 
-/// Precedes the output of each command. Start-up files of the user's shell may print before it.
-const MARK: &str = "dockless-output";
-
-/// A shell that is not interactive often lacks these directories.
-const PATH: &str = "PATH=$PATH:/usr/local/bin:/snap/bin:$HOME/.local/bin:$HOME/.cargo/bin";
-
 /// The options after those of the user, which take precedence. A connection that is silent for a minute counts as lost.
-const OPTIONS: [&str; 4] =
-    ["ServerAliveInterval=15", "ServerAliveCountMax=4", "ClearAllForwardings=yes", "RemoteCommand=none"];
+const OPTIONS: [&str; 6] = [
+    "ConnectTimeout=20",
+    "ServerAliveInterval=15",
+    "ServerAliveCountMax=4",
+    "ClearAllForwardings=yes",
+    "RemoteCommand=none",
+    "PermitLocalCommand=no",
+];
 
-/// The exit code of ssh for its own errors.
-const CONNECTION_FAILED: i32 = 255;
+/// What ssh says if a question to the user might have let it in.
+const NEEDS_USER: [&str; 3] =
+    ["Permission denied", "Host key verification failed", "authentication failures"];
 
-/// The longest message of another program that is repeated, in characters.
-const MESSAGE_CHARS_MAX: usize = 600;
+const CHECK_EVERY: Duration = Duration::from_millis(10);
 
 /// A machine as ssh names it: `[USER@]HOST[:PORT]`.
 #[derive(Clone, Debug)]
@@ -37,7 +39,7 @@ impl FromStr for Destination {
         let rest = text.strip_prefix("ssh://").unwrap_or(text);
         let host = rest.rsplit('@').next().unwrap_or_default();
         let is_odd = |one: char| one.is_whitespace() || one.is_control() || one == '/';
-        let has_bad_port = host.matches(':').count() == 1 && !has_port(host);
+        let has_bad_port = split_port(host).1.is_some_and(|port| port.parse::<u16>().is_err());
         if host.is_empty()
             || rest.starts_with(['-', '@'])
             || host.starts_with(['-', ':'])
@@ -57,126 +59,115 @@ impl std::fmt::Display for Destination {
 }
 
 impl Destination {
-    /// ssh takes a port only in an URL, and an IPv6 address in brackets only there.
-    fn argument(&self) -> String {
-        let host = self.0.rsplit('@').next().unwrap_or_default();
-        if has_port(host) || host.starts_with('[') { format!("ssh://{}", self.0) } else { self.0.clone() }
+    /// Not every ssh takes a port, or an IPv6 address in brackets, as a part of the name.
+    fn arguments(&self) -> Vec<String> {
+        let (user, host) = self.0.split_at(self.0.rfind('@').map_or(0, |at| at + 1));
+        let (name, port) = split_port(host);
+        let port = port.into_iter().flat_map(|port| ["-p", port]).map(str::to_owned);
+        port.chain(["--".to_owned(), format!("{user}{name}")]).collect()
     }
 }
 
-fn has_port(host: &str) -> bool {
-    host.split_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+fn split_port(host: &str) -> (&str, Option<&str>) {
+    if let Some((address, rest)) = host.strip_prefix('[').and_then(|inner| inner.split_once(']')) {
+        return (address, (!rest.is_empty()).then(|| rest.strip_prefix(':').unwrap_or("?")));
+    }
+    match host.split_once(':') {
+        Some((name, port)) if !port.contains(':') => (name, Some(port)),
+        _ => (host, None),
+    }
+}
+
+/// How all machines of a run are reached.
+pub struct Login<'a> {
+    /// The user's arguments for ssh.
+    pub arguments: &'a [String],
+    /// The value of `SHELL`.
+    pub shell: Option<&'a str>,
+    /// For the sockets.
+    pub scratch: &'a Arc<Scratch>,
+    /// Runs a login that may ask for a password, while nothing else uses the terminal.
+    pub with_terminal: &'a (dyn Fn(&mut dyn FnMut()) + Sync),
 }
 
 /// One connection, which all commands share, so that the user logs in once.
-pub struct Ssh {
+pub(crate) struct Ssh {
+    arguments: Vec<String>,
     destination: Destination,
-    options: Vec<String>,
-    socket: PathBuf,
-    /// It ends when its input is closed, also if this process is killed.
+    /// Whether the user's shell runs no commands, as that of a service account. ssh starts proxies with it.
+    lacks_shell: bool,
+    /// It ends when its input is closed, also if this process is killed. `None` with a connection of the user's.
     master: Option<Child>,
 }
 
-/// Why a command on the other machine failed.
-#[derive(Debug)]
-pub(crate) enum CommandError {
-    /// Its input could not be read here.
-    Input(io::Error),
-    /// With the message of ssh.
-    Disconnected(String),
-    /// With its message.
-    Failed(String),
-}
-
-impl CommandError {
-    /// `what` is the step that failed.
-    pub(crate) fn failure(self, what: &str) -> Failure {
-        match self {
-            Self::Input(error) => Failure::failed(format!("cannot read the image: {error}")),
-            Self::Disconnected(said) => {
-                Failure::failed(format!("the connection was lost: {said}")).hint("repeat the command")
-            }
-            Self::Failed(said) => Failure::failed(format!("{what}: {said}")),
-        }
-    }
-}
-
 impl Ssh {
-    /// Logs in. ssh may ask on the terminal, and prints its own errors. `number` is unique within the run.
-    pub fn connect(
-        destination: &Destination,
-        options: &[String],
-        scratch: &Scratch,
-        number: usize,
-    ) -> Result<Self, Failure> {
-        let socket = scratch.sockets.join(number.to_string());
-        let mut ssh =
-            Self { destination: destination.clone(), options: options.to_vec(), socket, master: None };
-        // It opens no session, because a server may allow only one. The local command runs after the login.
-        let own = [
-            "ControlMaster=yes",
-            "ControlPersist=no",
-            "PermitLocalCommand=yes",
-            &format!("LocalCommand=echo {MARK}"),
-        ];
-        let mut command = tied_to_input("ssh");
-        ssh.add_arguments(command.arg("-N"), &own);
-        let mut master =
-            command.spawn().map_err(|error| Failure::failed(format!("cannot run a shell: {error}")))?;
-        let lines = master.stdout.as_mut().map(|output| BufReader::new(output).split(b'\n'));
-        let is_connected =
-            lines.into_iter().flatten().map_while(Result::ok).any(|line| line.ends_with(MARK.as_bytes()));
-        ssh.master = Some(master);
-        if is_connected {
+    /// Logs in, unless the user has an open connection to the machine.
+    pub(crate) fn connect(login: &Login<'_>, destination: &Destination) -> Result<Self, Failure> {
+        let mut ssh = Self {
+            arguments: login.arguments.to_vec(),
+            destination: destination.clone(),
+            lacks_shell: login
+                .shell
+                .is_some_and(|shell| shell.ends_with("/false") || shell.ends_with("/nologin")),
+            master: None,
+        };
+        let mut check = ssh.with_arguments(Command::new("ssh"), &["-O", "check"]);
+        if check.stdin(Stdio::null()).output().is_ok_and(|output| output.status.success()) {
             return Ok(ssh);
         }
-        let options = String::from_iter(options.iter().map(|option| format!("-o {} ", quoted(option))));
-        let hint = format!("check that `ssh {options}{}` works", destination.argument());
-        Err(Failure::failed("ssh did not connect, and has printed why").hint(hint))
-    }
-
-    /// Adds the options and the destination.
-    fn add_arguments(&self, ssh: &mut Command, own: &[&str]) {
-        ssh.arg("-T").arg("-S").arg(&self.socket);
-        let options = own.iter().copied().chain(self.options.iter().map(String::as_str)).chain(OPTIONS);
-        ssh.args(options.flat_map(|option| ["-o", option]));
-        ssh.args(["--", &self.destination.argument()]).stdin(Stdio::piped()).stdout(Stdio::piped());
-    }
-
-    /// The output of a script of one line.
-    pub(crate) fn run(&self, script: &str) -> Result<String, CommandError> {
-        Ok(String::from_utf8_lossy(&self.pipe(script, |_| Ok(()))?).into_owned())
-    }
-
-    /// The output of a script that reads what `write` writes.
-    pub(crate) fn pipe(
-        &self,
-        script: &str,
-        write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send,
-    ) -> Result<Vec<u8>, CommandError> {
-        let lost = |error: io::Error| CommandError::Disconnected(error.to_string());
-        let mut command = Command::new("ssh");
-        self.add_arguments(&mut command, &["ControlMaster=no", "BatchMode=yes", "PermitLocalCommand=no"]);
-        // The user's shell may be fish or csh.
-        command.arg(format!("sh -c {}", quoted(&format!("{PATH}; echo {MARK}; {script}"))));
-        let mut child = command.stderr(Stdio::piped()).spawn().map_err(lost)?;
-        let input = child.stdin.take();
-        let (written, output) = std::thread::scope(|scope| {
-            let writing = scope.spawn(move || input.map_or(Ok(()), |mut input| write(&mut input)));
-            let output = child.wait_with_output();
-            (writing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), output)
-        });
-        let output = output.map_err(lost)?;
-        let start =
-            output.stdout.windows(MARK.len() + 1).position(|line| line == format!("{MARK}\n").as_bytes());
-        let printed = &output.stdout[start.map_or(0, |at| at + MARK.len() + 1)..];
-        let said = message(if output.stderr.trim_ascii().is_empty() { printed } else { &output.stderr });
-        match (written, output.status.code()) {
-            (Err(error), _) if error.kind() != io::ErrorKind::BrokenPipe => Err(CommandError::Input(error)),
-            (_, Some(0)) if start.is_some() => Ok(printed.to_vec()),
-            (_, None | Some(CONNECTION_FAILED)) => Err(CommandError::Disconnected(said)),
-            _ => Err(CommandError::Failed(said)),
+        let socket = login.scratch.new_socket();
+        ssh.arguments.extend(["-S".to_owned(), socket.display().to_string()]);
+        let not_started = |error| Failure::failed(format!("cannot run ssh: {error}"));
+        let log = ErrorLog::create(login.scratch).map_err(not_started)?;
+        let start = |own: &[&str], errors: Stdio| -> std::io::Result<Option<Child>> {
+            // It opens no session, because a server may allow only one.
+            let own = [&["-N", "-o", "ControlMaster=yes", "-o", "ControlPersist=no"], own].concat();
+            let mut command = ssh.with_arguments(tied_to_input("ssh"), &own);
+            let mut master = command.stdout(Stdio::null()).stderr(errors).spawn()?;
+            // ssh makes the socket when it has logged in.
+            while RealDisk.stat(&socket).is_err() {
+                if master.try_wait()?.is_some() {
+                    return Ok(None);
+                }
+                pause(CHECK_EVERY);
+            }
+            Ok(Some(master))
+        };
+        // Logins that need no answer run at the same time.
+        let mut master = start(&["-o", "BatchMode=yes"], log.writer().map_err(not_started)?);
+        let said = log.message();
+        if matches!(master, Ok(None)) && NEEDS_USER.iter().any(|words| said.contains(words)) {
+            (login.with_terminal)(&mut || master = start(&[], Stdio::inherit()));
         }
+        let Some(master) = master.map_err(not_started)? else {
+            let words = login
+                .arguments
+                .iter()
+                .map(|word| if word.starts_with('-') { word.clone() } else { quoted(word) });
+            let words = Vec::from_iter(words.chain(destination.arguments()).filter(|word| word != "--"));
+            let hint = format!("check that `ssh {}` works", words.join(" "));
+            return Err(Failure::failed(format!("ssh did not connect: {said}")).hint(hint));
+        };
+        ssh.master = Some(master);
+        Ok(ssh)
+    }
+
+    fn with_arguments(&self, mut ssh: Command, own: &[&str]) -> Command {
+        if self.lacks_shell {
+            ssh.env("SHELL", "/bin/sh");
+        }
+        ssh.arg("-T").args(own).args(&self.arguments);
+        ssh.args(OPTIONS.into_iter().flat_map(|option| ["-o", option])).args(self.destination.arguments());
+        ssh
+    }
+
+    /// The command that runs a script there.
+    pub(crate) fn command(&self, script: &str) -> Command {
+        let mut ssh =
+            self.with_arguments(Command::new("ssh"), &["-o", "ControlMaster=no", "-o", "BatchMode=yes"]);
+        // The user's shell may be fish or csh.
+        ssh.arg(format!("sh -c {}", quoted(script)));
+        ssh
     }
 }
 
@@ -194,29 +185,23 @@ pub(crate) fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// The end of a program's output, on one line.
-pub(crate) fn message(output: &[u8]) -> String {
-    let text =
-        Vec::from_iter(String::from_utf8_lossy(output).split_whitespace().map(str::to_owned)).join(" ");
-    let end = String::from_iter(text.chars().skip(text.chars().count().saturating_sub(MESSAGE_CHARS_MAX)));
-    if end.is_empty() { "no message".to_owned() } else { end }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_destination_is_never_an_option_or_a_path() {
-        let argument =
-            |text: &str| text.parse::<Destination>().ok().map(|destination| destination.argument());
+        let argument = |text: &str| {
+            text.parse::<Destination>().ok().map(|destination| destination.arguments().join(" "))
+        };
         for (text, expected) in [
-            ("server", "server"),
-            ("you@corp@server", "you@corp@server"),
-            ("you@server:2222", "ssh://you@server:2222"),
-            ("ssh://server", "server"),
-            ("you@fd00::1", "you@fd00::1"),
-            ("[fd00::1]:22", "ssh://[fd00::1]:22"),
+            ("server", "-- server"),
+            ("you@corp@server", "-- you@corp@server"),
+            ("you@server:2222", "-p 2222 -- you@server"),
+            ("ssh://server", "-- server"),
+            ("you@fd00::1", "-- you@fd00::1"),
+            ("you@[fd00::1]", "-- you@fd00::1"),
+            ("[fd00::1]:22", "-p 22 -- fd00::1"),
         ] {
             assert_eq!(argument(text).as_deref(), Some(expected));
         }

@@ -21,8 +21,9 @@ const GROUPS: &[(&str, &[&str])] = &[
 ];
 
 /// The commands in `dockless --help`.
-const FIRST: [&str; 12] =
-    ["serve", "status", "ls", "tags", "tag", "rm", "copy", "user", "trust", "swarm", "cluster", "join"];
+const FIRST: [&str; 13] = [
+    "serve", "status", "ls", "tags", "tag", "rm", "send", "copy", "user", "trust", "swarm", "cluster", "join",
+];
 
 /// The end of `dockless --help`.
 const AFTER_FIRST: &str = "\

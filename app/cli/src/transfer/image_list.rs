@@ -1,5 +1,6 @@
 //! `@FILE` in place of an image: the images that a file names.
 
+mod compose;
 mod parse;
 
 use std::collections::HashSet;
@@ -29,6 +30,17 @@ pub(super) struct ImageList {
 impl ImageList {
     /// The list that an argument names; `None` if it names an image.
     pub(super) fn of_argument(argument: &str) -> Result<Option<Self>, Failure> {
+        Self::read(argument, |_, _| Vec::new())
+    }
+
+    /// The same with the images that compose builds for services without `image`, and that only an engine has.
+    /// `project` is the value of `COMPOSE_PROJECT_NAME`.
+    pub(super) fn with_built(argument: &str, project: Option<&str>) -> Result<Option<Self>, Failure> {
+        Self::read(argument, |text, path| compose::built_images(text, Path::new(path), project))
+    }
+
+    /// `more` gives further names for the text and the path of the file.
+    fn read(argument: &str, more: impl Fn(&str, &str) -> Vec<String>) -> Result<Option<Self>, Failure> {
         let Some(path) = argument.strip_prefix('@') else { return Ok(None) };
         let (mut piped, name) =
             (Vec::new(), if path == "-" { "the input".to_owned() } else { format!("`{path}`") });
@@ -43,8 +55,11 @@ impl ImageList {
         if bytes.len() > FILE_BYTES_MAX {
             return Err(invalid(&format_args!("it has more than {FILE_BYTES_MAX} bytes")));
         }
-        let list = parse::list(&decode_text(&bytes).map_err(|error| invalid(&error))?)
-            .map_err(|error| invalid(&error))?;
+        let text = decode_text(&bytes).map_err(|error| invalid(&error))?;
+        let mut list = parse::list(&text).map_err(|error| invalid(&error))?;
+        for name in more(&text, path) {
+            list.images.push(Listed::parse(&name).map_err(|error| invalid(&error))?);
+        }
         if list.images.is_empty() {
             return Err(invalid(&"it names none")
                 .hint("write one on each line, or use a YAML file with `image:` keys"));

@@ -1,12 +1,13 @@
 //! `dockless receive`: the steps that `dockless send` runs on a target which has this program.
 
 use std::io;
+use std::path::PathBuf;
 
 use clap::Subcommand;
 use dockless_config as config;
 use dockless_config::failure::{Failure, InvalidArgument};
 use dockless_runtime::Runtime;
-use dockless_send::{RECEIVER_PROTOCOL, Receiver};
+use dockless_send::{RECEIVER_PROTOCOL, Receiver, encode_layers};
 
 /// The steps.
 #[derive(Subcommand)]
@@ -29,6 +30,13 @@ pub(crate) enum Receive {
         #[arg(value_parser = hexadecimal)]
         salt: String,
         offset: u64,
+    },
+    /// For `--from`: read the hashes of a base, and print a delta for the layer in each file
+    Encode {
+        #[arg(value_parser = hexadecimal)]
+        salt: String,
+        base_bytes_max: u64,
+        files: Vec<PathBuf>,
     },
 }
 
@@ -54,6 +62,9 @@ impl Receive {
             }
             Self::Finish { key, salt, offset } => {
                 Receiver::new(directory, key, salt).finish(*offset, input, output)
+            }
+            Self::Encode { salt, base_bytes_max, files } => {
+                encode_layers((salt, *base_bytes_max), input, files, output)
             }
         };
         done.map_err(|error| Failure::failed(format!("cannot receive the image: {error}")))

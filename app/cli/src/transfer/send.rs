@@ -1,57 +1,81 @@
-//! `dockless send`: hands an image to other machines over ssh, or offers it on the LAN.
+//! `dockless send`: hands images to other machines over ssh, fetches them from one, or offers one on the LAN.
 
+mod images;
 mod offer;
+pub(crate) mod plugin;
+mod report;
 
+use std::io::IsTerminal as _;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use dockless_config as config;
 use dockless_config::failure::{Exit, Failure, InvalidArgument};
 use dockless_config::replication::is_platform;
-use dockless_engines::{EngineAddress, TaggedName};
+use dockless_engines::EngineAddress;
 use dockless_oci::Platform;
 use dockless_runtime::{Runtime, timeout};
 use dockless_send::{
-    Delivered, Delivery, Destination, EngineKind, ImageSource, Scratch, Ssh, find_in_engines, parse_platform,
+    Delivery, Destination, EngineKind, ImageSource, Login, Scratch, Shell, StoreChoice, Target,
+    parse_platform,
 };
-use serde::Serialize;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::NodeArgs;
-use crate::admin_client::logins;
+use self::report::Report;
 use crate::terminal::progress::{DRAW_EVERY, Progress};
 use crate::terminal::{exit, output};
+use crate::{Environment, NodeArgs};
 
 /// The machines that get the image at the same time. Each has its own compression.
 const HOSTS_AT_ONCE: usize = 8;
 
 /// `dockless send IMAGE [USER@HOST...]`.
 #[derive(Args)]
+#[command(group = ArgGroup::new("machines").args(["targets", "from"]).multiple(true))]
 #[command(after_help = "\
-The image is taken from docker, podman or containerd on this machine, or else
-from its node. A name that begins with `/` always means the node.
+The image is the one that docker, podman or containerd means by the name, or
+else that of this machine's node. A name that begins with `/` means the node.
 
   dockless send app:1 you@web1 you@web2   over ssh, into their engines
+  dockless send app:1,db:2 you@web1       several images
+  dockless send @compose.yaml you@web1    those of a project, or of any list
+  dockless send --from you@build app:1    from another machine into this one
   dockless send app:1                     offer it on the LAN until Ctrl-C
 
 Only missing layers are sent, compressed. If a target has dockless too, a
 rebuilt layer goes as a delta, and an interrupted transfer resumes. If one
 fails, its tag stays as it was, and the command exits with 1.")]
 pub(crate) struct SendImage {
-    /// The name of the image, here and on the targets
+    /// The name or id of an image, several with commas, @FILE with a list, or an archive
     image: String,
     /// The machines, as for ssh, with `:PORT` if needed
     #[arg(value_name = "USER@HOST")]
     targets: Vec<Destination>,
-    /// The engine of the targets: docker, podman or containerd; by default the first that each has
-    #[arg(long, value_name = "ENGINE", requires = "targets")]
+    /// Take the images from the engine of this machine; without targets, they go into the engine here
+    #[arg(long, value_name = "USER@HOST", conflicts_with_all = ["engine", "remote", "docker_options"])]
+    from: Option<Destination>,
+    /// The engine of the targets: docker, podman, containerd or k3s; by default the one that runs their containers
+    #[arg(long, value_name = "ENGINE", requires = "machines")]
     into: Option<EngineKind>,
-    /// An option for ssh, such as IdentityFile=KEY; can be repeated
-    #[arg(short = 'o', long = "ssh-option", value_name = "OPTION", requires = "targets")]
+    /// The namespace of their containerd, such as k8s.io
+    #[arg(long, value_name = "NAME", requires = "machines")]
+    namespace: Option<String>,
+    /// Use their engine with sudo, as for root's podman; by default where that is needed
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", requires = "machines")]
+    sudo: Option<bool>,
+    /// An option for ssh, such as User=deploy; can be repeated
+    #[arg(short = 'o', long = "ssh-option", value_name = "OPTION", requires = "machines")]
     ssh_options: Vec<String>,
+    /// The private key for ssh; can be repeated
+    #[arg(short = 'i', long, value_name = "FILE", requires = "machines")]
+    identity: Vec<PathBuf>,
+    /// The configuration file of ssh
+    #[arg(short = 'F', long, value_name = "FILE", requires = "machines")]
+    ssh_config: Option<PathBuf>,
     /// Send the image for this platform, such as linux/arm64; by default that of each target
     #[arg(long, value_name = "PLATFORM", value_parser = platform)]
     platform: Option<Platform>,
@@ -59,8 +83,11 @@ pub(crate) struct SendImage {
     #[arg(long, value_name = "ADDRESS", conflicts_with = "remote")]
     engine: Option<EngineAddress>,
     /// The address at which the image is offered; by default a free port of all interfaces
-    #[arg(long, value_name = "IP:PORT", conflicts_with = "targets")]
+    #[arg(long, value_name = "IP:PORT", conflicts_with = "machines")]
     listen: Option<SocketAddr>,
+    /// What preceded `send` in `docker ... send`
+    #[arg(long = "docker-option", hide = true, allow_hyphen_values = true)]
+    docker_options: Vec<String>,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -70,41 +97,23 @@ fn platform(text: &str) -> Result<Platform, InvalidArgument> {
     parsed.ok_or_else(|| InvalidArgument::new(text, "a platform such as linux/amd64"))
 }
 
-/// The output with `--json`.
-#[derive(Serialize)]
-struct Report {
-    image: String,
-    source: String,
-    targets: Vec<TargetRow>,
-}
-
-#[derive(Serialize)]
-struct TargetRow {
-    target: String,
-    #[serde(flatten)]
-    delivered: Option<Delivered>,
-    error: Option<String>,
-}
-
 /// What the blocking work of a run needs.
 struct Run {
     command: SendImage,
+    environment: Environment,
     runtime: Runtime,
     handle: Handle,
-    scratch: Scratch,
+    scratch: Arc<Scratch>,
     counters: dockless_send::Progress,
 }
 
 impl SendImage {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let name =
-            TaggedName::parse(self.image.strip_prefix('/').unwrap_or(&self.image)).ok_or_else(|| {
-                Failure::usage(format!("`{}` is not the name of an image with a tag", self.image))
-                    .hint("write it as for `docker tag`, such as app:1")
-            })?;
-        let runtime = Runtime::real();
+        let (environment, runtime) = (config::environment()?, Runtime::real());
+        self.check(&environment)?;
+        let words = images::words_of(&self.image, variable(&environment, "COMPOSE_PROJECT_NAME"))?;
         let user = rustix::process::getuid().as_raw();
-        let cache = config::cache_directory(&config::environment()?).map(|cache| cache.join("send"));
+        let cache = config::cache_directory(&environment).map(|cache| cache.join("send"));
         let scratch = cache.and_then(|cache| Scratch::create(&runtime, &cache).ok()).map_or_else(
             || Scratch::create(&runtime, &std::env::temp_dir().join(format!("dockless-send-{user}"))),
             Ok,
@@ -113,18 +122,53 @@ impl SendImage {
             .map_err(|error| Failure::failed(format!("cannot make a temporary directory: {error}")))?;
         let run = Arc::new(Run {
             command: self,
+            environment,
             runtime,
             handle: Handle::current(),
-            scratch,
+            scratch: Arc::new(scratch),
             counters: Default::default(),
         });
-        let source = Box::pin(run.find(name)).await?;
-        if run.command.targets.is_empty() {
-            Box::pin(offer::offer(&run, source)).await
-        } else {
-            run.send(source).await
+        let mut images = Box::pin(run.find(words)).await?;
+        if !run.command.is_offer() {
+            let what = run.command.image.clone();
+            return run.blocking(&what, move |run, bar| run.deliver_all(&images.all, bar)).await?;
+        }
+        match images.all.pop() {
+            Some(image) if images.all.is_empty() => Box::pin(offer::offer(&run, image)).await,
+            _ => Err(Failure::usage("only one image can be offered").hint("name the machines that get them")),
         }
     }
+
+    fn is_offer(&self) -> bool {
+        self.targets.is_empty() && self.from.is_none()
+    }
+
+    fn check(&self, environment: &Environment) -> Result<(), Failure> {
+        if self.namespace.is_some() && matches!(self.into, Some(EngineKind::Docker | EngineKind::Podman)) {
+            return Err(
+                Failure::usage("only containerd and k3s have namespaces").hint("leave out `--namespace`")
+            );
+        }
+        let is_ci = variable(environment, "CI").is_some_and(|value| !["", "0", "false"].contains(&value));
+        let has_terminal = std::io::stdin().is_terminal() || std::io::stderr().is_terminal();
+        if self.is_offer() && self.listen.is_none() && is_ci && !has_terminal {
+            return Err(Failure::usage("no machine is named")
+                .hint("to offer the image to the network from a CI job, add `--listen IP:PORT`"));
+        }
+        Ok(())
+    }
+
+    fn ssh_arguments(&self) -> Vec<String> {
+        let option = |flag: &str, value: String| [flag.to_owned(), value];
+        let keys = self.identity.iter().map(|key| option("-i", key.display().to_string()));
+        let file = self.ssh_config.iter().map(|file| option("-F", file.display().to_string()));
+        let options = self.ssh_options.iter().map(|text| option("-o", text.clone()));
+        keys.chain(file).chain(options).flatten().collect()
+    }
+}
+
+fn variable<'a>(environment: &'a Environment, wanted: &str) -> Option<&'a str> {
+    environment.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
 }
 
 impl Run {
@@ -132,20 +176,19 @@ impl Run {
     async fn blocking<T: Send + 'static>(
         self: &Arc<Self>,
         what: &str,
-        work: impl FnOnce(&Self) -> T + Send + 'static,
+        work: impl FnOnce(&Self, &Progress) -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        let (run, bar) = (self.clone(), (!what.is_empty()).then(|| Progress::of(0)));
-        let mut work = std::pin::pin!(self.runtime.blocking("send", move || work(&run)));
+        let (run, bar) = (self.clone(), Arc::new(Progress::of(0)));
+        let of_work = bar.clone();
+        let mut work = std::pin::pin!(self.runtime.blocking("send", move || work(&run, &of_work)));
         let follow = async {
             loop {
                 if let Ok(done) = timeout(&*self.runtime.clock, DRAW_EVERY, &mut work).await {
                     return done.map_err(|error| Failure::failed(error.to_string()));
                 }
-                if let Some(bar) = &bar {
-                    bar.set(
-                        self.counters.done.load(Ordering::Relaxed),
-                        self.counters.total.load(Ordering::Relaxed),
-                    );
+                let total = self.counters.total.load(Ordering::Relaxed);
+                if !what.is_empty() && total > 0 {
+                    bar.set(self.counters.done.load(Ordering::Relaxed), total);
                     bar.begin(what);
                 }
             }
@@ -154,120 +197,75 @@ impl Run {
             done = follow => return done,
             interrupted = interruption() => interrupted?,
         }
-        drop(bar);
         self.scratch.remove();
         output::failure(&Failure::failed("interrupted"));
         exit::immediately(Exit::Failed as u8)
     }
 
-    /// The image of an engine, or else that of the node.
-    async fn find(self: &Arc<Self>, name: TaggedName) -> Result<ImageSource, Failure> {
-        let SendImage { image, engine, node, .. } = &self.command;
-        let (is_of_node, wanted) = (image.starts_with('/') || node.remote.is_some(), name.clone());
-        let in_engines = move |run: &Self| {
-            find_in_engines((&run.runtime, &run.handle), &run.scratch, &wanted, run.command.engine.as_ref())
-        };
-        if !is_of_node && let Some(source) = self.blocking("", in_engines).await?? {
-            return Ok(source);
-        }
-        let place = match (is_of_node, engine) {
-            (true, _) => "the node".to_owned(),
-            (false, Some(engine)) => format!("the engine at {engine}"),
-            (false, None) => "the engines or the node of this machine".to_owned(),
-        };
-        let digits = image.trim_start_matches("sha256:");
-        let is_id = digits.len() >= 12 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let not_found = Failure {
-            exit: Exit::NotFound,
-            message: format!("there is no image named {name} in {place}"),
-            hint: is_id.then(|| {
-                format!("an id does not do: name the image first, as in `docker tag {image} app:1`")
-            }),
-        };
-        let client = match node.connect().await {
-            Err(failure) if is_of_node => return Err(failure),
-            Ok(client) if is_of_node || engine.is_none() => client,
-            _ => return Err(not_found),
-        };
-        let registry = Arc::new(logins::open_node((node, &client), None, &[])?);
-        let found =
-            self.blocking("", move |run| ImageSource::in_registry(&run.handle, &name, registry)).await?;
-        found.map_err(|error| Failure::failed(error.to_string()))?.ok_or(not_found)
-    }
-
-    async fn send(self: &Arc<Self>, source: ImageSource) -> Result<(), Failure> {
-        // One after the other, because each may ask for a password.
-        let connect = |run: &Self| {
-            let SendImage { targets, ssh_options, .. } = &run.command;
-            let connect = |(number, target)| Ssh::connect(target, ssh_options, &run.scratch, number);
-            Vec::from_iter(targets.iter().enumerate().map(connect))
-        };
-        let connections = self.blocking("", connect).await?;
-        let mut report =
-            Report { image: source.name.to_string(), source: source.origin.clone(), targets: Vec::new() };
-        let results = self.blocking(&report.image, move |run| run.deliver_all(&source, connections)).await?;
-        let SendImage { targets, node, .. } = &self.command;
-        for (target, result) in targets.iter().map(ToString::to_string).zip(results) {
-            if let Ok(Delivered { warning: Some(warning), .. }) = &result {
-                output::note(&output::visible(&format!("warning: {target}: {warning}")));
-            }
-            match &result {
-                Ok(_) if node.json => {}
-                Ok(delivered) => output::line(&summary(&report, &target, delivered))?,
-                Err(Failure { exit, message, hint }) => {
-                    let message = output::visible(&format!("{target}: {message}"));
-                    output::failure(&Failure { exit: *exit, message, hint: hint.clone() });
-                }
-            }
-            let error = result.as_ref().err().map(|failure| failure.message.clone());
-            report.targets.push(TargetRow { target, delivered: result.ok(), error });
-        }
-        if node.json {
-            output::json(&report)?;
-        }
-        match report.targets.iter().filter(|row| row.error.is_some()).count() {
-            0 => Ok(()),
-            failed => Err(Failure::failed(format!(
-                "{} did not reach {failed} of {} machines",
-                report.image,
-                targets.len()
-            ))),
-        }
-    }
-
-    /// The result for each connection.
-    fn deliver_all(
+    /// Logs in to a machine. Blocks.
+    fn connect(
         &self,
-        source: &ImageSource,
-        connections: Vec<Result<Ssh, Failure>>,
-    ) -> Vec<Result<Delivered, Failure>> {
-        let SendImage { into, platform, .. } = &self.command;
-        let delivery = Delivery {
-            runtime: &self.runtime,
-            source,
-            into: *into,
-            platform: platform.as_ref(),
-            progress: &self.counters,
-        };
-        let (next, results) =
-            (AtomicUsize::new(0), Vec::from_iter(connections.iter().map(|_| std::sync::OnceLock::new())));
-        let work = || {
-            let numbers = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-            for number in numbers.take_while(|number| *number < connections.len()) {
-                if let Ok(ssh) = &connections[number] {
-                    results[number].get_or_init(|| delivery.deliver(ssh));
-                }
+        host: &Destination,
+        with_terminal: &(dyn Fn(&mut dyn FnMut()) + Sync),
+    ) -> Result<Shell, Failure> {
+        let (arguments, shell) = (self.command.ssh_arguments(), variable(&self.environment, "SHELL"));
+        Shell::connect(&Login { arguments: &arguments, shell, scratch: &self.scratch, with_terminal }, host)
+    }
+
+    /// Gives the images to each machine, or else to this one, and reports each result when it is known. Blocks.
+    fn deliver_all(&self, images: &[ImageSource], bar: &Progress) -> Result<(), Failure> {
+        let mut hosts = Vec::from_iter(self.command.targets.iter().map(Some));
+        if hosts.is_empty() {
+            hosts.push(None);
+        }
+        let (report, next) = (Report::new(images, self.command.node.json, bar), AtomicUsize::new(0));
+        let work = || loop {
+            let number = next.fetch_add(1, Ordering::Relaxed);
+            let Some(host) = hosts.get(number) else { return };
+            let name = host.map_or_else(|| "this machine".to_owned(), ToString::to_string);
+            if let Err(failure) =
+                self.deliver_to(*host, images, bar, |image, result| report.add(number, &name, image, result))
+            {
+                report.add_for_all(number, &name, &failure);
             }
         };
         std::thread::scope(|scope| {
-            for _ in 0..HOSTS_AT_ONCE.min(connections.len()) {
+            for _ in 0..HOSTS_AT_ONCE.min(hosts.len()) {
                 scope.spawn(work);
             }
         });
-        let result = |(ssh, result): (Result<Ssh, Failure>, std::sync::OnceLock<_>)| {
-            ssh.and_then(|_| result.into_inner().unwrap_or_else(|| Err(Failure::failed("it was not sent"))))
+        report.finish(hosts.len())
+    }
+
+    /// One image after the other, so that the engine has the shared layers of the next. Fails if it can try none.
+    fn deliver_to(
+        &self,
+        host: Option<&Destination>,
+        images: &[ImageSource],
+        bar: &Progress,
+        report: impl Fn(&ImageSource, Result<dockless_send::Delivered, Failure>),
+    ) -> Result<(), Failure> {
+        let SendImage { into, namespace, sudo, platform, .. } = &self.command;
+        let shell = match host {
+            // The bar lets only one at a time print, and so ask for a password.
+            Some(host) => self.connect(host, &|login| bar.above(login))?,
+            None => Shell::local(self.scratch.clone()),
         };
-        connections.into_iter().zip(results).map(result).collect()
+        let choice = StoreChoice { engine: *into, namespace: namespace.clone(), sudo: *sudo };
+        let target = Target::probe(&shell, &choice, &Vec::from_iter(images.iter().map(|image| &image.name)))?;
+        let delivery =
+            Delivery { runtime: &self.runtime, platform: platform.as_ref(), progress: &self.counters };
+        for image in images {
+            if target.is_lost() {
+                report(
+                    image,
+                    Err(Failure::failed("it was not tried, because the machine no longer answers")),
+                );
+            } else {
+                report(image, delivery.deliver(&target, image));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -280,29 +278,4 @@ async fn interruption() -> Result<(), Failure> {
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
     }
-}
-
-fn summary(Report { image, source, .. }: &Report, target: &str, delivered: &Delivered) -> String {
-    let Delivered {
-        engine,
-        namespace,
-        id,
-        layers,
-        layers_sent,
-        image_bytes,
-        bytes,
-        hash_bytes,
-        resumed_bytes,
-        ..
-    } = delivered;
-    let namespace =
-        namespace.as_ref().map(|namespace| format!(" ({})", output::visible(namespace))).unwrap_or_default();
-    let delta = if *hash_bytes > 0 { " as a delta" } else { "" };
-    let resumed = if *resumed_bytes > 0 { ", resumed" } else { "" };
-    let (id, saved) = (output::digits(id), output::size(image_bytes.saturating_sub(bytes + hash_bytes)));
-    format!(
-        "{image} of {source} -> {engine}{namespace} on {target}  {id}  sent {layers_sent} of {layers} \
-         layers{delta}{resumed}: {}, {saved} less than the image",
-        output::size(*bytes)
-    )
 }

@@ -44,6 +44,8 @@ pub struct Bundle {
     pub(super) made: HashMap<Digest, Bytes>,
     /// The images.
     pub images: Vec<Image>,
+    /// The names that an engine would give them, with their registries, each with its manifest.
+    pub engine_names: Vec<(String, Digest)>,
     /// Entries that could not be read, each with the reason.
     pub unreadable: Vec<(String, String)>,
     /// The name of the format.
@@ -64,6 +66,7 @@ impl Bundle {
             subjects,
             made,
             images,
+            engine_names: Vec::new(),
             unreadable,
             format,
             is_shareable: false,

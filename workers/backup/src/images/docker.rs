@@ -178,6 +178,7 @@ fn add(bundle: &mut Bundle, files: &mut Layers<'_>, saved: Saved) -> Result<(), 
     let image =
         |repository, reference| Image { repository, reference, manifest: digest.clone(), pushed_ms: None };
     let names = saved.repo_tags.unwrap_or_default();
+    bundle.engine_names.extend(names.iter().map(|name| (name.clone(), digest.clone())));
     if names.iter().all(|name| familiar(name).is_none()) {
         bundle.images.push(image(None, None::<Reference>));
     } else {

@@ -117,6 +117,9 @@ pub(super) fn read(files: Files, path: &Path) -> Result<Bundle, Error> {
         if let Some(subject) = annotation(CONTAINERD_SUBJECT).and_then(|digest| Digest::parse(digest).ok()) {
             bundle.subjects.insert(manifest.digest.clone(), subject);
         }
+        let whole =
+            annotation(CONTAINERD_NAME).or(annotation(REF_NAME).filter(|name| name.contains([':', '/'])));
+        bundle.engine_names.extend(whole.map(|name| (name.to_owned(), manifest.digest.clone())));
         let pushed_ms = annotation(PUSHED_MS).and_then(|text| text.parse().ok());
         bundle.images.push(Image { repository, reference, manifest: manifest.digest, pushed_ms });
     }

@@ -37,7 +37,7 @@ pub(super) enum ListError {
 }
 
 impl Listed {
-    fn parse(text: &str) -> Result<Self, TargetError> {
+    pub(super) fn parse(text: &str) -> Result<Self, TargetError> {
         let text = text.strip_prefix("docker://").or(text.strip_prefix("oci://")).unwrap_or(text);
         let (host, rest) = match text.split_once('/') {
             Some((first, rest)) if is_docker(first) => (Some(DOCKER.to_owned()), rest),

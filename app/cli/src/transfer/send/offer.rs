@@ -25,7 +25,7 @@ pub(super) async fn offer(run: &Arc<Run>, source: ImageSource) -> Result<(), Fai
             .hint("connect it, or name an address with `--listen`"));
     }
     let (name, origin) = (source.name.to_string(), source.origin.clone());
-    let prepare = move |run: &Run| {
+    let prepare = move |run: &Run, _: &_| {
         Offer::prepare(&run.runtime, &run.scratch, &source, run.command.platform.as_ref(), &run.counters)
     };
     let offer = run.blocking(&format!("compressing {name}"), prepare).await??;
