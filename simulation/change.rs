@@ -355,7 +355,7 @@ impl Users {
             let platform = &self.images[1].manifest;
             let target = format!("/v2/{repository}/manifests/{}", platform.digest);
             let response = self.send(host, "PUT", &target, Some(platform)).await;
-            if response.status >= 500 || response.status == 413 {
+            if response.status >= 500 || [400, 413].contains(&response.status) {
                 return response;
             }
         }
