@@ -197,10 +197,11 @@ async fn run_until_stopped(mut start: Start<'_>) -> Result<Ended, Failure> {
     };
     let reloads = Arc::new(runtime.reporter());
     let reload = || start.reload(runtime, live, tls.as_ref(), reloads.clone());
+    let renewed = if settings.distribution.read_only_data.is_some() { "the new tags" } else { "a new token" };
     let ended = until_stopped(
         &start.notifier,
         &mut signals,
-        &context.restart,
+        (&context.restart, renewed),
         async {
             // It would keep the port open.
             drop(standby);
@@ -362,11 +363,12 @@ impl Services {
     }
 }
 
-/// Handles signals until `end` completes. The first request to stop runs `stop`; the second aborts.
+/// Handles signals until `end` completes. The first request to stop runs `stop`; the second aborts. A `restart` is
+/// logged with what will be `renewed`.
 async fn until_stopped(
     notifier: &Notifier,
     signals: &mut Signals,
-    restart: &Notify,
+    (restart, renewed): (&Notify, &str),
     stop: impl Future<Output = ()>,
     end: impl Future<Output = Result<(), Failure>>,
     reload: impl Fn(),
@@ -384,7 +386,7 @@ async fn until_stopped(
     };
     if why == Ended::Joined {
         notifier.tell(State::Reloading);
-        tracing::info!("starting again");
+        tracing::info!("starting again with {renewed}");
     } else {
         notifier.tell(State::Stopping);
         tracing::info!("stopping: waiting for running requests; a second signal stops at once");
