@@ -165,7 +165,8 @@ impl Survey {
         let ask =
             || shell.ask(&SURVEY.join("; ")).map(|answer| Self(answer.lines().map(str::to_owned).collect()));
         let survey = ask().map_err(failure)?;
-        if EngineKind::ALL.iter().any(|kind| survey.has(kind.program())) {
+        // `ctr` may only be a part of a docker that is elsewhere.
+        if survey.has("docker") || survey.has("podman") {
             return Ok(survey);
         }
         shell.add_login_path().and_then(|()| ask()).map_err(failure)
