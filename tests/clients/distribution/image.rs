@@ -66,12 +66,7 @@ impl Machine {
     }
 
     pub(super) fn shell(&self, commands: &str) -> Tool {
-        self.tool("sh").args([
-            "-ec",
-            &commands
-                .replace("docker compose exec", "docker-compose exec -T")
-                .replace("docker compose", "docker-compose"),
-        ])
+        self.tool("sh").args(["-ec", &commands.replace("docker compose exec", "docker compose exec -T")])
     }
 
     pub(super) fn docker(&self, words: &str) -> Tool {
