@@ -1,5 +1,7 @@
 //! Members whose clocks are wrong in different ways.
 
+use std::time::Duration;
+
 use super::{APP, Change, IMAGE, PLATFORM, Scene, play, swarm};
 use crate::plan::{Fault, Setup};
 
@@ -109,4 +111,34 @@ fn concurrent_corrections_of_timestamps_keep_a_deletion() {
             scene.get(member, &format!("/v2/{APP}/manifests/v1")).await.expect(404);
         }
     });
+}
+
+/// Both clocks are an hour behind, and are set right so long after the start of the `later` member.
+fn interrupt_correction(later: usize, milliseconds: u64) {
+    play(swarm(2, 2), "", async move |scene| {
+        scene.push(0, APP, "v1", IMAGE).await;
+        scene.pull(1, "v1", IMAGE).await;
+        scene.wait(5).await;
+        scene.group.inflict(1, Fault::Kill);
+        scene.push(0, APP, "v1", PLATFORM).await;
+        scene.group.inflict(0, Fault::Kill);
+        (0..2).for_each(|member| scene.group.inflict(member, Fault::ClockAhead { seconds: -3_600 }));
+        scene.start(1 - later).await;
+        scene.wait(1).await;
+        scene.start(later).await;
+        scene.group.world.clock.sleep(Duration::from_millis(milliseconds)).await;
+        scene.group.heal().await.unwrap();
+        scene.wait(40).await;
+        for member in 0..2 {
+            scene.pull(member, "v1", PLATFORM).await;
+        }
+    });
+}
+
+#[test]
+fn a_correction_that_is_interrupted_keeps_the_last_push() {
+    // The later member checks its stamps after two seconds, and the other one after three.
+    for milliseconds in [1_999, 2_000, 2_001, 2_500, 3_500, 4_500] {
+        (0..2).for_each(|later| interrupt_correction(later, milliseconds));
+    }
 }

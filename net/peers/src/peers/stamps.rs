@@ -1,4 +1,11 @@
 //! Corrects the stamps that a wrong clock has put into the future. Other members would refuse them until then.
+//!
+//! Of two versions of a name, the one with the later stamp wins, and a correction must not change that. Each member
+//! corrects its own copies, and may stop at any moment, because the clocks change again. So the older version moves
+//! first, and the newer one then moves to just after it.
+//!
+//! Example: at 10:00, member A has a tag's first push with the stamp 11:00, and B its second with 11:01. B waits. A
+//! moves its stamp to 10:00:00, and B then its own to 10:00:02. Had B begun, the first push would win until A followed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,6 +23,9 @@ use super::Peers;
 use super::changes::ChangesQuery;
 
 const CHECK_EVERY: Duration = Duration::from_secs(2);
+
+/// The checks for which a correction waits for another member. One of release 0.3.0 waits for the newer version instead.
+const WAITS_MAX: u32 = 10;
 
 /// The names in one request, whose query then stays below 3 kB, and the time for its answer.
 const NAMES_AT_ONCE: usize = 16;
@@ -57,22 +67,28 @@ impl Peers {
 
     /// Runs until the node leaves the swarm.
     pub async fn keep_correcting_stamps(self: Arc<Self>) {
+        let mut waits = 0;
         loop {
             self.runtime.clock.sleep(CHECK_EVERY).await;
             let latest_ms = self.stamps.latest_ms.load(Ordering::SeqCst);
             let Some(limit_ms) = self.confirmed_limit_ms().filter(|limit_ms| latest_ms > *limit_ms) else {
+                waits = 0;
                 continue;
             };
             self.stamps.latest_ms.store(0, Ordering::SeqCst);
-            if let Err(error) = self.clone().correct_stamps(limit_ms).await {
-                tracing::debug!(%error, "correcting timestamps in the future failed; retrying");
-                self.stamps.note(latest_ms);
+            match self.clone().correct_stamps(limit_ms, waits < WAITS_MAX).await {
+                Ok(0) => waits += 1,
+                Ok(_) => waits = 0,
+                Err(error) => {
+                    tracing::debug!(%error, "correcting timestamps in the future failed; retrying");
+                    self.stamps.note(latest_ms);
+                }
             }
         }
     }
 
-    /// Moves the stamps after a time to the present, in their order.
-    async fn correct_stamps(self: Arc<Self>, limit_ms: u64) -> Result<(), Error> {
+    /// Moves the stamps after a time to the present, in their order. Returns how many it has moved.
+    async fn correct_stamps(self: Arc<Self>, limit_ms: u64, may_wait: bool) -> Result<usize, Error> {
         let (view, peers) = (self.registry.stored().view()?, self.clone());
         let find = move || {
             view.find_changes(|change, _| {
@@ -82,28 +98,27 @@ impl Peers {
         };
         let mut changes = self.runtime.blocking("find timestamps in the future", find).await??;
         let mut elsewhere = self.known_elsewhere(&changes).await;
-        // A successor is corrected first. If both were corrected at once, either could become the later one.
-        changes.retain(|change| {
-            let waits = elsewhere
-                .get(&(change.stamp.node, change.repository.clone(), change.name.clone()))
-                .is_some_and(|at_author| at_author.stamp > change.stamp && at_author.target != change.target);
-            if waits {
-                self.stamps.note(change.stamp.time_ms);
-            }
-            !waits
-        });
-        if changes.is_empty() {
-            return Ok(());
+        let present_ms = self.runtime.clock.unix_ms();
+        if present_ms > limit_ms {
+            // The clock was set meanwhile, and an old version would get a later stamp than its successor.
+            self.stamps.note(u64::MAX);
+            return Ok(0);
         }
-        tracing::warn!(
-            count = changes.len(),
-            "changes were made while a clock was ahead; they count as made now"
-        );
+        if may_wait && let Some(waiting_ms) = first_that_waits(&changes, elsewhere.values(), limit_ms) {
+            // Later changes of other names wait too, so that all keep their order.
+            changes.retain(|change| change.stamp.time_ms < waiting_ms);
+            self.stamps.note(waiting_ms);
+        }
+        let count = changes.len();
+        if count == 0 {
+            return Ok(0);
+        }
+        tracing::warn!(count, "changes were made while a clock was ahead; they count as made now");
         let times = Vec::from_iter(BTreeSet::from_iter(changes.iter().map(|change| change.stamp.time_ms)));
         elsewhere.retain(|_, known| known.stamp.time_ms <= limit_ms);
         // A stamp of a clock that is only minutes ahead stays, and would win against the change that has replaced it.
         let superseded_ms = elsewhere.values().map(|known| known.stamp.time_ms).max().unwrap_or(0);
-        let now_ms = self.runtime.clock.unix_ms().max(superseded_ms + 1);
+        let now_ms = present_ms.max(superseded_ms + 1);
         let names = changes.into_iter().map(|NameChange { repository, name, target, stamp, .. }| {
             let to_ms = match elsewhere.get(&(stamp.node, repository.clone(), name.clone())) {
                 // Its author has replaced it, so this node has an outdated copy.
@@ -112,7 +127,8 @@ impl Peers {
             };
             Restamp { from_ms: Some(stamp.time_ms), to: NewStamp::Corrected(to_ms), repository, name }
         });
-        self.restamp(names.collect()).await
+        self.restamp(names.collect()).await?;
+        Ok(count)
     }
 
     /// What each member that answers has for the names of `changes`.
@@ -140,6 +156,21 @@ impl Peers {
         let members = self.discovery.select(|member| member.connected.then(|| member.clone()));
         join_all(members.into_iter().map(known_at)).await.into_iter().flatten().collect()
     }
+}
+
+/// The earliest time of the `own` changes whose predecessor is still after `limit_ms` at another member.
+fn first_that_waits<'a>(
+    own: &[NameChange],
+    elsewhere: impl Iterator<Item = &'a NameChange>,
+    limit_ms: u64,
+) -> Option<u64> {
+    let by_name = BTreeMap::from_iter(own.iter().map(|change| ((&change.repository, &change.name), change)));
+    let waiting = elsewhere.filter(|other| other.stamp.time_ms > limit_ms).filter_map(|other| {
+        let change = by_name.get(&(&other.repository, &other.name))?;
+        let is_predecessor = other.stamp < change.stamp && other.target != change.target;
+        is_predecessor.then_some(change.stamp.time_ms)
+    });
+    waiting.min()
 }
 
 fn is_same_repository(one: &NameChange, other: &NameChange) -> bool {
