@@ -299,6 +299,33 @@ fn an_image_of_podman_is_sent_without_its_service() {
 }
 
 #[test]
+fn an_engine_that_answers_with_an_error_is_not_passed_over() {
+    let (node, server) = (Node::start(), Server::podman());
+    let mut layout = Layout::new(server.sandbox.path("layout"));
+    let image = layout.runnable("app", Flavour::Zstd, 1);
+    node.push("app", "1", &layout, &image);
+    let failing = |path: &str, version: &str| {
+        let script = format!(
+            "#!/bin/sh\n[ $1 = --version ] && echo {version} && exit\necho database is locked >&2; exit 1"
+        );
+        server.sandbox.write(path, &script);
+        server.shell(&format!("chmod +x {path}")).ok();
+    };
+    let send = |image: &str| {
+        let path = format!("{}:/usr/bin", server.sandbox.path("").display());
+        let send = node.command("send").env("PATH", path).env("DOCKER_HOST", "unix:///nowhere");
+        server.with_options(send, "cat").args([image, "root@server"])
+    };
+    failing("podman", "podman");
+    contains_all(&send("app:1").words("--into podman").fails(), &["from podman", "database is locked"]);
+    failing("bin/docker", "Docker");
+    contains_all(&send("/app:1").fails(), &["database is locked", "`--into docker` or `--into podman"]);
+    assert_eq!(server.shell("podman images --quiet").ok(), "");
+    send("/app:1").words("--into podman").ok();
+    assert_eq!(server.run("app:1", ""), GREETING);
+}
+
+#[test]
 fn the_guide_reaches_two_servers_and_a_room() {
     let (machine, servers) = (Machine::new(), [Server::docker(), Server::docker()]);
     machine.docker().build(&machine.sandbox, "app:1", 7);

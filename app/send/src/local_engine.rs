@@ -94,10 +94,11 @@ impl LocalEngines {
         let answer = self.shell.ask(&format!(
             r#"case $(docker --version) in Docker*) {docker} context inspect --format "{{{{.Endpoints.docker.Host}}}}" || echo unknown;; podman*) echo podman;; *) echo "$DOCKER_HOST";; esac"#
         ));
-        let address = match answer.as_deref().map(str::trim) {
-            Ok("podman") => return Ok(None),
-            Ok("") | Err(_) => DOCKER,
-            Ok(address) => address,
+        let answer = answer.map_err(|error| unreadable(error, wanted, "docker"))?;
+        let address = match answer.trim() {
+            "podman" => return Ok(None),
+            "" => DOCKER,
+            address => address,
         };
         if let Ok(socket) = address.parse::<EngineAddress>() {
             if !is_running(socket.path()) {
@@ -114,12 +115,12 @@ impl LocalEngines {
     }
 
     fn in_podman(&mut self, wanted: &Wanted) -> Result<Option<ImageSource>, Failure> {
-        let known = match wanted.inspect(&self.shell, "podman") {
-            Ok(Some(known)) => known,
-            // It is missing or cannot run for this user, so it has no images.
-            Ok(None) | Err(CommandError::Failed(_)) => return Ok(None),
-            Err(error) => return Err(unreadable(error, wanted, "podman")),
-        };
+        let failure = |error| unreadable(error, wanted, "podman");
+        let is_installed = !self.shell.ask("command -v podman; true").map_err(failure)?.is_empty();
+        if !is_installed {
+            return Ok(None);
+        }
+        let Some(known) = wanted.inspect(&self.shell, "podman").map_err(failure)? else { return Ok(None) };
         if self.podman.is_none() {
             self.podman = self.start_podman();
         }

@@ -17,7 +17,7 @@ use crate::remote::{Export, RemoteImage, Tools};
 use crate::shell::{CommandError, Shell};
 use crate::source::{ImageSource, Place, Wanted};
 use crate::ssh::quoted;
-use crate::store::{FOREIGN_NAMESPACES, Store, StoreChoice, Survey};
+use crate::store::{EngineKind, FOREIGN_NAMESPACES, Store, StoreChoice, Survey};
 use crate::target::{complete_name, export_command};
 
 /// Makes a folder for an export and prints it. Removes those that interrupted runs have left.
@@ -58,6 +58,7 @@ impl RemoteEngine {
     /// # Errors
     /// Also if an engine does not answer before that one, because it may have a newer image.
     pub fn find(&self, wanted: &Wanted) -> Result<Option<ImageSource>, Failure> {
+        let has_docker = self.stores.iter().any(|store| store.kind == EngineKind::Docker);
         for mut store in self.stores.iter().cloned() {
             let origin = format!("{} on {}", store.kind.name(), self.host);
             let unreadable =
@@ -65,7 +66,7 @@ impl RemoteEngine {
             let found = match store.with_access(&StoreChoice::default(), |store| self.look_up(store, wanted))
             {
                 // docker brings a containerd, which its users may not read.
-                Err(CommandError::Failed(_)) if store.kind.has_namespaces() && self.stores.len() > 1 => None,
+                Err(CommandError::Failed(_)) if store.kind == EngineKind::Containerd && has_docker => None,
                 found => found.map_err(unreadable)?,
             };
             let Some(Found { name, is_local_name, export }) = found else { continue };

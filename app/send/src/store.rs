@@ -2,7 +2,8 @@
 //!
 //! A machine may have docker, the user's and root's podman, and the namespaces of containerd and of k3s. A store whose
 //! containers use one of the repositories wins, else one that has containers at all. Between two of these the user
-//! chooses. If nothing runs, the first installed engine gets the image.
+//! chooses, and also if a store may have containers but cannot be asked. If nothing runs, the first installed engine
+//! gets the image.
 
 use std::str::FromStr;
 
@@ -12,15 +13,20 @@ use dockless_engines::TaggedName;
 use crate::shell::{CommandError, Shell};
 
 /// These print the programs of a machine, and signs of engines that the user may not be allowed to ask.
-const SURVEY: [&str; 7] = [
+const SURVEY: [&str; 8] = [
     "for p in ctr k3s podman; do command -v $p >/dev/null && echo $p; done",
     "case $(docker --version 2>/dev/null) in Docker*) echo docker;; esac",
     r#"s=${CONTAINERD_ADDRESS:-/run/containerd/containerd.sock}; [ -e "$s" ] && echo ctr-listens; [ -w "$s" ] && echo ctr-is-open"#,
     "[ -e /run/containerd/io.containerd.runtime.v2.task/k8s.io ] && echo ctr-has-pods",
     "[ -e /run/k3s/containerd ] && echo k3s-has-pods",
     r#"[ "$(id -u)" != 0 ] && grep -l "^Name:.conmon" /proc/[0-9]*/status 2>/dev/null | xargs grep -q "^Uid:.0[^0-9]" 2>/dev/null && echo root-has-conmon"#,
+    r#"grep -qs "^Name:.conmon" /proc/[0-9]*/status && echo has-conmon"#,
     "true",
 ];
+
+/// What docker and ctr say if nothing listens at their socket, in lower case.
+const NOT_LISTENING: [&str; 3] =
+    ["cannot connect to the docker daemon at unix:", "connect: no such file", "connect: connection refused"];
 
 /// The namespaces of docker and BuildKit.
 pub(crate) const FOREIGN_NAMESPACES: [&str; 2] = ["moby", "buildkit"];
@@ -94,7 +100,6 @@ pub(crate) struct Store {
 /// A store with containers.
 struct Busy {
     store: Store,
-    /// Their images, as far as they are known.
     images: Vec<String>,
 }
 
@@ -219,7 +224,14 @@ impl Survey {
         }
         let mut busy = Vec::new();
         for store in &stores {
-            busy.extend(self.busy_parts(shell, choice, store.clone())?);
+            let parts = self.busy_parts(shell, choice, store.clone()).map_err(|error| {
+                let failure = error.failure(&format!("{} does not answer", store.kind.name()));
+                if stores.len() == 1 {
+                    return failure;
+                }
+                failure.hint(format!("it may run the containers; {}", how_to_choose(&stores)))
+            });
+            busy.extend(parts?);
         }
         Ok(busiest(busy, names)?.unwrap_or_else(|| stores[0].clone()))
     }
@@ -230,12 +242,11 @@ impl Survey {
         shell: &Shell,
         choice: &StoreChoice,
         mut store: Store,
-    ) -> Result<Vec<Busy>, Failure> {
+    ) -> Result<Vec<Busy>, CommandError> {
         let has_signs = match store.kind {
             EngineKind::K3s => self.has("k3s-has-pods"),
             EngineKind::Containerd => self.has("ctr-has-pods"),
-            EngineKind::Podman => store.uses_sudo && self.has("root-has-conmon"),
-            EngineKind::Docker => false,
+            EngineKind::Podman | EngineKind::Docker => false,
         };
         // Every docker has a containerd that is closed to its users, and sudo reports those who may not use it.
         if store.kind.has_namespaces() && !has_signs && self.has("docker") && !self.has("ctr-is-open") {
@@ -243,9 +254,8 @@ impl Survey {
         }
         let containers = match store.with_access(choice, |store| store.containers(shell)) {
             Ok(containers) => containers,
-            Err(CommandError::Failed(_)) if has_signs => return Ok(vec![Busy { store, images: Vec::new() }]),
-            Err(CommandError::Failed(_)) => return Ok(Vec::new()),
-            Err(error) => return Err(error.failure(&format!("{} does not answer", store.kind.name()))),
+            Err(CommandError::Failed(said)) if self.is_idle(store.kind, &said) => return Ok(Vec::new()),
+            Err(error) => return Err(error),
         };
         let mut parts = Vec::<Busy>::new();
         if store.kind == EngineKind::K3s && has_signs {
@@ -262,6 +272,23 @@ impl Survey {
         }
         Ok(parts)
     }
+
+    /// Whether an engine that has failed with this message certainly runs no containers.
+    fn is_idle(&self, kind: EngineKind, message: &str) -> bool {
+        let is_stopped = NOT_LISTENING.iter().any(|words| message.to_lowercase().contains(words));
+        match kind {
+            EngineKind::Docker => is_stopped,
+            // Each of its containers has a process `conmon`.
+            EngineKind::Podman => !self.has("has-conmon"),
+            EngineKind::Containerd => is_stopped && !self.has("ctr-has-pods"),
+            EngineKind::K3s => !self.has("k3s-has-pods"),
+        }
+    }
+}
+
+fn how_to_choose<'a>(stores: impl IntoIterator<Item = &'a Store>) -> String {
+    let options = Vec::from_iter(stores.into_iter().map(|store| format!("`{}`", store.options())));
+    format!("choose one with {}", options.join(" or "))
 }
 
 /// The one store that runs these repositories, or else anything; `None` if nothing runs.
@@ -274,9 +301,8 @@ fn busiest(mut busy: Vec<Busy>, names: &[&TaggedName]) -> Result<Option<Store>, 
         busy.retain(|one| one.images.iter().any(is_sent));
     }
     if busy.len() > 1 {
-        let options = Vec::from_iter(busy.iter().map(|one| format!("`{}`", one.store.options())));
         return Err(Failure::failed("it runs containers from several image stores")
-            .hint(format!("choose one with {}", options.join(" or "))));
+            .hint(how_to_choose(busy.iter().map(|one| &one.store))));
     }
     Ok(busy.pop().map(|one| one.store))
 }

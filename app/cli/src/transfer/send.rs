@@ -9,7 +9,8 @@ use std::io::IsTerminal as _;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use dockless_config as config;
@@ -24,6 +25,7 @@ use dockless_send::{
 };
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Semaphore;
 
 use self::report::Report;
 use crate::terminal::progress::{DRAW_EVERY, Progress};
@@ -31,7 +33,15 @@ use crate::terminal::{exit, output};
 use crate::{Environment, NodeArgs};
 
 /// The machines that get the image at the same time. Each has its own compression.
-const HOSTS_AT_ONCE: usize = 8;
+const TRANSFERS_AT_ONCE: usize = 8;
+
+/// The logins at the same time: the sshd of a jump host drops connections above ten. A machine that has waited this long
+/// for its turn begins anyway, because those before it may be off.
+const LOGINS_AT_ONCE: usize = 8;
+const LOGIN_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The machines that have a thread and a connection.
+const HOSTS_AT_ONCE: usize = 64;
 
 /// `dockless send IMAGE [USER@HOST...]`.
 #[derive(Args)]
@@ -105,6 +115,7 @@ struct Run {
     handle: Handle,
     scratch: Arc<Scratch>,
     counters: dockless_send::Progress,
+    transfers: Semaphore,
 }
 
 impl SendImage {
@@ -127,6 +138,7 @@ impl SendImage {
             handle: Handle::current(),
             scratch: Arc::new(scratch),
             counters: Default::default(),
+            transfers: Semaphore::new(TRANSFERS_AT_ONCE),
         });
         let mut images = Box::pin(run.find(words)).await?;
         if !run.command.is_offer() {
@@ -218,20 +230,30 @@ impl Run {
         if hosts.is_empty() {
             hosts.push(None);
         }
-        let (report, next) = (Report::new(images, self.command.node.json, bar), AtomicUsize::new(0));
-        let work = || loop {
-            let number = next.fetch_add(1, Ordering::Relaxed);
-            let Some(host) = hosts.get(number) else { return };
-            let name = host.map_or_else(|| "this machine".to_owned(), ToString::to_string);
-            if let Err(failure) =
-                self.deliver_to(*host, images, bar, |image, result| report.add(number, &name, image, result))
-            {
-                report.add_for_all(number, &name, &failure);
-            }
-        };
+        let report = Report::new(images, self.command.node.json, bar);
+        let threads = Semaphore::new(HOSTS_AT_ONCE);
+        let logins = Semaphore::new(LOGINS_AT_ONCE);
         std::thread::scope(|scope| {
-            for _ in 0..HOSTS_AT_ONCE.min(hosts.len()) {
-                scope.spawn(work);
+            for (number, host) in hosts.iter().enumerate() {
+                let thread_permit = self.handle.block_on(threads.acquire());
+                let login_permit = self.handle.block_on(async {
+                    timeout(&*self.runtime.clock, LOGIN_WAIT_MAX, logins.acquire()).await
+                });
+                let report = &report;
+                scope.spawn(move || {
+                    let name = host.map_or_else(|| "this machine".to_owned(), ToString::to_string);
+                    let shell = match host {
+                        // The bar lets only one at a time print, and so ask for a password.
+                        Some(host) => self.connect(host, &|login| bar.above(login)),
+                        None => Ok(Shell::local(self.scratch.clone())),
+                    };
+                    drop(login_permit);
+                    let add = |image: &ImageSource, result| report.add(number, &name, image, result);
+                    if let Err(failure) = shell.and_then(|shell| self.deliver_to(&shell, images, add)) {
+                        report.add_for_all(number, &name, &failure);
+                    }
+                    drop(thread_permit);
+                });
             }
         });
         report.finish(hosts.len())
@@ -240,19 +262,14 @@ impl Run {
     /// One image after the other, so that the engine has the shared layers of the next. Fails if it can try none.
     fn deliver_to(
         &self,
-        host: Option<&Destination>,
+        shell: &Shell,
         images: &[ImageSource],
-        bar: &Progress,
         report: impl Fn(&ImageSource, Result<dockless_send::Delivered, Failure>),
     ) -> Result<(), Failure> {
         let SendImage { into, namespace, sudo, platform, .. } = &self.command;
-        let shell = match host {
-            // The bar lets only one at a time print, and so ask for a password.
-            Some(host) => self.connect(host, &|login| bar.above(login))?,
-            None => Shell::local(self.scratch.clone()),
-        };
         let choice = StoreChoice { engine: *into, namespace: namespace.clone(), sudo: *sudo };
-        let target = Target::probe(&shell, &choice, &Vec::from_iter(images.iter().map(|image| &image.name)))?;
+        let target = Target::probe(shell, &choice, &Vec::from_iter(images.iter().map(|image| &image.name)))?;
+        let _permit = self.handle.block_on(self.transfers.acquire());
         let delivery =
             Delivery { runtime: &self.runtime, platform: platform.as_ref(), progress: &self.counters };
         for image in images {
