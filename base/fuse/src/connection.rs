@@ -45,6 +45,12 @@ impl AsFd for Connection {
 }
 
 impl Connection {
+    /// Whether the kernel has forgotten an inode, so that no request can name it. May block.
+    #[must_use]
+    pub fn has_forgotten(&self, inode: u64) -> bool {
+        rustix::io::write(self, &protocol::invalidate_attributes(inode)) == Err(Errno::NOENT)
+    }
+
     /// Answers requests until the file system is unmounted, beginning with those that an earlier server left
     /// unanswered. If the future is dropped, the requests wait for the next server.
     pub(crate) async fn serve(&self, files: &dyn Filesystem) -> io::Result<()> {

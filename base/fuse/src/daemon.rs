@@ -234,6 +234,12 @@ impl Daemon {
 }
 
 impl Held {
+    /// For notifications. It stays open while a clone exists.
+    #[must_use]
+    pub fn connection(&self) -> Connection {
+        self.connection.clone()
+    }
+
     /// The name that [`Daemon::hold`] got.
     #[must_use]
     pub fn name(&self) -> &str {

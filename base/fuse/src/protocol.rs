@@ -17,6 +17,7 @@ const OPEN_CACHE_DIRECTORY: u32 = 1 << 3;
 const FALLOCATE_KEEP_SIZE: u32 = 1;
 const FALLOCATE_PUNCH_HOLE: u32 = 2;
 const FALLOCATE_ZERO_RANGE: u32 = 16;
+const NOTIFY_INVAL_INODE: i32 = 2;
 const NOTIFY_RESEND: i32 = 7;
 
 /// The largest read or write, which is the kernel's default limit with pages of 4 KiB. The handshake limits reads only in
@@ -215,6 +216,12 @@ pub(crate) fn reply_header(id: u64, result: &Result<Bytes, Errno>) -> [u8; 16] {
 /// Asks the kernel to send again the requests that were read and not answered. Linux 6.9 has it.
 pub(crate) fn resend() -> [u8; 16] {
     header(0, NOTIFY_RESEND, 0)
+}
+
+/// Tells the kernel that the attributes of an inode are outdated. The negative offset leaves its pages alone.
+pub(crate) fn invalidate_attributes(inode: u64) -> Vec<u8> {
+    let body = [inode.to_ne_bytes(), (-1_i64).to_ne_bytes(), [0; 8]].concat();
+    [&header(body.len(), NOTIFY_INVAL_INODE, 0)[..], &body].concat()
 }
 
 fn header(body_bytes: usize, status: i32, id: u64) -> [u8; 16] {

@@ -5,11 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_fuse::{Attributes, Errno, Filesystem, Options, Request, operation as op};
-use dockless_runtime::{Clock, Lru, async_trait, timeout};
+use dockless_fuse::{Attributes, Connection, Errno, Filesystem, Options, Request, operation as op};
+use dockless_runtime::{Clock, Lru, Runtime, async_trait, timeout};
 use tokio::sync::{Semaphore, watch};
 
-use crate::message::{ClientId, Message, Reply};
+use crate::message::{ClientId, Message, Reply, decode_ids};
+use crate::socket::TICK;
 
 /// `ASYNC_READ`, `POSIX_LOCKS`, `BIG_WRITES`, `FLOCK_LOCKS`, `AUTO_INVAL_DATA`, `PARALLEL_DIROPS`, `MAX_PAGES`,
 /// `INIT_EXT` and `DIRECT_IO_ALLOW_MMAP`.
@@ -71,6 +72,28 @@ impl Client {
                 self.link.recover().await;
                 self.clock.sleep(RECONNECT_PAUSE).await;
             }
+        }
+    }
+
+    /// Tells the server which deleted files the kernel has forgotten, so that it frees them. Never returns.
+    pub async fn keep_releasing(&self, runtime: &Runtime, connection: Connection) {
+        let report = |ids| self.control(Message::Forgotten { client: self.id, ids });
+        loop {
+            self.until(true).await;
+            if let Some(Reply::Done(Ok(held))) = report(Vec::new()).await
+                && !held.is_empty()
+            {
+                let connection = connection.clone();
+                let check = move || {
+                    Vec::from_iter(decode_ids(&held).into_iter().filter(|id| connection.has_forgotten(*id)))
+                };
+                if let Ok(forgotten) = runtime.blocking("check deleted files", check).await
+                    && !forgotten.is_empty()
+                {
+                    report(forgotten).await;
+                }
+            }
+            self.clock.sleep(TICK).await;
         }
     }
 

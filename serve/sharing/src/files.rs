@@ -22,7 +22,9 @@ use crate::message::ClientId;
 
 /// Files that all clients together may have open.
 const HANDLES_MAX: usize = 50_000;
-/// The largest read, list of entries or extended attribute.
+/// The largest extended attribute or list of them, as in Linux.
+const ATTRIBUTE_BYTES_MAX: u32 = 64 << 10;
+/// The largest read or list of entries.
 const READ_BYTES_MAX: u32 = 1 << 20;
 /// The size of reads and writes that `stat` recommends. Each one crosses the network.
 const BLOCK_BYTES: u32 = 128 << 10;
@@ -64,6 +66,19 @@ impl Files {
 
     /// The body of the reply.
     pub(crate) fn answer(&self, client: ClientId, request: &Request) -> Answer {
+        let answer = self.run(client, request);
+        if answer != Err(Errno::NOSPC) {
+            return answer;
+        }
+        let released = self.inodes.deleted.lock().release_all();
+        if released.is_empty() {
+            return answer;
+        }
+        drop(released);
+        self.run(client, request)
+    }
+
+    fn run(&self, client: ClientId, request: &Request) -> Answer {
         let done = |result: Result<(), Errno>| result.map(|()| Vec::new());
         let file = || self.file(request.inode);
         let content = || self.content(client, request);
@@ -77,6 +92,7 @@ impl Files {
             op::LINK => {
                 let (old, directory, name) =
                     (self.file(request.u64(0)?)?, file()?, entry_name(request.name(8)?)?);
+                let _naming = self.inodes.naming.read();
                 fs::linkat(fs::CWD, path(&old), &directory, name, AtFlags::SYMLINK_FOLLOW)?;
                 self.entry(child(directory, name)?)
             }
@@ -85,7 +101,10 @@ impl Files {
                 let removed = child(&directory, name)?;
                 let flags =
                     if request.operation == op::RMDIR { AtFlags::REMOVEDIR } else { AtFlags::empty() };
-                done(fs::unlinkat(directory, name, flags).map(|()| self.inodes.unlinked(removed)))
+                done(
+                    fs::unlinkat(directory, name, flags)
+                        .map(|()| self.inodes.retire_if_deleted(removed.into())),
+                )
             }
             op::RENAME | op::RENAME2 => done(self.rename(request)),
             op::OPEN | op::OPENDIR => self.open(client, request.id, request.inode, &*file()?),
@@ -114,13 +133,17 @@ impl Files {
             op::GETXATTR | op::LISTXATTR | op::SETXATTR | op::REMOVEXATTR => {
                 extended_attributes(&*file()?, request)
             }
-            op::STATFS => space(&*self.inodes.get(dockless_fuse::ROOT_INODE)?),
+            op::STATFS => {
+                let deleted_bytes = self.inodes.deleted.lock().bytes();
+                space(&*self.inodes.get(dockless_fuse::ROOT_INODE)?, deleted_bytes)
+            }
             _ => Err(Errno::NOSYS),
         }
     }
 
     /// Closes the files of a client, and releases its locks.
     pub(crate) fn close_all(&self, client: ClientId) {
+        self.inodes.deleted.lock().end_session(client);
         let of_client = (client, 0)..=(client, u64::MAX);
         let handles: Vec<_> = self.open.lock().handles.range(of_client).map(|(key, _)| key.1).collect();
         for handle in handles {
@@ -166,10 +189,11 @@ impl Files {
         let old_name = entry_name(request.name(at)?)?;
         let new_name = entry_name(request.name(at + old_name.len() + 1)?)?;
         let (from, to) = (self.file(request.inode)?, self.file(request.u64(0)?)?);
+        let _naming = self.inodes.naming.read();
         let replaced = child(&to, new_name);
         fs::renameat_with(from, old_name, to, new_name, RenameFlags::from_bits_retain(flags))?;
         if let Ok(replaced) = replaced {
-            self.inodes.unlinked(replaced);
+            self.inodes.retire_if_deleted(replaced.into());
         }
         Ok(())
     }
@@ -373,13 +397,14 @@ fn extended_attributes(file: &OwnedFd, request: &Request) -> Answer {
         }
         op::REMOVEXATTR => fs::removexattr(path, name(0)?).map(|()| Vec::new()),
         operation => {
-            let mut value = vec![0; request.u32(0)?.min(READ_BYTES_MAX) as usize];
+            // A buffer of size 0 asks for the size of the value.
+            let wanted = request.u32(0)?.min(ATTRIBUTE_BYTES_MAX);
+            let mut value = vec![0; if wanted == 0 { ATTRIBUTE_BYTES_MAX } else { wanted } as usize];
             let length = match operation {
                 op::GETXATTR => fs::getxattr(path, name(8)?, &mut value[..])?,
                 _ => fs::listxattr(path, &mut value[..])?,
             };
-            // A buffer of size 0 asks for the size of the value.
-            if value.is_empty() {
+            if wanted == 0 {
                 return Ok([(length as u32).to_ne_bytes(), [0; 4]].concat());
             }
             value.truncate(length);
@@ -388,9 +413,13 @@ fn extended_attributes(file: &OwnedFd, request: &Request) -> Answer {
     }
 }
 
-fn space(root: &OwnedFd) -> Answer {
+/// Deleted files count as free, because they make room for any write.
+fn space(root: &OwnedFd, deleted_bytes: u64) -> Answer {
     let (space, mut reply) = (fs::fstatvfs(root)?, Vec::new());
-    for field in [space.f_blocks, space.f_bfree, space.f_bavail, space.f_files, space.f_ffree] {
+    let deleted = deleted_bytes / space.f_frsize.max(1);
+    for field in
+        [space.f_blocks, space.f_bfree + deleted, space.f_bavail + deleted, space.f_files, space.f_ffree]
+    {
         reply.put_u64_ne(field);
     }
     for field in [space.f_bsize, space.f_namemax, space.f_frsize] {

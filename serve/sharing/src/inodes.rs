@@ -1,38 +1,53 @@
 //! Finds the files that clients name by id. Every descriptor is reached from the root, one name at a time and without
 //! following a link, so none is outside of it.
+//!
+//! An id has the file's inode number, so a file without a cached descriptor is found by reading the directories. That is
+//! rare: a kernel looks a name up before each use, except that of a bind mount or a working directory.
 
 use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 use std::sync::Arc;
 
 use dockless_fuse::{Errno, ROOT_INODE};
-use dockless_runtime::{Clock, Lru};
-use parking_lot::Mutex;
+use dockless_runtime::Lru;
+use parking_lot::{Mutex, RwLock};
 use rustix::fs::{self, AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags, Statx, StatxFlags};
 
-/// Directories, and other files, of which a descriptor is kept. A client that names another file looks it up again.
-const CACHED_MAX: usize = 4096;
-/// The depth to which a directory is searched for.
+use crate::deleted::DeletedFiles;
+
+/// Directories, and other files, of which a descriptor is kept.
+pub(crate) const CACHED_MAX: usize = 4096;
+/// The files that were searched for, which a walk over others must not displace.
+const SEARCHED_MAX: usize = 1024;
+/// The ids that are remembered as gone, which spares a search for each.
+const GONE_MAX: usize = 65_536;
+/// The depth to which a file is searched for.
 const DEPTH_MAX: usize = 256;
 /// The bit of an id that marks a directory.
 const DIRECTORY: u64 = 1 << 32;
-/// Twice the coarsest resolution of the kernel's time stamps.
-const CLOCK_TICK_MS: u64 = 20;
 
 pub(crate) struct Inodes {
-    clock: Arc<dyn Clock>,
     root: Arc<OwnedFd>,
-    /// `None` for a directory that is gone.
-    directories: Lru<u64, Option<Arc<OwnedFd>>>,
+    directories: Lru<u64, Arc<OwnedFd>>,
     others: Lru<u64, Arc<OwnedFd>>,
-    /// Files that were deleted just after their birth, and its time. They stay open for a moment, so that no new file
-    /// gets the same number and time, and thereby the same id.
-    retired: Mutex<Vec<(u64, OwnedFd)>>,
+    searched: Lru<u64, Arc<OwnedFd>>,
+    gone: Lru<u64, ()>,
+    /// While one is open, no new file gets the same number and time of birth, and thereby the same id.
+    pub(crate) deleted: Mutex<DeletedFiles>,
+    /// Shared while a file gets another name, with which it could escape a search.
+    pub(crate) naming: RwLock<()>,
 }
 
 impl Inodes {
-    pub(crate) fn new(clock: Arc<dyn Clock>, root: OwnedFd) -> Self {
-        let (directories, others) = (Lru::new(CACHED_MAX), Lru::new(CACHED_MAX));
-        Self { clock, root: Arc::new(root), directories, others, retired: Mutex::default() }
+    pub(crate) fn new(root: OwnedFd) -> Self {
+        Self {
+            root: Arc::new(root),
+            directories: Lru::new(CACHED_MAX),
+            others: Lru::new(CACHED_MAX),
+            searched: Lru::new(SEARCHED_MAX),
+            gone: Lru::new(GONE_MAX),
+            deleted: Mutex::default(),
+            naming: RwLock::default(),
+        }
     }
 
     /// `ESTALE` makes the client's kernel look the path up again.
@@ -40,54 +55,51 @@ impl Inodes {
         if id == ROOT_INODE {
             return Ok(self.root.clone());
         }
-        if id & DIRECTORY == 0 {
-            return self.others.get(&id).ok_or(Errno::STALE);
+        let cached = || {
+            self.cache(id).get(&id).or_else(|| self.searched.get(&id)).or_else(|| self.deleted.lock().get(id))
+        };
+        if let Some(file) = cached() {
+            return Ok(file);
         }
-        // A working directory has no path that the kernel could look up again.
-        if let Some(known) = self.directories.get(&id) {
-            return known.ok_or(Errno::STALE);
+        if self.gone.get(&id).is_some() {
+            return Err(Errno::STALE);
         }
-        let found = search(&self.root, id, DEPTH_MAX)?.map(Arc::new);
-        self.directories.insert(id, found.clone());
-        found.ok_or(Errno::STALE)
+        let mut found = search(&self.root, id, DEPTH_MAX)?;
+        if found.is_none() {
+            let _no_renames = self.naming.write();
+            found = search(&self.root, id, DEPTH_MAX)?;
+        }
+        let Some(file) = found.map(Arc::new) else {
+            self.gone.insert(id, ());
+            return cached().ok_or(Errno::STALE);
+        };
+        self.searched.insert(id, file.clone());
+        self.retire_if_deleted(file.clone());
+        Ok(file)
+    }
+
+    fn cache(&self, id: u64) -> &Lru<u64, Arc<OwnedFd>> {
+        if id & DIRECTORY == 0 { &self.others } else { &self.directories }
     }
 
     /// Remembers a file from [`child`], and returns its id and attributes.
     pub(crate) fn add(&self, file: OwnedFd) -> Result<(u64, Statx), Errno> {
         let status = status(&file)?;
         let id = id(&status);
-        if id & DIRECTORY == 0 {
-            self.others.insert(id, Arc::new(file));
-        } else {
-            self.directories.insert(id, Some(Arc::new(file)));
-        }
-        // It may have been deleted since it was opened.
-        if status.stx_nlink == 0 {
-            self.forget(id);
-        }
+        let file = Arc::new(file);
+        self.cache(id).insert(id, file.clone());
+        self.retire_if_deleted(file);
         Ok((id, status))
     }
 
-    /// Closes the descriptors of a file that has lost its last name, so that its space is freed.
-    pub(crate) fn unlinked(&self, file: OwnedFd) {
+    /// Moves a file that has lost its last name from the caches to the deleted ones, so that its space is freed in time.
+    pub(crate) fn retire_if_deleted(&self, file: Arc<OwnedFd>) {
         let Some(status) = status(&file).ok().filter(|status| status.stx_nlink == 0) else { return };
-        self.forget(id(&status));
-        let born = status.stx_btime;
-        let born_ms = born.tv_sec.cast_unsigned().wrapping_mul(1000) + u64::from(born.tv_nsec / 1_000_000);
-        self.retired.lock().push((born_ms, file));
-        self.close_retired();
-    }
-
-    pub(crate) fn close_retired(&self) {
-        let now_ms = self.clock.unix_ms();
-        let is_old = |(born_ms, _): &mut (u64, OwnedFd)| born_ms.abs_diff(now_ms) > CLOCK_TICK_MS;
-        // Freeing a large file takes time, so it happens outside of the lock.
-        let old: Vec<_> = self.retired.lock().extract_if(.., is_old).collect();
-        drop(old);
-    }
-
-    fn forget(&self, id: u64) {
-        if id & DIRECTORY == 0 { self.others.remove(&id) } else { self.directories.insert(id, None) }
+        let id = id(&status);
+        let _released = self.deleted.lock().insert(id, file, status.stx_blocks * 512);
+        self.gone.insert(id, ());
+        self.cache(id).remove(&id);
+        self.searched.remove(&id);
     }
 }
 
@@ -138,7 +150,8 @@ fn id(status: &Statx) -> u64 {
 fn search(directory: &OwnedFd, wanted: u64, depth: usize) -> Result<Option<OwnedFd>, Errno> {
     for entry in Dir::new(open(directory, OFlags::RDONLY)?)? {
         let entry = entry?;
-        if entry.file_type() != FileType::Directory || depth == 0 {
+        let is_entered = entry.file_type() == FileType::Directory && depth > 0;
+        if !is_entered && entry.ino() as u32 != wanted as u32 {
             continue;
         }
         let below = match child(directory, entry.file_name().to_bytes()) {
@@ -149,7 +162,7 @@ fn search(directory: &OwnedFd, wanted: u64, depth: usize) -> Result<Option<Owned
         if id(&status(&below)?) == wanted {
             return Ok(Some(below));
         }
-        if let Some(found) = search(&below, wanted, depth - 1)? {
+        if is_entered && let Some(found) = search(&below, wanted, depth - 1)? {
             return Ok(Some(found));
         }
     }

@@ -14,6 +14,8 @@
 
 mod client;
 #[cfg(target_os = "linux")]
+mod deleted;
+#[cfg(target_os = "linux")]
 mod files;
 #[cfg(target_os = "linux")]
 mod inodes;

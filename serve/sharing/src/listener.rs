@@ -22,9 +22,8 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(600);
 /// # Errors
 /// The directory or the socket cannot be opened.
 pub async fn listen(runtime: &Runtime, root: &Path, socket: &Path) -> io::Result<()> {
-    let open_files = rustix::process::getrlimit(Resource::Nofile);
-    rustix::process::setrlimit(Resource::Nofile, Rlimit { current: open_files.maximum, ..open_files })?;
-    let server = Arc::new(Server::new(runtime.clock.clone(), root)?);
+    raise_open_files_limit()?;
+    let server = Arc::new(Server::new(root)?);
     let (directory, name) = socket.parent().zip(socket.file_name()).ok_or(ErrorKind::InvalidInput)?;
     // The address of a socket has at most 108 bytes.
     rustix::process::chdir(directory)?;
@@ -50,6 +49,11 @@ pub async fn listen(runtime: &Runtime, root: &Path, socket: &Path) -> io::Result
         };
         runtime.spawn.spawn_blocking("answer requests", Box::new(serve));
     }
+}
+
+pub(crate) fn raise_open_files_limit() -> io::Result<()> {
+    let open_files = rustix::process::getrlimit(Resource::Nofile);
+    Ok(rustix::process::setrlimit(Resource::Nofile, Rlimit { current: open_files.maximum, ..open_files })?)
 }
 
 fn answer_all(server: &Server, mut stream: std::os::unix::net::UnixStream) -> io::Result<()> {

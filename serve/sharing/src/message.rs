@@ -22,6 +22,8 @@ pub(crate) enum Message {
     Hello { client: ClientId, watermark: u64 },
     /// Keeps a session alive.
     Ping { client: ClientId, watermark: u64 },
+    /// The deleted files that the client's kernel has forgotten. The reply has those that it may still know.
+    Forgotten { client: ClientId, ids: Vec<u64> },
     /// Ends a session.
     Goodbye { client: ClientId },
     /// From the server's own node: lets sessions age. With `stop`, a server without sessions ends.
@@ -39,6 +41,7 @@ impl Message {
             Self::Goodbye { client } => (4, client, 0),
             Self::Tick { stop } => (5, 0, stop.into()),
             Self::Abort => (6, 0, 0),
+            Self::Forgotten { client, .. } => (7, client, 0),
         };
         let mut bytes = Vec::with_capacity(64);
         bytes.put_u32_ne(VERSION);
@@ -51,6 +54,9 @@ impl Message {
                 bytes.put_u32_ne(field);
             }
             bytes.put_slice(&request.body);
+        }
+        if let Self::Forgotten { ids, .. } = self {
+            bytes.extend(encode_ids(ids));
         }
         bytes.into()
     }
@@ -72,6 +78,7 @@ impl Message {
             4 => Self::Goodbye { client },
             5 => Self::Tick { stop: number != 0 },
             6 => Self::Abort,
+            7 => Self::Forgotten { client, ids: decode_ids(&bytes) },
             _ => return None,
         })
     }
@@ -80,6 +87,14 @@ impl Message {
     pub(crate) fn is_request(bytes: &[u8]) -> bool {
         matches!(bytes.get(4), Some(0 | 1))
     }
+}
+
+pub(crate) fn encode_ids(ids: &[u64]) -> Bytes {
+    ids.iter().flat_map(|id| id.to_ne_bytes()).collect()
+}
+
+pub(crate) fn decode_ids(bytes: &[u8]) -> Vec<u64> {
+    bytes.as_chunks().0.iter().copied().map(u64::from_ne_bytes).collect()
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,13 +7,12 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use dockless_fuse::{Errno, Request, operation as op};
-use dockless_runtime::Clock;
 use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 
 use crate::files::Files;
 use crate::inodes::Inodes;
-use crate::message::{ClientId, Message, Reply};
+use crate::message::{ClientId, Message, Reply, encode_ids};
 
 /// The ticks without a message after which a client loses its open files and locks. A restart of its node takes less.
 pub(crate) const SESSION_TICKS: u32 = 60;
@@ -47,9 +46,9 @@ impl Server {
     ///
     /// # Errors
     /// It cannot be opened.
-    pub fn new(clock: Arc<dyn Clock>, root: &Path) -> io::Result<Self> {
+    pub fn new(root: &Path) -> io::Result<Self> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let inodes = Inodes::new(clock, rustix::fs::open(root, flags, Mode::empty())?);
+        let inodes = Inodes::new(rustix::fs::open(root, flags, Mode::empty())?);
         Ok(Self { files: Files::new(inodes), sessions: Mutex::new(Some(HashMap::new())) })
     }
 
@@ -65,6 +64,9 @@ impl Server {
                     session.watermark = watermark;
                 }
                 done(())
+            }),
+            Some(Message::Forgotten { client, ids }) => self.session(client, |_| {
+                Reply::Done(Ok(encode_ids(&self.files.inodes.deleted.lock().report(client, &ids))))
             }),
             Some(Message::Goodbye { client }) => {
                 self.end(client);
@@ -110,7 +112,8 @@ impl Server {
         for client in expired {
             self.end(client);
         }
-        self.files.inodes.close_retired();
+        let released = self.files.inodes.deleted.lock().tick();
+        drop(released);
         let mut sessions = self.sessions.lock();
         sessions.take_if(|sessions| stop && sessions.is_empty());
         sessions.is_none()

@@ -5,12 +5,14 @@ use std::fs;
 
 use bytes::{Buf as _, Bytes};
 use dockless_fuse::{Errno, ROOT_INODE, Request, operation as op};
-use dockless_runtime::Runtime;
 use proptest::prelude::*;
 use rustix::fs::OFlags;
 use tempfile::TempDir;
 
-use crate::message::{Message, Reply};
+use crate::deleted::{FILES_MAX, GRACE_TICKS};
+use crate::inodes::CACHED_MAX;
+use crate::listener::raise_open_files_limit;
+use crate::message::{Message, Reply, encode_ids};
 use crate::server::{REPLIES_MAX, SESSION_TICKS, Server};
 
 /// A server of `root`, beside which is a file `secret`. Clients 1 and 2 have sessions.
@@ -29,9 +31,7 @@ impl Fixture {
     }
 
     fn serve(directory: TempDir, watermark: u64) -> Self {
-        let tokio = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let clock = Runtime::on(tokio.handle().clone()).clock;
-        let fixture = Self { server: Server::new(clock, &directory.path().join("root")).unwrap(), directory };
+        let fixture = Self { server: Server::new(&directory.path().join("root")).unwrap(), directory };
         for client in [1, 2] {
             fixture.send(&Message::Hello { client, watermark });
         }
@@ -118,6 +118,50 @@ fn a_new_server_finds_directories_and_refuses_old_handles_and_changes() {
         |id| new.call((1, id), op::MKDIR, directory, &[&0o700_u32.to_ne_bytes(), &[0; 4], b"c"]).map(drop);
     assert_eq!((mkdir(10), mkdir(14)), (Err(Errno::IO), Ok(())));
     assert!(new.directory.path().join("root/a/b/c").is_dir());
+}
+
+#[test]
+fn a_file_is_found_by_its_id_after_a_walk_and_by_a_new_server() {
+    raise_open_files_limit().unwrap();
+    let old = Fixture::new();
+    let root = old.directory.path().join("root");
+    let file = old.lookup(ROOT_INODE, "file").unwrap();
+    for number in 0..=CACHED_MAX {
+        fs::write(root.join(number.to_string()), "").unwrap();
+        old.lookup(ROOT_INODE, &number.to_string()).unwrap();
+    }
+    old.call((1, 2), op::OPEN, file, &[&[0; 8]]).unwrap();
+    fs::rename(root.join("file"), root.join("a/b/moved")).unwrap();
+    let new = Fixture::serve(old.directory, 0);
+    new.call((1, 2), op::OPEN, file, &[&[0; 8]]).unwrap();
+    new.append(4, file).unwrap();
+    assert_eq!(new.read("root/a/b/moved"), "x");
+    assert_eq!(new.call((1, 6), op::GETATTR, file ^ 1 << 40, &[]), Err(Errno::STALE));
+}
+
+#[test]
+fn a_deleted_file_stays_until_all_kernels_have_forgotten_it() {
+    raise_open_files_limit().unwrap();
+    let fixture = Fixture::new();
+    let file = fixture.lookup(ROOT_INODE, "file").unwrap();
+    let report = |client, ids: &[u64]| fixture.send(&Message::Forgotten { client, ids: ids.to_vec() });
+    let after_ticks = || {
+        (0..2 * GRACE_TICKS).for_each(|_| drop(fixture.send(&Message::Tick { stop: false })));
+        fixture.call((1, 0), op::GETATTR, file, &[]).map(drop)
+    };
+    report(1, &[]);
+    report(2, &[]);
+    fixture.call((1, 2), op::UNLINK, ROOT_INODE, &[b"file"]).unwrap();
+    assert_eq!(after_ticks(), Ok(()));
+    assert_eq!(report(2, &[]), Reply::Done(Ok(encode_ids(&[file]))));
+    report(1, &[file]);
+    for id in 0..=FILES_MAX as u64 {
+        fs::write(fixture.directory.path().join("root/flood"), "").unwrap();
+        fixture.call((1, 4 + id), op::UNLINK, ROOT_INODE, &[b"flood"]).unwrap();
+    }
+    assert_eq!(after_ticks(), Ok(()));
+    report(2, &[file]);
+    assert_eq!(after_ticks(), Err(Errno::STALE));
 }
 
 #[test]

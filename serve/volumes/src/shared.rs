@@ -135,8 +135,10 @@ fn serve(local: &Arc<Local>, client: Client, held: Held) {
     local.clients.fetch_add(1, Ordering::Relaxed);
     let local = local.clone();
     local.host.clone().runtime.spawn("forward file operations", async move {
+        let connection = held.connection();
         tokio::select! {
             () = held.serve(&client) => {}
+            () = client.keep_releasing(&local.host.runtime, connection) => {}
             () = client.keep_connected() => {}
         }
         client.disconnect().await;

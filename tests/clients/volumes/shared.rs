@@ -94,3 +94,35 @@ fn appends_renames_and_locks_survive_kills_of_the_node() {
     until("the lease is given back", || host.inspect("data")["holder"].is_null());
     assert_eq!(host.mounts(), [""; 0]);
 }
+
+#[test]
+fn random_calls_on_a_shared_volume_and_an_image_end_as_on_ext4() {
+    let host = Host::start("");
+    host.volume("create ext4 --size 64MiB").ok();
+    host.volume("create data --size 64MiB --access shared").ok();
+    let [ext4, shared] = ["ext4", "data"].map(|name| host.mount(name, &format!("at-{name}")).join("files"));
+    let compare = |kind: &str, actual: &Path| {
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/volumes/compare.py");
+        let rarest =
+            Tool::new("/usr/bin/python3").args([script, "1", "10000", kind]).arg(&ext4).arg(actual).ok();
+        assert_ne!(rarest.trim(), "0", "one kind of call has never succeeded");
+    };
+    Tool::new("/bin/mkdir").arg(&ext4).arg(&shared).ok();
+    compare("change", &shared);
+
+    let image = host.path("image");
+    host.command("commit").arg(&ext4).arg("you/files:1").ok();
+    host.command("mount you/files:1").arg(&image).ok();
+    compare("read", &image);
+}
+
+#[test]
+fn a_mounted_file_outlasts_its_replacement_and_deleted_files_make_room() {
+    let host = Host::start("");
+    host.volume("create data --size 64MiB --access shared").ok();
+    let script = "echo old >conf; touch ../inside; mount --bind conf ../inside
+        echo new >next; mv next conf; sleep 5; cat ../inside conf; umount ../inside
+        for round in 1 2 3; do head -c 36M /dev/zero >large; rm large; done";
+    let shell = Tool::new("/bin/sh").env("PATH", "/usr/bin").args(["-ec", script]);
+    assert_eq!(shell.within(host.mount("data", "mount")).ok(), "old\nnew\n");
+}
