@@ -234,3 +234,42 @@ fn access_keys_without_users_stop_the_start() {
     let started = on(&directory.path().join("data"), &["serve", "--config", config.to_str().unwrap()]);
     started.assert_stderr("`s3.keys` would protect nothing");
 }
+
+/// Sends conditional writes of one object, and then the deletions of all its versions, to all members at once.
+async fn members_change_one_object_in_turn(members: &[Client]) {
+    let versioning = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+    let _ = members[0].put("/kept").send().await.expect(200);
+    let _ = members[0].put("/kept?versioning").body(versioning).send().await.expect(200);
+    for round in 0..5 {
+        let path = format!("/kept/{round}");
+        let create =
+            members.iter().map(|member| member.put(&path).header("if-none-match", "*").body("first").send());
+        let mut written = join_all(create).await;
+        written.retain(|answer| answer.status != 412);
+        assert_eq!(written.len(), 1);
+        written.extend(join_all(members.iter().map(|member| member.put(&path).body("next").send())).await);
+        let delete = written.iter().zip(members.iter().cycle()).map(|(answer, member)| {
+            let version = answer.header("x-amz-version-id").unwrap();
+            member.delete(&format!("{path}?versionId={version}")).send()
+        });
+        for answer in join_all(delete).await {
+            let _ = answer.expect(204);
+        }
+    }
+    // Only an empty bucket can be deleted.
+    let _ = members[1].delete("/kept").send().await.expect(204);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_of_a_cluster_change_one_object_in_turn() {
+    let (mut nodes, objects): (Vec<_>, Vec<_>) =
+        (0..3).map(|_| with_objects(Machine::new(Kind::Cluster))).unzip();
+    form(&mut nodes).await;
+    members_change_one_object_in_turn(&objects).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_of_a_swarm_change_one_object_in_turn() {
+    let (_nodes, objects): (Vec<_>, Vec<_>) = swarm_of(3, 77).await.into_iter().unzip();
+    members_change_one_object_in_turn(&objects).await;
+}

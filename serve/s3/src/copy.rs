@@ -88,7 +88,7 @@ impl Objects {
         }
         let given: Head = head!(self.store, input, request.extensions);
         let old = source.record.head.clone();
-        let mut head = Head { id: given.id, upload: String::new(), ..old };
+        let mut head = Head { id: given.id, upload: String::new(), part_checksums: Vec::new(), ..old };
         if new_metadata {
             (head.headers, head.metadata) = (given.headers, given.metadata);
         }
@@ -170,9 +170,12 @@ impl Objects {
     ) -> S3Result<()> {
         let tags = check_tags(tags)?;
         let place = self.store.place(caller, bucket, Action::Push).await?;
-        let found = self.versions.object(&place, key, version).await?;
-        let mut record = found.record.clone();
-        (record.head.id, record.head.tags) = (self.store.new_id(), tags);
-        self.versions.rewrite(&place, &found, &record).await
+        let rewrite = async {
+            let found = self.versions.object(&place, key, version).await?;
+            let mut record = found.record.clone();
+            (record.head.id, record.head.tags) = (self.store.new_id(), tags);
+            self.versions.rewrite(&place, &found, &record).await
+        };
+        self.store.locks.exclusively(&place, key, Box::pin(rewrite)).await
     }
 }

@@ -14,7 +14,7 @@ use s3s::dto::{
 };
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
-use crate::checksum::checksum_fields;
+use crate::checksum::{Checksums, checksum_fields};
 use crate::condition::{Conditions, range_applies};
 use crate::error::of_registry;
 use crate::record::{Piece, Record};
@@ -54,6 +54,16 @@ macro_rules! describe {
         $output.last_modified = Some(record.summary.modified());
         $output.metadata = record.metadata();
         $output.parts_count = wanted.parts;
+        let checksums = match $input.part_number {
+            _ if $input.checksum_mode.is_none() => Checksums::new(),
+            Some(number) => record.checksums_of_part(number as usize - 1),
+            None if wanted.partial => Checksums::new(),
+            None => record.head.checksums.clone(),
+        };
+        if !checksums.is_empty() {
+            checksum_fields!(write $output, &checksums);
+            $output.checksum_type = record.checksum_type();
+        }
         let content_type = $input.response_content_type.or_else(|| record.header("content-type"));
         $output.content_type = content_type.or_else(|| Some("binary/octet-stream".to_owned()));
         $output.cache_control = $input.response_cache_control.or_else(|| record.header("cache-control"));
@@ -86,7 +96,7 @@ impl Wanted {
                 Ok(Self { first: range.start, end: range.end, partial: true, parts: None })
             }
             (None, Some(number)) => {
-                let parts = record.pieces.len().max(1);
+                let parts = record.parts();
                 let index = usize::try_from(number - 1).ok().filter(|index| *index < parts);
                 let index = index.ok_or_else(|| s3_error!(InvalidPart, "the object has {parts} parts"))?;
                 let first = record.pieces.iter().take(index).map(|piece| piece.size).sum();
@@ -140,10 +150,6 @@ impl Objects {
         output.version_id = record.summary.version_id(place.versioning);
         output.expiration = self.rules.expiration(&place, &input.bucket, &record).await;
         output.tag_count = i32::try_from(record.head.tags.len()).ok().filter(|count| *count > 0);
-        if !wanted.partial && input.checksum_mode.is_some() {
-            checksum_fields!(write output, &record.head.checksums);
-            output.checksum_type = record.checksum_type();
-        }
         let mut response = S3Response::new(output);
         response.status = wanted.status();
         response.headers.extend(expires(&record, input.response_expires.as_ref()));
@@ -174,10 +180,6 @@ impl Objects {
         describe!(output, input, &record, &wanted);
         output.version_id = record.summary.version_id(place.versioning);
         output.expiration = self.rules.expiration(&place, &input.bucket, &record).await;
-        if !wanted.partial && input.checksum_mode.is_some() {
-            checksum_fields!(write output, &record.head.checksums);
-            output.checksum_type = record.checksum_type();
-        }
         let mut response = S3Response::new(output);
         response.status = wanted.status();
         response.headers.extend(expires(&record, input.response_expires.as_ref()));

@@ -179,8 +179,9 @@ impl Expiry {
                     let end = rule.version_end(&version.name, summary.size, replaced_ms, newer.replaced);
                     end.is_some_and(|end| end <= now)
                 });
-                if self.any_has_tags(place, due, &version).await? {
-                    self.store.remove(place, &version.digest).await?;
+                if self.any_has_tags(place, due, &version).await?
+                    && self.versions.remove_older(place, &version).await?
+                {
                     expired.versions += 1;
                 }
                 newer.replaced += 1;

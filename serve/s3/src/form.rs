@@ -27,6 +27,11 @@ const FIELDS_BYTES_MAX: usize = 64 << 10;
 /// Fields that a policy need not mention.
 const EXEMPT: [&str; 5] = ["x-amz-signature", "signature", "awsaccesskeyid", "policy", "submit"];
 
+/// A checksum needs no condition, because it can only make an upload fail.
+fn is_checksum(field: &str) -> bool {
+    field.starts_with(crate::checksum::HEADER)
+}
+
 /// The fields before the file.
 pub(crate) struct Form {
     /// By their names in lower case.
@@ -148,11 +153,9 @@ impl Form {
             }
             covered.push(field);
         }
-        match self
-            .fields
-            .keys()
-            .find(|name| !covered.contains(&name.as_str()) && !name.starts_with("x-ignore-"))
-        {
+        match self.fields.keys().find(|name| {
+            !covered.contains(&name.as_str()) && !name.starts_with("x-ignore-") && !is_checksum(name)
+        }) {
             Some(name) => {
                 Err(s3_error!(AccessDenied, "the policy of the form has no condition for {name:?}"))
             }

@@ -14,6 +14,7 @@ use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::{Body, S3Result, s3_error};
 
 use crate::allowed::AllowList;
+use crate::attributes::unquote_etag;
 use crate::caller::Keys;
 use crate::error::{Rejection, of_ledger};
 use crate::form::{self, Form};
@@ -101,7 +102,9 @@ impl Gate {
                 let key = form.verify(&self.keys, self.store.now_ms()).await?;
                 (Some(form), Signed { key, chunks: None })
             }
-            None => (None, self.verifier.verify(&mut request, &mut query, self.store.now_ms()).await?),
+            None => {
+                (None, self.verifier.verify(&mut request, &mut query, &target, self.store.now_ms()).await?)
+            }
         };
         let caller = self.keys.caller(signed.key.as_deref()).await?;
         findings.subject = Some(caller.subject().to_owned());
@@ -131,6 +134,9 @@ impl Gate {
         let mut response = self.operations.call(Request::from_parts(request, failure.watch(data))).await?;
         if let Some(error) = failure.take() {
             return Err(error.into());
+        }
+        if query.get("attributes").is_some() {
+            unquote_etag(response.body_mut());
         }
         if response.status() == http::StatusCode::SERVICE_UNAVAILABLE {
             let seconds = HeaderValue::from_static(dockless_common::error::RETRY_AFTER_SECONDS);

@@ -27,6 +27,7 @@ mod host;
 mod input;
 mod lifecycle;
 mod listing;
+mod locks;
 mod multipart;
 mod name;
 mod older;

@@ -21,6 +21,7 @@ use crate::checksum::{Stated, checksum_fields, default_type, of_parts};
 use crate::condition;
 use crate::copy::unread_source;
 use crate::delete::AT_ONCE;
+use crate::error::of_ledger;
 use crate::listing::ITEMS_MAX;
 use crate::name::{self, OBJECT, PART, UPLOAD, part_version};
 use crate::record::{Head, Piece, Record, Summary};
@@ -121,11 +122,12 @@ impl Multipart {
             self.objects.receive(&place, Body { stream: Some(stream), length, md5: None, stated }).await;
         let received = received.map_err(unread_source)?;
         let part = self.write_part(&place, &input.upload_id, input.part_number, received).await?;
-        let result = CopyPartResult {
+        let mut result = CopyPartResult {
             e_tag: Some(part.summary.etag()),
             last_modified: Some(part.summary.modified()),
             ..CopyPartResult::default()
         };
+        checksum_fields!(write result, &part.head.checksums);
         Ok(S3Response::new(UploadPartCopyOutput {
             copy_part_result: Some(result),
             ..UploadPartCopyOutput::default()
@@ -220,6 +222,7 @@ impl Multipart {
                     "the object does not have the stated checksum ({algorithm})"
                 ));
             }
+            head.part_checksums = checksums.iter().map(|(checksum, _)| (*checksum).to_owned()).collect();
             head.checksums = whole.map(|whole| (algorithm.clone(), whole)).into_iter().collect();
         }
         let summary = Summary { size, etag, time_ms: self.store.now_ms(), ..Summary::default() };
@@ -322,21 +325,30 @@ impl Multipart {
         let caller: Caller = caller(&request)?;
         let input = request.input;
         let place = self.store.place(&caller, &input.bucket, Action::Pull).await?;
-        self.multipart(&place, &input.key, &input.upload_id).await?;
+        let upload = self.multipart(&place, &input.key, &input.upload_id).await?.record.head;
+        let has_checksums = !upload.checksum_algorithm.is_empty();
         let limit = limit(input.max_parts)?;
         let after = input.part_number_marker.unwrap_or_default();
         let mut entries = self.parts(&place, &input.upload_id, after, limit + 1).await?;
         let more = entries.len() > limit;
         entries.truncate(limit);
+        let view = self.store.view()?;
         let part = |entry: &ObjectEntry| {
             let summary = Summary::parse(&entry.summary)?;
-            Ok(Part {
+            let mut part = Part {
                 part_number: entry.version.parse().ok(),
                 size: i64::try_from(summary.size).ok(),
                 e_tag: Some(summary.etag()),
                 last_modified: Some(summary.modified()),
                 ..Part::default()
-            })
+            };
+            if has_checksums
+                && let Some(stored) =
+                    view.manifest_record(&place.repository, &entry.digest).map_err(of_ledger)?
+            {
+                checksum_fields!(write part, &Record::parse(&stored.bytes)?.head.checksums);
+            }
+            Ok(part)
         };
         let parts: Vec<Part> = entries.iter().map(part).collect::<S3Result<_>>()?;
         Ok(S3Response::new(ListPartsOutput {
@@ -348,6 +360,8 @@ impl Multipart {
             next_part_number_marker: parts.last().and_then(|part| part.part_number),
             is_truncated: Some(more),
             parts: Some(parts),
+            checksum_algorithm: has_checksums.then(|| upload.checksum_algorithm.to_ascii_uppercase().into()),
+            checksum_type: has_checksums.then(|| upload.checksum_type.into()),
             owner: Some(owner(&caller)),
             ..ListPartsOutput::default()
         }))

@@ -99,6 +99,9 @@ pub(crate) struct Head {
     /// The upload of several parts that wrote it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) upload: String,
+    /// The checksums of its parts, by `checksum_algorithm`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) part_checksums: Vec<String>,
     /// The lifecycle rules of a bucket.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) lifecycle: Vec<Rule>,
@@ -163,6 +166,20 @@ impl Record {
             ChecksumType::COMPOSITE => ChecksumType::from_static(ChecksumType::COMPOSITE),
             _ => ChecksumType::from_static(ChecksumType::FULL_OBJECT),
         })
+    }
+
+    /// The number of its parts. An empty last one has no piece.
+    pub(crate) fn parts(&self) -> usize {
+        self.pieces.len().max(self.head.part_checksums.len()).max(1)
+    }
+
+    /// The checksums of the part at this index, if they are known.
+    pub(crate) fn checksums_of_part(&self, index: usize) -> BTreeMap<String, String> {
+        if self.parts() == 1 && self.head.checksum_type != ChecksumType::COMPOSITE {
+            return self.head.checksums.clone();
+        }
+        let checksum = self.head.part_checksums.get(index).cloned();
+        checksum.map(|checksum| (self.head.checksum_algorithm.clone(), checksum)).into_iter().collect()
     }
 
     /// One of the stored headers.

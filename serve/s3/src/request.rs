@@ -90,6 +90,10 @@ impl Query {
 /// Removes the verified signature from a request, and sets aside the headers that are only stored.
 pub(crate) fn normalise(request: &mut Parts, query: &Query) -> S3Result<()> {
     request.headers.remove(AUTHORIZATION);
+    // `s3s` takes an empty header for none.
+    if header(&request.headers, "content-md5") == Some("") {
+        return Err(s3_error!(InvalidDigest, "Content-MD5 is empty"));
+    }
     if request.uri.query().is_some() {
         let kept = query.0.iter().filter(|(name, _)| !SIGNATURE.contains(&name.as_str()));
         let kept = form_urlencoded::Serializer::new(String::new()).extend_pairs(kept).finish();

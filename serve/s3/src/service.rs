@@ -16,8 +16,9 @@ use crate::download::BlobRanges;
 use crate::expire::Expired;
 use crate::gate::Gate;
 use crate::host::Hosts;
+use crate::locks::ObjectLocks;
 use crate::operations::Operations;
-use crate::store::{Locks, ObjectStore, Parts};
+use crate::store::{ObjectStore, Parts};
 
 /// The body of a request.
 pub type RequestBody = UnsyncBoxBody<Bytes, StdError>;
@@ -62,7 +63,8 @@ impl S3Service {
     pub fn new(parts: Parts) -> Self {
         let Parts { registry, access, runtime, keys, domains } = parts;
         let keys = Keys { access, configured: keys.into(), runtime: runtime.clone() };
-        let operations = Operations::new(ObjectStore { registry, runtime, locks: Locks::default() });
+        let locks = ObjectLocks::new(registry.clone(), runtime.clone());
+        let operations = Operations::new(ObjectStore { registry, runtime, locks });
         Self { gate: Gate::new(operations.clone(), keys, Hosts::new(&domains)), operations }
     }
 

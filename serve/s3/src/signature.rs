@@ -17,7 +17,7 @@ use s3s::{Body, S3, S3Request, S3Response, S3Result, s3_error};
 use crate::caller::Keys;
 use crate::condition::seconds_of;
 use crate::error::Rejection;
-use crate::host::Hosts;
+use crate::host::{Hosts, Target};
 use crate::request::{Query, header};
 
 /// Headers that need not be listed as signed: the signature covers them otherwise, or they have no effect.
@@ -51,6 +51,7 @@ impl Verifier {
         &self,
         request: &mut Parts,
         query: &mut Query,
+        target: &Target,
         now_ms: u64,
     ) -> Result<Signed, Rejection> {
         let is_presigned = query.get("Signature").or(query.get("X-Amz-Signature")).is_some();
@@ -73,13 +74,28 @@ impl Verifier {
         if region.is_some_and(|region| region.parse::<Region>().is_err()) {
             return Err(wrong_region().into());
         }
+        if query.get("X-Amz-Expires").is_some_and(|seconds| seconds.starts_with('-')) {
+            return Err(s3_error!(AccessDenied, "the request has expired").into());
+        }
+        let has_header_of_v2 = authorization.as_deref().is_some_and(|text| text.starts_with("AWS "));
+        if has_header_of_v2 {
+            require_recent(&request.headers, now_ms)?;
+        }
         let mut response = self.0.call(Request::from_parts(request.clone(), Body::empty())).await?;
+        // boto3 requests `/BUCKET`, and signs `/BUCKET/`.
+        if response.status() == StatusCode::FORBIDDEN
+            && (has_header_of_v2 || query.get("Signature").is_some())
+            && !target.is_object
+            && !request.uri.path().ends_with('/')
+        {
+            let mut with_slash = request.clone();
+            let uri = format!("{}/?{}", request.uri.path(), request.uri.query().unwrap_or_default());
+            with_slash.uri = uri.parse().map_err(|_| s3_error!(InvalidURI))?;
+            response = self.0.call(Request::from_parts(with_slash, Body::empty())).await?;
+        }
         let Some(credentials) = response.extensions_mut().remove::<Credentials>() else {
             return Err(response.into());
         };
-        if !is_presigned && scope.is_none() {
-            require_recent(&request.headers, now_ms)?;
-        }
         let is_chunked = header(&request.headers, "x-amz-content-sha256")
             .is_some_and(|kind| kind.starts_with("STREAMING-AWS4"));
         let chunks = scope.zip(field("Signature=")).filter(|_| is_chunked).map(|(scope, seed)| {
@@ -127,7 +143,9 @@ fn require_recent(headers: &HeaderMap, now_ms: u64) -> S3Result<()> {
     let date = header(headers, "x-amz-date").or(header(headers, "date")).unwrap_or_default();
     let date = ["+0000", "-0000", "UTC"].iter().fold(date.to_owned(), |date, zone| date.replace(zone, "GMT"));
     let date = Timestamp::parse(TimestampFormat::HttpDate, &date)
-        .map_err(|_| s3_error!(AccessDenied, "the request needs a valid Date or x-amz-date in GMT"))?;
+        .ok()
+        .filter(|date| seconds_of(date) > 0)
+        .ok_or_else(|| s3_error!(AccessDenied, "the request needs a valid Date or x-amz-date in GMT"))?;
     if seconds_of(&date).abs_diff(now_ms / 1000) > SKEW_SECONDS_MAX {
         return Err(s3_error!(
             RequestTimeTooSkewed,

@@ -2,7 +2,6 @@
 
 mod entries;
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use dockless_meta::TagCondition;
@@ -13,17 +12,15 @@ use dockless_registry::{
 };
 use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
-use futures_util::lock::{Mutex, MutexGuard};
+use futures_util::lock::Mutex;
 use s3s::{S3Request, S3Result, s3_error};
 
 use crate::caller::AccessKey;
 use crate::error::{of_ledger, of_registry};
+use crate::locks::ObjectLocks;
 use crate::name::{self, BUCKET};
 use crate::record::{MANIFEST, Record, Summary};
 use crate::version::Versioning;
-
-/// The number of locks: concurrent changes of different objects rarely share one.
-const LOCKS: u64 = 1024;
 
 /// Random bytes that make a record unique.
 pub(crate) const ID_BYTES: usize = 12;
@@ -46,25 +43,7 @@ pub struct Parts {
 pub(crate) struct ObjectStore {
     pub(crate) registry: Registry,
     pub(crate) runtime: Runtime,
-    pub(crate) locks: Locks,
-}
-
-/// Serialise changes of the versions of one object, which take several steps.
-pub(crate) struct Locks(Box<[Mutex<()>]>);
-
-impl Default for Locks {
-    fn default() -> Self {
-        Self((0..LOCKS).map(|_| Mutex::default()).collect())
-    }
-}
-
-impl Locks {
-    pub(crate) async fn lock(&self, place: &Place, key: &str) -> MutexGuard<'_, ()> {
-        let mut hasher = DefaultHasher::new();
-        (place.repository.as_str(), key).hash(&mut hasher);
-        let index = hasher.finish() % LOCKS;
-        self.0[usize::try_from(index).unwrap_or_default()].lock().await
-    }
+    pub(crate) locks: ObjectLocks,
 }
 
 /// A bucket and who asks for something in it.

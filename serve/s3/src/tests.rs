@@ -551,3 +551,30 @@ async fn an_object_is_deleted_only_if_it_is_the_expected_one() {
     node.ask("DELETE", "/photos/a", &[("if-match", &etag)], "").await.expect(204, "");
     node.ask("DELETE", "/photos/a", &[("if-match", &etag)], "").await.expect(204, "");
 }
+
+#[tokio::test]
+async fn the_parts_of_an_object_have_their_checksums() {
+    let node = Node::with_bucket().await;
+    let begun = node.ask("POST", "/photos/big?uploads", &[("x-amz-checksum-algorithm", "SHA256")], "").await;
+    let upload = format!("/photos/big?uploadId={}", begun.element("UploadId"));
+    let mut checksums = Vec::new();
+    let mut named = String::new();
+    for (number, data) in [(1, vec![1; 5 * MIB]), (2, vec![2; 3])] {
+        checksums.push(base64(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &data).as_ref()));
+        node.ask("PUT", &format!("{upload}&partNumber={number}"), &[], data).await.expect(200, "");
+        named += &format!("<Part><PartNumber>{number}</PartNumber></Part>");
+    }
+    assert_eq!(node.get(&upload).await.elements("ChecksumSHA256"), checksums);
+    let named = format!("<CompleteMultipartUpload>{named}</CompleteMultipartUpload>");
+    node.ask("POST", &upload, &[], named).await.expect(200, "");
+
+    let wanted = [("x-amz-object-attributes", "ETag,ObjectParts"), ("x-amz-part-number-marker", "1")];
+    let attributes = node.ask("GET", "/photos/big?attributes", &wanted, "").await;
+    assert_eq!(
+        (attributes.element("ChecksumSHA256"), attributes.elements("Size")),
+        (&*checksums[1], vec!["3"])
+    );
+    assert!(attributes.element("ETag").ends_with("-2"), "{}", attributes.text());
+    let part = node.ask("GET", "/photos/big?partNumber=2", &[("x-amz-checksum-mode", "ENABLED")], "").await;
+    assert_eq!(part.header("x-amz-checksum-sha256"), checksums[1]);
+}

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use dockless_meta::{ObjectEntry, TagCondition};
 use dockless_oci::{Digest, Reference, Tag};
-use dockless_registry::{Action, PutRequest};
+use dockless_registry::{Action, Error, PutRequest};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use s3s::dto::{
     BucketVersioningStatus, CommonPrefix, DeleteMarkerEntry, GetBucketVersioningInput,
@@ -173,11 +173,18 @@ impl Versions {
         only_if: Option<TagCondition>,
     ) -> S3Result<Record> {
         if place.versioning == Versioning::Never {
-            self.store.write(place, OBJECT, "", &record, only_if).await?;
+            // In a swarm, each member checks a condition for itself.
+            let needs_lock = only_if.is_some();
+            let write = self.store.write(place, OBJECT, "", &record, only_if);
+            if needs_lock {
+                self.store.locks.exclusively(place, &record.name, Box::pin(write)).await?;
+            } else {
+                write.await?;
+            }
             return Ok(record);
         }
-        let _alone = self.store.locks.lock(place, &record.name).await;
-        self.write_version(place, record, only_if).await
+        let key = record.name.clone();
+        self.store.locks.exclusively(place, &key, Box::pin(self.write_version(place, record, only_if))).await
     }
 
     /// Writes an object as a new version, while its lock is held.
@@ -243,6 +250,10 @@ impl Versions {
 
     /// Replaces the record of one version by another one with the same data.
     pub(crate) async fn rewrite(&self, place: &Place, old: &Found, record: &Record) -> S3Result<()> {
+        if place.keeps_versions() {
+            // This node may not know the version's other tag yet.
+            self.store.gather(place).await?;
+        }
         let tags = self.store.view()?.tags_of(&place.repository, &old.digest, PAGE).map_err(of_ledger)?;
         let mut tags = tags.into_iter();
         let first = tags.next().ok_or_else(no_such_key)?;
@@ -283,7 +294,33 @@ impl Versions {
         only_if: &DeleteIf,
     ) -> S3Result<Deleted> {
         name::check_key(key)?;
-        let _alone = self.store.locks.lock(place, key).await;
+        let delete = self.delete_alone(place, key, version, only_if);
+        if !place.keeps_versions() {
+            // That is one step.
+            return delete.await;
+        }
+        self.store.locks.exclusively(place, key, Box::pin(delete)).await
+    }
+
+    /// Removes a version, unless it has become the latest one. Returns whether it did.
+    pub(crate) async fn remove_older(&self, place: &Place, version: &ObjectEntry) -> S3Result<bool> {
+        let remove = async {
+            let latest = self.store.find(place, OBJECT, &version.name, "").await?;
+            if latest.is_some_and(|latest| latest.digest == version.digest) {
+                return Ok(false);
+            }
+            self.store.remove(place, &version.digest).await
+        };
+        self.store.locks.exclusively(place, &version.name, Box::pin(remove)).await
+    }
+
+    async fn delete_alone(
+        &self,
+        place: &Place,
+        key: &str,
+        version: Option<&str>,
+        only_if: &DeleteIf,
+    ) -> S3Result<Deleted> {
         let latest = self.store.find(place, OBJECT, key, "").await?;
         if let Some(version) = version.filter(|version| !version.is_empty()) {
             let latest_digest = latest.as_ref().map(|latest| latest.digest.clone());
@@ -296,8 +333,10 @@ impl Versions {
             self.store.remove(place, &found.digest).await?;
             return Ok(Deleted { marker: found.record.summary.marker, ..done });
         }
-        if let Some(latest) = &latest {
-            only_if.check(&latest.record.summary)?;
+        match &latest {
+            Some(latest) => only_if.check(&latest.record.summary)?,
+            None if !only_if.is_empty() => return Ok(Deleted::default()),
+            None => {}
         }
         if place.versioning == Versioning::Never {
             if let Some(latest) = latest {
@@ -346,13 +385,14 @@ impl Versions {
         let versions = self.versions(place, key, &[], 2).await?;
         let Some(next) = versions.into_iter().find(|entry| entry.digest != *latest) else { return Ok(()) };
         let tag = name::tag(OBJECT, key, "");
-        self.store
-            .registry
-            .pusher()
-            .set_tag(&place.repository, &tag, &next.digest)
-            .await
-            .map(drop)
-            .map_err(of_registry)
+        self.store.registry.pusher().set_tag(&place.repository, &tag, &next.digest).await.map(drop).map_err(
+            |error| match error {
+                Error::ManifestUnknown => {
+                    s3_error!(SlowDown, "the versions of the object have just changed: repeat the request")
+                }
+                error => of_registry(error),
+            },
+        )
     }
 
     pub(crate) async fn versioning(
@@ -388,19 +428,22 @@ impl Versions {
         Ok(S3Response::new(PutBucketVersioningOutput::default()))
     }
 
-    /// Changes the record of a bucket, unless another request does so at the same time.
+    /// Changes the record of a bucket.
     pub(crate) async fn change_bucket(
         &self,
         place: &Place,
         bucket: &str,
         change: impl FnOnce(&mut Record) + Send,
     ) -> S3Result<()> {
-        let found = self.store.find(place, BUCKET, bucket, "").await?;
-        let found = found.ok_or_else(|| s3_error!(NoSuchBucket, "there is no bucket {bucket}"))?;
-        let mut record = found.record.clone();
-        change(&mut record);
-        record.head.id = self.store.new_id();
-        self.rewrite(place, &found, &record).await
+        let rewrite = async {
+            let found = self.store.find(place, BUCKET, bucket, "").await?;
+            let found = found.ok_or_else(|| s3_error!(NoSuchBucket, "there is no bucket {bucket}"))?;
+            let mut record = found.record.clone();
+            change(&mut record);
+            record.head.id = self.store.new_id();
+            self.rewrite(place, &found, &record).await
+        };
+        self.store.locks.exclusively(place, "", Box::pin(rewrite)).await
     }
 
     pub(crate) async fn list_versions(

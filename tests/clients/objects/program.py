@@ -102,6 +102,10 @@ for version in "s3", "s3v4":
     assert (answer.status, answer.headers["X-Content-Type-Options"]) == (403, "nosniff")
     assert "sandbox" in answer.headers["Content-Security-Policy"]
     assert signer.get_object(Bucket="things", Key="signed")["Body"].read() == b"by address"
+    assert signer.list_objects(Bucket="things", Prefix="signed")["Contents"]
+    assert http.request("GET", signer.generate_presigned_url("list_objects", Params={"Bucket": "things"})).status == 200
+    missing = http.request("GET", signer.generate_presigned_url("get_object", Params={"Bucket": "things", "Key": "none"}))
+    assert f"<RequestId>{missing.headers['x-amz-request-id']}</RequestId></Error>".encode() in missing.data
 
     form = signer.generate_presigned_post("things", version + "/${filename}")
     for change, data, status in ({}, large, 204), ({"key": "other"}, b"", 403), ({"policy": "e30="}, b"", 403):

@@ -30,15 +30,29 @@ pub(crate) async fn answer(
 ) -> Response<ResponseBody> {
     record.route = "objects";
     let answer = |request| api.answer(request);
-    let ObjectAnswer { response, subject } = exchange(parts, body, answer).await;
+    let ObjectAnswer { mut response, subject } = exchange(parts, body, answer).await;
     if let Some(subject) = subject {
         record.subject = subject;
     }
+    add_request_id(&mut response, &record.request_id);
     let mut response = with_body(registry, response);
     // The bucket may be in the host name, which is not logged.
     record.repository = response.extensions_mut().remove();
     reply::set(response.headers_mut(), REQUEST_ID, &record.request_id);
     response
+}
+
+/// Puts the id into the body of an error, from which clients take it for their messages.
+fn add_request_id(response: &mut Response<ObjectData>, id: &str) {
+    if !response.status().is_success()
+        && let ObjectData::Memory(body) = response.body_mut()
+        && let Some(error) = body.strip_suffix(b"</Error>")
+    {
+        // A proxy may have chosen the id.
+        let id = id.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+        *body = [error, format!("<RequestId>{id}</RequestId></Error>").as_bytes()].concat().into();
+        response.headers_mut().remove(http::header::CONTENT_LENGTH);
+    }
 }
 
 /// Lets `api` answer a call of the older object service.
