@@ -58,14 +58,16 @@ pub(super) enum Outcome {
 
 /// The state of one lookup.
 ///
-/// Sources are asked in order. The next one is asked when a source has answered without the content, or when the latest
-/// one takes too long (a hedged request). The first good answer wins, and the other requests are cancelled. While
+/// Sources are asked in order. The next one is asked when the latest one has answered without the content, or
+/// takes too long (a hedged request). The first good answer wins, and the other requests are cancelled. While
 /// content is copied from a source, the others are cancelled and go back to the front of the queue, in case the copy
 /// fails.
 #[derive(Clone, Debug)]
 pub(super) struct Decision {
     queue: VecDeque<Candidate>,
     under_way: Vec<Candidate>,
+    /// The source that was asked last.
+    latest: Option<usize>,
     next_at: Option<Duration>,
     promised: Option<usize>,
     absent: bool,
@@ -75,7 +77,7 @@ impl Decision {
     /// A lookup at `candidates`. `absent` is true if a source that is not among them is known not to have the content.
     pub(super) fn new(candidates: impl IntoIterator<Item = Candidate>, absent: bool) -> Self {
         let queue = candidates.into_iter().collect();
-        Self { queue, under_way: Vec::new(), next_at: None, promised: None, absent }
+        Self { queue, under_way: Vec::new(), latest: None, next_at: None, promised: None, absent }
     }
 
     /// Handles `input` at the monotonic time `now`.
@@ -137,7 +139,10 @@ impl Decision {
                 if self.promised == Some(source) {
                     self.promised = None;
                 }
-                self.ask_next(now, outputs);
+                // A late answer must not cut short the time of the source that was asked in its place.
+                if self.latest == Some(source) || self.next_at.is_none() {
+                    self.ask_next(now, outputs);
+                }
             }
         }
     }
@@ -150,6 +155,7 @@ impl Decision {
         let Some(candidate) = self.queue.pop_front() else { return };
         outputs.push(Output::Ask(candidate.source));
         self.under_way.push(candidate);
+        self.latest = Some(candidate.source);
         if !self.queue.is_empty() {
             self.next_at = Some(now.saturating_add(candidate.alone_for));
         }

@@ -97,6 +97,17 @@ fn the_next_source_is_asked_if_one_is_slower_than_usual() {
         ],
     );
     check(
+        "a late absence leaves the second its time",
+        3,
+        false,
+        &[
+            (0, Start, &[Ask(0), WaitUntil(at(10))]),
+            (10, Time, &[Ask(1), WaitUntil(at(30))]),
+            (12, Answer(0, No), &[WaitUntil(at(30))]),
+            (14, Answer(1, No), &[Ask(2)]),
+        ],
+    );
+    check(
         "an early timer is set again",
         2,
         false,
