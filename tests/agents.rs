@@ -1,6 +1,7 @@
 //! Agents in front of a cluster and of other registries.
 
 mod following;
+mod machines;
 mod mirroring;
 
 use dockless_oci::hex;

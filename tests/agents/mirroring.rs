@@ -1,17 +1,14 @@
 //! Agents without a cluster, which share the images of other registries.
 
-use std::net::SocketAddr;
-
-use dockless_runtime::disk::{RealDisk, create_dir_durable, read_file};
+use dockless_runtime::disk::{RealDisk, read_file};
 use dockless_testkit::machine::Kind;
 use dockless_testkit::process::free_port;
-use dockless_testkit::wait::until;
-use dockless_testkit::{ImageBuilder, Machine, Process, pull};
-use rustix::process::Signal;
+use dockless_testkit::{ImageBuilder, Machine, pull};
+use futures_util::future::join_all;
 
 use super::{agents, has_problem, paths, sent_bytes, server, start_again, url, user, with_tls};
 
-const TOKEN: (&str, &str) =
+pub(super) const TOKEN: (&str, &str) =
     ("AGENT_TOKEN", "abababababababababababababababababababababababababababababababab");
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -125,33 +122,6 @@ async fn with_a_star_an_agent_mirrors_each_registry_that_containerd_names() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frozen_agent_of_kubernetes_refuses_connections_and_goes_on_afterwards() {
-    let (root, address) = (tempfile::tempdir().unwrap(), SocketAddr::from(([127, 0, 0, 1], free_port())));
-    let path = root.path().display();
-    create_dir_durable(&RealDisk, &root.path().join("var/lib/dockless-releases/a_b")).unwrap();
-    let variables = format!(
-        "DOCKLESS_DATA={path}/agent DOCKLESS_LISTEN={address} DOCKLESS_UPSTREAM=[{{address='*'}}] DOCKLESS_AGENT_TOKEN={} \
-         DOCKLESS_SWARM_MDNS=false DOCKLESS_SWARM_LISTEN=127.0.0.1:{}",
-        TOKEN.1,
-        free_port()
-    );
-    let arguments = format!(
-        "kubernetes agent --release a/b --root {path} --data /agent --config-path /certs.d --mirror *"
-    );
-    let agent = Process::start_command_with(address, &variables, &Vec::from_iter(arguments.split(' ')));
-    let hosts = read_file(&RealDisk, &root.path().join("certs.d/_default/hosts.toml"), 4096);
-    let hosts = String::from_utf8(hosts.unwrap()).unwrap();
-    assert!(hosts.contains("127.0.0.1:5000") && !hosts.contains("server"), "{hosts}");
-
-    agent.signal(Signal::STOP);
-    agent.client().get("/v2/").send().await.expect(503);
-    agent.signal(Signal::CONT);
-    until("the agent does not go on", async || agent.client().get("/v2/").send().await.status == 200).await;
-    assert!(agent.stop().0.success());
-    assert!(tokio::net::TcpStream::connect(address).await.is_err(), "the port is still open");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_outage_follows_a_rollback_a_pull_secret_and_an_emptied_cache() {
     let mut registry = server();
     let alice = user(&registry, "alice");
@@ -176,4 +146,65 @@ async fn an_outage_follows_a_rollback_a_pull_secret_and_an_emptied_cache() {
     // containerd sends its secret only after a challenge.
     first.client().get(private).send().await.expect(401);
     assert_eq!(with_secret.get(private).send().await.expect(200).body, good.manifest.bytes);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_consent_outlasts_restarts_and_a_refusal_ends_it_everywhere() {
+    let mut registry = server();
+    let secret = user(&registry, "alice");
+    let added = registry.ok("token add old --for alice");
+    let [revoked, id] = ["token", "id"].map(|key| added[key].as_str().unwrap());
+    let image = ImageBuilder::new(1).build();
+    registry.client().with_basic("alice", &secret).push_image("alice/app", Some("1"), &image).await;
+    let upstream = format!("[{{ address = 'hub.example={}' }}]", url(&registry));
+    let settings = [TOKEN, ("UPSTREAM", &*upstream)];
+    let [mut first, mut second, third] = agents(&settings).await;
+    let pull_with = async |agent: &Machine, password: &str, status: u16| {
+        for path in paths("alice/app", &image) {
+            let client = agent.client().with_basic("alice", password);
+            client.get(&format!("{path}?ns=hub.example")).send().await.expect(status);
+        }
+    };
+    pull_with(&first, &secret, 200).await;
+    pull_with(&first, revoked, 200).await;
+    registry.run(&["token", "rm", id]).expect(0);
+    pull_with(&second, revoked, 403).await;
+    second.kill();
+    registry.kill();
+    first.stop();
+    let stored =
+        String::from_utf8(read_file(&RealDisk, &first.data().join("agent.json"), 1 << 20).unwrap()).unwrap();
+    assert!(!stored.contains(&secret));
+    let mut first = start_again(first, &settings);
+    third.answers("/v2/alice/app/manifests/1?ns=hub.example", 401).await;
+
+    pull_with(&third, &secret, 200).await;
+    for password in [revoked, "wrong"] {
+        pull_with(&first, password, 503).await;
+        pull_with(&third, password, 503).await;
+    }
+    first.stop();
+    pull_with(&third, &secret, 200).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn private_layers_leave_the_registry_once_while_some_agents_pull() {
+    const LAYER_BYTES: usize = 1 << 20;
+    let registry = server();
+    let secret = user(&registry, "alice");
+    let image = ImageBuilder::new(1).layers(8, LAYER_BYTES).build();
+    registry.client().with_basic("alice", &secret).push_image("alice/app", Some("1"), &image).await;
+    let upstream = format!("[{{ address = 'hub.example={}' }}]", url(&registry));
+    let agents: [Machine; 4] = agents(&[TOKEN, ("UPSTREAM", &*upstream)]).await;
+    let before = sent_bytes(&registry.client()).await;
+    let layers = image.layers.iter().map(|layer| format!("blobs/{}", layer.digest));
+    for path in ["manifests/1".to_owned()].into_iter().chain(layers) {
+        let path = format!("/v2/alice/app/{path}?ns=hub.example");
+        let get = async |agent: &Machine| {
+            agent.client().with_basic("alice", &secret).get(&path).send().await.expect(200)
+        };
+        join_all(agents[..2].iter().map(get)).await;
+    }
+    let sent = sent_bytes(&registry.client()).await - before;
+    assert!(sent < 9 * LAYER_BYTES, "{sent}");
 }

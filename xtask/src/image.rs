@@ -32,10 +32,14 @@ pub(crate) fn run(root: &Path, target: &Path, words: &[&str]) -> Result<(), Stri
         eprintln!("warning: the image gets no shell; that is Debian's busybox, which needs apt-get");
     }
     let contents = platforms(target, &binaries, has_shell)?;
-    let Image { bytes, digest, id } = layout::write(&contents, &Linked::read(root)?.notices()?)?;
+    let Image { bytes, for_kubernetes, digest, id } =
+        layout::write(&contents, &Linked::read(root)?.notices()?)?;
     let failed = |error: std::io::Error| format!("{}: {error}", path.display());
     path.parent().map_or(Ok(()), fs::create_dir_all).map_err(failed)?;
     fs::write(&path, &bytes).map_err(failed)?;
+    let mut versioned = path.with_extension("");
+    versioned.as_mut_os_string().push("-kubernetes.tar");
+    fs::write(&versioned, for_kubernetes).map_err(|error| format!("{}: {error}", versioned.display()))?;
     // For machines without a container engine.
     let (own, mut copies) = (Architecture::own()?, Vec::new());
     for binary in &binaries {
@@ -65,6 +69,7 @@ pub(crate) fn run(root: &Path, target: &Path, words: &[&str]) -> Result<(), Stri
     );
     println!("digest  {digest}");
     println!("id      {id}");
+    println!("chart   {}", versioned.display());
     copies.iter().for_each(|copy| println!("binary  {}", copy.display()));
     println!("next: docker load -i {shown}   (podman load and skopeo copy oci-archive:{shown} take it too)");
     Ok(())

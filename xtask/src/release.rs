@@ -47,7 +47,9 @@ pub(crate) fn run(root: &Path, target: &Path, words: &[&str]) -> Result<(), Stri
     folder.add("NOTICES", 0o644, format!("{notices}{of_shell}").as_bytes())?;
     let bill = linked.bill_of_materials(shells.iter().map(|busybox| busybox.component()).collect())?;
     folder.add(&format!("dockless-{VERSION}.cdx.json"), 0o644, format!("{bill:#}\n").as_bytes())?;
-    folder.add("dockless-image.tar", 0o644, &layout::write(&contents, &notices)?.bytes)?;
+    let image = layout::write(&contents, &notices)?;
+    folder.add("dockless-image.tar", 0o644, &image.bytes)?;
+    folder.add("dockless-image-kubernetes.tar", 0o644, &image.for_kubernetes)?;
     for package in package::write_all(root, target, &asked, &notices)? {
         let bytes = fs::read(&package).map_err(|error| format!("{}: {error}", package.display()))?;
         folder.add(&package.file_name().unwrap_or_default().to_string_lossy(), 0o644, &bytes)?;

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use dockless_oci::hex;
+use dockless_registry::access::Pattern;
 use dockless_runtime::Disk;
 use dockless_transport::{GuestToken, Secret as SharedSecret};
 use dockless_upstream::{CLUSTER, Servers};
@@ -38,9 +39,29 @@ pub struct Agent {
     pub names: Vec<String>,
     /// Accept requests from other machines only for `/healthz`, `/readyz` and `/metrics`.
     pub local_only: bool,
+    /// Patterns of repositories of upstreams whose images were imported into the machines' engines, such as
+    /// `docker.io/library/app` or `local.test/**`. Every client gets them from any machine, and no registry is asked
+    /// for their tags. Needs `swarm.engines`.
+    #[schemars(with = "Vec<String>")]
+    #[serde(deserialize_with = "super::patterns::repositories")]
+    pub imported: Vec<Pattern>,
+    /// Set for an agent that configures containerd.
+    #[serde(skip)]
+    pub containerd_hosts: Option<HostsDirectory>,
     /// The file from which the token of a guest was read.
     #[serde(skip)]
     guest_token_file: Option<PathBuf>,
+}
+
+/// Where containerd has the hosts of each registry.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct HostsDirectory {
+    /// Where this process sees the machine's root directory.
+    pub root: PathBuf,
+    /// containerd's `config_path`, on the machine.
+    pub path: PathBuf,
+    /// The address of this agent in its files.
+    pub own_url: String,
 }
 
 /// The secret that a cluster shares with its agents.
@@ -84,6 +105,11 @@ impl AgentToken {
     /// The bearer token with which agents read from the cluster. It does not admit to their swarm.
     pub fn login(&self) -> String {
         hex::encode(&self.0.derive("agent login"))
+    }
+
+    /// The salt with which all agents hash the logins of their clients.
+    pub fn login_salt(&self) -> String {
+        hex::encode(&self.0.derive("agent login salt"))
     }
 
     /// The secret of the swarm of the agents.
@@ -179,6 +205,14 @@ impl Agent {
             return contradiction(format!(
                 "on an agent, `{CLUSTER}` is the name of its cluster: rename the upstream"
             ));
+        }
+        if !agent.imported.is_empty()
+            && (is_guest || settings.upstream.is_empty() || settings.swarm.engines.is_empty())
+        {
+            return contradiction(
+                "`agent.imported` needs an agent that mirrors these names and shares its engine: set `upstream` and \
+                 `swarm.engines`".to_owned(),
+            );
         }
         let (access, cluster, swarm) = (&settings.access, &settings.cluster, &settings.swarm);
         let of_servers = [

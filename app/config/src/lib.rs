@@ -1,7 +1,7 @@
 //! The configuration of a node: one TOML file, overridden by the environment, overridden by the flags.
 
 mod acme;
-mod agent;
+pub mod agent;
 mod bucket;
 mod cluster;
 pub mod container;

@@ -150,6 +150,7 @@ impl Upstream {
         };
         Ok(dockless_upstream::Settings {
             address: self.address.0.clone(),
+            hosts: Vec::new(),
             fresh_for: self.fresh_for.0,
             accounts: self.accounts(disk)?,
             account_files: (self.password_file.is_some() || self.auth_file.is_some())

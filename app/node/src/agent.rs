@@ -1,22 +1,25 @@
 //! Connects an agent with its cluster and its mirrored registries.
 
 mod containerd;
+mod hosts;
 mod upkeep;
 mod upstreams;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_agent::{Agent, Asker, Chunks, Location, REVALIDATION_TIMEOUT, Registries, SendError};
 use dockless_api::BUCKETS_PREFIX;
 use dockless_config::failure::Failure;
 use dockless_engines::Engine;
-use dockless_oci::{Reference, RepositoryName};
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_registry::access::Pattern;
 use dockless_registry::{DECRYPTED_PREFIX, Registry, RequestContext, Source, SourceError};
 use dockless_rest::agents::Publicity;
 use dockless_rest::node::ReceivedBytes;
 use dockless_runtime::{Clock, async_trait, timeout};
-use dockless_swarm::Swarm;
+use dockless_swarm::{Isolation, Swarm};
 use dockless_upstream::{
     Account, CLUSTER, Follower, Members, Servers, UpstreamMetrics, UpstreamRegistry, UpstreamSetupError,
 };
@@ -24,6 +27,7 @@ use futures_util::future::Either;
 use http::{HeaderValue, Request, Response};
 use parking_lot::Mutex;
 
+use self::hosts::MachineHosts;
 use self::upstreams::Upstreams;
 use super::Context;
 
@@ -33,10 +37,13 @@ pub const FILE: &str = "agent.json";
 /// The file in which it remembers the servers of its cluster.
 const SERVERS_FILE: &str = "servers.json";
 
+/// How long an engine may take to look up a tag. Another agent waits two seconds for the whole answer.
+const ENGINE_ANSWER_MAX: Duration = Duration::from_secs(1);
+
 /// The parts of a node that is an agent or a guest.
 pub(super) struct AgentParts {
     pub(super) agent: Arc<Agent>,
-    upstreams: Arc<Upstreams>,
+    registries: Arc<AgentRegistries>,
     /// Until it runs.
     follower: Mutex<Option<Follower>>,
 }
@@ -50,6 +57,11 @@ struct AgentRegistries {
     names: Vec<String>,
     upstreams: Arc<Upstreams>,
     swarm: Arc<Swarm>,
+    /// As `agent.imported`.
+    imported: Vec<Pattern>,
+    /// The repositories that other agents may read from `engines`.
+    offered: Vec<Pattern>,
+    engines: OnceLock<Vec<Arc<Engine>>>,
 }
 
 impl AgentParts {
@@ -92,34 +104,42 @@ impl AgentParts {
         }
         let upstreams =
             Arc::new(Upstreams::new(runtime.clone(), metrics, via, cluster.map(|source| source as _)));
-        upstreams.configure(settings.upstreams(&*runtime.disk)?)?;
+        let of_machine = MachineHosts::read(&*runtime.disk, agent.containerd_hosts.as_ref());
+        upstreams.configure(settings.upstreams(&*runtime.disk)?, of_machine)?;
         let hosts =
             agent.servers.iter().filter_map(|server| Some(server.split_once("://")?.1.trim_end_matches('/')));
-        let registries = AgentRegistries {
+        let registries = Arc::new(AgentRegistries {
             clock: runtime.clock.clone(),
             servers,
             members,
             names: hosts.map(str::to_owned).chain(agent.names.iter().cloned()).collect(),
-            upstreams: upstreams.clone(),
+            upstreams,
             swarm: swarm.clone(),
-        };
-        let agent = Agent::open(runtime.clone(), Arc::new(registries), data.join(FILE)).await;
-        Ok(Some(Self { agent, upstreams, follower: follower.into() }))
+            imported: agent.imported.clone(),
+            offered: settings.swarm.engines.clone(),
+            engines: OnceLock::new(),
+        });
+        let token = if agent.is_guest() { None } else { settings.own_agent_token(&*runtime.disk)? };
+        let salt = token.map(|token| token.login_salt());
+        let agent = Agent::open(runtime.clone(), registries.clone(), data.join(FILE), salt).await;
+        Ok(Some(Self { agent, registries, follower: follower.into() }))
     }
 
     /// The sources of its registry.
     pub(super) fn sources(&self) -> Vec<Arc<dyn Source>> {
-        self.upstreams.sources()
+        self.registries.upstreams.sources()
     }
 
     /// Connects it with the registry that has its sources, before clients ask.
     pub(super) fn attach(&self, registry: &Registry) {
-        self.upstreams.attach(registry);
+        self.registries.upstreams.attach(registry);
     }
 
     /// Starts its work in the background.
     pub(super) fn start(&self, context: &Context<'_>, registry: &Registry, engines: &[Arc<Engine>]) {
-        upkeep::start(context, self.upstreams.clone(), self.follower.lock().take());
+        let AgentRegistries { upstreams, swarm, .. } = &*self.registries;
+        self.registries.engines.get_or_init(|| engines.to_vec());
+        upkeep::start(context, upstreams.clone(), swarm.clone(), self.follower.lock().take());
         for engine in engines.iter().filter(|_| !context.settings.agent.is_guest()) {
             let store = containerd::ContentStore {
                 runtime: context.runtime.clone(),
@@ -155,6 +175,9 @@ impl Registries for AgentRegistries {
         // A name without a registry is one of the cluster, and never also one of docker.io.
         let named = self.upstreams.named(context).filter(|(_, name)| name.explicit || !self.has_cluster());
         if let Some((upstream, name)) = named {
+            if self.imported.iter().any(|pattern| pattern.matches(name.repository.as_str())) {
+                return Some(Location::Imported { copy: name.repository });
+            }
             return Some(Location::Upstream {
                 copy: name.repository,
                 is_open: upstream.settings.share_private,
@@ -214,9 +237,48 @@ impl Registries for AgentRegistries {
         upstream.check.serves(copy, path, asker).await
     }
 
-    async fn ask_agents(&self, copy: &RepositoryName, reference: &Reference) -> Vec<Publicity> {
+    async fn ask_agents(
+        &self,
+        copy: &RepositoryName,
+        reference: &Reference,
+        login: Option<&str>,
+    ) -> Vec<Publicity> {
         // Guests tell each other no names.
-        if self.is_guest() { Vec::new() } else { self.swarm.ask_publicity(copy, reference).await }
+        if self.is_guest() { Vec::new() } else { self.swarm.ask_publicity(copy, reference, login).await }
+    }
+
+    async fn announce_refusal(&self, copy: &RepositoryName, login: &str) {
+        if !self.is_guest() {
+            self.swarm.announce_refusal(copy, login).await;
+        }
+    }
+
+    fn is_isolated(&self) -> bool {
+        matches!(self.swarm.isolation(), Some(Isolation::Unanswered(_) | Isolation::OtherToken(_)))
+    }
+
+    async fn in_engine(&self, copy: &RepositoryName, tag: &Tag) -> Option<Digest> {
+        if !self.offered.iter().any(|pattern| pattern.matches(copy.as_str())) {
+            return None;
+        }
+        let context = RequestContext::by_owner(copy);
+        let name = Reference::Tag(tag.clone());
+        for engine in self.engines.get()? {
+            if let Ok(Ok(Some(manifest))) =
+                timeout(&*self.clock, ENGINE_ANSWER_MAX, engine.manifest(&context, &name)).await
+            {
+                return Some(manifest.digest);
+            }
+        }
+        None
+    }
+
+    fn caches_tags(&self, copy: &RepositoryName) -> bool {
+        self.upstreams.owner(copy).is_some_and(|upstream| !upstream.settings.fresh_for.is_zero())
+    }
+
+    fn failed_ago(&self, copy: &RepositoryName) -> Option<Duration> {
+        self.upstreams.owner(copy)?.check.failed_ago()
     }
 
     fn received(&self) -> ReceivedBytes {

@@ -204,14 +204,21 @@ impl Api {
         }
     }
 
-    /// Tells another agent what is public.
-    fn answer_agent(&self, asked: &SwarmRequest) -> Option<SwarmAnswer> {
-        let (agent, registry) =
-            self.agent.as_ref().filter(|_| asked.path == "publicity" && !self.is_guest)?;
+    /// Tells another agent what is public or allowed, and takes its word on a refused login.
+    async fn answer_agent(&self, asked: &SwarmRequest) -> Option<SwarmAnswer> {
+        let (agent, registry) = self.agent.as_ref()?;
+        if self.is_guest || !["publicity", "refusal"].contains(&asked.path.as_str()) {
+            return None;
+        }
         let get = |name| asked.query.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
-        let (copy, reference) =
-            (RepositoryName::parse(get("repository")?).ok()?, Reference::parse(get("reference")?).ok()?);
-        Some(cluster::json(&agent.public().publicity(registry, &copy, &reference)))
+        let copy = RepositoryName::parse(get("repository")?).ok()?;
+        let login = str::from_utf8(&asked.body).ok().filter(|hash| !hash.is_empty());
+        if asked.path == "refusal" {
+            agent.end_consent(&copy, login?).await;
+            return Some(cluster::json(&true));
+        }
+        let reference = Reference::parse(get("reference")?).ok()?;
+        Some(cluster::json(&agent.public().publicity(registry, &copy, &reference, login).await))
     }
 }
 
@@ -262,7 +269,7 @@ impl SwarmApi for Api {
     }
 
     async fn answer(&self, member: &NodeId, asked: SwarmRequest) -> SwarmAnswer {
-        match self.answer_agent(&asked) {
+        match self.answer_agent(&asked).await {
             Some(answer) => answer,
             None => answer(self.swarm.answer(member, request(asked)).await),
         }

@@ -39,4 +39,22 @@ pub struct Publicity {
     pub since_ms: u64,
     /// Whether the upstream has refused the last request for the repository without a login.
     pub is_private: bool,
+    /// The image of the tag whether it is public or not, with a time like `since_ms`.
+    #[serde(default)]
+    pub tagged: Option<(Digest, u64)>,
+    /// The image of the tag in the engine of its machine.
+    #[serde(default)]
+    pub in_engine: Option<Digest>,
+    /// The upstream's latest answer to the login of the request.
+    #[serde(default)]
+    pub consent: Option<Consent>,
+}
+
+/// The answer of a registry to one login for one repository. Of two, the greater one counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Consent {
+    /// In milliseconds since 1970.
+    pub at_ms: u64,
+    /// Whether it was a refusal.
+    pub is_refused: bool,
 }

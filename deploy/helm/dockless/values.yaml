@@ -3,7 +3,7 @@
 # The image of dockless, from a registry that the machines reach without this one, or imported on each of them.
 image:
   repository: dockless
-  tag: ""                 # if empty: the appVersion of the chart, or `latest` for the imported image `dockless`
+  tag: ""                 # if empty: the appVersion of the chart
   digest: ""              # sha256:..., instead of the tag
   pullPolicy: IfNotPresent
 imagePullSecrets: []
@@ -98,6 +98,8 @@ agents:
   names: []               # further names of the cluster in images; the host of the ingress is one already
   # Other registries to mirror, with the keys of `[[upstream]]`: [{ address: docker.io }], or [{ address: "*" }] for all
   upstreams: []
+  # Repositories of these whose images are imported by hand, such as [docker.io/library/app]. All machines share them
+  imported: []
   port: 5000              # on each machine; others get only health and metrics there
   peerPort: 5001          # on each machine, for the other agents
   dataDir: /var/lib/dockless-agent
@@ -118,7 +120,7 @@ agents:
   nodeSelector: {}
   tolerations: [{ operator: Exists }]
   affinity: {}
-  priorityClassName: ""
+  priorityClassName: system-node-critical   # other pods are evicted first, and make room for the agent
   podAnnotations: {}
   podLabels: {}
   podSecurityContext: {}

@@ -7,6 +7,7 @@
 mod chain;
 mod connect;
 pub(crate) mod download;
+mod election;
 mod file;
 mod first;
 mod guests;
@@ -38,6 +39,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use self::connect::{INTRODUCED_WITHIN, Links};
+use self::election::FetcherElection;
 use self::precedence::Precedence;
 use self::shared::SharedBlob;
 use self::upload_limit::UploadLimit;
@@ -59,6 +61,8 @@ pub struct Pieces {
     upload_limit: Option<Arc<UploadLimit>>,
     /// Lets spans that a reader waits for go before pieces.
     pub precedence: Precedence,
+    /// Decides which agent fetches content from its registry.
+    pub election: FetcherElection,
     directory: PathBuf,
     blobs: Mutex<HashMap<Digest, Weak<SharedBlob>>>,
     /// Wakes the review when an exchange begins.
@@ -86,6 +90,7 @@ impl Pieces {
         Arc::new(Self {
             upload_limit: peers.sharing.settings.upload_limit.map(limit),
             precedence: Precedence::default(),
+            election: FetcherElection::new(peers.clone()),
             chain: Mutex::new(Chain::new(seed(&peers))),
             peers,
             locator,

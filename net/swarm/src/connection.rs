@@ -506,7 +506,8 @@ impl Connection {
         let has_other_upstreams = self
             .running()
             .is_some_and(|running| running.peers.registry.upstream_names() != *self.upstreams.lock());
-        has_other_upstreams || self.accounts.is_misannounced()
+        // With the upstream `*`, an agent would drop its peers at the first pull from each registry.
+        (has_other_upstreams && !self.settings.is_agent) || self.accounts.is_misannounced()
     }
 
     pub(crate) fn pass_on_guests(&self, incoming: &mut Incoming) {

@@ -47,6 +47,7 @@ pub use joining::DETACH_FILE;
 pub use merge::effects::Forecast;
 pub use source::SwarmSource;
 pub use swarm::Swarm;
+pub use swarm::agents::Isolation;
 pub use swarm::stopping::LEFT_BEHIND_FILE;
 
 pub use dockless_accounts::{LOGIN_KEY_ROWS, NotCaughtUp, SharedAccounts};

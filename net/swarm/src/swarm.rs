@@ -1,6 +1,6 @@
 //! The type [`Swarm`]: the membership of a node, and what the rest of the node may ask of it.
 
-mod agents;
+pub(crate) mod agents;
 mod guests;
 mod jobs;
 mod names;

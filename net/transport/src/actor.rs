@@ -769,6 +769,7 @@ impl Actor {
     /// Connects to the addresses in the configuration.
     async fn dial_names(&mut self) {
         let mut names_others = false;
+        let mut named = Vec::new();
         for name in self.settings.bootstrap.clone() {
             let addresses = match tokio::net::lookup_host(&name).await {
                 Ok(addresses) => addresses,
@@ -787,6 +788,7 @@ impl Actor {
                 if self.shared.addresses.lock().contains(&address) {
                     continue;
                 }
+                named.push(address);
                 names_others |= !self.shared.own_key_at.lock().contains_key(&address);
                 let known = self.shared.members();
                 let is_known =
@@ -798,6 +800,7 @@ impl Actor {
                 }
             }
         }
+        self.shared.bootstrap.replace(named);
         self.shared.names_others.store(names_others, Ordering::Relaxed);
     }
 

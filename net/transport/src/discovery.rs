@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::actor;
+use crate::bootstrap::Unreached;
 use crate::congestion::CongestionControl;
 use crate::identity::peer_of;
 use crate::libp2p_links::Libp2pLinks;
@@ -146,6 +147,7 @@ impl Discovery {
             announced: Mutex::default(),
             own_key_at: Mutex::default(),
             names_others: AtomicBool::new(!settings.bootstrap.is_empty()),
+            bootstrap: Arc::default(),
             changed: watch::Sender::new(0),
             routes: Mutex::default(),
             usage: Mutex::default(),
@@ -190,6 +192,16 @@ impl Discovery {
     #[must_use]
     pub fn expects_members(&self) -> bool {
         self.shared.names_others.load(Ordering::Relaxed)
+    }
+
+    /// The addresses of the bootstrap names that lead neither to this node nor to a reachable member.
+    #[must_use]
+    pub fn unreached_addresses(&self) -> Vec<(SocketAddr, Unreached)> {
+        let mut reached =
+            self.select(|member| member.is_reachable().then(|| member.addresses.clone())).concat();
+        reached.extend(self.shared.addresses.lock().iter());
+        reached.extend(self.shared.own_key_at.lock().keys());
+        self.shared.bootstrap.all().into_iter().filter(|(address, _)| !reached.contains(address)).collect()
     }
 
     /// Removes the disconnected members for which `has_left` is true. A member that connects again is listed again.

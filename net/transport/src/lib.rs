@@ -8,6 +8,7 @@
 
 mod actor;
 mod addresses;
+mod bootstrap;
 mod certificate;
 mod channel;
 mod congestion;
@@ -32,6 +33,7 @@ mod tests;
 mod token;
 mod transport;
 
+pub use bootstrap::Unreached;
 pub use channel::{Accepted, SecureChannel};
 pub use discovery::{Discovery, StartError};
 pub use guest::{GuestStream, GuestToken, Issuer, Permit};

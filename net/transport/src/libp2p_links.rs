@@ -68,6 +68,7 @@ impl Libp2pLinks {
             guests,
             former: former.clone(),
             note: settings.note.clone(),
+            bootstrap: shared.bootstrap.clone(),
             congestion: shared.congestion.clone(),
         };
         let http = HttpStreams { http, clock: clock.clone(), shared: shared.clone() };

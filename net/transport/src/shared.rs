@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio_util::compat::FuturesAsyncReadCompatExt as _;
 use tokio_util::io::{InspectReader, InspectWriter};
 
+use crate::bootstrap::BootstrapAddresses;
 use crate::congestion::CongestionControl;
 use crate::member::Member;
 use crate::parting::PARTED_WITHIN;
@@ -35,6 +36,7 @@ pub(crate) struct Shared {
     pub(crate) own_key_at: Mutex<BTreeMap<SocketAddr, bool>>,
     /// Whether the bootstrap names may lead to another node than this one.
     pub(crate) names_others: AtomicBool,
+    pub(crate) bootstrap: Arc<BootstrapAddresses>,
     pub(crate) changed: watch::Sender<u64>,
     /// Members that exchange HTTP with this node over libp2p connections.
     pub(crate) routes: Mutex<HashMap<NodeId, Arc<Route>>>,

@@ -22,6 +22,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 use tokio_util::compat::{FuturesAsyncReadCompatExt as _, TokioAsyncReadCompatExt as _};
 
+use crate::bootstrap::BootstrapAddresses;
 use crate::certificate::{Certificates, HTTP_PROTOCOL, NOTE_PROTOCOL, node_behind};
 use crate::congestion::CongestionControl;
 use crate::guest::{GuestAcceptor, GuestStream};
@@ -81,6 +82,7 @@ pub(crate) struct Secure {
     /// Replaced secrets, with their certificates.
     pub(crate) former: Arc<Vec<(Certificates, Former)>>,
     pub(crate) note: SecretNote,
+    pub(crate) bootstrap: Arc<BootstrapAddresses>,
     pub(crate) congestion: Arc<CongestionControl>,
 }
 
@@ -124,7 +126,11 @@ impl Secure {
         // For hole punching both nodes dial, and one of them takes the role of the server.
         if matches!(point, ConnectedPoint::Dialer { role_override: Endpoint::Dialer, .. }) {
             let connector = TlsConnector::from(self.certificates.discovery);
-            let stream = connector.connect(self.certificates.name, socket).await?;
+            let connected = connector.connect(self.certificates.name, socket).await;
+            if let Some(address) = socket_address(point.get_remote_address()) {
+                self.bootstrap.note_handshake(address, connected.as_ref().err());
+            }
+            let stream = connected?;
             let node = node_behind(stream.get_ref().1.peer_certificates()).ok_or_else(unknown)?;
             let muxer = yamux::Config::default()
                 .upgrade_outbound(stream.compat(), "")

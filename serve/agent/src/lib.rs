@@ -7,12 +7,15 @@
 //! `passage.rs` lets a member answer its REST API and console.
 
 mod cluster;
+mod consent;
 mod copies;
 mod destination;
 mod forward;
+mod imported;
 mod memory;
 mod offline;
 mod passage;
+mod password;
 mod public;
 mod push;
 mod upstream;
@@ -31,7 +34,7 @@ use dockless_common::error::ApiError;
 use dockless_common::query::Query;
 use dockless_common::reply;
 use dockless_oci::endpoint::Endpoint;
-use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
+use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName, Tag};
 use dockless_registry::{Error, LinkMemory, RequestContext, STORED_HEADER, SourceError};
 use dockless_rest::agents::Publicity;
 use dockless_rest::node::ReceivedBytes;
@@ -44,6 +47,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
 pub use crate::destination::{Destination, Subject};
 use crate::memory::Memory;
 use crate::offline::Logins;
+use crate::password::PasswordHasher;
 pub use crate::public::PublicContent;
 
 /// How long a registry's consent counts for further requests, and so how long a revoked caller may still read layers.
@@ -59,6 +63,10 @@ const CONSENTS_MAX: usize = 10_000;
 /// it, which shows that it has asked the agent. It would pass over a `404`. An agent that cannot do its job sends `424`.
 const PROBE: &str =
     "/v2/dockless/probe/manifests/sha256:0000000000000000000000000000000000000000000000000000000000000000";
+
+/// How long the probe waits for an agent that is still looking for the others, and how often it checks.
+const PEERS_FOUND_WITHIN: Duration = Duration::from_secs(15);
+const PEERS_CHECKED_EVERY: Duration = Duration::from_millis(500);
 
 type Answer = Result<Response<ResponseBody>, ApiError>;
 
@@ -79,6 +87,11 @@ pub enum Location {
         copy: RepositoryName,
         /// Whether every client may read them.
         is_open: bool,
+    },
+    /// From the engines of the machines alone.
+    Imported {
+        /// The name of its copies here.
+        copy: RepositoryName,
     },
     /// From a registry that the members of this guest mirror.
     MirrorOfMembers {
@@ -119,8 +132,28 @@ pub trait Registries: Send + Sync {
     /// `is_local` makes it known.
     fn locate(&self, context: &RequestContext, is_local: bool) -> Option<Location>;
 
-    /// What other agents know about a tag or digest of `copy`.
-    async fn ask_agents(&self, copy: &RepositoryName, reference: &Reference) -> Vec<Publicity>;
+    /// What other agents know about a tag or digest of `copy`, and about the login with this hash.
+    async fn ask_agents(
+        &self,
+        copy: &RepositoryName,
+        reference: &Reference,
+        login: Option<&str>,
+    ) -> Vec<Publicity>;
+
+    /// Tells the other agents that the registry of `copy` has refused the login with this hash.
+    async fn announce_refusal(&self, copy: &RepositoryName, login: &str);
+
+    /// Whether there are other agents with which this one cannot share layers.
+    fn is_isolated(&self) -> bool;
+
+    /// The image that a shared engine of this machine has under a tag.
+    async fn in_engine(&self, copy: &RepositoryName, tag: &Tag) -> Option<Digest>;
+
+    /// Whether the upstream of `copy` has a `fresh_for`.
+    fn caches_tags(&self, copy: &RepositoryName) -> bool;
+
+    /// How long ago the upstream of `copy` has failed; `None` if it has answered since.
+    fn failed_ago(&self, copy: &RepositoryName) -> Option<Duration>;
 
     /// Where the content of the agent has come from.
     fn received(&self) -> ReceivedBytes;
@@ -172,6 +205,7 @@ pub struct Agent {
     registries: Arc<dyn Registries>,
     memory: Arc<Memory>,
     public: PublicContent,
+    passwords: PasswordHasher,
     /// Set on a guest.
     logins: Option<Logins>,
     /// When a registry last let a caller pull from a repository, by [`Agent::consent_key`], or the cluster a manifest.
@@ -185,16 +219,22 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// `file` keeps what the agent must know after a restart while its registries are down.
+    /// `file` keeps what the agent must know after a restart while its registries are down. Agents with the same
+    /// `shared_salt` recognise each other's logins; a guest has none.
     pub fn open(
         runtime: Runtime,
         registries: Arc<dyn Registries>,
         file: PathBuf,
+        shared_salt: Option<String>,
     ) -> BoxFuture<'static, Arc<Self>> {
         Box::pin(async move {
             let memory = Memory::open(runtime.clone(), file).await;
             Arc::new(Self {
                 public: PublicContent { memory: memory.clone(), registries: registries.clone() },
+                passwords: PasswordHasher::new(
+                    runtime.clone(),
+                    shared_salt.unwrap_or_else(|| memory.salt().to_owned()),
+                ),
                 memory,
                 logins: registries.is_guest().then(Logins::new),
                 consents: Lru::new(CONSENTS_MAX),
@@ -264,7 +304,7 @@ impl Agent {
                 return Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::Unsupported, message));
             }
             if path == PROBE {
-                return Err(self.probe());
+                return Err(self.probe().await);
             }
             let endpoint = dockless_v2::endpoint(path)?;
             let is_read = *call.method == Method::GET || *call.method == Method::HEAD;
@@ -348,7 +388,10 @@ impl Agent {
             (Some(Location::Upstream { copy, .. }), _) if is_read => {
                 Box::pin(self.read_upstream(call, endpoint, &copy)).await
             }
-            (Some(Location::Upstream { copy, .. }), _) => Err(mirrored(&copy)),
+            (Some(Location::Imported { copy }), _) if is_read => {
+                Box::pin(self.read_imported(call, endpoint, &copy)).await
+            }
+            (Some(Location::Upstream { copy, .. } | Location::Imported { copy }), _) => Err(mirrored(&copy)),
             (None, _) if is_read || self.registries.has_cluster() => {
                 let message =
                     "this agent does not mirror that registry: add it to `upstream`, or to `agent.names`";
@@ -359,31 +402,38 @@ impl Agent {
     }
 
     /// The response to [`PROBE`].
-    fn probe(&self) -> ApiError {
+    async fn probe(&self) -> ApiError {
+        let clock = &self.runtime.clock;
+        let until = clock.monotonic() + PEERS_FOUND_WITHIN;
+        while self.registries.is_isolated() && clock.monotonic() < until {
+            clock.sleep(PEERS_CHECKED_EVERY).await;
+        }
         let problems = self.runtime.problems.list();
-        if problems.iter().any(|problem| ["source", "agent"].contains(&problem.kind.code)) {
+        if self.registries.is_isolated()
+            || problems.iter().any(|problem| ["source", "agent"].contains(&problem.kind.code))
+        {
             let message = "this probe has reached an agent with a problem: see `dockless status`";
             return ApiError::new(StatusCode::FAILED_DEPENDENCY, ErrorCode::Unavailable, message);
         }
         ApiError::bad(ErrorCode::Unsupported, "this probe has reached an agent")
     }
 
-    fn consent_key(&self, copy: &RepositoryName, login: Option<(&str, &str)>) -> Digest {
+    fn consent_key(&self, copy: &RepositoryName, login: Option<&str>) -> Digest {
         Digest::sha256(format!("{} {copy} {login:?}", self.salt).as_bytes())
     }
 
-    fn note_consent(&self, copy: &RepositoryName, login: Option<(&str, &str)>) {
+    fn note_consent(&self, copy: &RepositoryName, login: Option<&str>) {
         self.consents.insert(self.consent_key(copy, login), self.runtime.clock.monotonic());
     }
 
-    fn note_refusal(&self, copy: &RepositoryName, login: Option<(&str, &str)>) {
+    fn note_refusal(&self, copy: &RepositoryName, login: Option<&str>) {
         self.consents.remove(&self.consent_key(copy, login));
     }
 
-    /// Whether the registry has let this caller pull from a repository within `time`.
-    fn has_consent(&self, copy: &RepositoryName, login: Option<(&str, &str)>, time: Duration) -> bool {
+    /// Whether the registry has let this caller pull from a repository within [`CONSENT_HOLDS`].
+    fn has_consent(&self, copy: &RepositoryName, login: Option<&str>) -> bool {
         let given = self.consents.get(&self.consent_key(copy, login));
-        given.is_some_and(|at| self.runtime.clock.monotonic() < at + time)
+        given.is_some_and(|at| self.runtime.clock.monotonic() < at + CONSENT_HOLDS)
     }
 }
 

@@ -1,5 +1,5 @@
 //! What an agent must know while its registries are down, also after a restart: the keys of the cluster's tokens, which
-//! content was public, and what the cluster has refused since. A guest also remembers who has pulled what.
+//! content was public, which logins were allowed, and what was refused since. A guest also remembers who has pulled what.
 //!
 //! Content is remembered by digest, because a repository may have become private since, and have new images.
 
@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_registry::access::TokenKey;
+use dockless_rest::agents::Consent;
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::{read_file, write_file_durable};
 use dockless_runtime::entropy::hex_id;
@@ -52,8 +53,11 @@ struct Stored {
     salt: String,
     /// Each with the time at which a member last allowed it, in milliseconds since 1970.
     pulls: Vec<(String, u64)>,
-    /// Public tags, each with its image and the time since which it is known to name that.
+    /// Tags, each with its image and the time since which it is known to name that.
     tags: Vec<(String, (Digest, u64))>,
+    /// Logins for repositories of mirrored registries, each with the time of the registry's latest answer.
+    allowed_logins: Vec<(String, u64)>,
+    refused_logins: Vec<(String, u64)>,
 }
 
 #[derive(Default)]
@@ -63,6 +67,9 @@ struct State {
     refused: LinkedHashSet<String>,
     pulls: LinkedHashMap<String, u64>,
     tags: LinkedHashMap<String, (Digest, u64)>,
+    allowed_logins: LinkedHashMap<String, u64>,
+    /// Apart from the allowed ones, which wrong passwords must not displace.
+    refused_logins: LinkedHashMap<String, u64>,
     is_changed: bool,
 }
 
@@ -92,7 +99,16 @@ impl Memory {
         let (public, refused) = (stored.public.into_iter().collect(), stored.refused.into_iter().collect());
         // The file also marks the data directory as that of an agent.
         let (pulls, tags) = (stored.pulls.into_iter().collect(), stored.tags.into_iter().collect());
-        let state = Mutex::new(State { keys, public, refused, pulls, tags, is_changed: true });
+        let state = Mutex::new(State {
+            keys,
+            public,
+            refused,
+            pulls,
+            tags,
+            allowed_logins: stored.allowed_logins.into_iter().collect(),
+            refused_logins: stored.refused_logins.into_iter().collect(),
+            is_changed: true,
+        });
         let salt = if stored.salt.is_empty() { hex_id(&*runtime.entropy, 16) } else { stored.salt };
         let memory =
             Arc::new(Self { runtime: runtime.clone(), file, salt, state, saving: Default::default() });
@@ -139,17 +155,12 @@ impl Memory {
         state.is_changed |= was_there;
     }
 
-    /// The image of a public tag, and since when. The ledger may lack it, for instance on a full disk.
-    pub(crate) fn public_tag(&self, copy: &RepositoryName, tag: &Tag) -> Option<(Digest, u64)> {
+    /// The image of a tag, and since when. The ledger may lack it, for instance on a full disk.
+    pub(crate) fn tag(&self, copy: &RepositoryName, tag: &Tag) -> Option<(Digest, u64)> {
         self.state.lock().tags.get(&entry(copy, tag)).cloned()
     }
 
-    pub(crate) fn note_public_tag(
-        &self,
-        copy: &RepositoryName,
-        tag: &Tag,
-        (digest, since_ms): (Digest, u64),
-    ) {
+    pub(crate) fn note_tag(&self, copy: &RepositoryName, tag: &Tag, (digest, since_ms): (Digest, u64)) {
         let (mut state, key) = (self.state.lock(), entry(copy, tag));
         let known_ms =
             state.tags.to_back(&key).filter(|(known, _)| *known == digest).map(|(_, known_ms)| *known_ms);
@@ -162,7 +173,7 @@ impl Memory {
         }
     }
 
-    pub(crate) fn forget_public_tag(&self, copy: &RepositoryName, tag: &Tag) {
+    pub(crate) fn forget_tag(&self, copy: &RepositoryName, tag: &Tag) {
         let mut state = self.state.lock();
         let was_there = state.tags.remove(&entry(copy, tag)).is_some();
         state.is_changed |= was_there;
@@ -187,6 +198,31 @@ impl Memory {
         let mut state = self.state.lock();
         let was_there = state.refused.remove(&entry(copy, digest));
         state.is_changed |= was_there;
+    }
+
+    /// The registry's latest answer to the login with this hash.
+    pub(crate) fn consent(&self, copy: &RepositoryName, login: &str) -> Option<Consent> {
+        let key = entry(copy, &login);
+        let state = self.state.lock();
+        let refusal = state.refused_logins.get(&key).map(|&at_ms| Consent { at_ms, is_refused: true });
+        refusal.or(state.allowed_logins.get(&key).map(|&at_ms| Consent { at_ms, is_refused: false }))
+    }
+
+    pub(crate) fn note_consent(&self, copy: &RepositoryName, login: &str, consent: Consent) {
+        let key = entry(copy, &login);
+        let state = &mut *self.state.lock();
+        let (logins, others) = if consent.is_refused {
+            (&mut state.refused_logins, &mut state.allowed_logins)
+        } else {
+            (&mut state.allowed_logins, &mut state.refused_logins)
+        };
+        others.remove(&key);
+        let earlier_ms = logins.insert(key, consent.at_ms);
+        if logins.len() > ENTRIES_MAX {
+            logins.pop_front();
+        }
+        state.is_changed |= earlier_ms
+            .is_none_or(|at_ms| at_ms / CONFIRMATION_SAVED_MS != consent.at_ms / CONFIRMATION_SAVED_MS);
     }
 
     pub(crate) fn salt(&self) -> &str {
@@ -237,9 +273,20 @@ impl Memory {
             }
             let keys = state.keys.iter().map(ToString::to_string).collect();
             let [public, refused] = [&state.public, &state.refused].map(|set| set.iter().cloned().collect());
-            let pulls = state.pulls.iter().map(|(key, at_ms)| (key.clone(), *at_ms)).collect();
+            let [pulls, allowed_logins, refused_logins] =
+                [&state.pulls, &state.allowed_logins, &state.refused_logins]
+                    .map(|times| times.clone().into_iter().collect());
             let tags = state.tags.iter().map(|(key, image)| (key.clone(), image.clone())).collect();
-            Stored { keys, public, refused, salt: self.salt.clone(), pulls, tags }
+            Stored {
+                keys,
+                public,
+                refused,
+                salt: self.salt.clone(),
+                pulls,
+                tags,
+                allowed_logins,
+                refused_logins,
+            }
         };
         let (disk, path) = (self.runtime.disk.clone(), self.file.clone());
         let write = move || -> io::Result<()> {
@@ -285,15 +332,12 @@ mod tests {
             assert!(open().await.was_refused(&other, &digest));
 
             memory.note_public(&copy, &digest);
-            memory.note_public_tag(&copy, &tag, (digest.clone(), 7));
-            memory.note_public_tag(&copy, &tag, (digest.clone(), 9));
+            memory.note_tag(&copy, &tag, (digest.clone(), 7));
+            memory.note_tag(&copy, &tag, (digest.clone(), 9));
             memory.save().await;
             let again = open().await;
             assert!(again.was_public(&copy, &digest) && !again.was_public(&other, &digest));
-            assert_eq!(
-                (again.public_tag(&copy, &tag), again.public_tag(&other, &tag)),
-                (Some((digest, 9)), None)
-            );
+            assert_eq!((again.tag(&copy, &tag), again.tag(&other, &tag)), (Some((digest, 9)), None));
         });
     }
 }

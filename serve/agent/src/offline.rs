@@ -3,10 +3,8 @@
 //! A guest has no accounts, so it knows a user by their credentials, of which it stores a slow hash. Clients get a new
 //! token for each pull, so the guest answers these requests itself while no member does.
 
-use std::num::NonZeroU32;
 use std::time::Duration;
 
-use aws_lc_rs::pbkdf2;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
@@ -18,7 +16,7 @@ use dockless_common::error::ApiError;
 use dockless_common::query::Query;
 use dockless_common::reply;
 use dockless_oci::endpoint::Endpoint;
-use dockless_oci::{Digest, RepositoryName, hex};
+use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::Credentials;
 use dockless_runtime::Lru;
 use dockless_runtime::entropy::hex_id;
@@ -27,12 +25,6 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri, header};
 use serde::Deserialize;
 
 use crate::{Agent, Answer, copies, forward};
-
-/// The iterations of PBKDF2 with HMAC-SHA256 that OWASP recommends. They take about 0.1 s.
-const ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).expect("it is not zero");
-
-/// The number of credentials whose hashes are cached.
-const HASHES_MAX: usize = 1_000;
 
 /// The number of remembered tokens. Each pull gets one.
 const SESSIONS_MAX: usize = 10_000;
@@ -71,15 +63,12 @@ struct Session {
 
 /// The logins that a guest has seen since its start.
 pub(crate) struct Logins {
-    hashes: Lru<Digest, Login>,
-    /// Held while a hash is computed, so that wrong passwords occupy one core at most.
-    hashing: futures_util::lock::Mutex<()>,
     sessions: Lru<Digest, Session>,
 }
 
 impl Logins {
     pub(crate) fn new() -> Self {
-        Self { hashes: Lru::new(HASHES_MAX), hashing: Default::default(), sessions: Lru::new(SESSIONS_MAX) }
+        Self { sessions: Lru::new(SESSIONS_MAX) }
     }
 }
 
@@ -259,33 +248,8 @@ impl Agent {
 
     /// The login of credentials in the form of an `Authorization`.
     async fn hash(&self, secret: &str) -> Option<Login> {
-        let (logins, cached) =
-            (self.logins.as_ref()?, Digest::sha256(format!("{} {secret}", self.salt).as_bytes()));
-        if let Some(login) = logins.hashes.get(&cached) {
-            return Some(login);
-        }
-        let _alone = logins.hashing.lock().await;
-        if let Some(login) = logins.hashes.get(&cached) {
-            return Some(login);
-        }
-        let (salt, secret) = (self.memory.salt().to_owned(), secret.to_owned());
-        // Simulated nodes have no secrets.
-        let is_simulated = dockless_runtime::simulation::ambient::current().is_some();
-        let iterations = if is_simulated { NonZeroU32::MIN } else { ITERATIONS };
-        let derive = move || {
-            let mut hash = [0; 16];
-            pbkdf2::derive(
-                pbkdf2::PBKDF2_HMAC_SHA256,
-                iterations,
-                salt.as_bytes(),
-                secret.as_bytes(),
-                &mut hash,
-            );
-            Login(hex::encode(&hash))
-        };
-        let login = self.runtime.blocking("hash a password", derive).await.ok()?;
-        logins.hashes.insert(cached, login.clone());
-        Some(login)
+        self.logins.as_ref()?;
+        self.passwords.hash(secret).await.map(Login)
     }
 }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use dockless_oci::manifest::ParsedManifest;
-use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::{Registry, SourceError};
 use dockless_rest::agents::Publicity;
 
@@ -23,9 +23,18 @@ fn whole_repository() -> Digest {
 }
 
 impl PublicContent {
-    /// What this agent knows, for itself or for another one.
-    #[must_use]
-    pub fn publicity(&self, registry: &Registry, copy: &RepositoryName, reference: &Reference) -> Publicity {
+    /// What this agent knows, for itself or for another one. `login` is the hash of a client's.
+    pub async fn publicity(
+        &self,
+        registry: &Registry,
+        copy: &RepositoryName,
+        reference: &Reference,
+        login: Option<&str>,
+    ) -> Publicity {
+        let in_engine = match reference {
+            Reference::Tag(tag) => self.registries.in_engine(copy, tag).await,
+            Reference::Digest(_) => None,
+        };
         let in_ledger = |tag| {
             let view = registry.stored().view().ok()?;
             let digest = view.tag(copy, tag).ok()??;
@@ -33,7 +42,7 @@ impl PublicContent {
             Some((digest, since_ms.unwrap_or(0)))
         };
         let known = match reference {
-            Reference::Tag(tag) => match (in_ledger(tag), self.memory.public_tag(copy, tag)) {
+            Reference::Tag(tag) => match (in_ledger(tag), self.memory.tag(copy, tag)) {
                 (Some(stored), Some(confirmed)) if stored.0 == confirmed.0 => Some(stored.max(confirmed)),
                 (stored, confirmed) => stored.or(confirmed),
             },
@@ -42,26 +51,23 @@ impl PublicContent {
         let is_public = |(digest, _): &(Digest, u64)| {
             copies::is_part_of(registry, copy, digest, |whole| self.memory.was_public(copy, whole))
         };
-        let (public, since_ms) = known.filter(is_public).unzip();
+        let (public, since_ms) = known.clone().filter(is_public).unzip();
         let is_private = self.memory.was_refused(copy, &whole_repository());
-        Publicity { public, since_ms: since_ms.unwrap_or(0), is_private }
+        let consent = login.and_then(|login| self.memory.consent(copy, login));
+        Publicity { public, since_ms: since_ms.unwrap_or(0), is_private, tagged: known, in_engine, consent }
     }
 
-    /// The public content of a tag or digest, according to this agent, or else to the others.
-    pub(crate) async fn find(
+    /// Remembers and returns the public content of a tag or digest in the answers of agents.
+    pub(crate) fn adopt(
         &self,
-        registry: &Registry,
         copy: &RepositoryName,
         reference: &Reference,
+        answers: &[Publicity],
     ) -> Option<Digest> {
-        let own = self.publicity(registry, copy, reference);
-        if own.public.is_some() || own.is_private {
-            return own.public;
-        }
-        let (digest, since_ms) = newest(reference, self.registries.ask_agents(copy, reference).await)?;
+        let (digest, since_ms) = newest(reference, answers.to_vec())?;
         self.memory.note_public(copy, &digest);
         if let Reference::Tag(tag) = reference {
-            self.memory.note_public_tag(copy, tag, (digest.clone(), since_ms));
+            self.memory.note_tag(copy, tag, (digest.clone(), since_ms));
         }
         Some(digest)
     }
@@ -86,14 +92,20 @@ impl PublicContent {
     }
 
     /// Asks the registry about an image that an engine of this machine has got without the agent.
-    pub async fn learn(&self, copy: &RepositoryName, tag: &Tag, digest: Digest) {
-        if self.memory.was_refused(copy, &whole_repository()) || self.memory.public_tag(copy, tag).is_some() {
+    pub async fn learn(&self, copy: &RepositoryName, name: &Reference, digest: Digest) {
+        let is_known = match name {
+            Reference::Tag(tag) => self.memory.tag(copy, tag).is_some(),
+            Reference::Digest(_) => self.memory.was_public(copy, &digest),
+        };
+        if is_known || self.memory.was_refused(copy, &whole_repository()) {
             return;
         }
         match self.registries.serves(copy, &format!("manifests/{digest}"), Asker::Anonymous).await {
             Ok(true) => {
                 self.memory.note_public(copy, &digest);
-                self.memory.note_public_tag(copy, tag, (digest, 0));
+                if let Reference::Tag(tag) = name {
+                    self.memory.note_tag(copy, tag, (digest, 0));
+                }
             }
             Err(SourceError::Denied(_)) => self.memory.note_refused(copy, &whole_repository()).await,
             Ok(false) | Err(_) => {}
@@ -123,7 +135,7 @@ mod tests {
         let public = |digest: &Digest, since_ms| Publicity {
             public: Some(digest.clone()),
             since_ms,
-            is_private: false,
+            ..Publicity::default()
         };
         let answers = vec![public(&new, 9), Publicity::default(), public(&old, 2)];
         assert_eq!(newest(&tag, answers.clone()), Some((new, 9)));

@@ -8,13 +8,17 @@ use dockless_common::error::ApiError;
 use dockless_oci::endpoint::Endpoint;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
 use dockless_registry::{Credentials, Error, SourceError};
-use dockless_runtime::timeout;
+use dockless_rest::agents::Consent;
+use dockless_runtime::{BoxFuture, timeout};
 use http::{StatusCode, header};
 
-use crate::{Agent, Answer, Asker, CONSENT_HOLDS, REVALIDATION_TIMEOUT, copies};
+use crate::{Agent, Answer, Asker, REVALIDATION_TIMEOUT, copies};
 
-/// How long a login still counts while its registry is down: as long as the tokens of a cluster.
-const LOGIN_HOLDS: Duration = Duration::from_secs(15 * 60);
+/// How long a pull that can do without it waits for a registry that has failed last time.
+const RECOVERED_WITHIN: Duration = Duration::from_millis(400);
+
+/// For this long after a failure, a registry is not asked about digests, so that one pull waits only once.
+const FAILURE_HOLDS: Duration = Duration::from_secs(5);
 
 /// After this time without an answer of the registry, the agent finds out whether it can do without one.
 const ASK_AGENTS_AFTER: Duration = Duration::from_secs(2);
@@ -63,109 +67,205 @@ impl Agent {
         endpoint: &Endpoint,
         copy: &RepositoryName,
     ) -> Answer {
-        let shown = credentials(call.headers);
-        let login = match &shown {
+        let login = match credentials(call.headers) {
             Ok(Credentials::Basic { user, password }) if is_for_mirror(call) => {
-                Some((user.as_str(), password.as_str()))
+                let hash = self.passwords.hash(&format!("{user}:{password}")).await;
+                hash.map(|hash| ClientLogin { user, password, hash })
             }
             _ => None,
         };
-        let mut is_public = self.has_consent(copy, None, CONSENT_HOLDS);
-        let has_consent = is_public || self.has_consent(copy, login, CONSENT_HOLDS);
-        if !has_consent {
-            match Box::pin(self.check(call, endpoint, copy, login)).await? {
+        let hash = login.as_ref().map(|login| login.hash.as_str());
+        let tag = copies::tag(endpoint);
+        let mut is_public = self.has_consent(copy, None);
+        // The registry is asked for the tag anyway, and one request answers both.
+        let resolves_tag = tag.is_some() && !self.registries.caches_tags(copy);
+        if resolves_tag || !(is_public || self.has_consent(copy, hash)) {
+            match Box::pin(self.check(call, endpoint, copy, login.as_ref())).await? {
                 Verdict::Allowed { is_for_all } => is_public = is_for_all,
                 Verdict::Stale(digest) => return self.serve_in_outage(call, endpoint, copy, &digest).await,
             }
         }
-        let (tag, served) = (copies::tag(endpoint), copies::serve(call, endpoint, copy).await);
-        // The consent is older than the outage, and only another agent knows the tag.
-        if let (Err(error), Some(tag)) = (&served, &tag)
-            && error.status.is_server_error()
-            && is_public
-            && let Some(digest) = self.public.find(call.registry, copy, &Reference::Tag(tag.clone())).await
-        {
-            return self.serve_in_outage(call, endpoint, copy, &digest).await;
-        }
-        if let (Err(error), Some(tag)) = (&served, &tag)
-            && error.status == StatusCode::NOT_FOUND
-        {
-            self.memory.forget_public_tag(copy, tag);
+        let served = copies::serve(call, endpoint, copy).await;
+        if let (Err(error), Some(tag)) = (&served, &tag) {
+            if error.status == StatusCode::NOT_FOUND {
+                self.memory.forget_tag(copy, tag);
+            }
+            // The consent is older than the outage, and only another agent knows the tag.
+            if error.status.is_server_error()
+                && !resolves_tag
+                && let Fallback::Content(digest) = Box::pin(self.fallback(call, endpoint, copy, hash)).await
+            {
+                return self.serve_in_outage(call, endpoint, copy, &digest).await;
+            }
         }
         let response = served?;
-        if is_public && let Some(digest) = copies::digest_in(response.headers()) {
-            self.memory.note_public(copy, &digest);
+        if let Some(digest) = copies::digest_in(response.headers()) {
+            if is_public {
+                self.memory.note_public(copy, &digest);
+            }
             if let Some(tag) = tag {
                 let is_confirmed = !response.headers().contains_key(header::WARNING);
                 let confirmed_ms = if is_confirmed { self.runtime.clock.unix_ms() } else { 0 };
-                self.memory.note_public_tag(copy, &tag, (digest, confirmed_ms));
+                self.memory.note_tag(copy, &tag, (digest, confirmed_ms));
             }
         }
         Ok(response)
     }
 
-    /// Asks the registry whether it would serve this request.
+    /// Asks the registry whether it would serve this request, and the other agents if it does not answer.
     async fn check(
         &self,
         call: &Call<'_>,
         endpoint: &Endpoint,
         copy: &RepositoryName,
-        login: Option<(&str, &str)>,
+        login: Option<&ClientLogin>,
     ) -> Result<Verdict, ApiError> {
-        let (clock, path) = (&*self.runtime.clock, path_to_check(call, endpoint, copy)?);
-        let (tag, known) = (copies::tag(endpoint), copies::digest(call, endpoint, copy));
-        let asker = login.map_or(Asker::Anonymous, |(user, password)| Asker::Client { user, password });
-        let mut asking = self.registries.serves(copy, &path, asker);
-        let early = timeout(clock, ASK_AGENTS_AFTER, &mut asking).await.ok();
-        let stale = match (&early, tag.clone().map(Reference::Tag).or(known.clone().map(Reference::Digest))) {
-            (Some(Ok(_) | Err(SourceError::Denied(_))), _) | (_, None) => None,
-            _ if known.is_some() && login.is_some() && self.has_consent(copy, login, LOGIN_HOLDS) => {
-                known.clone()
+        let clock = &*self.runtime.clock;
+        let hash = login.map(|login| login.hash.as_str());
+        // How long the registry is asked alone, and how long after a fallback was found.
+        let (alone_for, then_for) = match self.registries.failed_ago(copy) {
+            None => (ASK_AGENTS_AFTER, REVALIDATION_TIMEOUT - ASK_AGENTS_AFTER),
+            Some(ago) if ago < FAILURE_HOLDS && copies::tag(endpoint).is_none() => {
+                (Duration::ZERO, Duration::ZERO)
             }
-            (_, Some(reference)) => self.public.find(call.registry, copy, &reference).await,
+            Some(_) => (RECOVERED_WITHIN, Duration::ZERO),
         };
-        let late = |_| Err(SourceError::Unavailable("no answer in time".to_owned()));
-        let found = match (early, &stale) {
-            (Some(found), _) => found,
-            (None, Some(_)) => {
-                timeout(clock, REVALIDATION_TIMEOUT - ASK_AGENTS_AFTER, asking).await.unwrap_or_else(late)
+        let mut asking = self.ask_registry(copy, path_to_check(call, endpoint, copy)?, login.cloned());
+        let mut answer =
+            if alone_for.is_zero() { None } else { timeout(clock, alone_for, &mut asking).await.ok() };
+        let mut fallback = Fallback::None;
+        if !matches!(answer, Some(Ok(_) | Err(SourceError::Denied(_)))) {
+            fallback = self.fallback(call, endpoint, copy, hash).await;
+        }
+        if answer.is_none() && fallback == Fallback::None {
+            answer = Some(asking.await);
+        } else if answer.is_none() && !alone_for.is_zero() {
+            answer = timeout(clock, then_for, &mut asking).await.ok();
+            if answer.is_none() && then_for.is_zero() {
+                // A registry that is back, but slow, ends its outage with this answer.
+                self.runtime.spawn("check of a registry", async move { drop(asking.await) });
             }
-            (None, None) => asking.await,
-        };
-        match (found, stale) {
+        }
+        match (
+            answer.unwrap_or_else(|| Err(SourceError::Unavailable("no answer in time".to_owned()))),
+            fallback,
+        ) {
             // A list may be open although the images are not.
             (Ok(true), _) if matches!(endpoint, Endpoint::Tags { .. } | Endpoint::Referrers { .. }) => {
                 Ok(Verdict::Allowed { is_for_all: false })
             }
             (Ok(true), _) => {
-                self.note_consent(copy, login);
-                if login.is_none() {
-                    self.public.note_repository(call.registry, copy, true).await;
+                self.note_consent(copy, hash);
+                match hash {
+                    Some(hash) => self.memory.note_consent(
+                        copy,
+                        hash,
+                        Consent { at_ms: clock.unix_ms(), is_refused: false },
+                    ),
+                    None => self.public.note_repository(call.registry, copy, true).await,
                 }
                 Ok(Verdict::Allowed { is_for_all: login.is_none() })
             }
             (Ok(false), _) => {
-                tag.inspect(|tag| self.memory.forget_public_tag(copy, tag));
+                if let Some(tag) = copies::tag(endpoint) {
+                    self.memory.forget_tag(copy, &tag);
+                    if copies::digest(call, endpoint, copy).is_some() {
+                        // Deletes the copy of the tag, which an outage would bring back.
+                        let _ = call.registry.resolver().refresh(copy, &Reference::Tag(tag)).await;
+                    }
+                }
                 Err(unknown(endpoint).into())
             }
             (Err(SourceError::Denied(_)), _) => {
-                self.note_refusal(copy, login);
-                if login.is_none() {
-                    tag.inspect(|tag| self.memory.forget_public_tag(copy, tag));
-                    known.inspect(|digest| self.memory.forget_public(copy, digest));
-                    self.public.note_repository(call.registry, copy, false).await;
-                }
+                self.on_denial(call, endpoint, copy, hash).await;
                 Err(refusal(copy, is_for_mirror(call), login.is_some()))
             }
-            (Err(_), Some(digest)) => Ok(Verdict::Stale(digest)),
+            (Err(SourceError::Superseded(why)), _) => Err(Error::Unavailable(why).into()),
+            (Err(_), Fallback::Content(digest)) => Ok(Verdict::Stale(digest)),
             // containerd sends its login only after a challenge.
-            (Err(_), None) if known.is_some() && login.is_none() && is_for_mirror(call) => {
-                Err(refusal(copy, true, false))
-            }
-            (Err(error), None) => Err(Error::Unavailable(format!(
+            (Err(_), Fallback::NeedsLogin) => Err(refusal(copy, true, false)),
+            (Err(error), Fallback::None) => Err(Error::Unavailable(format!(
                 "its registry does not say who may pull from {copy}: {error}"
             ))
             .into()),
+        }
+    }
+
+    /// [`Registries::serves`](crate::Registries::serves) as a future that can outlive the client's request.
+    fn ask_registry(
+        &self,
+        copy: &RepositoryName,
+        path: String,
+        login: Option<ClientLogin>,
+    ) -> BoxFuture<'static, Result<bool, SourceError>> {
+        let registries = self.registries.clone();
+        let copy = copy.clone();
+        Box::pin(async move {
+            let asker = match &login {
+                Some(ClientLogin { user, password, .. }) => Asker::Client { user, password },
+                None => Asker::Anonymous,
+            };
+            registries.serves(&copy, &path, asker).await
+        })
+    }
+
+    /// Ends what the registry had allowed the login with this hash, or else everybody.
+    async fn on_denial(
+        &self,
+        call: &Call<'_>,
+        endpoint: &Endpoint,
+        copy: &RepositoryName,
+        login: Option<&str>,
+    ) {
+        if let Some(login) = login {
+            // A login may lack the permission for lists alone.
+            if !matches!(endpoint, Endpoint::Tags { .. }) {
+                self.end_consent(copy, login).await;
+                self.registries.announce_refusal(copy, login).await;
+            }
+            return;
+        }
+        self.note_refusal(copy, None);
+        copies::tag(endpoint).inspect(|tag| self.memory.forget_tag(copy, tag));
+        copies::digest(call, endpoint, copy).inspect(|digest| self.memory.forget_public(copy, digest));
+        self.public.note_repository(call.registry, copy, false).await;
+    }
+
+    /// What this agent and the others know for a request whose registry is down.
+    async fn fallback(
+        &self,
+        call: &Call<'_>,
+        endpoint: &Endpoint,
+        copy: &RepositoryName,
+        login: Option<&str>,
+    ) -> Fallback {
+        let reference = match (copies::tag(endpoint), copies::digest(call, endpoint, copy)) {
+            (Some(tag), _) => Reference::Tag(tag),
+            (None, Some(digest)) => Reference::Digest(digest),
+            (None, None) => return Fallback::None,
+        };
+        let own = self.public.publicity(call.registry, copy, &reference, login).await;
+        if let Some(digest) = own.public {
+            return Fallback::Content(digest);
+        }
+        let mut answers = self.registries.ask_agents(copy, &reference, login).await;
+        answers.push(own);
+        if let Some(digest) = self.public.adopt(copy, &reference, &answers) {
+            return Fallback::Content(digest);
+        }
+        let confirmed =
+            answers.iter().filter_map(|answer| answer.tagged.clone()).max_by_key(|(_, since_ms)| *since_ms);
+        let in_engine = answers.iter().rev().find_map(|answer| Some((answer.in_engine.clone()?, 0)));
+        let Some((digest, since_ms)) = confirmed.or(in_engine) else { return Fallback::None };
+        match login {
+            None if is_for_mirror(call) => Fallback::NeedsLogin,
+            Some(login) if self.adopt_consent(copy, login, &answers) => {
+                if let Reference::Tag(tag) = &reference {
+                    self.memory.note_tag(copy, tag, (digest.clone(), since_ms));
+                }
+                Fallback::Content(digest)
+            }
+            _ => Fallback::None,
         }
     }
 
@@ -185,6 +285,23 @@ impl Agent {
         }
         Ok(response)
     }
+}
+
+/// A client's login for a mirrored registry. Only its hash outlives the request to that registry.
+#[derive(Clone)]
+struct ClientLogin {
+    user: String,
+    password: String,
+    hash: String,
+}
+
+/// What a client can get without its registry.
+#[derive(PartialEq, Eq)]
+enum Fallback {
+    Content(Digest),
+    /// A login may have consent for the content.
+    NeedsLogin,
+    None,
 }
 
 enum Verdict {

@@ -18,7 +18,7 @@ use crate::driver::{Driver, EngineTraits, Image};
 use crate::hidden::HiddenNames;
 use crate::lists::Lists;
 use crate::load::{Load, LoadError};
-use crate::name::candidates;
+use crate::name::{EngineName, Version, candidates};
 use crate::resources::Resources;
 use crate::search::Search;
 use crate::settings::{EngineSettings, Share};
@@ -253,6 +253,34 @@ fn blob<'a>(
 }
 
 impl Engine {
+    /// The names of containerd's images, each as the request with which it pulls one from a mirror, and its manifest.
+    ///
+    /// # Errors
+    /// If the engine does not list them.
+    pub async fn pulled_images(&self) -> Result<Vec<(RequestContext, Reference, Digest)>, SourceError> {
+        let driver = self.current.driver().await?;
+        let images = self.noted(&driver, self.lists.list(&driver).await)?.images()?;
+        let tagged = Tagged::new(&images, driver.traits().names_local);
+        let mut pulled = Vec::new();
+        for image in images.iter() {
+            for EngineName { repository, version } in image.parsed_names() {
+                if self.share.allows(&tagged.ruled(&repository))
+                    && let Some((host, path)) = repository.split_once('/')
+                    && let Ok(path) = RepositoryName::parse(path)
+                {
+                    let context =
+                        RequestContext { namespace: Some(host.into()), ..RequestContext::by_owner(&path) };
+                    let name = match version {
+                        Version::Tag(tag) => Reference::Tag(tag),
+                        Version::Digest(digest) => Reference::Digest(digest),
+                    };
+                    pulled.push((context, name, image.id.clone()));
+                }
+            }
+        }
+        Ok(pulled)
+    }
+
     /// Whether it is a containerd whose blobs are read from its own files, so that a second copy is needless.
     pub async fn keeps_blobs(&self) -> bool {
         self.current.driver().await.is_ok_and(|driver| driver.keeps_blobs())

@@ -61,6 +61,12 @@ impl UpstreamAddress {
         }
     }
 
+    /// Whether it is the registry that its name says, and no proxy for it.
+    #[must_use]
+    pub fn is_registry_itself(&self) -> bool {
+        self.host().replace(':', "_") == self.name && self.url.path() == "/"
+    }
+
     /// Scheme, host and port.
     #[must_use]
     pub fn origin(&self) -> String {

@@ -9,6 +9,7 @@ use dockless_oci::RepositoryName;
 use dockless_runtime::{Runtime, timeout};
 use http::Method;
 use parking_lot::Mutex;
+use reqwest::Response;
 
 use crate::client::{Request, UpstreamClient, is_web_page};
 use crate::contact::Outcome;
@@ -41,6 +42,8 @@ pub struct CallerCheck {
     registry: Arc<UpstreamRegistry>,
     anonymous: UpstreamClient,
     is_silent: AtomicBool,
+    /// When a request last failed or was begun in an outage; `None` after an answer.
+    failed_at: Mutex<Option<Duration>>,
     /// The repository and path of the last request, which is repeated during an outage.
     last: Mutex<Option<(String, String)>>,
 }
@@ -59,6 +62,7 @@ impl Drop for Waiting<'_> {
             is_silent.store(false, Ordering::Relaxed);
         } else if anonymous.runtime.clock.monotonic() >= self.since + SILENT_AFTER {
             is_silent.store(true, Ordering::Relaxed);
+            self.check.note_failure();
             if !matches!(registry.client.contact.get(), Outcome::Outage(_)) {
                 registry.client.unavailable("does not answer");
             }
@@ -78,8 +82,15 @@ impl CallerCheck {
         metrics: &UpstreamMetrics,
     ) -> Result<Self, UpstreamSetupError> {
         let settings = Settings { accounts: Vec::new(), account_files: None, identity: None, ..settings };
-        let anonymous = UpstreamClient::new(runtime, settings, metrics.of_others())?;
-        Ok(Self { registry, anonymous, is_silent: AtomicBool::new(false), last: Mutex::default() })
+        let anonymous =
+            UpstreamClient::new(runtime, settings, metrics.of_others())?.anticipating_challenges();
+        Ok(Self {
+            registry,
+            anonymous,
+            is_silent: AtomicBool::new(false),
+            failed_at: Mutex::default(),
+            last: Mutex::default(),
+        })
     }
 
     /// Whether the registry has `path`, such as `manifests/latest`, for `asker`. If it has it for a client and not for
@@ -96,7 +107,11 @@ impl CallerCheck {
         let Some(name) = self.registry.remote_name(repository) else { return Ok(false) };
         let own = &self.registry.client;
         let caller = match asker {
-            Asker::Anonymous => return self.ask(&self.anonymous, &name, path).await,
+            Asker::Anonymous => {
+                let is_served = self.ask(&self.anonymous, &name, path).await?;
+                own.share_anonymous_token(&self.anonymous, &name);
+                return Ok(is_served);
+            }
             Asker::Node => return self.ask(own, &name, path).await,
             Asker::Client(account) => self.anonymous.for_caller(account),
         };
@@ -110,16 +125,26 @@ impl CallerCheck {
         Ok(true)
     }
 
+    /// How long ago the registry was last tried in vain; `None` if it has answered since.
+    pub fn failed_ago(&self) -> Option<Duration> {
+        Some(self.anonymous.runtime.clock.monotonic().saturating_sub((*self.failed_at.lock())?))
+    }
+
+    fn note_failure(&self) {
+        *self.failed_at.lock() = Some(self.anonymous.runtime.clock.monotonic());
+    }
+
     /// Finds out whether the registry answers, unless it did so last time.
     pub async fn look(&self) {
-        if !matches!(self.registry.client.contact.get(), Outcome::None | Outcome::Outage(_)) {
+        let has_answered = !matches!(self.registry.client.contact.get(), Outcome::None | Outcome::Outage(_));
+        if has_answered && self.failed_ago().is_none() {
             return;
         }
         // A registry may answer `/v2/` while it fails every pull.
         let (client, last) = (&self.anonymous, self.last.lock().clone());
         let asking = async {
             match &last {
-                Some((name, path)) => send(client, name, path).await,
+                Some((name, path)) => Ok(send(client, name, path).await?.is_some()),
                 None => match client.exchange(&Request::ping()).await?.status() {
                     status if status.is_server_error() => {
                         Err(client.unavailable(&format!("answers {status}")))
@@ -135,12 +160,21 @@ impl CallerCheck {
     /// Ends the problem of a registry that nobody needs any more.
     pub fn forget(&self) {
         self.registry.client.contact.set(Outcome::None);
+        *self.failed_at.lock() = None;
         self.is_silent.store(false, Ordering::Relaxed);
     }
 
     async fn ask(&self, client: &UpstreamClient, name: &str, path: &str) -> Result<bool, SourceError> {
         *self.last.lock() = Some((name.to_owned(), path.to_owned()));
-        let (mut asking, clock) = (Box::pin(self.watch(send(client, name, path))), &*client.runtime.clock);
+        if self.failed_ago().is_some() {
+            // The caller may not wait for the result.
+            self.note_failure();
+        }
+        let clock = &*client.runtime.clock;
+        let mut asking = Box::pin(self.watch(async {
+            let answer = send(client, name, path).await?;
+            Ok(answer.inspect(|answer| self.registry.note_checked(name, path, answer)).is_some())
+        }));
         let (own, is_silent) = (&self.registry.client, self.is_silent.load(Ordering::Relaxed));
         if let Ok(answer) =
             timeout(clock, if is_silent { RECOVERED_WITHIN } else { SILENT_AFTER }, &mut asking).await
@@ -164,16 +198,23 @@ impl CallerCheck {
             (Waiting { check: self, since, is_answered: false }, &self.registry.client.contact);
         let result = asking.await;
         match &result {
-            Ok(_) | Err(SourceError::Denied(_)) => contact.reached(),
-            Err(error) if contact.problem() == Some(error.to_string()) => {}
-            Err(error) => contact.set(Outcome::Outage(error.to_string())),
+            Ok(_) | Err(SourceError::Denied(_) | SourceError::Superseded(_)) => {
+                *self.failed_at.lock() = None;
+                contact.reached();
+            }
+            Err(error) => {
+                self.note_failure();
+                if contact.problem() != Some(error.to_string()) {
+                    contact.set(Outcome::Outage(error.to_string()));
+                }
+            }
         }
         waiting.is_answered = !matches!(result, Err(SourceError::Unavailable(_)));
         result
     }
 }
 
-async fn send(client: &UpstreamClient, name: &str, path: &str) -> Result<bool, SourceError> {
+async fn send(client: &UpstreamClient, name: &str, path: &str) -> Result<Option<Response>, SourceError> {
     // Registries count a GET of a manifest as a pull, and many refuse a HEAD of a list.
     let is_content = path.starts_with("manifests/") || path.starts_with("blobs/");
     match client
@@ -183,6 +224,6 @@ async fn send(client: &UpstreamClient, name: &str, path: &str) -> Result<bool, S
         Some(answer) if is_web_page(&answer) => {
             Err(client.refused("answers with a web page instead of a registry"))
         }
-        answer => Ok(answer.is_some()),
+        answer => Ok(answer),
     }
 }

@@ -3,6 +3,7 @@
 mod absence;
 mod attempts;
 mod authenticate;
+pub(crate) mod hosts;
 mod pace;
 mod reason;
 mod rejection;
@@ -23,6 +24,8 @@ use parking_lot::Mutex;
 use reqwest::{ClientBuilder, Response, Url};
 
 use self::attempts::LoginAttempts;
+use self::authenticate::TokenServer;
+use self::hosts::RegistryHost;
 use self::rejection::LoginChecks;
 use crate::address::UpstreamAddress;
 use crate::contact::{LastContact, Outcome};
@@ -70,6 +73,12 @@ pub(crate) struct UpstreamClient {
     http: dockless_http::Client,
     pub(crate) runtime: Runtime,
     pub(crate) address: UpstreamAddress,
+    /// Set if containerd's configuration has named this host.
+    host: Option<RegistryHost>,
+    /// The clients that are tried after this one.
+    next_hosts: Vec<UpstreamClient>,
+    /// Set if the client gets anonymous tokens without waiting for a challenge: the server of the last one.
+    last_token_server: Option<Mutex<Option<TokenServer>>>,
     accounts: Mutex<Vec<Account>>,
     account_files: Option<(Arc<dyn AccountFiles>, Reporter)>,
     token_server: Option<String>,
@@ -145,11 +154,28 @@ impl UpstreamClient {
         settings: Settings,
         metrics: UpstreamMetrics,
     ) -> Result<Self, UpstreamSetupError> {
-        let builder = dockless_http::client(ClientOptions {
+        let Some((first, others)) = settings.hosts.split_first() else {
+            return Self::of_one_host(runtime, settings, metrics);
+        };
+        let open = |host: &RegistryHost| {
+            Self::of_one_host(runtime.clone(), host.settings(&settings), metrics.clone())
+        };
+        Ok(Self { next_hosts: others.iter().map(open).collect::<Result<_, _>>()?, ..open(first)? })
+    }
+
+    fn of_one_host(
+        runtime: Runtime,
+        settings: Settings,
+        metrics: UpstreamMetrics,
+    ) -> Result<Self, UpstreamSetupError> {
+        let mut builder = dockless_http::client(ClientOptions {
             ca: settings.ca.as_deref(),
             identity: settings.identity.as_ref(),
             proxy: settings.proxy.as_deref(),
         })?;
+        if settings.hosts.iter().any(|host| host.skips_verification) {
+            builder = builder.tls_backend_preconfigured(dockless_http::trusting_any()?);
+        }
         Self::build(runtime, settings, metrics, builder)
     }
 
@@ -180,7 +206,7 @@ impl UpstreamClient {
         let header = |&(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value));
         let headers = settings.headers.iter().map(header).collect();
         let http = dockless_http::Client::new(builder, CONNECT_MAX, headers)?;
-        let Settings { address, accounts, account_files, token_server, via, .. } = settings;
+        let Settings { address, mut hosts, accounts, account_files, token_server, via, .. } = settings;
         let via = via.and_then(|via| HeaderValue::from_str(&via).ok());
         let accounts = Mutex::new(accounts);
         let account_files = account_files.map(|files| (files, runtime.reporter()));
@@ -189,6 +215,9 @@ impl UpstreamClient {
             http,
             runtime,
             address,
+            host: hosts.pop(),
+            next_hosts: Vec::new(),
+            last_token_server: None,
             accounts,
             account_files,
             token_server,
@@ -217,6 +246,9 @@ impl UpstreamClient {
             http: self.http.clone(),
             runtime: self.runtime.clone(),
             address: self.address.clone(),
+            host: self.host.clone(),
+            next_hosts: Vec::new(),
+            last_token_server: None,
             accounts: Mutex::new(vec![account]),
             account_files: None,
             token_server: self.token_server.clone(),
@@ -241,15 +273,37 @@ impl UpstreamClient {
 
     /// As [`UpstreamClient::with_account`], for the login of a client of this node.
     pub(crate) fn for_caller(&self, account: Account) -> Self {
-        Self { is_for_caller: true, ..self.with_account(account) }
+        let next_hosts = self.next_hosts.iter().map(|next| next.for_caller(account.clone())).collect();
+        Self { is_for_caller: true, next_hosts, ..self.with_account(account) }
+    }
+
+    /// Lets a client without a login save the challenge for each further repository.
+    pub(crate) fn anticipating_challenges(self) -> Self {
+        Self { last_token_server: Some(Mutex::default()), ..self }
+    }
+
+    /// Uses the token of a client without a login for a repository, unless this one has a login or a token for it.
+    pub(crate) fn share_anonymous_token(&self, anonymous: &Self, repository: &str) {
+        for (own, other) in self.with_next_hosts().zip(anonymous.with_next_hosts()) {
+            if own.account(repository).is_none() {
+                own.logins.fill_from(
+                    &other.logins,
+                    &own.address.url,
+                    repository,
+                    self.runtime.clock.monotonic(),
+                );
+            }
+        }
     }
 
     /// Uses the token of another client for a repository.
     pub(crate) fn borrow_login(&self, other: &Self, repository: &str, time: Duration) {
-        let (url, now) = (&self.address.url, self.runtime.clock.monotonic());
-        if let Some(authorization) = other.logins.find(url, repository, now) {
-            self.logins.keep(url, repository, authorization, now + time);
-            self.borrowed.insert(repository.to_owned(), now + time);
+        let now = self.runtime.clock.monotonic();
+        for (own, other) in self.with_next_hosts().zip(other.with_next_hosts()) {
+            if let Some(authorization) = other.logins.find(&own.address.url, repository, now) {
+                own.logins.keep(&own.address.url, repository, authorization, now + time);
+                self.borrowed.insert(repository.to_owned(), now + time);
+            }
         }
     }
 
@@ -331,7 +385,7 @@ impl UpstreamClient {
 
     /// Sends a request within the rate limits and a time limit, and returns the response whatever its status. It waits
     /// for short pauses.
-    pub(crate) async fn exchange(&self, request: &Request<'_>) -> Result<Response, SourceError> {
+    async fn exchange_with_host(&self, request: &Request<'_>) -> Result<Response, SourceError> {
         let (operation, clock) = (request.operation(), &self.runtime.clock);
         let limit = if operation == Operation::Blob { self.spool_max() } else { ANSWER_MAX };
         let send = || -> BoxFuture<'_, _> {
@@ -457,6 +511,12 @@ impl UpstreamClient {
     async fn log_in_and_send(&self, request: &Request<'_>, url: &Url) -> Result<Response, RequestError> {
         let (repository, began) = (request.repository, self.runtime.clock.monotonic());
         let cached = self.logins.find(url, repository, began);
+        if cached.is_none()
+            && self.last_token_server.is_some()
+            && let Some(answer) = Box::pin(self.send_with_anticipated_token(request, url)).await?
+        {
+            return Ok(answer);
+        }
         // Without a login, a registry may list its public repositories instead of sending a challenge.
         let needs_login = request.is_catalog() && self.is_own(url) && self.account(repository).is_some();
         let cached = match cached {
@@ -488,11 +548,17 @@ impl UpstreamClient {
         authorization: Option<&HeaderValue>,
     ) -> Result<Response, RequestError> {
         let mut headers = request.headers.clone();
+        if let Some(host) = &self.host
+            && self.is_own(url)
+        {
+            headers.extend(host.headers.clone());
+        }
         headers.extend(self.via.clone().filter(|_| self.is_own(url)).map(|via| (header::VIA, via)));
         headers.extend(authorization.map(|value| (header::AUTHORIZATION, value.clone())));
         let sent = self.http.request(request.method.clone(), url.clone()).headers(headers);
         let answer = self.http.send(sent).await?;
         self.learn(request.operation(), &answer);
+        self.note_token_server(&answer);
         Ok(answer)
     }
 
@@ -518,8 +584,20 @@ impl UpstreamClient {
 
     fn url(&self, request: &Request<'_>) -> Result<Url, RequestError> {
         let between = if request.repository.is_empty() { "" } else { "/" };
-        let path = format!("/v2/{}{between}{}", request.repository, request.rest);
-        self.address.url.join(&path).map_err(|_| RequestError::InvalidPath(path))
+        let mirror = self.host.as_ref().and_then(|host| host.api.as_ref());
+        let api = match mirror {
+            // A mirror below `/v2/PROJECT` answers only `/v2/` itself.
+            Some(api) if !request.rest.is_empty() || !api.path().starts_with("/v2/") => {
+                api.path().trim_end_matches('/')
+            }
+            _ => "/v2",
+        };
+        let path = format!("{api}/{}{between}{}", request.repository, request.rest);
+        let mut url = self.address.url.join(&path).map_err(|_| RequestError::InvalidPath(path))?;
+        if mirror.is_some() && !self.address.is_registry_itself() && !request.repository.is_empty() {
+            url.query_pairs_mut().append_pair("ns", &self.address.name().replace('_', ":"));
+        }
+        Ok(url)
     }
 
     /// The next bytes of a response, if they come within `limit`; `None` at the end.

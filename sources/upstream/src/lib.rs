@@ -32,6 +32,7 @@ pub use accounts::{AuthFileError, accounts};
 pub use address::{UpstreamAddress, UpstreamAddressError};
 pub use beside::{Beside, BesideAddress, BesideAddressError};
 pub use callers::{Asker, CallerCheck};
+pub use client::hosts::RegistryHost;
 pub use credential_program::{CredentialHelperError, CredentialProgram};
 pub use error::{RequestError, UpstreamSetupError};
 pub use follower::{Follower, Following};

@@ -149,6 +149,15 @@ impl Logins {
         self.cached.insert(key(url, repository), Login { authorization, until });
     }
 
+    /// Takes the value of `other`, unless there is one.
+    pub(crate) fn fill_from(&self, other: &Self, url: &Url, repository: &str, now: Duration) {
+        if self.find(url, repository, now).is_none()
+            && let Some(login) = other.cached.get(&key(url, repository))
+        {
+            self.cached.insert(key(url, repository), login);
+        }
+    }
+
     /// Forgets a value that was rejected, unless another request has replaced it.
     pub(crate) fn forget(&self, url: &Url, repository: &str, rejected: &HeaderValue) {
         let key = key(url, repository);

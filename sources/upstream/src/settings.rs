@@ -8,6 +8,7 @@ use dockless_runtime::MetricRegistry;
 use dockless_runtime::metric::{Counter, Family, Gauge};
 
 use crate::address::UpstreamAddress;
+use crate::client::hosts::RegistryHost;
 use crate::login::{Account, AccountFiles};
 
 /// By default a tag is not cached, so that a mirror gives the same image as its registry.
@@ -18,6 +19,8 @@ pub const FRESH_FOR: Duration = Duration::ZERO;
 pub struct Settings {
     /// The address of the registry.
     pub address: UpstreamAddress,
+    /// The hosts that are asked in place of that address, if any.
+    pub hosts: Vec<RegistryHost>,
     /// How long a tag is cached before the registry is asked again.
     pub fresh_for: Duration,
     /// The logins of this node. The one with the longest matching path is used.
@@ -49,6 +52,7 @@ impl Settings {
     pub fn new(address: UpstreamAddress) -> Self {
         Self {
             address,
+            hosts: Vec::new(),
             fresh_for: FRESH_FOR,
             accounts: Vec::new(),
             account_files: None,

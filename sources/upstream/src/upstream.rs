@@ -12,7 +12,7 @@ use dockless_fetch::{
 };
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag, media_type};
-use dockless_runtime::{Runtime, async_trait};
+use dockless_runtime::{Lru, Runtime, async_trait};
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use reqwest::Response;
@@ -38,6 +38,9 @@ pub const CLUSTER: &str = "cluster";
 /// How long the absence of content in the registry is cached. Short, because it may be pushed there soon.
 const ABSENCE_HOLDS: Duration = Duration::from_secs(10);
 
+/// How long the digest from the check of a client may answer that client's request, which follows at once.
+const CHECKED_HOLDS: Duration = Duration::from_millis(100);
+
 /// The maximum number of names in a list.
 const LISTED_MAX: usize = 100_000;
 
@@ -62,6 +65,8 @@ pub struct UpstreamRegistry {
     fresh_for: Duration,
     /// As [`Settings::is_default`].
     is_default: bool,
+    /// By repository and path, the digests that checks of clients have just seen, with their times.
+    checked: Lru<(String, String), (Digest, Duration)>,
 }
 
 impl UpstreamRegistry {
@@ -88,7 +93,14 @@ impl UpstreamRegistry {
             UpstreamClient::new(runtime.clone(), settings, metrics.of_others())
         });
         let client = Arc::new(UpstreamClient::new(runtime, settings, metrics.clone())?);
-        Ok(Arc::new(Self { client, anonymous: anonymous.transpose()?, traits, fresh_for, is_default }))
+        Ok(Arc::new(Self {
+            client,
+            anonymous: anonymous.transpose()?,
+            traits,
+            fresh_for,
+            is_default,
+            checked: Lru::default(),
+        }))
     }
 
     /// The cluster of an agent, which logs in there with `token`. Nothing that it says about names is cached.
@@ -137,6 +149,7 @@ impl UpstreamRegistry {
             traits,
             fresh_for: Duration::ZERO,
             is_default: false,
+            checked: Lru::default(),
         }))
     }
 
@@ -148,7 +161,26 @@ impl UpstreamRegistry {
             traits,
             fresh_for: Duration::ZERO,
             is_default: false,
+            checked: Lru::default(),
         }
+    }
+
+    /// Keeps the digest in the response to a check of a client, so that the tag is not requested a second time.
+    pub(crate) fn note_checked(&self, name: &str, path: &str, answer: &Response) {
+        if let Some(digest) = digest_in(answer)
+            && !path.contains(':')
+            && !is_previous_image(answer)
+        {
+            self.checked
+                .insert((name.to_owned(), path.to_owned()), (digest, self.client.runtime.clock.monotonic()));
+        }
+    }
+
+    fn take_checked(&self, repository: &RepositoryName, tag: &Tag) -> Option<Digest> {
+        let key = (self.remote_name(repository)?, format!("manifests/{tag}"));
+        let (digest, at) = self.checked.get(&key)?;
+        self.checked.remove(&key);
+        (self.client.runtime.clock.monotonic() < at + CHECKED_HOLDS).then_some(digest)
     }
 
     /// The name of a repository in the registry.
@@ -353,6 +385,9 @@ impl dockless_fetch::Upstream for UpstreamRegistry {
     }
 
     async fn resolve(&self, repository: &RepositoryName, tag: &Tag) -> Result<Option<Digest>, SourceError> {
+        if let Some(digest) = self.take_checked(repository, tag) {
+            return Ok(Some(digest));
+        }
         let reference = Reference::Tag(tag.clone());
         let Some(answer) = self.get_manifest(Method::HEAD, repository, &reference).await? else {
             return Ok(None);
@@ -362,8 +397,7 @@ impl dockless_fetch::Upstream for UpstreamRegistry {
             let why = "the member with the newest image of the tag is away";
             return Err(SourceError::Refused(why.to_owned()));
         }
-        let digest = answer.headers().get(CONTENT_DIGEST).and_then(|digest| digest.to_str().ok());
-        if let Some(digest) = digest.and_then(|digest| Digest::parse(digest).ok()) {
+        if let Some(digest) = digest_in(&answer) {
             return Ok(Some(digest));
         }
         // Some registries return the digest only with the manifest.
@@ -542,6 +576,10 @@ impl Source for UpstreamRegistry {
         let note = note.or_else(|| is_unconfirmed.then(|| "not asked yet".to_owned()));
         SourceStatus { description, images: None, problem: self.client.last_problem(), note }
     }
+}
+
+fn digest_in(answer: &Response) -> Option<Digest> {
+    Digest::parse(answer.headers().get(CONTENT_DIGEST)?.to_str().ok()?).ok()
 }
 
 /// Whether a response describes the requested content. The login page of a gateway also has the status 200.

@@ -106,6 +106,13 @@ fn a_release_repairs_and_restores_only_its_own_files() {
     for (name, target) in [("dangling", PathBuf::from("absent")), ("elsewhere", machine.path(HOSTS))] {
         std::os::unix::fs::symlink(target, machine.path("/var/lib/one/agent").join(name)).unwrap();
     }
+    // As a pod writes it, for a command that runs on the machine itself.
+    let record = machine.path("/var/lib/dockless-releases/first_first/hosts.json");
+    fs::write(
+        &record,
+        fs::read_to_string(&record).unwrap().replace(machine.path("").to_str().unwrap(), "/host"),
+    )
+    .unwrap();
     machine.uninstall("first");
     assert_eq!(machine.files(), before);
 }

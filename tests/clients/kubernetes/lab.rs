@@ -16,6 +16,8 @@ use crate::inside::sandbox::tools;
 pub(super) const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 pub(super) const PASSWORD: &str = "the-password-of-you";
 
+const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
+
 /// The time limit for a script, in seconds: more than Helm waits.
 const SCRIPT_MAX: &str = "420";
 
@@ -25,6 +27,7 @@ const STATE_MAX: Duration = Duration::from_secs(180);
 pub(super) struct Lab {
     folder: TempDir,
     began: Instant,
+    path: String,
 }
 
 impl Lab {
@@ -33,13 +36,33 @@ impl Lab {
         Self::of(3)
     }
 
-    /// Starts it. The machines have the image as `dockless:latest` and `dockless:next`; host 0 runs docker.
+    /// Starts it with Debian 12's containerd.
     pub(super) fn of(machines: u8) -> Self {
-        let lab = Self { folder: TempDir::with_prefix("dockless-").unwrap(), began: Instant::now() };
+        Self::with_path(machines, PATH.to_owned())
+    }
+
+    /// Starts it with three machines that have containerd 2.
+    pub(super) fn with_containerd_2() -> Self {
+        let lab = Self::with_path(3, format!("{}:{PATH}", tools().join("engines-28").display()));
+        lab.run(0, "kubectl get nodes -o wide | grep containerd://2");
+        lab
+    }
+
+    /// The machines have the image under its version and as `dockless:next`; host 0 runs docker.
+    fn with_path(machines: u8, path: String) -> Self {
+        let lab = Self { folder: TempDir::with_prefix("dockless-").unwrap(), began: Instant::now(), path };
+        let archive = format!("{}-kubernetes.tar", image::archive().with_extension("").display());
         succeeded("up", &lab.script().args(["up", &machines.to_string()]).output().unwrap());
-        succeeded("load", &lab.script().arg("load").arg(image::archive()).output().unwrap());
+        succeeded("load", &lab.script().arg("load").arg(archive).output().unwrap());
         for host in 1..=machines {
-            lab.run(host, "ctr -n k8s.io images tag docker.io/library/dockless:{latest,next}");
+            lab.run(
+                host,
+                concat!(
+                    "ctr -n k8s.io images tag docker.io/library/dockless:{",
+                    env!("CARGO_PKG_VERSION"),
+                    ",next}"
+                ),
+            );
         }
         lab.run(0, "dockerd --iptables=false --bridge=none --storage-driver=vfs >/var/log/docker.log 2>&1 &");
         lab.until(0, "docker version");
@@ -62,11 +85,7 @@ impl Lab {
 
     fn script(&self) -> Command {
         let mut command = Command::new(Path::new(ROOT).join("tests/clients/kubernetes/lab.sh"));
-        command
-            .env_clear()
-            .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")
-            .current_dir(ROOT)
-            .stdin(Stdio::null());
+        command.env_clear().env("PATH", &self.path).current_dir(ROOT).stdin(Stdio::null());
         command.env("LAB_DIR", self.work().join("lab")).env("LAB_TOOLS", tools().join("kubernetes"));
         command.env("WORK", self.work()).env("HOME", self.work()).env("PASSWORD", PASSWORD);
         command.env("IMAGE", "app:1").env("VERSION", "next");

@@ -8,6 +8,7 @@ use crate::inside::tool::contains_all;
 
 const APP: &str = "registry.lan:5000/app:1";
 const EARLIER: &str = "registry.lan:5000/earlier:1";
+const IMPORTED: &str = "local.test/tool:1";
 
 /// Runs `dockless` in the agent of a machine.
 fn in_agent(machine: u8, arguments: &str) -> String {
@@ -20,7 +21,7 @@ fn in_agent(machine: u8, arguments: &str) -> String {
 #[test]
 #[ignore = "long: needs Kubernetes"]
 fn a_drained_pod_starts_from_another_containerd_while_its_registry_is_down() {
-    let lab = Lab::up();
+    let lab = Lab::with_containerd_2();
     let dockless = process::binary().display().to_string();
     let serve = format!("{dockless} serve --data $WORK/other --listen 0.0.0.0:5000 --plain-http");
     lab.run(0, &format!("{serve} >$WORK/other.log 2>&1 & echo $! >$WORK/other.pid"));
@@ -37,11 +38,18 @@ fn a_drained_pod_starts_from_another_containerd_while_its_registry_is_down() {
     }
     assert_eq!(pod(&lab, ("before", 1), EARLIER, None), "Running");
 
-    let values = "servers.enabled=false,agents.upstreams[0].address=http://registry.lan:5000";
+    let pinned = lab.run(1, "ctr -n k8s.io images ls -q | grep earlier@");
+
+    let values = "servers.enabled=false,agents.upstreams[0].address=http://registry.lan:5000,\
+                  agents.upstreams[1].address=*,agents.imported[0]=local.test/**";
     lab.enter(&format!(
         "helm install registry deploy/helm/dockless -n registry --create-namespace --wait --set '{values}'"
     ));
     lab.enter("helm test registry -n registry");
+    lab.make_image(IMPORTED);
+    lab.run(0, &format!("docker save {IMPORTED} >$WORK/imported.tar"));
+    lab.run(2, "ctr -n k8s.io images import $WORK/imported.tar");
+    assert_eq!(pod(&lab, ("imported", 3), IMPORTED, None), "Running");
     lab.run(0, "kubectl cordon node2 node3");
     lab.run(
         0,
@@ -58,6 +66,7 @@ fn a_drained_pod_starts_from_another_containerd_while_its_registry_is_down() {
     let status = lab.run(0, &in_agent(machine.trim_start_matches("node").parse().unwrap(), "status"));
     contains_all(&status, &["MiB from peers, 0 B from upstream", "cannot be reached"]);
     assert_eq!(pod(&lab, ("after", 2), EARLIER, None), "Running");
+    assert_eq!(pod(&lab, ("pinned", 3), pinned.trim(), None), "Running");
     let failed = lab.run(0, "! helm test registry -n registry --logs 2>&1");
     assert!(failed.contains("cannot use all its registries"), "{failed}");
 }

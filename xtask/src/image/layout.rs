@@ -26,6 +26,9 @@ const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 pub(crate) struct Image {
     /// The archive.
     pub(crate) bytes: Vec<u8>,
+    /// The same image under its version, which the chart names. With both names in one archive, podman would load the
+    /// wrong architecture.
+    pub(crate) for_kubernetes: Vec<u8>,
     /// The digest of the index, or of the only manifest, which registries use.
     pub(crate) digest: String,
     /// The digest of the first configuration, which docker and podman use.
@@ -60,12 +63,12 @@ pub(crate) fn write(contents: &[Platform<'_>], notices: &str) -> Result<Image, S
         let mut platform = manifest.descriptor();
         platform["platform"] = json!({ "architecture": architecture, "os": "linux" });
         platforms.push(platform);
-        let name = if id.is_none() { NAME.to_owned() } else { format!("dockless:{architecture}") };
+        let name = format!("dockless:{architecture}");
         docker.push(json!({ "Config": config.path(), "RepoTags": [name], "Layers": [layer.path()] }));
         id.get_or_insert(config.digest.clone());
         blobs.extend([manifest, config, layer]);
     }
-    let mut top = match &platforms[..] {
+    let top = match &platforms[..] {
         [only] => only.clone(),
         _ => {
             // The digest does not depend on which machine wrote the image.
@@ -76,20 +79,30 @@ pub(crate) fn write(contents: &[Platform<'_>], notices: &str) -> Result<Image, S
             descriptor
         }
     };
+    Ok(Image {
+        id: id.ok_or("an image needs a binary")?,
+        digest: top["digest"].as_str().unwrap_or_default().to_owned(),
+        bytes: archive("latest", top.clone(), json!(docker), &blobs)?,
+        for_kubernetes: archive(env!("CARGO_PKG_VERSION"), top, json!(docker), &blobs)?,
+    })
+}
+
+/// The archive in which the descriptor `top`, and the first image of docker's list, have this tag.
+fn archive(tag: &str, mut top: Value, mut docker: Value, blobs: &[Blob]) -> Result<Vec<u8>, String> {
     // The annotations of `docker save`, from which podman and containerd take the name.
     top["annotations"] = json!({
-        "org.opencontainers.image.ref.name": "latest",
-        "io.containerd.image.name": format!("docker.io/library/{NAME}"),
+        "org.opencontainers.image.ref.name": tag,
+        "io.containerd.image.name": format!("docker.io/library/dockless:{tag}"),
     });
-    let digest = top["digest"].as_str().unwrap_or_default().to_owned();
+    docker[0]["RepoTags"] = json!([format!("dockless:{tag}")]);
     let mut archive = Archive::default();
     archive.file("oci-layout", 0o644, br#"{"imageLayoutVersion":"1.0.0"}"#)?;
     archive.file("index.json", 0o644, index(&[top]).to_string().as_bytes())?;
-    archive.file("manifest.json", 0o644, json!(docker).to_string().as_bytes())?;
+    archive.file("manifest.json", 0o644, docker.to_string().as_bytes())?;
     for blob in blobs {
         archive.file(&blob.path(), 0o644, &blob.bytes)?;
     }
-    Ok(Image { bytes: archive.finish(), digest, id: id.ok_or("an image needs a binary")? })
+    Ok(archive.finish())
 }
 
 /// The files of the container: the programs with their other names and their licences, and required directories.

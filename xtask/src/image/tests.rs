@@ -151,6 +151,11 @@ fn one_name_leads_to_the_binary_of_each_architecture() {
         assert_eq!(loaded["Config"], path(&manifest["config"]));
         assert_eq!(loaded["RepoTags"][0], tag);
     }
+    let versioned = &value(&self::files(&image.for_kubernetes), "index.json")["manifests"][0];
+    let name = concat!("docker.io/library/dockless:", env!("CARGO_PKG_VERSION"));
+    assert!(
+        versioned["digest"] == top["digest"] && versioned["annotations"]["io.containerd.image.name"] == name
+    );
     binaries.reverse();
     assert_eq!(layout::write(&binaries, "").unwrap().digest, image.digest);
 }

@@ -224,6 +224,7 @@ fn kubernetes(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<()
     packages::require_root()?;
     packages::install()?;
     packages::install_kubernetes(&target.join("tools/kubernetes"))?;
+    Series::Docker28.install(&target.join("tools"))?;
     if std::env::var_os("DOCKLESS_IMAGE").is_none() {
         image::run(root, &target, &[])?;
         runner.set("DOCKLESS_IMAGE", image::path(&target, SHIPPING_PROFILE));

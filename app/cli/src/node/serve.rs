@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use dockless_config as config;
+use dockless_config::agent::HostsDirectory;
 use dockless_config::failure::Failure;
 use dockless_config::join::Role;
 use dockless_config::settings::{LogFormat, LogLevel, Settings};
@@ -134,9 +135,16 @@ pub(crate) struct Serve {
     /// Print the first line of output as JSON; logs follow --log-format
     #[arg(long)]
     json: bool,
+    #[arg(skip)]
+    containerd_hosts: Option<HostsDirectory>,
 }
 
 impl Serve {
+    /// An agent that fetches through the hosts of its machine's containerd.
+    pub(crate) fn behind_containerd(containerd_hosts: Option<HostsDirectory>) -> Self {
+        Self { containerd_hosts, ..Self::default() }
+    }
+
     /// Runs the node. One with work `before_serving` is an agent in Kubernetes, which has a standby process.
     pub(crate) fn run(self, before_serving: Option<BeforeServing<'_>>) -> Result<(), Failure> {
         let (settings, environment) = self.load()?;
@@ -206,7 +214,10 @@ impl Serve {
     }
 
     fn load(&self) -> Result<(Settings, crate::Environment), Failure> {
-        crate::load_with(self.config.clone(), self.distribution.as_deref(), self.flags()?)
+        let (mut settings, environment) =
+            crate::load_with(self.config.clone(), self.distribution.as_deref(), self.flags()?)?;
+        settings.agent.containerd_hosts.clone_from(&self.containerd_hosts);
+        Ok((settings, environment))
     }
 
     /// The configuration keys that were set by flags.

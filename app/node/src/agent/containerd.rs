@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use dockless_agent::{Agent, Location};
 use dockless_engines::Engine;
-use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::access::Pattern;
-use dockless_registry::{Error, Principal, Registry, RequestContext, Source as _};
+use dockless_registry::{Error, Registry, RequestContext, Source as _};
 use dockless_runtime::Runtime;
 
 /// How often the cache is compared with containerd. A layer stays for at least this time, while a rollout runs.
@@ -81,16 +81,9 @@ impl ContentStore {
 
     /// Asks the upstreams about the images that containerd got before the agent ran, or past it.
     async fn learn_public(&self) {
-        for name in self.engine.repositories(&Principal::Owner).await.unwrap_or_default() {
-            let location =
-                as_mirrored(&name).and_then(|context| self.agent.registries().locate(&context, true));
-            let Some(Location::Upstream { copy, .. }) = location else { continue };
-            let context = RequestContext::by_owner(&copy);
-            for tag in self.engine.tags(&context).await.ok().flatten().unwrap_or_default() {
-                if let Ok(Some(manifest)) = self.engine.manifest(&context, &Reference::Tag(tag.clone())).await
-                {
-                    self.agent.public().learn(&copy, &tag, manifest.digest).await;
-                }
+        for (context, name, digest) in self.engine.pulled_images().await.unwrap_or_default() {
+            if let Some(Location::Upstream { copy, .. }) = self.agent.registries().locate(&context, true) {
+                self.agent.public().learn(&copy, &name, digest).await;
             }
         }
     }
@@ -109,18 +102,4 @@ fn large_blobs(registry: &Registry) -> Result<Vec<(RepositoryName, Digest)>, Err
         }
     }
     Ok(blobs)
-}
-
-/// The request with which containerd would pull a repository of the engine's list.
-fn as_mirrored(listed: &RepositoryName) -> Option<RequestContext> {
-    let is_host = |first: &str| {
-        first.contains('.') || first.rsplit_once('_').is_some_and(|(_, port)| port.parse::<u16>().is_ok())
-    };
-    let (host, path) = listed
-        .as_str()
-        .split_once('/')
-        .filter(|(first, _)| is_host(first))
-        .unwrap_or(("docker.io", listed.as_str()));
-    let namespace = Some(host.replace('_', ":").into());
-    Some(RequestContext { namespace, ..RequestContext::by_owner(&RepositoryName::parse(path).ok()?) })
 }

@@ -6,9 +6,11 @@ use std::time::Duration;
 use dockless_config::Settings;
 use dockless_config::failure::Failure;
 use dockless_runtime::{ProblemKind, Runtime};
+use dockless_swarm::Swarm;
 use dockless_upstream::{Follower, Following};
 use tokio::sync::Notify;
 
+use super::hosts::MachineHosts;
 use super::upstreams::Upstreams;
 use crate::Context;
 
@@ -20,6 +22,16 @@ const FOLLOW_EVERY: Duration = Duration::from_secs(30);
 
 /// How often a failing upstream is asked. It is somebody else's, and the whole fleet asks.
 const LOOK_EVERY: Duration = Duration::from_secs(15);
+
+/// How long an agent may look for the others. The DNS of Kubernetes remembers for 30 seconds that a name was unknown.
+const ALONE_MAX: Duration = Duration::from_secs(40);
+
+const ISOLATED: ProblemKind = ProblemKind::warning(
+    "agent",
+    "this agent does not reach other agents",
+    "it shares no layers with them, also while a registry is down",
+    "open the port of `swarm.listen` between the machines, and give all agents the same token",
+);
 
 const REFUSED: ProblemKind = ProblemKind::warning(
     "agent",
@@ -42,7 +54,12 @@ const NO_ROOM: ProblemKind = ProblemKind::warning(
     "free space on this disk, or lower `storage.reserve`",
 );
 
-pub(super) fn start(context: &Context<'_>, upstreams: Arc<Upstreams>, follower: Option<Follower>) {
+pub(super) fn start(
+    context: &Context<'_>,
+    upstreams: Arc<Upstreams>,
+    swarm: Arc<Swarm>,
+    follower: Option<Follower>,
+) {
     let (runtime, settings) = (&context.runtime, Arc::new(context.settings.clone()));
     if let Some(follower) = follower {
         runtime.spawn("follow the cluster", follow(runtime.clone(), settings.clone(), follower));
@@ -66,6 +83,7 @@ pub(super) fn start(context: &Context<'_>, upstreams: Arc<Upstreams>, follower: 
             }
         });
     }
+    runtime.spawn("reach of other agents", watch_peers(runtime.clone(), swarm));
     runtime.spawn("room for the cache", watch_room(runtime.clone()));
 }
 
@@ -125,10 +143,31 @@ async fn reload_upstreams(runtime: Runtime, settings: Arc<Settings>, upstreams: 
     let reporter = runtime.reporter();
     loop {
         runtime.clock.sleep(CHECK_EVERY).await;
-        let configured =
-            read(&runtime, &settings, |settings, runtime| Ok(settings.upstreams(&*runtime.disk)?)).await;
-        let reloaded = configured.and_then(|all| upstreams.configure(all).map_err(|failure| failure.message));
+        let configured = read(&runtime, &settings, |settings, runtime| {
+            let hosts = MachineHosts::read(&*runtime.disk, settings.agent.containerd_hosts.as_ref());
+            Ok((settings.upstreams(&*runtime.disk)?, hosts))
+        })
+        .await;
+        let reloaded = configured
+            .and_then(|(all, hosts)| upstreams.configure(all, hosts).map_err(|failure| failure.message));
         reporter.record(&NOT_RELOADED, &reloaded);
+    }
+}
+
+async fn watch_peers(runtime: Runtime, swarm: Arc<Swarm>) {
+    let reporter = runtime.reporter();
+    let mut reached_at = runtime.clock.monotonic();
+    loop {
+        runtime.clock.sleep(CHECK_EVERY).await;
+        let now = runtime.clock.monotonic();
+        match swarm.isolation() {
+            Some(why) if now >= reached_at + ALONE_MAX => reporter.set(Some(ISOLATED.with(why))),
+            Some(_) => {}
+            None => {
+                reached_at = now;
+                reporter.set(None);
+            }
+        }
     }
 }
 

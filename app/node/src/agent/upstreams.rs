@@ -6,16 +6,25 @@ use std::time::Duration;
 use dockless_config::failure::Failure;
 use dockless_oci::RepositoryName;
 use dockless_registry::{Registry, RequestContext, Source, Upstream as _, UpstreamName};
-use dockless_runtime::Runtime;
+use dockless_runtime::{ProblemKind, Reporter, Runtime};
 use dockless_upstream::{CLUSTER, CallerCheck, Settings, UpstreamAddress, UpstreamMetrics, UpstreamRegistry};
 use futures_util::future::join_all;
 use parking_lot::{Mutex, RwLock};
+
+use super::hosts::MachineHosts;
 
 /// The registries that `*` stands for at one time.
 const ON_DEMAND_MAX: usize = 64;
 
 /// How long the failure of such a registry is a problem after the last pull. Its name may have been mistyped.
 const WANTED_FOR: Duration = Duration::from_secs(10 * 60);
+
+const UNKNOWN_HOSTS: ProblemKind = ProblemKind::warning(
+    "agent",
+    "cannot use the hosts that containerd has for a registry",
+    "containerd pulls from them without this agent, and shares no layers",
+    "correct `hosts.toml`, and keep the certificates that it names in its directory",
+);
 
 /// One mirrored registry.
 pub(super) struct Mirrored {
@@ -38,6 +47,8 @@ pub(super) struct Upstreams {
     cluster: Option<Arc<dyn Source>>,
     /// The settings of `*`.
     any: Mutex<Option<Settings>>,
+    hosts: Mutex<MachineHosts>,
+    of_hosts: Reporter,
     list: RwLock<Vec<Arc<Mirrored>>>,
     registry: OnceLock<Registry>,
 }
@@ -50,8 +61,18 @@ impl Upstreams {
         via: &str,
         cluster: Option<Arc<dyn Source>>,
     ) -> Self {
-        let (any, list, registry) = Default::default();
-        Self { runtime, metrics, via: via.to_owned(), cluster, any, list, registry }
+        let (any, hosts, list, registry) = Default::default();
+        Self {
+            hosts,
+            of_hosts: runtime.reporter(),
+            runtime,
+            metrics,
+            via: via.to_owned(),
+            cluster,
+            any,
+            list,
+            registry,
+        }
     }
 
     /// The cluster, and then the mirrored registries.
@@ -81,25 +102,39 @@ impl Upstreams {
         }
     }
 
-    /// Mirrors the configured registries. One whose certificates are the same keeps its connections and tokens.
+    /// Mirrors the configured registries. One whose hosts and certificates are the same keeps its connections and
+    /// tokens. One whose hosts are unknown is left out, because the agent must not go past a mirror.
     ///
     /// # Errors
     /// If settings are invalid. Nothing changes then.
-    pub(super) fn configure(&self, configured: Vec<Settings>) -> Result<(), Failure> {
+    pub(super) fn configure(&self, configured: Vec<Settings>, hosts: MachineHosts) -> Result<(), Failure> {
         let (any, named): (Vec<_>, Vec<_>) = configured.into_iter().partition(|one| one.address.is_any());
         let (any, mut list) = (any.into_iter().next(), self.list.write());
         let of_any = list.iter().filter(|one| one.is_on_demand).filter_map(|one| {
             Some((Settings { address: one.settings.address.clone(), ..any.clone()? }, true))
         });
-        let renew = |(settings, is_on_demand): (Settings, bool)| {
-            let same = list.iter().find(|one| one.settings.address == settings.address);
-            match same.filter(|one| certificates(&one.settings) == certificates(&settings)) {
-                Some(same) => Ok(same.clone()),
-                None => self.open(settings, is_on_demand),
+        let mut renewed = Vec::new();
+        let mut problem = any.as_ref().and_then(|any| hosts.of(&any.address).err());
+        for (mut settings, is_on_demand) in named.into_iter().map(|one| (one, false)).chain(of_any) {
+            match hosts.of(&settings.address) {
+                Ok(of_machine) => settings.hosts = of_machine,
+                Err(error) => {
+                    problem = Some(error);
+                    continue;
+                }
             }
-        };
-        let renewed =
-            named.into_iter().map(|one| (one, false)).chain(of_any).map(renew).collect::<Result<_, _>>()?;
+            let same = list.iter().find(|one| {
+                one.settings.address == settings.address
+                    && one.settings.hosts == settings.hosts
+                    && certificates(&one.settings) == certificates(&settings)
+            });
+            renewed.push(match same {
+                Some(same) => same.clone(),
+                None => self.open(settings, is_on_demand)?,
+            });
+        }
+        self.of_hosts.set(problem.map(|error| UNKNOWN_HOSTS.with(error)));
+        *self.hosts.lock() = hosts;
         *list = renewed;
         *self.any.lock() = any;
         self.publish(&list);
@@ -137,7 +172,8 @@ impl Upstreams {
         if list.iter().any(|one| one.settings.address.name() == address.name()) {
             return true;
         }
-        let opened = self.open(Settings { address, ..any }, true);
+        let Some(hosts) = self.hosts.lock().of(&address).ok() else { return false };
+        let opened = self.open(Settings { address, hosts, ..any }, true);
         let Ok(new) = opened.inspect_err(|failure| tracing::warn!("{}", failure.message)) else {
             return false;
         };

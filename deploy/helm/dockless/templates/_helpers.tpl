@@ -26,7 +26,7 @@ labels:
 
 {{- define "dockless.image" -}}
 {{- $image := .Values.image -}}
-{{- $tag := $image.tag | default (ternary "latest" .Chart.AppVersion (eq $image.repository "dockless")) -}}
+{{- $tag := $image.tag | default .Chart.AppVersion -}}
 image: "{{ $image.repository }}{{ if $image.digest }}@{{ $image.digest }}{{ else }}:{{ $tag }}{{ end }}"
 imagePullPolicy: {{ $image.pullPolicy }}
 {{- end }}
@@ -114,7 +114,8 @@ enableServiceLinks: false
 {{- with (index . 0).Values.imagePullSecrets }}
 imagePullSecrets: {{- toYaml . | nindent 2 }}
 {{- end }}
-{{- range $key, $value := pick (index . 1) "nodeSelector" "tolerations" "affinity" "priorityClassName" }}
+nodeSelector: {{- merge (dict) ((index . 1).nodeSelector | default dict) (dict "kubernetes.io/os" "linux") | toYaml | nindent 2 }}
+{{- range $key, $value := pick (index . 1) "tolerations" "affinity" "priorityClassName" }}
 {{- if $value }}
 {{ dict $key $value | toYaml }}
 {{- end }}

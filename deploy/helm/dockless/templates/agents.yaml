@@ -3,7 +3,7 @@
 {{- $agents := .Values.agents }}
 {{- $servers := include "dockless.agentServers" . }}
 {{- $share := $agents.containerd.share }}
-{{- if not (kindIs "bool" $share) }}{{ $share = not $servers }}{{ end }}
+{{- if not (kindIs "bool" $share) }}{{ $share = or (not $servers) (not (empty $agents.imported)) }}{{ end }}
 {{- /* Only directories that were asked for must exist. */}}
 {{- $directory := ternary "Directory" "DirectoryOrCreate" (kindIs "bool" $agents.containerd.share) }}
 {{- $tables := list }}
@@ -85,6 +85,9 @@ spec:
             - { name: DOCKLESS_LIMITS_COPIES_BYTES_MAX, value: {{ $agents.cacheSize | quote }} }
             {{- if $tables }}
             - { name: DOCKLESS_UPSTREAM, value: {{ printf "[%s]" (join ", " $tables) | quote }} }
+            {{- end }}
+            {{- with $agents.imported }}
+            - { name: DOCKLESS_AGENT_IMPORTED, value: {{ join "," . | replace ":" "_" | quote }} }
             {{- end }}
             {{- if $share }}
             - { name: DOCKLESS_ENGINE, value: "unix://{{ $agents.containerd.socket }}" }

@@ -33,7 +33,6 @@ spec:
       serviceAccountName: {{ $name }}
       {{- /* On all machines, because earlier values may have selected others. */}}
       {{- include "dockless.placement" (list . (pick .Values.agents "priorityClassName" | merge (dict "tolerations" (list (dict "operator" "Exists"))))) | nindent 6 }}
-      nodeSelector: { kubernetes.io/os: linux }
       {{- include "dockless.podContext" (list false .Values.agents.podSecurityContext) | nindent 6 }}
       hostPID: true
       initContainers:

@@ -245,9 +245,10 @@ impl PieceDownload {
         senders.iter().any(|node| peers.silence(node) < SILENT_AFTER)
     }
 
-    /// Whether the holder refuses to exchange a small blob. Others may have pieces, but it arrives before they could say so.
+    /// Whether the holder refuses the exchange, and no other member offers pieces. A small blob arrives before they could.
     fn needs_http(&self) -> bool {
-        self.is_refused.load(Ordering::Relaxed) && self.blob.size < WITHOUT_LINK_BYTES_MIN
+        let is_small = self.blob.size < WITHOUT_LINK_BYTES_MIN;
+        self.is_refused.load(Ordering::Relaxed) && (is_small || self.is_alone())
     }
 
     /// Waits for the next piece, and asks for more the longer that takes. Returns `false` if the exchange stands still.

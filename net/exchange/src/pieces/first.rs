@@ -57,6 +57,19 @@ impl Pieces {
         }
         let asked = FetchRequest { repository: repository.clone(), manifest, digest: digest.clone() };
         let body = Bytes::from(serde_json::to_vec(&asked).ok()?);
+        let ask = |node: NodeId| {
+            let request = request(Method::POST, "/peer/v1/fetch", body.clone());
+            Box::pin(async move {
+                let asking = self.peers.client.ask(&node, request, ANSWER_MAX);
+                self.peers.unless_silent(&node, Asked::Content, SILENT_AFTER, asking).await
+            })
+        };
+        if holder.is_none() && self.election.applies() {
+            let ask = &ask;
+            let accepts =
+                |node| async move { !self.is_avoided(&node) && matches!(ask(node).await, Ok(Some(_))) };
+            return Some((Box::pin(self.election.fetcher(digest, accepts)).await?, size));
+        }
         let own = self.peers.discovery.id();
         let near = self.peers.connected().into_iter().filter(|member| self.peers.is_near(member));
         let near = near.map(|member| member.node).chain([own]);
@@ -67,9 +80,7 @@ impl Pieces {
             if self.is_avoided(node) {
                 continue;
             }
-            let request = request(Method::POST, "/peer/v1/fetch", body.clone());
-            let asking = self.peers.client.ask(node, request, ANSWER_MAX);
-            let mut asking = Box::pin(self.peers.unless_silent(node, Asked::Content, SILENT_AFTER, asking));
+            let mut asking = ask(*node);
             let answer = match timeout(&*self.peers.runtime.clock, ASKED_ALONE_FOR, &mut asking).await {
                 Ok(answer) => answer,
                 Err(_) => {

@@ -12,7 +12,8 @@ impl Peers {
         if !self.sharing.is_shared(repository) {
             return Vec::new();
         }
-        let mirrors = |member: &Member| mirrors(member, repository) && self.sharing.trusts_names_of(member);
+        let mirrors =
+            |member: &Member| self.is_mirror(member, repository) && self.sharing.trusts_names_of(member);
         let members = self.discovery.select(|member| mirrors(member).then(|| member.clone()));
         members
             .iter()
@@ -26,11 +27,15 @@ impl Peers {
     pub fn may_resolve(&self, member: &Member, repository: &RepositoryName) -> bool {
         self.sharing.trusts_names_of(member)
             && !self.sharing.excludes(member, repository)
-            && (!self.registry.is_mirrored(repository) || mirrors(member, repository))
+            && (!self.registry.is_mirrored(repository) || self.is_mirror(member, repository))
     }
-}
 
-fn mirrors(member: &Member, repository: &RepositoryName) -> bool {
-    let upstream = repository.as_str().split_once('/').map(|(first, _)| first);
-    member.upstreams.iter().any(|name| Some(name.as_str()) == upstream)
+    fn is_mirror(&self, member: &Member, repository: &RepositoryName) -> bool {
+        // Agents take no pushes, and do not announce the registries that `*` adds.
+        if self.sharing.settings.is_agent && self.guest.is_none() && self.registry.is_mirrored(repository) {
+            return true;
+        }
+        let upstream = repository.as_str().split_once('/').map(|(first, _)| first);
+        member.upstreams.iter().any(|name| Some(name.as_str()) == upstream)
+    }
 }

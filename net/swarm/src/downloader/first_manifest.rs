@@ -22,9 +22,16 @@ impl Downloader {
         digest: &Digest,
     ) -> Option<Member> {
         let peers = &self.peers;
-        // An agent fetches with the login of its client.
-        if peers.sharing.settings.is_agent || !self.is_hurried(repository) {
+        if peers.guest.is_some() || !self.is_hurried(repository) {
             return None;
+        }
+        let path = &format!("/peer/v1/upstream-manifest?repository={repository}&digest={digest}");
+        let fetches = |node| async move {
+            let asking = peers.client.get(&node, path, FETCHED_WITHIN);
+            matches!(self.ask(&peers.member(&node), repository, asking).await, Ok(Some(_)))
+        };
+        if self.pieces.election.applies() {
+            return self.pieces.election.fetcher(digest, fetches).await;
         }
         let is_usable = |member: &Member| {
             peers.may_resolve(member, repository)
@@ -34,11 +41,8 @@ impl Downloader {
         let own = peers.discovery.id();
         let mirrors = peers.connected().into_iter().filter(is_usable).map(|member| member.node).chain([own]);
         let closest = peers.discovery.closest_of(repository.as_str().as_bytes(), mirrors, 1).pop();
-        let member = peers.member(&closest.filter(|node| *node != own)?);
-        let path = format!("/peer/v1/upstream-manifest?repository={repository}&digest={digest}");
-        let answer =
-            self.ask(&member, repository, peers.client.get(&member.node, &path, FETCHED_WITHIN)).await;
-        answer.ok().flatten().map(|_| member)
+        let node = closest.filter(|node| *node != own)?;
+        fetches(node).await.then(|| peers.member(&node))
     }
 
     /// Fetches a manifest of a mirrored repository for a member that may read it.

@@ -1,13 +1,20 @@
 //! What an agent asks of the swarm of agents.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use bytes::Bytes;
+use dockless_meta::NodeId;
 use dockless_oci::{Reference, RepositoryName};
+use dockless_peers::request;
 use dockless_rest::agents::Publicity;
 use dockless_runtime::BoxFuture;
+use dockless_transport::Unreached;
 use futures_util::future::join_all;
+use http::Method;
 
 use super::Swarm;
+use crate::connection::Running;
 
 /// The agents that are asked about one image.
 const ASKED_MAX: usize = 16;
@@ -15,29 +22,90 @@ const ASKED_MAX: usize = 16;
 /// A pull waits for the answers.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
+/// Why an agent shares nothing with others that it should reach.
+#[derive(Debug, thiserror::Error)]
+pub enum Isolation {
+    /// It may also be the only agent.
+    #[error("the names in `swarm.bootstrap` cannot be resolved")]
+    Unresolved,
+    /// As behind a firewall.
+    #[error("no other agent answers, such as the one at {0}")]
+    Unanswered(SocketAddr),
+    /// The agents form two swarms.
+    #[error("the agent at {0} has another token")]
+    OtherToken(SocketAddr),
+}
+
+/// The agents that have a repository, and then the nearest ones.
+async fn agents_for(running: &Running, repository: &RepositoryName) -> Vec<NodeId> {
+    let mut agents = Vec::new();
+    // The directory may not know of a pull that has just happened.
+    for member in running.locator.holders(repository).await.into_iter().chain(running.peers.connected()) {
+        if !agents.contains(&member.node) && !running.peers.is_unresponsive(&member.node) {
+            agents.push(member.node);
+        }
+    }
+    agents
+}
+
 impl Swarm {
-    /// What other agents know about a tag or digest: those that have the repository, and then the nearest ones.
+    /// What other agents know about a tag or digest, and about the login with this hash.
     pub fn ask_publicity<'a>(
         &'a self,
         repository: &'a RepositoryName,
         reference: &'a Reference,
+        login: Option<&'a str>,
     ) -> BoxFuture<'a, Vec<Publicity>> {
         Box::pin(async move {
             let Some(running) = self.connection.running() else { return Vec::new() };
-            let (peers, mut asked) = (&running.peers, Vec::new());
-            // The directory may not know of a pull that has just happened.
-            for member in running.locator.holders(repository).await.into_iter().chain(peers.connected()) {
-                if asked.len() < ASKED_MAX
-                    && !asked.contains(&member.node)
-                    && !peers.is_unresponsive(&member.node)
-                {
-                    asked.push(member.node);
-                }
-            }
+            let mut asked = agents_for(&running, repository).await;
+            asked.truncate(ASKED_MAX);
             let path = format!("/peer/v1/publicity?repository={repository}&reference={reference}");
-            let answers = join_all(asked.iter().map(|node| peers.client.json(node, &path, ANSWER_MAX))).await;
-            answers.into_iter().flatten().flatten().collect()
+            // Paths are logged, so the hash goes in the body.
+            let body = Bytes::from(login.unwrap_or_default().to_owned());
+            let ask =
+                |node| running.peers.client.ask(node, request(Method::POST, &path, body.clone()), ANSWER_MAX);
+            let answers = join_all(asked.iter().map(ask)).await.into_iter().flatten().flatten();
+            answers.filter_map(|(_, body)| serde_json::from_slice(&body).ok()).collect()
         })
+    }
+
+    /// Tells the other agents that a registry has refused the login with this hash. One that misses it learns it with
+    /// [`Swarm::ask_publicity`].
+    pub fn announce_refusal<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        login: &'a str,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let Some(running) = self.connection.running() else { return };
+            let path = format!("/peer/v1/refusal?repository={repository}");
+            let body = Bytes::from(login.to_owned());
+            for agents in agents_for(&running, repository).await.chunks(ASKED_MAX) {
+                let tell = |node| {
+                    running.peers.client.ask(node, request(Method::POST, &path, body.clone()), ANSWER_MAX)
+                };
+                join_all(agents.iter().map(tell)).await;
+            }
+        })
+    }
+
+    /// `None` if this agent reaches the others, or is the only one. That some machines are off is no isolation.
+    #[must_use]
+    pub fn isolation(&self) -> Option<Isolation> {
+        let running = self.connection.running().filter(|running| running.peers.guest.is_none())?;
+        let discovery = &running.peers.discovery;
+        let unreached = discovery.unreached_addresses();
+        if let Some((address, _)) = unreached.iter().find(|(_, why)| *why == Unreached::OtherSecret) {
+            return Some(Isolation::OtherToken(*address));
+        }
+        if discovery.select(|member| Some(member.is_reachable())).contains(&true) {
+            return None;
+        }
+        match unreached.first() {
+            Some((address, _)) => Some(Isolation::Unanswered(*address)),
+            None => discovery.expects_members().then_some(Isolation::Unresolved),
+        }
     }
 
     /// The bytes of blobs that have come from other members since the start.

@@ -221,6 +221,9 @@ impl Running {
                 self.peers.merge_departures(&departed);
                 Ok(Response::json(&true))
             }
+            "fetcher" if request.method == Method::POST => {
+                Ok(self.pieces.election.on_request(*node, request))
+            }
             "fetch" if request.method == Method::POST => {
                 let context = serde_json::from_slice::<FetchRequest>(&request.body).ok();
                 let context =

@@ -29,7 +29,67 @@ const UNREADABLE: ProblemKind = ProblemKind::warning(
     "put the login back into its file",
 );
 
+/// Where a registry sends its clients for tokens.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct TokenServer {
+    realm: Url,
+    service: Option<String>,
+}
+
+impl TokenServer {
+    /// The server in the challenge of a response, if that names the usual scope.
+    fn of(answer: &Response) -> Option<Self> {
+        let Challenge::Bearer { realm, service, scope } = Challenge::of(answer.headers())? else {
+            return None;
+        };
+        let url = answer.url();
+        if needed_scopes(url, scope) != default_scope(url) {
+            return None;
+        }
+        Some(Self { realm: url.join(&realm).ok()?, service })
+    }
+}
+
 impl UpstreamClient {
+    pub(super) fn note_token_server(&self, answer: &Response) {
+        if let Some(last) = &self.last_token_server
+            && answer.status() == StatusCode::UNAUTHORIZED
+            && self.is_own(answer.url())
+        {
+            *last.lock() = TokenServer::of(answer);
+        }
+    }
+
+    /// Sends a request with an anonymous token from the server of the last challenge; `None` if it needs a challenge
+    /// of its own.
+    pub(super) async fn send_with_anticipated_token(
+        &self,
+        request: &Request<'_>,
+        url: &Url,
+    ) -> Result<Option<Response>, RequestError> {
+        let Some(last) = &self.last_token_server else { return Ok(None) };
+        if request.repository.is_empty() || !self.is_own(url) {
+            return Ok(None);
+        }
+        // It stays forgotten if it fails or is silent.
+        let Some(server) = last.lock().take() else { return Ok(None) };
+        let now = self.runtime.clock.monotonic();
+        let Ok(Ok(issued)) =
+            self.token(&server.realm, server.service.as_deref(), &default_scope(url), None).await
+        else {
+            return Ok(None);
+        };
+        let Some((token, until)) = issued.authorization(now) else { return Ok(None) };
+        *last.lock() = Some(server.clone());
+        let answer = self.send_once(request, url, Some(&token)).await?;
+        if !is_rejected(&answer) {
+            self.logins.keep(url, request.repository, token, until);
+        } else if TokenServer::of(&answer) != Some(server) {
+            return Ok(None);
+        }
+        Ok(Some(answer))
+    }
+
     /// The account with the longest path that matches a repository.
     pub(crate) fn account(&self, repository: &str) -> Option<Account> {
         let accounts = self.accounts.lock();

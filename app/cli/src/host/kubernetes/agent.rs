@@ -78,7 +78,7 @@ impl Agent {
                 .start()
                 .boxed_local()
         };
-        Serve::default().run(Some(&before_serving))
+        Serve::behind_containerd(self.hosts.directory(&self.root)).run(Some(&before_serving))
     }
 
     fn machine(&self) -> Machine<'_> {

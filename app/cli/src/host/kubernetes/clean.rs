@@ -18,6 +18,9 @@ use crate::terminal::output;
 /// The file in a data directory whose release has ended, and from which containers may still read lazy images.
 const ABANDONED: &str = "abandoned";
 
+/// Where the pods of the chart see the machine. Their records have paths below it.
+const ROOT_IN_PODS: &str = "/host";
+
 #[derive(Args)]
 pub(super) struct Clean {
     /// Where the machine's root directory is mounted
@@ -82,7 +85,10 @@ pub(super) fn delete_if_abandoned(machine: &Machine<'_>, data: &Path) -> Result<
 }
 
 fn undo(machine: &Machine<'_>, place: &Path) -> Result<(), Failure> {
-    let Some(record) = Record::read(machine, place)? else { return Ok(()) };
+    let Some(mut record) = Record::read(machine, place)? else { return Ok(()) };
+    if record.paths().any(|path| path.starts_with(ROOT_IN_PODS)) {
+        record = record.moved(Path::new(ROOT_IN_PODS), machine.root);
+    }
     for (path, removal) in record.removals(machine)? {
         output::text(&removal.line(&path))?;
     }

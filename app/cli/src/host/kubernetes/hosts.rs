@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use dockless_config::agent::HostsDirectory;
 use dockless_config::failure::Failure;
 
 use super::release::Release;
@@ -35,6 +36,14 @@ pub(super) struct Hosts {
 }
 
 impl Hosts {
+    pub(super) fn directory(&self, root: &Path) -> Option<HostsDirectory> {
+        Some(HostsDirectory {
+            root: root.to_owned(),
+            path: self.config_path.clone()?,
+            own_url: self.node.url(),
+        })
+    }
+
     /// Takes over the record that earlier charts kept beside the agent's data directory.
     pub(super) fn adopt_record(
         &self,

@@ -112,8 +112,11 @@ fn check_answers(asked: &[(&str, &str)]) -> Result<(), Failure> {
     if machines.is_empty() {
         return Ok(());
     }
-    Err(Failure::failed(format!("the agent on {} cannot use all its registries", machines.join(", ")))
-        .hint("`dockless status` in its pod says why"))
+    Err(Failure::failed(format!(
+        "the agent on {} cannot use all its registries, or does not reach the other agents",
+        machines.join(", ")
+    ))
+    .hint("`dockless status` in its pod says why"))
 }
 
 #[cfg(test)]

@@ -1,0 +1,129 @@
+//! Elects the one agent that fetches a manifest or layer from its registry.
+//!
+//! Only an agent that is pulling the image can do that, because it has its client's login. So each one that finds the
+//! content nowhere asks the *arbiter*, the agent whose id is closest to the digest, and the first to ask wins.
+//!
+//! Example: A and B pull, and C is the arbiter. C answers "A" to both, and B gets the layer from A as it arrives. If A
+//! fails, B reports that to C and takes A's place. Agents that disagree on the arbiter only fetch a second copy.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_meta::NodeId;
+use dockless_oci::Digest;
+use dockless_peers::{Asked, Peers, Request, Response, SILENT_AFTER, request};
+use dockless_runtime::Lru;
+use dockless_transport::Member;
+use http::Method;
+use parking_lot::Mutex;
+
+/// How long a winner stays after the last request for it. Later ones usually find the content at a holder.
+const WINNER_HOLDS: Duration = Duration::from_secs(10 * 60);
+
+/// The remembered winners: the layers of some hundred images.
+const WINNERS_MAX: usize = 4_096;
+
+/// The arbiters, and the winners, that are tried before an agent fetches for itself.
+const ATTEMPTS_MAX: usize = 3;
+
+/// The time limit for an arbiter that is busy, but not silent.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+
+/// The part of one agent in all elections.
+pub struct FetcherElection {
+    peers: Arc<Peers>,
+    winners: Mutex<Winners>,
+}
+
+/// By digest, the winner and the time until which it counts.
+struct Winners(Lru<Digest, (NodeId, Duration)>);
+
+impl Winners {
+    fn elect(&mut self, digest: &Digest, asker: NodeId, failed: Option<NodeId>, now: Duration) -> NodeId {
+        let winner = match self.0.get(digest) {
+            Some((winner, until)) if now < until && failed != Some(winner) => winner,
+            _ => asker,
+        };
+        self.0.insert(digest.clone(), (winner, now + WINNER_HOLDS));
+        winner
+    }
+}
+
+impl FetcherElection {
+    pub(super) fn new(peers: Arc<Peers>) -> Self {
+        Self { peers, winners: Mutex::new(Winners(Lru::new(WINNERS_MAX))) }
+    }
+
+    /// Whether this node takes part. Guests agree by their permits instead.
+    #[must_use]
+    pub fn applies(&self) -> bool {
+        self.peers.sharing.settings.is_agent && self.peers.guest.is_none()
+    }
+
+    /// The other agent that fetches the content, once it `accepts` that; `None` if this one should.
+    pub async fn fetcher<F: Future<Output = bool>>(
+        &self,
+        digest: &Digest,
+        accepts: impl Fn(NodeId) -> F,
+    ) -> Option<Member> {
+        let mut failed = None;
+        for _ in 0..ATTEMPTS_MAX {
+            let winner = self.ask_arbiter(digest, failed).await?;
+            if winner == self.peers.discovery.id() {
+                return None;
+            }
+            if accepts(winner).await {
+                return Some(self.peers.member(&winner));
+            }
+            failed = Some(winner);
+        }
+        None
+    }
+
+    async fn ask_arbiter(&self, digest: &Digest, failed: Option<NodeId>) -> Option<NodeId> {
+        let peers = &self.peers;
+        let own = peers.discovery.id();
+        let mut near = peers.connected();
+        near.retain(|member| peers.is_near(member) && peers.silence(&member.node) < SILENT_AFTER);
+        let nodes = near.iter().map(|member| member.node).chain([own]);
+        let report = failed.map(|node| format!("&failed={node}")).unwrap_or_default();
+        let path = format!("/peer/v1/fetcher?digest={digest}{report}");
+        for arbiter in peers.discovery.closest_of(digest.as_str().as_bytes(), nodes, ATTEMPTS_MAX) {
+            if arbiter == own {
+                return Some(self.winners.lock().elect(digest, own, failed, peers.runtime.clock.monotonic()));
+            }
+            let asking = peers.client.ask(&arbiter, request(Method::POST, &path, Bytes::new()), ANSWER_MAX);
+            match peers.unless_silent(&arbiter, Asked::Content, SILENT_AFTER, Box::pin(asking)).await {
+                Ok(Some((_, body))) => return serde_json::from_slice::<String>(&body).ok()?.parse().ok(),
+                // Agents of release 0.3.0 let the closest one fetch.
+                Ok(None) if failed.is_none() => return Some(arbiter),
+                Ok(None) | Err(_) => {}
+            }
+        }
+        None
+    }
+
+    /// Answers another agent as its arbiter.
+    pub fn on_request(&self, asker: NodeId, request: &Request) -> Response {
+        let Some(Ok(digest)) = request.get("digest").map(Digest::parse) else { return Response::unknown() };
+        let failed = request.get("failed").and_then(|node| node.parse().ok());
+        let winner = self.winners.lock().elect(&digest, asker, failed, self.peers.runtime.clock.monotonic());
+        Response::json(&winner.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_asker_wins_and_is_replaced_only_once() {
+        let [a, b, c] = [1, 2, 3].map(|byte| NodeId([byte; 32]));
+        let mut winners = Winners(Lru::new(WINNERS_MAX));
+        let mut elect = |asker, failed, now| winners.elect(&Digest::sha256(b"layer"), asker, failed, now);
+        assert_eq!([a, b].map(|asker| elect(asker, None, Duration::ZERO)), [a, a]);
+        assert_eq!([b, c].map(|asker| elect(asker, Some(a), Duration::ZERO)), [b, b]);
+        assert_eq!(elect(c, None, WINNER_HOLDS), c);
+    }
+}

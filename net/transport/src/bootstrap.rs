@@ -1,0 +1,41 @@
+//! The other nodes that the bootstrap names lead to, for telling the operator why they are not reached.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use parking_lot::Mutex;
+
+/// What is known about a node at a bootstrap address that is no reachable member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unreached {
+    /// No handshake was completed.
+    Silent,
+    /// Its certificate comes from another secret.
+    OtherSecret,
+}
+
+/// The addresses of the latest lookup of the names.
+#[derive(Default)]
+pub(crate) struct BootstrapAddresses(Mutex<BTreeMap<SocketAddr, Unreached>>);
+
+impl BootstrapAddresses {
+    /// Replaces the addresses, and keeps what is known about those that stay.
+    pub(crate) fn replace(&self, addresses: Vec<SocketAddr>) {
+        let mut known = self.0.lock();
+        let with_state = |address| (address, known.get(&address).copied().unwrap_or(Unreached::Silent));
+        *known = addresses.into_iter().map(with_state).collect();
+    }
+
+    /// Records the result of a TLS handshake with any address.
+    pub(crate) fn note_handshake(&self, address: SocketAddr, error: Option<&std::io::Error>) {
+        let cause = error.and_then(|error| error.get_ref()?.downcast_ref::<rustls::Error>());
+        if let Some(state) = self.0.lock().get_mut(&address) {
+            let is_foreign = matches!(cause, Some(rustls::Error::InvalidCertificate(_)));
+            *state = if is_foreign { Unreached::OtherSecret } else { Unreached::Silent };
+        }
+    }
+
+    pub(crate) fn all(&self) -> BTreeMap<SocketAddr, Unreached> {
+        self.0.lock().clone()
+    }
+}
