@@ -27,7 +27,6 @@ pub fn random_bytes(seed: u64, length: usize) -> Bytes {
 pub struct Content {
     /// The media type in descriptors.
     pub media_type: String,
-    /// The bytes.
     pub bytes: Bytes,
     /// Their digest.
     pub digest: Digest,
@@ -64,11 +63,9 @@ impl Content {
 /// A manifest and the blobs that it refers to.
 #[derive(Clone, Debug)]
 pub struct Image {
-    /// The config.
     pub config: Content,
     /// The layers, in order.
     pub layers: Vec<Content>,
-    /// The manifest.
     pub manifest: Content,
 }
 

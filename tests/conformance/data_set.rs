@@ -71,7 +71,6 @@ fn json_of(manifest: &Content) -> Value {
     serde_json::from_slice(&manifest.bytes).unwrap_or_else(|_| json!({}))
 }
 
-/// The subject of a manifest.
 pub(super) fn subject_of(manifest: &Content) -> Option<Digest> {
     json_of(manifest)["subject"]["digest"].as_str().map(|digest| digest.parse().unwrap())
 }

@@ -256,9 +256,6 @@ impl Settings {
     }
 
     /// The certificates in `agent.ca` and in the token of an agent.
-    ///
-    /// # Errors
-    /// The file cannot be read.
     pub fn agent_ca(&self, disk: &dyn Disk) -> Result<Option<Vec<u8>>, ConfigError> {
         let of_file = self.agent.ca.as_deref().map(|path| read_text(disk, path)).transpose()?;
         let of_token =

@@ -65,7 +65,6 @@ use units::{Period, Size};
 
 /// Why a configuration is invalid. Each message names the place of the mistake and the fix.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum ConfigError {
     /// The file cannot be read.
     #[error("cannot read the configuration file `{}`: {source}", path.display())]

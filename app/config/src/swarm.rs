@@ -255,9 +255,6 @@ impl Settings {
     }
 
     /// The certificates in `swarm.beside_ca`.
-    ///
-    /// # Errors
-    /// The file cannot be read.
     pub fn beside_ca(&self, disk: &dyn Disk) -> Result<Option<Vec<u8>>, ConfigError> {
         let Some(path) = &self.swarm.beside_ca else { return Ok(None) };
         let read = disk::read_file(disk, path, file::FILE_BYTES_MAX);

@@ -5,7 +5,6 @@ use std::net::{AddrParseError, IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
 
-/// The default port.
 const PORT_DEFAULT: u16 = 5000;
 
 /// The port on which clients and ACME authorities reach a public name.

@@ -78,17 +78,11 @@ impl Api {
     }
 
     /// An object of the group `apps` in the namespace of the pod, such as `statefulsets/NAME`.
-    ///
-    /// # Errors
-    /// Why it cannot be read.
     pub async fn workload(&self, path: &str) -> Result<Value, ReadError> {
         self.read("apis/apps/v1", path).await
     }
 
     /// The pods in the namespace that have these labels, such as `a=1,b=2`.
-    ///
-    /// # Errors
-    /// Why they cannot be read.
     pub async fn pods(&self, labels: &str) -> Result<Vec<Value>, ReadError> {
         let (mut pods, mut next) = (Vec::new(), String::new());
         loop {

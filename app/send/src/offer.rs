@@ -41,7 +41,6 @@ pub struct Offer {
     pub id: Digest,
     /// Its id in containerd, also below docker.
     pub manifest: Digest,
-    /// Its platform.
     pub platform: Platform,
     /// The size of the download.
     pub bytes: u64,

@@ -35,7 +35,6 @@ const KUBERNETES: &str = "k8s.io";
 
 /// A kind of container engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "they are the names of products")]
 pub enum EngineKind {
     Docker,
     Podman,

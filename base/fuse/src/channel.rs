@@ -41,9 +41,6 @@ impl Channel {
     }
 
     /// Sends a message that is not empty.
-    ///
-    /// # Errors
-    /// Any error of the socket.
     pub async fn send(&self, message: &[u8], descriptor: Option<BorrowedFd<'_>>) -> io::Result<()> {
         let send = |socket: &OwnedFd| {
             let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
@@ -84,9 +81,6 @@ impl Listener {
     }
 
     /// Waits for a client. Cancellation-safe.
-    ///
-    /// # Errors
-    /// Any error of the socket.
     pub async fn accept(&self) -> io::Result<Channel> {
         let socket =
             self.0.async_io(Interest::READABLE, |socket| Ok(net::accept_with(socket, FLAGS)?)).await?;

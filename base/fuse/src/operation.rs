@@ -1,5 +1,4 @@
 //! The operation codes of `linux/fuse.h`.
-#![expect(missing_docs, reason = "the names are those of the kernel")]
 
 pub const LOOKUP: u32 = 1;
 pub const FORGET: u32 = 2;

@@ -1,5 +1,5 @@
 //! Systems other than Linux, where nothing can be mounted. Each item stands in for that of `channel.rs` or `mount.rs`.
-#![expect(missing_docs, clippy::unused_async, reason = "the signatures are those for Linux")]
+#![expect(clippy::unused_async, reason = "the signatures are those for Linux")]
 
 use std::io::{self, ErrorKind};
 use std::os::fd::{BorrowedFd, OwnedFd};

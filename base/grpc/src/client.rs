@@ -79,9 +79,6 @@ pub struct Responses(Option<Streaming<Bytes>>);
 
 impl Call<'_> {
     /// Sends one message and returns the only response.
-    ///
-    /// # Errors
-    /// [`GrpcError`].
     pub async fn unary(
         self,
         runtime: &Runtime,
@@ -98,9 +95,6 @@ impl Call<'_> {
     }
 
     /// Sends a stream of encoded messages. Returns when the response begins.
-    ///
-    /// # Errors
-    /// [`GrpcError`].
     pub async fn streaming(
         self,
         runtime: &Runtime,

@@ -17,39 +17,29 @@ pub enum Endpoint {
     /// `/v2/_catalog`
     Catalog,
     /// `/v2/<name>/tags/list`
-    Tags {
-        /// The repository.
-        repository: RepositoryName,
-    },
+    Tags { repository: RepositoryName },
     /// `/v2/<name>/manifests/<reference>`
     Manifest {
-        /// The repository.
         repository: RepositoryName,
         /// The raw tag or digest, not empty.
         reference: String,
     },
     /// `/v2/<name>/blobs/<digest>`
     Blob {
-        /// The repository.
         repository: RepositoryName,
         /// The raw digest, not empty.
         digest: String,
     },
     /// `/v2/<name>/blobs/uploads/`
-    Uploads {
-        /// The repository.
-        repository: RepositoryName,
-    },
+    Uploads { repository: RepositoryName },
     /// `/v2/<name>/blobs/uploads/<id>`
     Upload {
-        /// The repository.
         repository: RepositoryName,
         /// The raw id, not empty.
         id: String,
     },
     /// `/v2/<name>/referrers/<digest>`
     Referrers {
-        /// The repository.
         repository: RepositoryName,
         /// The raw digest, not empty.
         digest: String,

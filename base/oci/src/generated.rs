@@ -6,9 +6,7 @@ use crate::media_type;
 /// A blob: digest and size in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// Its digest.
     pub digest: Digest,
-    /// Its size.
     pub size: u64,
 }
 

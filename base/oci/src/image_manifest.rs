@@ -23,7 +23,6 @@ pub struct ImageManifest {
     /// The type of the artifact, unless the media type of the config tells it.
     #[serde(default, deserialize_with = "if_valid", skip_serializing_if = "Option::is_none")]
     pub artifact_type: Option<String>,
-    /// The config.
     #[serde(deserialize_with = "config")]
     pub config: Descriptor,
     /// The layers, lowest first.

@@ -25,7 +25,6 @@ pub struct Index {
 /// A manifest in an index.
 #[derive(Clone, Debug, Deserialize)]
 pub struct IndexEntry {
-    /// Its digest.
     pub digest: Digest,
     /// Its platform, if that is stated and valid.
     #[serde(default, deserialize_with = "if_valid")]

@@ -9,7 +9,6 @@ use crate::reference::Reference;
 /// A repository, and optionally a tag or digest.
 #[derive(Clone, Debug)]
 pub struct Target {
-    /// The repository.
     pub repository: RepositoryName,
     /// The tag or digest; absent if only a repository was given.
     pub reference: Option<Reference>,
@@ -23,13 +22,10 @@ pub struct NotARepository(pub Target);
 /// The invalid part of a target, with its text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TargetError {
-    /// The repository.
     #[error("`{0}`: {1}")]
     Repository(String, #[source] NameError),
-    /// The tag.
     #[error("`{0}`: {1}")]
     Tag(String, #[source] TagError),
-    /// The digest.
     #[error("`{0}`: {1}")]
     Digest(String, #[source] DigestError),
 }

@@ -50,9 +50,6 @@ impl ImageWalk {
     }
 
     /// Whether every manifest that was added so far is visited.
-    ///
-    /// # Errors
-    /// [`TooManyManifests`].
     pub fn check(&self) -> Result<(), TooManyManifests> {
         if self.is_complete { Ok(()) } else { Err(TooManyManifests) }
     }

@@ -105,15 +105,9 @@ pub trait Disk: Send + Sync {
 /// An open file. Offsets are absolute, so that any number of threads may share it.
 pub trait DiskFile: Send + Sync {
     /// Reads up to `buffer.len()` bytes at `offset`; 0 at and after the end of the file. May read fewer.
-    ///
-    /// # Errors
-    /// Any error of the disk.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
 
     /// As [`DiskFile::read_at`], but only from memory: `None` if the device would have to be read.
-    ///
-    /// # Errors
-    /// Any error of the disk.
     fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<Option<usize>>;
 
     /// Sends up to `length` bytes at `offset` to a non-blocking socket without copying them into this process; 0 at and
@@ -147,16 +141,10 @@ pub trait DiskFile: Send + Sync {
     fn set_len(&self, length: u64) -> io::Result<()>;
 
     /// The current metadata.
-    ///
-    /// # Errors
-    /// Any error of the disk.
     fn stat(&self) -> io::Result<Stat>;
 
     /// Locks the file until this handle is dropped. `false` if another handle has the lock, in this or any other
     /// process.
-    ///
-    /// # Errors
-    /// Any error of the disk.
     fn try_lock(&self) -> io::Result<bool>;
 }
 

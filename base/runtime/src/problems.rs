@@ -63,7 +63,6 @@ impl ProblemKind {
 /// Something that is wrong now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// Its kind.
     pub kind: &'static ProblemKind,
     /// What is wrong, with the details.
     pub message: String,

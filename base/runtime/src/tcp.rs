@@ -4,9 +4,6 @@ use std::io;
 use std::os::fd::AsFd;
 
 /// Sets the limit. Accepted connections inherit it from their listener.
-///
-/// # Errors
-/// Any error of the socket.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only Linux has the limit"))]
 pub fn limit_unsent(socket: &impl AsFd, bytes: u32) -> io::Result<()> {
     #[cfg(target_os = "linux")]

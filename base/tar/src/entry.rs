@@ -9,7 +9,6 @@ use crate::{number, records};
 pub enum Kind {
     /// A file with content.
     File,
-    /// A directory.
     Directory,
     /// A symbolic link.
     Symlink,

@@ -48,7 +48,6 @@ pub enum Credentials {
     Basic {
         /// The name.
         user: String,
-        /// The password.
         password: String,
     },
     /// A token from [`Access::issue`] (RFC 6750).
@@ -67,7 +66,6 @@ impl std::fmt::Debug for Credentials {
     }
 }
 
-/// An issued token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct IssuedToken {
     /// The value for `Authorization: Bearer`.

@@ -118,7 +118,6 @@ type Result<T> = std::result::Result<T, AccountError>;
 /// A new token. Its secret is not stored, so it can be shown only now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewToken {
-    /// The id.
     pub id: String,
     /// The user name of a login with it.
     pub user: String,

@@ -56,7 +56,6 @@ pub enum HtpasswdError {
     Line {
         /// Counted from 1.
         line: usize,
-        /// The reason.
         reason: &'static str,
     },
     /// A hash of another kind than bcrypt.
@@ -67,7 +66,6 @@ pub enum HtpasswdError {
     HashKind {
         /// Counted from 1.
         line: usize,
-        /// The user.
         user: String,
         /// The detected kind.
         kind: &'static str,
@@ -77,9 +75,7 @@ pub enum HtpasswdError {
     Hash {
         /// Counted from 1.
         line: usize,
-        /// The user.
         user: String,
-        /// The reason.
         reason: String,
     },
 }

@@ -19,7 +19,6 @@ pub enum KeyError {
     Io {
         /// The file.
         path: PathBuf,
-        /// The error.
         #[source]
         cause: io::Error,
     },

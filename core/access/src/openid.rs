@@ -32,7 +32,6 @@ pub struct BegunLogin {
 /// A user whom the provider knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProvenUser {
-    /// The identity.
     pub identity: Identity,
     /// What the user is called there; of an address, the part before the `@`. It only matters at the first login.
     pub name: String,

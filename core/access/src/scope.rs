@@ -69,7 +69,6 @@ pub enum Resource {
 /// A resource with the requested or granted actions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scope {
-    /// The resource.
     pub resource: Resource,
     /// The actions. Empty in a response if none are allowed.
     pub actions: Actions,

@@ -56,7 +56,6 @@ pub(super) struct Claims {
     pub(super) exp: u64,
     /// A unique id.
     pub(super) jti: String,
-    /// The purpose.
     pub(super) purpose: Purpose,
     /// The granted scopes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

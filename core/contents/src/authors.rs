@@ -49,7 +49,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// What is known about the origin of a change.
 #[derive(Default)]
 pub struct Author {
-    /// Its user.
     pub user: Option<String>,
     /// Its request, on the node that took it.
     pub request: Option<Arc<Requester>>,

@@ -36,7 +36,6 @@ pub struct Worker {
     pub id: String,
     /// Its name for people.
     pub name: String,
-    /// Its rank.
     pub rank: Rank,
     /// Whether it can work now.
     pub is_reachable: bool,

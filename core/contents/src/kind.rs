@@ -64,7 +64,6 @@ const KINDS: [(&str, &str); 25] = [
 
 /// A group of kinds, by which lists are filtered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "`Category::of` has the kinds of each")]
 pub enum Category {
     Image,
     Chart,

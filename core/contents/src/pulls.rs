@@ -28,11 +28,9 @@ const LOOKUPS_MAX: usize = PULLS_MAX;
 pub struct Pull {
     /// When the response was ready to be sent, in milliseconds since 1970.
     pub at_ms: u64,
-    /// The repository.
     pub repository: RepositoryName,
     /// Whether it was a manifest or a blob.
     pub content: PulledContent,
-    /// Its digest.
     pub digest: Digest,
     /// Its size in bytes. The client may have asked only for a part, or disconnected early.
     pub bytes: u64,
@@ -69,7 +67,6 @@ pub(crate) struct NewPull<'a> {
 /// A client program, as far as it is known.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientInfo {
-    /// Its address.
     pub address: Option<IpAddr>,
     /// Its `User-Agent`, such as `docker/26.1.5`.
     pub agent: Option<Arc<str>>,
@@ -109,7 +106,6 @@ impl Drop for Delivery {
 pub enum PulledContent {
     /// A manifest, with its tag if it was pulled by tag.
     Manifest(Option<Tag>),
-    /// A blob.
     Blob,
 }
 

@@ -35,7 +35,6 @@ const GATHERED_MAX: usize = 10_000;
 const PULLED_MAX: usize = 10_000;
 
 /// The parts that read a registry with one set of sources.
-#[expect(missing_docs, reason = "the types of the fields describe them")]
 pub struct Views {
     pub jobs: Arc<Jobs>,
     pub pulls: Arc<Pulls>,

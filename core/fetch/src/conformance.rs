@@ -37,7 +37,6 @@ pub struct Case {
 /// A source to test.
 #[derive(Clone)]
 pub struct Subject {
-    /// The source.
     pub source: Arc<dyn Source>,
     /// Everything that it offers, at least two repositories.
     pub offers: Vec<Offer>,

@@ -63,7 +63,6 @@ pub const MOVE_IN_VIA: &str = "1.1 dockless-move-in";
 /// An upload that a copier has begun.
 #[derive(Clone, Debug)]
 pub struct BlobUpload {
-    /// Its repository.
     pub repository: RepositoryName,
     /// The blob.
     pub digest: Digest,

@@ -34,7 +34,6 @@ use crate::successors::Successors;
 use crate::visibility::Visibilities;
 
 /// Finds content on this node or else at its sources.
-#[expect(missing_docs, reason = "the types of the fields describe them")]
 pub struct Fetcher {
     pub local: Arc<LocalStorage>,
     pub sources: Arc<Sources>,

@@ -29,12 +29,10 @@ pub(crate) struct LookupKey {
 }
 
 impl LookupKey {
-    /// A manifest.
     pub(crate) fn manifest(context: &RequestContext, reference: &Reference) -> Self {
         Self { context: context.clone(), kind: Kind::Manifest, reference: reference.clone() }
     }
 
-    /// A blob.
     pub(crate) fn blob(context: &RequestContext, digest: &Digest) -> Self {
         Self { context: context.clone(), kind: Kind::Blob, reference: Reference::Digest(digest.clone()) }
     }

@@ -85,7 +85,6 @@ impl SourceKind {
 pub struct SourceTraits {
     /// Its name in logs and metrics, such as `docker unix:///var/run/docker.sock`; unique in a node.
     pub label: String,
-    /// Its kind.
     pub kind: SourceKind,
     /// How long to remember that it does not have something. Zero for engines, whose images can change at any time.
     pub absence_holds: Duration,

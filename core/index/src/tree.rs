@@ -29,7 +29,6 @@ pub type InodeId = usize;
 pub struct Inode {
     /// What it is.
     pub content: Content,
-    /// The permissions.
     pub permissions: u32,
     /// The owner.
     pub uid: u32,
@@ -54,10 +53,8 @@ pub enum Content {
     File {
         /// Where its bytes begin in the archive of its layer.
         offset: u64,
-        /// Its size.
         size: u64,
     },
-    /// A directory.
     Directory {
         /// The directory above; the root is its own parent.
         parent: InodeId,

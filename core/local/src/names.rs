@@ -331,7 +331,6 @@ impl NameSync {
 /// A blob in a repository of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlobLink {
-    /// The repository.
     pub repository: RepositoryName,
     /// The size of the blob in bytes.
     pub size: u64,

@@ -30,7 +30,6 @@ const SUM_USED_FOR: Duration = Duration::from_secs(10);
 /// The usage of a quota.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuotaUse {
-    /// The quota.
     pub quota: Quota,
     /// Stored and received bytes; if each repository has its own quota, those of the fullest one.
     pub used: u64,

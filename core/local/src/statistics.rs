@@ -29,7 +29,6 @@ pub struct Statistics {
 
 /// The kind of content that was pulled, pushed or deleted.
 #[derive(Clone, Copy, Debug)]
-#[expect(missing_docs, reason = "the names say it")]
 pub enum Content {
     Manifest,
     Tag,

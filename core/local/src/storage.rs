@@ -83,7 +83,6 @@ pub trait Membership: Send + Sync {
 }
 
 /// The ledger and the blob store of this node. All other parts of the registry build on it.
-#[expect(missing_docs, reason = "the types of the fields describe them")]
 pub struct LocalStorage {
     pub ledger: Arc<dyn Ledger>,
     pub blobs: Arc<dyn BlobStore>,

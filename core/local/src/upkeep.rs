@@ -19,7 +19,6 @@ use crate::upload::Uploads;
 
 /// The parts that work on a [`LocalStorage`].
 #[derive(Clone)]
-#[expect(missing_docs, reason = "the types of the fields describe them")]
 pub struct Upkeep {
     pub layers: Arc<Layers>,
     pub gc: Arc<GarbageCollector>,

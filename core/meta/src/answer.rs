@@ -8,7 +8,6 @@ use dockless_oci::name::{RepositoryName, Tag};
 /// A manifest of a repository.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ManifestRecord {
-    /// Its digest.
     pub digest: Digest,
     /// The media type it was pushed with.
     pub media_type: String,
@@ -75,7 +74,6 @@ pub struct OrphanBlob {
 /// that is used again stays listed until then.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unused {
-    /// The repository.
     pub repository: RepositoryName,
     /// The manifest or blob.
     pub digest: Digest,
@@ -116,7 +114,6 @@ pub struct ObjectEntry {
 pub enum Keeper {
     /// A tag of this manifest, of an index that lists it, or of its subject.
     Tag {
-        /// The tag.
         tag: Tag,
         /// The manifest that the tag points to.
         of: Digest,

@@ -50,7 +50,6 @@ pub struct BinEntry {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BinContent {
-    /// A tag.
     Tag {
         /// Its name.
         tag: Tag,

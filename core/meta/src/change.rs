@@ -55,7 +55,6 @@ pub struct Stamp {
 /// The newest change of a tag or manifest that a node knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NameChange {
-    /// The repository.
     pub repository: RepositoryName,
     /// The tag, or the digest of the manifest.
     pub name: Reference,
@@ -88,7 +87,6 @@ impl NameChange {
 /// A new stamp for the newest change of a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restamp {
-    /// The repository.
     pub repository: RepositoryName,
     /// The tag, or the digest of the manifest.
     pub name: Reference,
@@ -113,7 +111,6 @@ pub enum NewStamp {
 /// A node as a member of a swarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its id.
     pub node: NodeId,
     /// Whether users log in to it.
     pub accounts: bool,

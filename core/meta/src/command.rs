@@ -22,9 +22,7 @@ pub enum Command {
     PutManifest(PutManifest),
     /// Set a tag to a manifest of the repository.
     SetTag {
-        /// The repository.
         repository: RepositoryName,
-        /// The tag.
         tag: Tag,
         /// The manifest.
         digest: Digest,
@@ -33,9 +31,7 @@ pub enum Command {
     },
     /// Delete a tag, but not its manifest.
     DeleteTag {
-        /// The repository.
         repository: RepositoryName,
-        /// The tag.
         tag: Tag,
         /// Delete it only if it matches this condition.
         only_if: Option<TagCondition>,
@@ -44,7 +40,6 @@ pub enum Command {
     DeleteManifest {
         /// Where the manifest is.
         repository: RepositoryName,
-        /// Its digest.
         digest: Digest,
     },
     /// List the blob as an orphan, unless a repository links it. Submitted before the file of a finished upload gets
@@ -55,7 +50,6 @@ pub enum Command {
     },
     /// Add a blob, whose file is durable, to a repository. It is no longer an orphan.
     LinkBlob {
-        /// The repository.
         repository: RepositoryName,
         /// The blob.
         digest: Digest,
@@ -73,7 +67,6 @@ pub enum Command {
     },
     /// Remove a blob from a repository. It becomes an orphan when no other repository has it.
     UnlinkBlob {
-        /// The repository.
         repository: RepositoryName,
         /// The blob.
         digest: Digest,
@@ -84,10 +77,7 @@ pub enum Command {
         digest: Digest,
     },
     /// Stamp later changes of names as those of this member of a swarm; `None` stops that.
-    SetMember {
-        /// The member.
-        member: Option<Member>,
-    },
+    SetMember { member: Option<Member> },
     /// Apply changes of other nodes that are newer than those known here. A tag may then point to a manifest that this
     /// node does not have.
     MergeChanges {
@@ -126,14 +116,12 @@ pub enum Command {
     DropCopy {
         /// Where it is.
         repository: RepositoryName,
-        /// Its digest.
         digest: Digest,
     },
     /// Remove a blob of which other nodes of a swarm have enough copies. Manifests may still reference it.
     DropBlobCopy {
         /// Where it is.
         repository: RepositoryName,
-        /// Its digest.
         digest: Digest,
     },
     /// Store that these manifests were pulled.
@@ -181,7 +169,6 @@ impl Command {
 /// A manifest and the tags that are set together with it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PutManifest {
-    /// The repository.
     pub repository: RepositoryName,
     /// The digest of `bytes`, checked by the caller.
     pub digest: Digest,
@@ -251,7 +238,6 @@ pub struct Entry {
     pub index: u64,
     /// When it was accepted, in milliseconds since 1970.
     pub time_ms: u64,
-    /// The command.
     pub command: Command,
 }
 
@@ -267,7 +253,6 @@ pub enum Rejection {
     /// The tag points to another manifest and tags here are immutable.
     #[error("the tag {tag} is immutable and points to {current}")]
     TagImmutable {
-        /// The tag.
         tag: Tag,
         /// What it points to.
         current: Digest,
@@ -308,10 +293,7 @@ pub enum Rejection {
     },
     /// The row of an account is not what [`AccountChange::before`] says.
     #[error("the account {key} was changed meanwhile")]
-    AccountChanged {
-        /// Its key.
-        key: String,
-    },
+    AccountChanged { key: String },
     /// The shared bucket does not hold the blob, or not in this generation.
     #[error("the blob was collected while it was being pushed: push it again")]
     NotStored,

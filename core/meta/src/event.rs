@@ -15,7 +15,6 @@ pub const EVENTS_PAGE_MAX: usize = 1_000;
 pub enum Event {
     /// A manifest was pushed.
     ManifestPut {
-        /// Its repository.
         repository: RepositoryName,
         /// The manifest.
         digest: Digest,
@@ -30,9 +29,7 @@ pub enum Event {
     },
     /// A tag was created or moved. Setting a tag to the manifest that it points to already causes no event.
     TagSet {
-        /// Its repository.
         repository: RepositoryName,
-        /// The tag.
         tag: Tag,
         /// What it points to.
         digest: Digest,
@@ -41,16 +38,13 @@ pub enum Event {
     },
     /// A tag was deleted, alone or with its manifest.
     TagDeleted {
-        /// Its repository.
         repository: RepositoryName,
-        /// The tag.
         tag: Tag,
         /// What it pointed to.
         digest: Digest,
     },
     /// A manifest was deleted.
     ManifestDeleted {
-        /// Its repository.
         repository: RepositoryName,
         /// The manifest.
         digest: Digest,
@@ -59,7 +53,6 @@ pub enum Event {
     },
     /// A blob was added to a repository.
     BlobLinked {
-        /// The repository.
         repository: RepositoryName,
         /// The blob.
         digest: Digest,
@@ -70,7 +63,6 @@ pub enum Event {
     },
     /// A blob was removed from a repository.
     BlobUnlinked {
-        /// The repository.
         repository: RepositoryName,
         /// The blob.
         digest: Digest,
@@ -102,7 +94,6 @@ pub struct Applied {
 /// A part of the history of a ledger, newest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PastCommands {
-    /// The commands.
     pub commands: Vec<CommandChanges>,
     /// If older events exist, the `before` of the next part.
     pub before: Option<u64>,
@@ -113,7 +104,6 @@ pub struct PastCommands {
 pub struct ImageChange {
     /// Whether it was deleted. If not, it was pushed, copied or tagged.
     pub deleted: bool,
-    /// The repository.
     pub repository: RepositoryName,
     /// The tag; `None` for a manifest without one.
     pub tag: Option<Tag>,

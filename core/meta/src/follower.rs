@@ -29,9 +29,6 @@ impl EventFollower {
     }
 
     /// The next events, each with the number of its command; none at the end.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn next_events(
         &mut self,
         view: &View,
@@ -40,9 +37,6 @@ impl EventFollower {
     }
 
     /// Like [`EventFollower::next_events`], as the pushes and deletions of each command.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn next_changes(
         &mut self,
         view: &View,
@@ -51,9 +45,6 @@ impl EventFollower {
     }
 
     /// Visits the events up to the end. Returns false if some were missed, or there are more than `limit`.
-    ///
-    /// # Errors
-    /// That of `visit`, or see [`View`].
     pub fn visit_rest<E: From<LedgerError>>(
         mut self,
         view: &View,

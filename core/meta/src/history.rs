@@ -75,9 +75,6 @@ pub(crate) fn forget(
 
 impl View {
     /// Up to `limit` manifests that a tag has left, the latest first. It may point to one of them again.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn earlier_targets(
         &self,
         repository: &RepositoryName,

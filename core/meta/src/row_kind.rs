@@ -185,9 +185,6 @@ fn revisions_in(words: &str) -> impl Iterator<Item = (&str, u64)> {
 impl View {
     /// A number that changes whenever [`Command::ChangeAccounts`](crate::Command::ChangeAccounts) changes a row of
     /// these kinds: that of a command after which none has.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn revision(&self, kinds: &[RowKind]) -> Result<u64, LedgerError> {
         let (unknown, words) = read_revisions(self.tables())?;
         let own =
@@ -196,18 +193,12 @@ impl View {
     }
 
     /// The value of one row.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn row(&self, key: &str) -> Result<Option<String>, LedgerError> {
         let value = self.tables().get(Table::Accounts, key.as_bytes())?;
         Ok(value.map(|value| rows::text(&value)).transpose()?)
     }
 
     /// All rows whose keys begin with `prefix`.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn rows_below(&self, prefix: &str) -> Result<BTreeMap<String, String>, LedgerError> {
         let mut rows = BTreeMap::<String, String>::new();
         loop {

@@ -45,7 +45,6 @@ pub(crate) mod meta {
     pub(crate) const PROGRESS: &[u8] = b"progress";
     /// The key of the change at which the next `ForgetDeletions` goes on; missing if it begins with the first.
     pub(crate) const FORGET_FROM: &[u8] = b"forget-from";
-    /// The totals.
     pub(crate) const TOTALS: &[u8] = b"totals";
 }
 

@@ -54,7 +54,6 @@ pub enum SharedChange {
     },
     /// As [`Command::LinkBlob`](crate::Command::LinkBlob), but refused unless the blob is stored. Ends the claim.
     Link {
-        /// The repository.
         repository: RepositoryName,
         /// The blob.
         digest: Digest,
@@ -72,7 +71,6 @@ pub enum SharedChange {
     Discard {
         /// The blob.
         digest: Digest,
-        /// The generation.
         generation: u64,
     },
 }
@@ -108,17 +106,11 @@ impl SharedBlob {
 
 impl View {
     /// The object of a blob in the shared bucket.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn shared_blob(&self, digest: &Digest) -> Result<Option<SharedBlob>, LedgerError> {
         Ok(SharedBlob::find(self.tables(), digest)?)
     }
 
     /// The blobs that have an object in the shared bucket.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn shared_blobs(
         &self,
         after: Option<&Digest>,

@@ -169,9 +169,6 @@ fn write_file(
 }
 
 /// Deletes all but the newest `kept` snapshots, and unfinished ones. Returns the number of the oldest that is left.
-///
-/// # Errors
-/// If the disk fails.
 pub fn prune(disk: &dyn Disk, directory: &Path, kept: usize) -> Result<Option<u64>, SnapshotError> {
     let found = list(disk, directory)?;
     let gone = found.len().saturating_sub(kept.max(1));

@@ -122,25 +122,17 @@ impl Table {
 /// A key with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
-    /// The key.
     pub key: Bytes,
-    /// The value.
     pub value: Bytes,
 }
 
 /// The tables at one moment.
 pub trait TableRead {
     /// The value of a key.
-    ///
-    /// # Errors
-    /// When the table cannot be read.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError>;
 
     /// The first `limit` (at most [`RANGE_ROWS_MAX`]) rows from `from` to before `until`, or to the end, in the order
     /// of their bytes.
-    ///
-    /// # Errors
-    /// When the table cannot be read.
     fn range(
         &self,
         table: Table,
@@ -153,15 +145,9 @@ pub trait TableRead {
 /// Tables that are being changed; reads see the changes.
 pub trait TableWrite: TableRead {
     /// Sets the value of a key.
-    ///
-    /// # Errors
-    /// When the table cannot be written.
     fn put(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), TableError>;
 
     /// Deletes a key; false if it did not exist.
-    ///
-    /// # Errors
-    /// When the table cannot be written.
     fn delete(&mut self, table: Table, key: &[u8]) -> Result<bool, TableError>;
 }
 
@@ -171,9 +157,6 @@ pub type Work<'a> = &'a mut dyn FnMut(&mut dyn TableWrite) -> Result<(), TableEr
 /// A set of tables with one writer and any number of readers.
 pub trait Tables: Send + Sync {
     /// The tables after the last transaction.
-    ///
-    /// # Errors
-    /// If they cannot be read.
     fn read(&self) -> Result<Arc<dyn TableRead + Send + Sync>, TableError>;
 
     /// Runs `work` and keeps all of its changes, or none if it fails. Every later [`Tables::read`] sees them, but they

@@ -64,18 +64,12 @@ impl View {
     }
 
     /// What a tag points to.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn tag(&self, repository: &RepositoryName, tag: &Tag) -> Result<Option<Digest>, LedgerError> {
         let value = self.tables.get(Table::Tags, &key::of_tag(repository, tag.as_str()))?;
         Ok(value.map(|value| rows::decode_digest(&value)).transpose()?)
     }
 
     /// A manifest that the repository holds, with its bytes. No trust policy applies, so it is not for clients.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn manifest_record(
         &self,
         repository: &RepositoryName,
@@ -90,9 +84,6 @@ impl View {
     }
 
     /// A manifest that the repository holds, without its bytes: the cheapest question about it.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn manifest_head(
         &self,
         repository: &RepositoryName,
@@ -104,9 +95,6 @@ impl View {
     }
 
     /// The digests of the manifests that the repository holds.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn manifests(
         &self,
         repository: &RepositoryName,
@@ -121,9 +109,6 @@ impl View {
     }
 
     /// What was read from a manifest that the repository holds.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn facts(
         &self,
         repository: &RepositoryName,
@@ -134,18 +119,12 @@ impl View {
     }
 
     /// The size of a blob that the repository holds.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn blob(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<u64>, LedgerError> {
         let value = self.tables.get(Table::Links, &key::of_content(repository, digest))?;
         Ok(value.map(|value| rows::decode_integer(&value)).transpose()?)
     }
 
     /// The blobs that some repository holds, each once with its size, in the order of their digests.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn blobs(&self, after: Option<&Digest>, limit: usize) -> Result<Vec<(Digest, u64)>, LedgerError> {
         let after = after.map(key::of_digest);
         self.page(Table::Blobs, &[], after.as_deref(), limit, |row| {
@@ -154,9 +133,6 @@ impl View {
     }
 
     /// The first blobs that the repository holds.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn blobs_of(&self, repository: &RepositoryName, limit: usize) -> Result<Vec<Digest>, LedgerError> {
         let prefix = key::of_repository(repository);
         self.page(Table::Links, &prefix, None, limit, |row| {
@@ -165,9 +141,6 @@ impl View {
     }
 
     /// The repositories that hold a blob.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn blob_holders(
         &self,
         digest: &Digest,
@@ -182,9 +155,6 @@ impl View {
     }
 
     /// The first repositories that hold a manifest.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn manifest_holders(
         &self,
         digest: &Digest,
@@ -198,9 +168,6 @@ impl View {
 
     /// The first manifests, or blobs, whose SHA-256 digest begins with these hexadecimal digits, each with a repository
     /// that holds it. Other text finds nothing.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn holders_by_digits(
         &self,
         kind: ReferenceKind,
@@ -220,17 +187,11 @@ impl View {
     }
 
     /// Whether the repository holds anything: a manifest, a tag or a blob.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn repository_exists(&self, repository: &RepositoryName) -> Result<bool, LedgerError> {
         Ok(self.tables.get(Table::Repositories, repository.as_str().as_bytes())?.is_some())
     }
 
     /// The tags of a repository with what they point to. `after` need not be a tag.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn tags(
         &self,
         repository: &RepositoryName,
@@ -245,9 +206,6 @@ impl View {
     }
 
     /// When a tag was last set to `digest`, in milliseconds since 1970; `None` where that is not known.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn tagged_since(
         &self,
         repository: &RepositoryName,
@@ -258,9 +216,6 @@ impl View {
     }
 
     /// All tags of a repository, in no useful order, each with the time of [`View::tagged_since`] or 0.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn tag_times(&self, repository: &RepositoryName) -> Result<Vec<(u64, Tag)>, LedgerError> {
         let (prefix, mut tags) = (key::of_repository(repository), Vec::new());
         rows::each(
@@ -278,9 +233,6 @@ impl View {
     }
 
     /// The first tags of a repository that point to a manifest.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn tags_of(
         &self,
         repository: &RepositoryName,
@@ -292,9 +244,6 @@ impl View {
     }
 
     /// The repositories that hold a manifest. `after` need not be a repository.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn repositories(
         &self,
         after: Option<&str>,
@@ -304,9 +253,6 @@ impl View {
     }
 
     /// Descriptors of the manifests of a repository whose subject is `subject`, which need not exist.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn referrers(
         &self,
         repository: &RepositoryName,
@@ -322,9 +268,6 @@ impl View {
     }
 
     /// A manifest of the repository that references a blob or manifest, if there is one.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn referenced_by(
         &self,
         repository: &RepositoryName,
@@ -334,18 +277,12 @@ impl View {
     }
 
     /// What a repository holds; nothing for one that does not exist.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn usage(&self, repository: &RepositoryName) -> Result<Usage, LedgerError> {
         let value = self.tables.get(Table::Repositories, repository.as_str().as_bytes())?;
         Ok(value.map(|value| Usage::decode(&value)).transpose()?.unwrap_or_default())
     }
 
     /// Shows `visit` what each repository holds whose name begins with `prefix`, until it breaks.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn usages(
         &self,
         prefix: &str,
@@ -359,27 +296,18 @@ impl View {
     }
 
     /// What the ledger holds.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn totals(&self) -> Result<Totals, LedgerError> {
         let value = self.tables.get(Table::Meta, meta::TOTALS)?;
         Ok(value.map(|value| Totals::decode(&value)).transpose()?.unwrap_or_default())
     }
 
     /// The blobs whose file may exist without a link.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn orphans(&self, after: Option<&Digest>, limit: usize) -> Result<Vec<OrphanBlob>, LedgerError> {
         let after = after.map(key::of_digest);
         self.page(Table::Orphans, &[], after.as_deref(), limit, |row| Ok(rows::decode_orphan(row)?))
     }
 
     /// Since when the file of a blob may exist without a link, if it is listed so.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn orphan(&self, digest: &Digest) -> Result<Option<OrphanBlob>, LedgerError> {
         let key = key::of_digest(digest);
         let Some(value) = self.tables.get(Table::Orphans, &key)? else { return Ok(None) };
@@ -387,9 +315,6 @@ impl View {
     }
 
     /// The manifests, or blobs, that may be unused, by repository and digest, after `after`.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn unused(
         &self,
         kind: ReferenceKind,
@@ -401,9 +326,6 @@ impl View {
     }
 
     /// The first manifests, or blobs, of a repository that may be unused.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn unused_in(
         &self,
         kind: ReferenceKind,
@@ -416,9 +338,6 @@ impl View {
     }
 
     /// Since when a manifest or blob may be unused, if it is listed so.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn unused_since(
         &self,
         kind: ReferenceKind,
@@ -431,9 +350,6 @@ impl View {
     }
 
     /// What keeps a manifest that the repository holds.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn keeper(
         &self,
         repository: &RepositoryName,
@@ -443,18 +359,12 @@ impl View {
     }
 
     /// When a manifest was last pulled, as far as that was noted, in milliseconds since 1970.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn pulled(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<u64>, LedgerError> {
         let value = self.tables.get(Table::Pulled, &key::of_content(repository, digest))?;
         Ok(value.map(|value| rows::decode_integer(&value)).transpose()?)
     }
 
     /// The manifests of a repository that reference a blob or manifest.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn referencing(
         &self,
         repository: &RepositoryName,
@@ -468,9 +378,6 @@ impl View {
     }
 
     /// The rows of accounts whose keys begin with `prefix`, after the key `after`.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn accounts(
         &self,
         prefix: &str,
@@ -487,9 +394,6 @@ impl View {
 
     /// The objects of a class whose names begin with `prefix`, in the order of their names and versions, from `from` on: a
     /// name, or any bytes between two names. The class is the first part of their tags.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn objects(
         &self,
         repository: &RepositoryName,
@@ -512,9 +416,6 @@ impl View {
     }
 
     /// Whether [`View::objects`] has the object of a tag that points to `digest`.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn lists_object(
         &self,
         repository: &RepositoryName,
@@ -618,9 +519,6 @@ impl View {
 
     /// The tags and manifests of a repository that were put, set or removed after command `after`; in a swarm also the
     /// tags that were set to the same manifest again. `None` if that cannot be told: the events are gone, or there are more than `limit` of all repositories.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn names_since(
         &self,
         repository: &RepositoryName,
@@ -654,9 +552,6 @@ impl View {
 
     /// The commands with events before command `before`, or all, newest first. Looks at up to `limit` command numbers,
     /// many of which may have no events.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn past_commands(&self, before: Option<u64>, limit: usize) -> Result<PastCommands, LedgerError> {
         let first = rows::meta_integer(&*self.tables, meta::EVENTS_FROM)?.unwrap_or(1);
         let limit = limit.clamp(1, RANGE_ROWS_MAX);
@@ -674,18 +569,12 @@ impl View {
     }
 
     /// The member of a swarm whose changes this node stamps.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn member(&self) -> Result<Option<Member>, LedgerError> {
         Ok(change::member(&*self.tables)?)
     }
 
     /// The newest known change of a tag or manifest; `None` for one that was never heard of, and outside a swarm. A tag
     /// from before the node joined has a stamp with the time 0.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn change(
         &self,
         repository: &RepositoryName,
@@ -701,9 +590,6 @@ impl View {
 
     /// The newest known changes of the names of a repository, deletions included, after `after`; and where to go on, if
     /// there are more. Manifests are among them only when they were deleted.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn changes(
         &self,
         repository: &RepositoryName,
@@ -737,9 +623,6 @@ impl View {
     }
 
     /// Whether a push to a repository is known, by any member. With a full page of deletions, one is assumed.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn knows_push_to(&self, repository: &RepositoryName) -> Result<bool, LedgerError> {
         // A pull may wait for this.
         const PAGE: usize = 200;
@@ -754,9 +637,6 @@ impl View {
     }
 
     /// Whether the newest change of a name is one that this node has [brought](crate::NewStamp::Brought).
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn is_brought(&self, repository: &RepositoryName, name: &Reference) -> Result<bool, LedgerError> {
         let value = self.tables.get(Table::Changes, &key::of_name(repository, name))?;
         let row = value.map(|value| ChangeRow::decode(&value)).transpose().map_err(TableError::from)?;
@@ -764,9 +644,6 @@ impl View {
     }
 
     /// The first repository after `after` that has a change, even if that is all that is left of it.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn next_changed_repository(
         &self,
         after: Option<&RepositoryName>,
@@ -778,9 +655,6 @@ impl View {
 
     /// The changes of all repositories that are wanted. Reads all changes. `is_wanted` also gets the time at which each
     /// came from another member, by this node's clock, if that is known.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn find_changes(
         &self,
         is_wanted: impl Fn(&NameChange, Option<u64>) -> bool,
@@ -797,9 +671,6 @@ impl View {
     }
 
     /// Whether [`Command::ForgetDeletions`](crate::Command::ForgetDeletions) would find one. Reads all changes.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn has_deletions_before(&self, before_ms: u64) -> Result<bool, LedgerError> {
         let mut found = false;
         rows::each(&*self.tables, Table::Changes, &[], None, &mut |row| {
@@ -810,9 +681,6 @@ impl View {
     }
 
     /// Whether the last [`Command::ForgetDeletions`](crate::Command::ForgetDeletions) has left changes for the next.
-    ///
-    /// # Errors
-    /// See [`View`].
     pub fn is_forgetting_deletions(&self) -> Result<bool, LedgerError> {
         Ok(self.tables.get(Table::Meta, meta::FORGET_FROM)?.is_some())
     }

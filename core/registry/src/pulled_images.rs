@@ -20,11 +20,9 @@ pub struct PulledImage {
     pub began_ms: u64,
     /// When the last response ended; `None` while one is being sent.
     pub ended_ms: Option<u64>,
-    /// The repository.
     pub repository: RepositoryName,
     /// What was pulled first: the manifest of the image, or a blob if the client had the manifest already.
     pub first: PulledContent,
-    /// Its digest.
     pub digest: Digest,
     /// Bytes that were sent.
     pub sent: u64,

@@ -46,14 +46,12 @@ pub struct Parts<'a> {
     pub blobs: Arc<dyn BlobStore>,
     /// Clock, tasks and disk.
     pub runtime: Runtime,
-    /// The settings.
     pub settings: Settings,
     /// Sources of content that the ledger does not have. They are asked in the order of their kinds, then in this
     /// order.
     pub sources: Vec<Arc<dyn Source>>,
     /// Other nodes that may know newer changes of tags.
     pub names: Option<Arc<dyn Names>>,
-    /// The metrics.
     pub metrics: &'a MetricRegistry,
 }
 

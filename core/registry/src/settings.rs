@@ -150,7 +150,6 @@ pub struct ScanException {
 pub struct DecryptionRule {
     /// The encrypted repositories. Who may push to one and pull from it can decrypt all that is encrypted for the keys.
     pub repositories: Pattern,
-    /// The keys.
     pub keys: Arc<DecryptionKeys>,
 }
 

@@ -40,7 +40,6 @@ pub struct Declaration {
 
 /// The method of an operation. `Get` also answers `HEAD`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "they are those of HTTP")]
 pub enum Method {
     Get,
     Post,

@@ -17,7 +17,6 @@ pub enum SpanError {
     /// The layer has a format that cannot be indexed.
     #[error("the layer {layer} {source}; the image can only be pulled as a whole")]
     Unsupported {
-        /// The layer.
         layer: Digest,
         /// What is wrong with it.
         source: IndexError,
@@ -25,7 +24,6 @@ pub enum SpanError {
     /// The layer is not the one that the image's configuration lists.
     #[error("the layer {layer} has the diff ID {actual}, but the configuration of the image says {listed}")]
     WrongDiffId {
-        /// The layer.
         layer: Digest,
         /// The digest of its tar archive.
         actual: Box<Digest>,
@@ -41,7 +39,6 @@ pub enum SpanError {
     /// A span did not arrive within the read timeout.
     #[error("a part of the layer {layer} is unreachable: {source}")]
     Unreachable {
-        /// The layer.
         layer: Digest,
         /// Why the last attempt failed.
         source: Arc<SpanError>,

@@ -28,7 +28,6 @@ pub struct PartRequest {
     pub repository: RepositoryName,
     /// The layer.
     pub digest: Digest,
-    /// The part.
     pub part: LayerPart,
 }
 

@@ -18,14 +18,12 @@ pub type PartCheck<'a> = &'a (dyn for<'b> Fn(&'b Bytes) -> bool + Sync);
 pub struct ReceivedPart {
     /// The label of the source, for metrics.
     pub source: String,
-    /// The bytes.
     pub bytes: Bytes,
 }
 
 /// A repository of the registry, as one user sees it.
 #[async_trait]
 pub trait Repository: Send + Sync {
-    /// Its name.
     fn name(&self) -> &RepositoryName;
 
     /// Equal for two values only if sources give them the same content.

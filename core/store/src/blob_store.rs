@@ -42,9 +42,6 @@ pub enum Sharing {
 #[async_trait]
 pub trait BlobStore: Send + Sync {
     /// Opens a blob, if it exists, without reading it.
-    ///
-    /// # Errors
-    /// [`StoreError::Io`].
     async fn open(&self, digest: &Digest) -> Result<Option<Blob>, StoreError>;
 
     /// Whether somebody reads the file of a blob, so that deleting it would free nothing yet.
@@ -71,9 +68,6 @@ pub trait BlobStore: Send + Sync {
     }
 
     /// The chain list of a blob, if the blob exists and has one.
-    ///
-    /// # Errors
-    /// [`StoreError::Io`].
     async fn chain_list(&self, digest: &Digest) -> Result<Option<ChainList>, StoreError>;
 
     /// Begins an empty upload. It may be gone after a power failure.
@@ -89,9 +83,6 @@ pub trait BlobStore: Send + Sync {
     async fn upload(&self, id: &UploadId) -> Result<UploadStatus, StoreError>;
 
     /// All unfinished uploads, ordered by id.
-    ///
-    /// # Errors
-    /// [`StoreError::Io`].
     async fn uploads(&self) -> Result<Vec<UploadStatus>, StoreError>;
 
     /// Returns a writer that continues an upload. Older writers of it are fenced: their buffered bytes are dropped, and

@@ -239,9 +239,6 @@ impl BucketStore {
 
     /// Deletes what interrupted pushes and deletions have left in a shared prefix and is older than `grace`, at most once
     /// in that time. Continues where an interrupted sweep ended. Returns the number of deleted objects.
-    ///
-    /// # Errors
-    /// [`StoreError::Io`].
     pub fn sweep(&self, grace: Duration) -> BoxFuture<'_, Result<u64, StoreError>> {
         Box::pin(async move {
             match &self.shared {
@@ -255,9 +252,6 @@ impl BucketStore {
 
     /// Passes a shared prefix on from a single node to the cluster that it has created, and takes a new one for a
     /// cluster that has left its last. Otherwise asks only the ledger.
-    ///
-    /// # Errors
-    /// [`StoreError::Io`].
     pub fn follow_membership(&self) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
             match &self.shared {

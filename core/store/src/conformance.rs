@@ -68,9 +68,6 @@ pub fn new_upload(hint: Option<Algorithm>) -> NewUpload {
 }
 
 /// Appends `bytes` in writes of `chunk` bytes, and closes the writer.
-///
-/// # Errors
-/// Those of the store.
 pub async fn append(
     store: &dyn BlobStore,
     id: &UploadId,
@@ -88,9 +85,6 @@ pub async fn append(
 }
 
 /// Uploads a blob in one request.
-///
-/// # Errors
-/// Those of the store.
 pub async fn push(store: &dyn BlobStore, bytes: &Bytes, digest: &Digest) -> Result<(), StoreError> {
     let id = store.begin(new_upload(None)).await?;
     append(store, &id, bytes, 64 * 1024).await?;
@@ -100,9 +94,6 @@ pub async fn push(store: &dyn BlobStore, bytes: &Bytes, digest: &Digest) -> Resu
 }
 
 /// Reads a range of a blob like the API does: with `try_read`, else with `read`.
-///
-/// # Errors
-/// Those of the store.
 pub async fn read(blob: &Blob, mut offset: u64, end: u64, max: usize) -> Result<Vec<u8>, StoreError> {
     let mut bytes = Vec::new();
     while offset < end {

@@ -98,7 +98,6 @@ pub enum DataDirectoryError {
     Io {
         /// The directory.
         path: PathBuf,
-        /// The error.
         #[source]
         error: io::Error,
     },
@@ -121,7 +120,6 @@ impl DataDirectory {
         Ok(directory)
     }
 
-    /// Its path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -170,9 +168,6 @@ impl DataDirectory {
     }
 
     /// Stores the path of the admin API's socket for [`DataDirectory::find_admin_socket`]. Blocks.
-    ///
-    /// # Errors
-    /// If the disk fails.
     pub fn keep_admin_socket(&self, disk: &dyn Disk, socket: &Path) -> io::Result<()> {
         let file = self.path.join(ADMIN_PATH_FILE);
         if socket != self.admin_socket() {

@@ -62,7 +62,6 @@ impl fmt::Debug for UploadId {
 /// The properties of a new upload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewUpload {
-    /// The repository.
     pub repository: RepositoryName,
     /// The user who began it; at most 1,024 bytes ([`BlobStore::begin`](crate::BlobStore::begin) refuses more).
     pub subject: String,
@@ -92,9 +91,7 @@ impl NewUpload {
 /// The status of an upload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UploadStatus {
-    /// Its id.
     pub id: UploadId,
-    /// The repository.
     pub repository: RepositoryName,
     /// The user who began it.
     pub subject: String,

@@ -16,7 +16,6 @@ pub const SET: u8 = 0x31;
 /// One element.
 #[derive(Clone, Copy, Debug)]
 pub struct Element<'a> {
-    /// Its tag.
     pub tag: u8,
     /// The bytes after tag and length.
     pub content: &'a [u8],

@@ -60,7 +60,6 @@ pub enum EncryptionError {
     /// A key provider failed. It may work later.
     #[error("the key provider `{name}` failed: {cause}")]
     Provider {
-        /// Its name.
         name: String,
         /// What it said, or why it was not reached.
         cause: String,

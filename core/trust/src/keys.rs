@@ -69,7 +69,6 @@ const P521: &[u8] = b"\x2b\x81\x04\x00\x23";
 const ED25519: &[u8] = b"\x2b\x65\x70";
 const SUPPORTED: &str = "use RSA with 2048 to 8192 bits, EC P-256, P-384 or P-521, or, to sign, Ed25519";
 
-/// A public key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PublicKey {
     kind: KeyKind,
@@ -266,7 +265,6 @@ impl PrivateKey {
         &self.pkcs8
     }
 
-    /// Its public key.
     pub fn public_key(&self) -> &PublicKey {
         &self.public
     }

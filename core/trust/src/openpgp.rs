@@ -49,7 +49,6 @@ fn unreadable<E: std::fmt::Display>(what: &'static str) -> impl Fn(E) -> Signatu
     move |error| SignatureError::Unreadable(what, error.to_string())
 }
 
-/// A secret key.
 #[derive(Clone)]
 pub struct SigningKey(SignedSecretKey);
 

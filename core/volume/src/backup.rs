@@ -356,9 +356,6 @@ pub fn has_previous(disk: &dyn Disk, backup: &Path) -> bool {
 
 /// Removes from a backup what neither its catalog nor the `kept` directories of [`keep_state`] need. Unless the backup
 /// `is_complete`, the last complete one stays too. Blocks.
-///
-/// # Errors
-/// If the disk fails.
 pub fn remove_earlier(
     disk: &Arc<dyn Disk>,
     backup: &Path,

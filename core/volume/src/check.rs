@@ -33,7 +33,6 @@ pub struct Checked {
 pub struct Finding {
     /// `missing` or `damaged`.
     pub state: &'static str,
-    /// The file.
     pub file: PathBuf,
     /// The volumes that need it. Empty if that is not known.
     pub volumes: Vec<VolumeName>,

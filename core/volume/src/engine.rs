@@ -95,18 +95,12 @@ impl Engine {
     }
 
     /// Stores the id of this node, which otherwise happens with its first volume.
-    ///
-    /// # Errors
-    /// If the disk fails.
     pub async fn keep_identity(&self) -> Result<(), Error> {
         self.storage.keep_key().await
     }
 
     /// Gives a node without volumes another id before it joins a cluster, whose members may be clones of the same
     /// machine. Two nodes with one id would take each other's leases for their own.
-    ///
-    /// # Errors
-    /// If the disk fails.
     pub async fn renew_identity(&self) -> Result<(), Error> {
         let storage = self.storage.clone();
         self.storage.runtime.blocking("volumes-key", move || storage.replace_key()).await?

@@ -27,7 +27,6 @@ pub enum Error {
     /// A node holds the lease.
     #[error("the volume {name} is in use on {node}: stop its containers or unmount it there first")]
     Held {
-        /// The volume.
         name: VolumeName,
         /// The name of the holder.
         node: String,

@@ -65,9 +65,6 @@ fn unreadable(what: &str) -> io::Error {
 
 impl Engine {
     /// Makes the volumes those of a cluster. This node's own are imported once it has a quorum.
-    ///
-    /// # Errors
-    /// If the disk fails.
     pub async fn join(&self, replicas: Arc<dyn Replicas>) -> Result<(), Error> {
         let storage = self.storage.clone();
         let switch = move || {
@@ -89,9 +86,6 @@ impl Engine {
 
     /// Ends all leases of a node that was removed from its cluster. Its copies are set aside: if they stayed in use,
     /// each volume would have two writers.
-    ///
-    /// # Errors
-    /// If the disk fails.
     pub async fn leave(&self) -> Result<(), Error> {
         let storage = self.storage.clone();
         let switch = move || {
@@ -232,9 +226,6 @@ impl Engine {
     }
 
     /// Makes the files durable that applied commands have written. Blocks.
-    ///
-    /// # Errors
-    /// If the disk fails.
     pub fn sync_files(&self) -> io::Result<()> {
         self.storage.store.sync()
     }

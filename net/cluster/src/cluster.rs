@@ -100,7 +100,6 @@ pub enum ClusterError {
         "cannot listen for the other nodes on {address}: {error}; `cluster.listen` names another address"
     )]
     Listen {
-        /// The address.
         address: SocketAddr,
         /// The error of the system.
         #[source]
@@ -452,9 +451,6 @@ impl Cluster {
 
     /// Removes a node, by its name or the beginning of its id. It keeps its images, and goes on alone unless its
     /// configuration names the cluster. Unless `force` is set, most of the others must have all images.
-    ///
-    /// # Errors
-    /// [`ClusterError`].
     pub fn remove<'a>(
         self: &'a Arc<Self>,
         node: &'a str,

@@ -57,9 +57,6 @@ fn decide(answers: &[Option<Greeting>], own: Option<usize>) -> Step {
 impl Cluster {
     /// Begins the cluster of `token` together with the other nodes whose addresses are in it, or joins it if it exists.
     /// Waits until all of them answer.
-    ///
-    /// # Errors
-    /// [`ClusterError`].
     pub fn found(self: &Arc<Self>, token: Token) -> BoxFuture<'_, Result<(), ClusterError>> {
         Box::pin(async move {
             let identity = Identity::new(&self.runtime, token.clone());

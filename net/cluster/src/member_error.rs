@@ -65,7 +65,6 @@ pub enum MemberError {
     RotationInterrupted {
         /// The name of the member.
         member: String,
-        /// Its error.
         source: Box<MemberError>,
     },
     /// The node takes no part in its cluster.

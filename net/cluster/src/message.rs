@@ -170,7 +170,6 @@ pub(crate) struct Transfer {
     pub(crate) offset: u64,
 }
 
-/// The answer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Answer {

@@ -14,9 +14,7 @@ pub const WINDOW: usize = 16;
 /// A storage member that may keep a repository.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate<'a> {
-    /// Its id.
     pub node: NodeId,
-    /// Its position.
     pub position: Position,
     /// Its zone; empty without one.
     pub zone: &'a str,

@@ -23,9 +23,7 @@ const LINGER: Duration = Duration::from_secs(5);
 /// A member in the table of a node.
 #[derive(Clone, Copy, Debug)]
 pub struct Known {
-    /// Its id.
     pub node: NodeId,
-    /// Its position.
     pub position: Position,
     /// Whether it keeps no replicas.
     pub is_cache: bool,

@@ -45,7 +45,6 @@ type Outgoing = Request<Full<Bytes>>;
 
 /// Why a request to a member failed.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum PeerError {
     #[error("it is not connected")]
     NotConnected,

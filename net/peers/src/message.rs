@@ -9,7 +9,6 @@ use serde::Serialize;
 /// A request of another member, or of the owner of this node.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// The method.
     pub method: Method,
     /// The part of the path after the common prefix.
     pub path: String,

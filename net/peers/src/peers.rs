@@ -50,7 +50,6 @@ pub type Received = Family<[(&'static str, String); 1], Counter>;
 
 /// What all parts of a member share. The state that changes is private to [`Departures`], [`Clocks`],
 /// [`NodeStatuses`] and [`Liveness`].
-#[expect(missing_docs, reason = "the types of the fields describe them")]
 pub struct Peers {
     pub runtime: Runtime,
     pub key: NodeKey,

@@ -17,7 +17,6 @@ const REPOSITORIES_MAX: usize = 1_000;
 
 /// The rules of this node.
 #[derive(Clone)]
-#[expect(missing_docs, reason = "the types of the fields describe them")]
 pub struct Sharing {
     pub settings: Arc<Settings>,
     pub access: Arc<Access>,

@@ -1,5 +1,4 @@
 //! The JSON that members exchange, and the keys of repositories.
-#![expect(missing_docs, reason = "the messages are described, and most of their fields explain themselves")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -55,9 +55,6 @@ impl Control {
     }
 
     /// Decodes a message of type `kind`; `None` if that is not the type of one of these.
-    ///
-    /// # Errors
-    /// If it is invalid.
     pub fn decode(kind: u8, rest: &[u8]) -> Result<Option<Self>, MessageError> {
         let error = MessageError(kind);
         Ok(Some(match (kind, rest) {

@@ -32,7 +32,6 @@ const MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// The length of a hash state.
 const STATE_BYTES: usize = 32;
 
-/// A message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
     /// What the sender of the message lacks.
@@ -49,7 +48,6 @@ pub enum Message {
     List {
         /// The number of states before these.
         first: usize,
-        /// The states.
         states: Vec<[u8; STATE_BYTES]>,
     },
     /// The receiver has the whole piece.
@@ -123,9 +121,6 @@ impl Message {
     }
 
     /// Decodes a message of type `kind` about a blob with this number of pieces.
-    ///
-    /// # Errors
-    /// If it is invalid.
     pub fn decode(kind: u8, rest: Bytes, pieces: usize) -> Result<Self, MessageError> {
         let error = MessageError(kind);
         let piece = || {

@@ -47,7 +47,6 @@ pub enum StartError {
     /// It cannot listen on the address.
     #[error("cannot listen for other nodes on {address}: {error}")]
     Listen {
-        /// The address.
         address: SocketAddr,
         /// The error of the system.
         #[source]

@@ -32,7 +32,6 @@ pub const LITERAL_NAMES: u32 = 5;
 /// How to connect to a member, as far as this node or another one knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contact {
-    /// Its id.
     pub node: NodeId,
     /// Its addresses; if there are none, they are looked up.
     pub addresses: Vec<SocketAddr>,
@@ -45,7 +44,6 @@ pub struct Contact {
 /// A member of the swarm, as this node knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its id.
     pub node: NodeId,
     /// The Kademlia key of its id.
     pub position: Position,

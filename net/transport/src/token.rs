@@ -33,9 +33,7 @@ pub type ClusterToken = JoinToken<true>;
 /// What a token joins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TokenKind {
-    /// A swarm.
     Swarm,
-    /// A cluster.
     Cluster,
 }
 

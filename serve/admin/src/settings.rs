@@ -78,7 +78,6 @@ pub enum SettingsEdit {
     },
     /// Adds, replaces or removes a rule of an organisation.
     Own {
-        /// The organisation.
         organisation: String,
         /// `retention`, `immutable` or `policy`.
         kind: String,

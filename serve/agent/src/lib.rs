@@ -106,12 +106,7 @@ pub enum Asker<'a> {
     /// A client without a login.
     Anonymous,
     /// A client with a login.
-    Client {
-        /// Its user.
-        user: &'a str,
-        /// Its password.
-        password: &'a str,
-    },
+    Client { user: &'a str, password: &'a str },
     /// The agent itself.
     Node,
 }
@@ -159,16 +154,10 @@ pub trait Registries: Send + Sync {
     fn received(&self) -> ReceivedBytes;
 
     /// Sends a request to the cluster. Its body is in memory or a stream.
-    ///
-    /// # Errors
-    /// Why no server answered.
     async fn send(&self, request: Request<Either<Bytes, Chunks>>) -> Result<Response<Chunks>, SendError>;
 
     /// As [`Registries::send`], but gives up after about [`REVALIDATION_TIMEOUT`]; a guest only if no member is there.
     /// A guest also sends reads in this way that are not optional, and waits longer for them.
-    ///
-    /// # Errors
-    /// Why no server answered.
     async fn send_briefly(
         &self,
         request: Request<Bytes>,

@@ -77,7 +77,6 @@ impl std::fmt::Debug for MemberStream {
 /// A listener and the protocols it accepts.
 #[derive(Debug)]
 pub struct BoundListener {
-    /// The socket.
     pub socket: ListenerSocket,
     /// Whether plain HTTP is accepted. Otherwise such requests get an error that names the HTTPS address.
     pub plain: bool,

@@ -30,7 +30,6 @@ pub enum Peer {
 pub struct Guest {
     /// Its key.
     pub node: NodeId,
-    /// Its address.
     pub address: Option<IpAddr>,
     /// The issuer of its token.
     pub issuer: NodeId,

@@ -16,7 +16,6 @@ pub const RETRY_AFTER_SECONDS: &str = "5";
 /// An error response.
 #[derive(Debug)]
 pub struct ApiError {
-    /// The status.
     pub status: StatusCode,
     /// The errors in its body.
     pub body: ErrorBody,

@@ -25,7 +25,6 @@ pub enum ObjectData {
 
 /// A response and who asked.
 pub struct ObjectAnswer {
-    /// The response.
     pub response: Response<ObjectData>,
     /// The user, for the log; `None` if the request was not authenticated.
     pub subject: Option<String>,

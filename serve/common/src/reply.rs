@@ -45,7 +45,6 @@ pub fn empty(status: StatusCode) -> Response<ResponseBody> {
     response
 }
 
-/// A JSON response.
 pub fn json(status: StatusCode, body: Vec<u8>) -> Response<ResponseBody> {
     content(status, "application/json", body.into())
 }

@@ -21,13 +21,11 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 /// A member's request to a [`SwarmApi`].
 #[derive(Clone, Debug)]
 pub struct SwarmRequest {
-    /// The method.
     pub method: Method,
     /// The path below `/peer/v1/`.
     pub path: String,
     /// The query parameters.
     pub query: Vec<(String, String)>,
-    /// The body.
     pub body: Bytes,
 }
 

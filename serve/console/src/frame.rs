@@ -167,7 +167,6 @@ pub(super) fn repository_path(name: &RepositoryName) -> String {
     format!("/repositories/{name}")
 }
 
-/// A path with a query.
 pub(super) fn with_query(path: &str, pairs: &[(&str, &str)]) -> String {
     let mut target = path.to_owned();
     for (position, (name, value)) in pairs.iter().enumerate() {

@@ -73,7 +73,6 @@ const KEPT_FORM_BYTES_MAX: usize = 256 << 10;
 
 /// A page of the console.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "`page` has the path of each")]
 pub enum Page {
     Repositories,
     Repository(RepositoryName),

@@ -26,7 +26,6 @@ const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 pub struct Packed {
     /// The digest of its tar archive.
     pub diff_id: Digest,
-    /// Its entries.
     pub entries: u64,
     /// The directories on which other file systems are mounted. Their content is left out.
     pub mount_points: Vec<PathBuf>,

@@ -31,7 +31,6 @@ pub(crate) fn of_registry(error: Error) -> S3Error {
     error
 }
 
-/// An error of the ledger.
 pub(crate) fn of_ledger(error: dockless_meta::LedgerError) -> S3Error {
     of_registry(error.into())
 }

@@ -118,7 +118,6 @@ pub(crate) struct Piece {
 }
 
 impl Record {
-    /// The manifest.
     pub(crate) fn to_manifest(&self) -> Bytes {
         let json = |value: Result<String, serde_json::Error>| value.expect("maps with text as keys");
         let annotations = BTreeMap::from([

@@ -133,7 +133,6 @@ impl Authority {
         Issuer::from_ca_cert_pem(&self.pem, &self.key).map_err(crypto)
     }
 
-    /// Its validity.
     pub(super) fn validity(&self, der: &CertificateDer<'_>) -> Validity {
         Validity::of_authority(&self.path, der)
     }

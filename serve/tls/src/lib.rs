@@ -63,7 +63,6 @@ pub enum TlsError {
     Unusable {
         /// The file.
         path: PathBuf,
-        /// The problem.
         problem: String,
     },
     /// The setting `tls.names` is invalid.

@@ -27,7 +27,6 @@ pub(super) struct NamedLeaves {
     pub(super) authority: Authority,
     /// The key of the default leaf, shared by all certificates.
     pub(super) key: KeyPair,
-    /// The default leaf.
     pub(super) default_leaf: Arc<CertifiedKey>,
     /// The addresses in `tls.names`.
     pub(super) given_addresses: Vec<IpAddr>,

@@ -18,7 +18,6 @@ use crate::{Answer, meant};
 
 /// The signatures of one manifest.
 pub struct Signatures {
-    /// Its repository.
     pub repository: RepositoryName,
     digest: Digest,
 }

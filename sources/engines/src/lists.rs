@@ -30,7 +30,6 @@ pub(super) struct Lists {
 struct State {
     /// A slow request for a list. Later callers wait for the same one.
     late: Option<Listing>,
-    /// The last list.
     last: Option<CachedList>,
     /// A refresh in the background.
     refreshing: Option<Listing>,

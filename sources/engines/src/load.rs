@@ -25,7 +25,6 @@ const SAID_BYTES_MAX: usize = 16 << 20;
 pub struct Load {
     /// Its repository.
     pub context: RequestContext,
-    /// Its tag.
     pub tag: Tag,
     /// The manifest or index that the tag points to.
     pub target: LoadManifest,

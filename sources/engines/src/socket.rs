@@ -65,12 +65,7 @@ pub(crate) enum SocketError {
     Silent(String),
     /// The engine returned an error.
     #[error("{message}")]
-    Refused {
-        /// The status code.
-        status: StatusCode,
-        /// The message.
-        message: String,
-    },
+    Refused { status: StatusCode, message: String },
     /// The engine did not respond in time, closed the connection early, or sent invalid data.
     #[error("{0}")]
     Broken(String),
@@ -87,9 +82,7 @@ impl From<SocketError> for SourceError {
 
 /// A response whose body has not been read. Dropping it closes the connection.
 pub(crate) struct EngineResponse {
-    /// The status code.
     pub(crate) status: StatusCode,
-    /// The headers.
     pub(crate) headers: HeaderMap,
     /// The request path.
     path: String,
@@ -213,7 +206,6 @@ impl Socket {
         UnixStream::connect(self.address.path()).await.map_err(|error| self.unreachable(&error))
     }
 
-    /// The address.
     pub(crate) fn address(&self) -> &EngineAddress {
         &self.address
     }
@@ -319,7 +311,6 @@ impl EngineResponse {
     }
 }
 
-/// An empty body.
 pub(crate) fn empty() -> OutgoingBody {
     Empty::new().map_err(|never| match never {}).boxed_unsync()
 }

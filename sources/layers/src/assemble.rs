@@ -48,9 +48,6 @@ pub(crate) struct TarAssembler<'a> {
 
 impl<'a> TarAssembler<'a> {
     /// Opens the directory of the unpacked files. `unpacked` must belong to the layout.
-    ///
-    /// # Errors
-    /// [`Fault`].
     pub(crate) fn open(layout: &'a Layout, unpacked: &'a mut Unpacked, root: &Path) -> Result<Self, Fault> {
         let opened = ForeignRoot::open(root).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => Fault::Gone(format!("{} is gone", root.display())),
@@ -60,9 +57,6 @@ impl<'a> TarAssembler<'a> {
     }
 
     /// The bytes of a window. `pieces` holds the checksums of each large file in it, by file number.
-    ///
-    /// # Errors
-    /// [`Fault`].
     pub(crate) fn window(
         &mut self,
         window: Range<u64>,

@@ -119,9 +119,6 @@ impl Layers {
     }
 
     /// The size of the layer's tar. Parses the metadata if it is not known.
-    ///
-    /// # Errors
-    /// [`LayerError`].
     pub async fn size(&self, place: &LayerLocation) -> Result<u64, LayerError> {
         let identity = self.shared.identity(place).await?;
         let known = self.shared.known.get(&identity);
@@ -134,9 +131,6 @@ impl Layers {
     /// The layer's tar. Each file is checked against its checksum before its bytes are returned, and the whole against
     /// the diffID. Each call returns a separate reader: sequential readers get bytes before the whole is verified,
     /// which must not count for others.
-    ///
-    /// # Errors
-    /// [`LayerError`].
     pub async fn open(&self, place: &LayerLocation) -> Result<Blob, LayerError> {
         let identity = self.shared.identity(place).await?;
         let known = self.shared.known.get(&identity);

@@ -58,9 +58,6 @@ impl MetadataReader {
     }
 
     /// Runs the parse of a layout.
-    ///
-    /// # Errors
-    /// [`BlockingError`].
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         blocking: &BlockingPool,

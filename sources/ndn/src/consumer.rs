@@ -186,9 +186,6 @@ pub struct ObjectReader {
 
 impl ObjectReader {
     /// The next segments in order; none after the last. Interests are sent only while this runs.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub async fn next(&mut self) -> Result<Vec<Bytes>, ReadError> {
         let clock = self.consumer.runtime.clock.clone();
         loop {

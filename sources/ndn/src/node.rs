@@ -35,7 +35,6 @@ const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 /// Where Interests below a prefix are sent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Route {
-    /// The prefix.
     pub prefix: Name,
     /// The next forwarder or producer.
     pub address: FaceAddress,

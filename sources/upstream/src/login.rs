@@ -55,7 +55,6 @@ pub enum Credentials {
     Password {
         /// The user.
         username: String,
-        /// The password.
         password: String,
     },
     /// A token that the token server exchanges for short-lived ones (docker's `identitytoken`).

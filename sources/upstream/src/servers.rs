@@ -237,9 +237,6 @@ impl Servers {
 
     /// Passes on a request whose URI is a path and query. A body in memory is sent again if a server fails, a stream
     /// only if none of it was sent.
-    ///
-    /// # Errors
-    /// Why no server answered.
     pub async fn forward(
         &self,
         request: Request<Either<Bytes, Chunks>>,

@@ -54,7 +54,6 @@ pub struct Rule {
     pub direction: Direction,
     /// The other registry.
     pub remote: Arc<dyn CopyEndpoint>,
-    /// The images.
     pub images: ImageSet,
     /// Platforms such as `linux/amd64`; without any, all of them.
     pub platforms: Vec<String>,

@@ -17,7 +17,6 @@ pub(crate) struct Server {
     pub(crate) name: &'static str,
     /// Where it listens.
     pub(crate) address: SocketAddr,
-    /// Its data.
     pub(crate) data: PathBuf,
     child: Child,
 }

@@ -19,7 +19,6 @@ const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// The machine whose clients are configured.
 pub(crate) struct Machine<'a> {
-    /// The disk.
     pub(crate) disk: &'a dyn Disk,
     /// `/`, or another directory in tests and images.
     pub(crate) root: &'a Path,
@@ -117,9 +116,7 @@ pub(crate) enum Change {
 /// One file of the plan.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub(crate) struct PlannedFile {
-    /// The path.
     pub(crate) path: PathBuf,
-    /// The change.
     pub(crate) change: Change,
     /// The new content.
     #[serde(skip)]

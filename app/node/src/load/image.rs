@@ -41,9 +41,6 @@ pub(crate) enum Failed {
 }
 
 /// The image of a tag, if the tag still points to `digest`, with everything that the repository has of it.
-///
-/// # Errors
-/// [`Failed`].
 pub(crate) fn image(
     ledger: &dyn Ledger,
     blobs: &Arc<dyn BlobStore>,

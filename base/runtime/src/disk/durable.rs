@@ -69,9 +69,6 @@ pub fn rename_durable(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()>
 }
 
 /// Removes a file or an empty directory durably. It may be missing.
-///
-/// # Errors
-/// Any error of the disk.
 pub fn remove_durable(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     match disk.remove(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
@@ -82,9 +79,6 @@ pub fn remove_durable(disk: &dyn Disk, path: &Path) -> io::Result<()> {
 
 /// Creates a directory and its missing parents (0700), each durable before the next one. If it exists, it is synced,
 /// because an earlier call may have been interrupted.
-///
-/// # Errors
-/// Any error of the disk.
 pub fn create_dir_durable(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     let mut missing = Vec::new();
     for directory in path.ancestors().take_while(|directory| !directory.as_os_str().is_empty()) {

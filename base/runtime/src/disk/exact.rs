@@ -58,9 +58,6 @@ pub fn read_exact_at(file: &dyn DiskFile, mut buffer: &mut [u8], mut offset: u64
 
 /// Reads a file of the kernel, such as those in `/proc`, whose size is not known before. Stops after about `bytes_max`
 /// bytes. Bytes that are not UTF-8 are replaced.
-///
-/// # Errors
-/// Any error of the disk.
 pub fn read_kernel_file(disk: &dyn Disk, path: &Path, bytes_max: usize) -> io::Result<String> {
     let file = disk.open(path, OpenMode::Read)?;
     let (mut text, mut buffer) = (Vec::new(), vec![0; 16 << 10]);

@@ -124,9 +124,6 @@ impl ForeignFile {
     }
 
     /// Reads up to `buffer.len()` bytes at `offset`; 0 at and after the end of the file. May read fewer.
-    ///
-    /// # Errors
-    /// Any error of the disk.
     pub fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         loop {
             match rustix::io::pread(&self.file, &mut *buffer, offset) {
@@ -137,25 +134,16 @@ impl ForeignFile {
     }
 
     /// As [`ForeignFile::read_at`], but only from memory: `None` if the device would have to be read.
-    ///
-    /// # Errors
-    /// Any error of the disk.
     pub fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<Option<usize>> {
         system::read_cached_at(&self.file, buffer, offset)
     }
 
     /// The current metadata.
-    ///
-    /// # Errors
-    /// Any error of the disk.
     pub fn stat(&self) -> io::Result<Stat> {
         stat_of_file(&fstat(&self.file)?)
     }
 
     /// As [`ForeignFile::stat`], but from the cache of a network file system, without waiting for the server.
-    ///
-    /// # Errors
-    /// Any error of the disk.
     pub fn stat_known(&self) -> io::Result<Stat> {
         system::stat_known(&self.file)
     }

@@ -31,17 +31,11 @@ struct RealFile {
 }
 
 /// Gives only the owner access to `path` (0600). For sockets, which are created by binding them.
-///
-/// # Errors
-/// Any error of the disk.
 pub fn restrict_to_owner(path: &Path) -> io::Result<()> {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))
 }
 
 /// Gives the file at `from` a second name. Both must be on one file system, and `to` must not exist.
-///
-/// # Errors
-/// Any error of the disk.
 pub fn link_file(from: &Path, to: &Path) -> io::Result<()> {
     // A symbolic link would be linked itself.
     std::fs::hard_link(std::fs::canonicalize(from)?, to)

@@ -9,9 +9,6 @@ use crate::disk::Disk;
 const DEPTH_MAX: usize = 32;
 
 /// Removes a file, which may be missing. Returns the freed bytes: none if it has another name.
-///
-/// # Errors
-/// Any error of the disk.
 pub fn remove_file_counting(disk: &dyn Disk, path: &Path) -> io::Result<u64> {
     let remove = || {
         let freed = if disk.has_other_names(path)? { 0 } else { disk.stat(path)?.size };

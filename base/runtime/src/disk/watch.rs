@@ -52,9 +52,6 @@ pub(crate) struct PendingWork(Arc<DiskWatch>, usize);
 
 impl DiskWatch {
     /// Whether writes can be expected to end.
-    ///
-    /// # Errors
-    /// [`HungDisk`].
     pub fn check(&self) -> Result<(), HungDisk> {
         if self.is_hung.load(Ordering::Relaxed) { Err(HungDisk) } else { Ok(()) }
     }

@@ -64,9 +64,6 @@ pub fn is_own_state(key: &str) -> bool {
 }
 
 /// Whether a ledger has accounts or settings of its own.
-///
-/// # Errors
-/// See [`View`].
 pub fn has_own_state(view: &View) -> Result<bool, LedgerError> {
     for kind in OWN_STATE {
         if view.accounts(kind.prefix(), None, 2)?.iter().any(|(key, _)| is_own_state(key)) {

@@ -65,15 +65,9 @@ pub struct Rows {
 #[async_trait]
 pub trait AccountStore: Send + Sync {
     /// A number that changes with every change of [`AccountStore::rows`]. Asked for each request.
-    ///
-    /// # Errors
-    /// Why it cannot be read.
     fn revision(&self) -> Result<u64, RowError>;
 
     /// The rows of users, organisations, tokens and public or withheld repositories. Blocks.
-    ///
-    /// # Errors
-    /// Why they cannot be read.
     fn rows(&self) -> Result<Rows, RowError>;
 
     /// Waits for the changes that a cluster has acknowledged. Returns false for a store that is in none.
@@ -82,9 +76,6 @@ pub trait AccountStore: Send + Sync {
     }
 
     /// The value of one row.
-    ///
-    /// # Errors
-    /// Why it cannot be read.
     fn row(&self, key: &str) -> Result<Option<String>, RowError> {
         Ok(self.rows()?.rows.remove(key))
     }

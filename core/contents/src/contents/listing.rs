@@ -50,7 +50,6 @@ pub enum ListOrder {
 pub struct ListQuery {
     /// Words that the name or one tag must have, or the beginning of a digest.
     pub text: String,
-    /// The order.
     pub order: ListOrder,
     /// What the repository must hold.
     pub category: Option<Category>,
@@ -59,7 +58,6 @@ pub struct ListQuery {
 /// A repository in a list.
 #[derive(Clone, Debug)]
 pub struct Listed {
-    /// Its name.
     pub name: RepositoryName,
     /// When its newest tag was set, in milliseconds since 1970.
     pub pushed_ms: Option<u64>,

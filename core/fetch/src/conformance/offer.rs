@@ -11,7 +11,6 @@ use serde_json::{Value, json};
 /// A repository with its tags, its manifests and their blobs.
 #[derive(Clone, Debug)]
 pub struct Offer {
-    /// Its name.
     pub repository: RepositoryName,
     /// The manifest of each tag.
     pub tags: BTreeMap<Tag, Digest>,

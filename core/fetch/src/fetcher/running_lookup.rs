@@ -30,7 +30,6 @@ const UPSTREAM_ALONE_FOR: Duration = Duration::from_secs(3);
 /// Asks one source and verifies its answer.
 pub(super) type Ask<T> = Arc<dyn Fn(SourceRequest) -> BoxFuture<'static, Response<T>> + Send + Sync>;
 
-/// A running lookup.
 pub(super) struct RunningLookup<T> {
     local: Arc<LocalStorage>,
     downloads: Arc<Downloads>,

@@ -26,7 +26,6 @@ pub struct Planned {
     pub expired_tags: Vec<Tag>,
     /// When it will be removed if nothing changes, in milliseconds since 1970; `None` if it is kept.
     pub goes_at_ms: Option<u64>,
-    /// The reason.
     pub reason: String,
 }
 

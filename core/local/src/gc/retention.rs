@@ -41,7 +41,6 @@ const ELSEWHERE: &str = "its image is on other members";
 /// A tag and the reason to keep it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EvaluatedTag {
-    /// The tag.
     pub tag: Tag,
     /// What it points to.
     pub digest: Digest,

@@ -35,9 +35,6 @@ const RESOLUTION_MIN: Duration = Duration::from_millis(100);
 const RESOLUTION_MAX: Duration = Duration::from_secs(3600);
 
 /// Marks a copy of a data directory as unaware of all uses before its first start. Blocks.
-///
-/// # Errors
-/// If the disk fails.
 pub fn mark_uses_unknown(disk: &dyn Disk, data: &Path) -> io::Result<()> {
     write_file_durable(disk, &data.join(FILE), b"start\n", false)
 }

@@ -31,7 +31,6 @@ pub(crate) fn manifest(
     counts.settle(tables, Some(repository))
 }
 
-/// A tag.
 pub(crate) fn tag(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,

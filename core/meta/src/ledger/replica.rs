@@ -81,9 +81,6 @@ impl Replica {
 
     /// Continues with the tables of a ledger that was stopped:
     /// [`LocalLedger::hand_over`](crate::LocalLedger::hand_over).
-    ///
-    /// # Errors
-    /// If they cannot be read.
     pub fn take_over(
         runtime: Runtime,
         directory: PathBuf,
@@ -194,9 +191,6 @@ impl Replica {
     }
 
     /// Writes what all nodes of the cluster have in common as a snapshot into `directory`; its number.
-    ///
-    /// # Errors
-    /// If the disk fails.
     pub fn write_snapshot(&self, view: &View, directory: &Path) -> Result<u64, SnapshotError> {
         let now_ms = self.runtime.clock.unix_ms();
         snapshot::write_common(&self.runtime.disk, directory, now_ms, view)?;

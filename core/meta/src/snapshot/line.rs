@@ -40,7 +40,6 @@ pub enum LineError {
     Content,
 }
 
-/// A line.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Line {
@@ -50,7 +49,6 @@ pub enum Line {
     Content(Content),
     /// A manifest of a repository.
     Manifest(ManifestLine),
-    /// A tag.
     Tag(Tagged),
     /// A blob of a repository.
     Blob(Blob),
@@ -96,7 +94,6 @@ pub struct Content {
 /// A manifest of a repository.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ManifestLine {
-    /// The repository.
     pub repository: RepositoryName,
     /// The manifest.
     pub digest: Digest,
@@ -140,9 +137,7 @@ enum Kind {
 /// A tag.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tagged {
-    /// The repository.
     pub repository: RepositoryName,
-    /// The tag.
     pub tag: Tag,
     /// What it points to.
     pub digest: Digest,
@@ -154,7 +149,6 @@ pub struct Tagged {
 /// A blob of a repository.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Blob {
-    /// The repository.
     pub repository: RepositoryName,
     /// The blob.
     pub digest: Digest,
@@ -185,7 +179,6 @@ pub struct Member {
 /// The newest known change of a name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// The repository.
     pub repository: RepositoryName,
     /// The tag, or the digest of the manifest.
     pub name: String,
@@ -209,7 +202,6 @@ pub struct Change {
 /// A manifest or blob that may be unused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unused {
-    /// The repository.
     pub repository: RepositoryName,
     /// The manifest or blob.
     pub digest: Digest,
@@ -230,7 +222,6 @@ enum Cause {
 /// When a manifest was last pulled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pulled {
-    /// The repository.
     pub repository: RepositoryName,
     /// The manifest.
     pub digest: Digest,
@@ -243,7 +234,6 @@ pub struct Pulled {
 pub struct Account {
     /// Its key; empty for the number of the command that last changed an account.
     pub key: String,
-    /// Its value.
     pub value: String,
 }
 

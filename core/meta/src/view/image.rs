@@ -21,9 +21,6 @@ pub enum ImageParts {
 impl View {
     /// Visits each manifest of an image, with its facts if the repository has it. The inner result says whether all were
     /// visited.
-    ///
-    /// # Errors
-    /// That of `visit`, or see [`View`].
     pub fn walk_image<E: From<LedgerError>>(
         &self,
         repository: &RepositoryName,

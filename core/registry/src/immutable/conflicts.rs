@@ -26,9 +26,7 @@ const RESENT_FOR_MS: u64 = 24 * 3_600_000;
 /// An immutable tag that was pushed twice, or that a member without the rule has deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TagConflict {
-    /// The repository.
     pub repository: RepositoryName,
-    /// The tag.
     pub tag: Tag,
     /// The image that has the tag.
     pub kept: Digest,

@@ -35,18 +35,12 @@ impl BucketFiles {
     }
 
     /// The names of the folders in a folder.
-    ///
-    /// # Errors
-    /// [`StoreError::Io`].
     pub async fn folders(&self, folder: &str) -> Result<Vec<String>, StoreError> {
         let listed = self.bucket.list_with_delimiter(Some(&self.place(folder))).await.map_err(failed)?;
         Ok(listed.common_prefixes.iter().filter_map(|path| path.filename().map(str::to_owned)).collect())
     }
 
     /// The size of an object, if it exists.
-    ///
-    /// # Errors
-    /// [`StoreError::Io`].
     pub async fn size(&self, name: &str) -> Result<Option<u64>, StoreError> {
         let place = self.place(name);
         match self.bucket.head(&place).await {
@@ -68,9 +62,6 @@ impl BucketFiles {
     }
 
     /// Deletes all objects in a folder; returns their bytes.
-    ///
-    /// # Errors
-    /// [`StoreError::Io`].
     pub async fn remove_folder(&self, folder: &str) -> Result<u64, StoreError> {
         let objects: Vec<_> =
             self.bucket.list(Some(&self.place(folder))).try_collect().await.map_err(failed)?;
@@ -81,9 +72,6 @@ impl BucketFiles {
     }
 
     /// The bytes of an object from `offset` on, if it exists.
-    ///
-    /// # Errors
-    /// [`StoreError::Io`].
     pub async fn read(
         &self,
         name: &str,

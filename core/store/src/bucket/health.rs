@@ -125,9 +125,6 @@ impl BucketStore {
 
     /// Answers the probe of a recovery as the node on the machine `name`, and checks the owner of the prefix. After a
     /// blob could not be stored, it also writes.
-    ///
-    /// # Errors
-    /// [`BucketFault`].
     pub fn check<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), BucketFault>> {
         Box::pin(async move {
             let checks = async {

@@ -118,9 +118,6 @@ impl Inventory {
 
     /// The size of a blob, if a bucket has it. In a shared prefix, only `generation` counts. Blobs must be asked for in
     /// the order of their digests, or folders are listed again.
-    ///
-    /// # Errors
-    /// [`StoreError::Io`].
     pub async fn size(
         &mut self,
         digest: &Digest,

@@ -13,9 +13,6 @@ use crate::error::StoreError;
 
 impl FilesystemStore {
     /// All blobs with the identities of their files, unsorted. Reads only directories.
-    ///
-    /// # Errors
-    /// [`StoreError::Io`].
     pub async fn blobs(&self) -> Result<Vec<(Digest, Stat)>, StoreError> {
         let context = self.context.clone();
         Ok(self.context.runtime.blocking("list blobs", move || list(&context)).await??)
@@ -36,9 +33,6 @@ impl FilesystemStore {
 
     /// Deletes a blob and returns the freed bytes. Current readers can finish. Not durable:
     /// after a power failure the blob may be back, undamaged.
-    ///
-    /// # Errors
-    /// [`StoreError::Io`].
     pub async fn remove(&self, digest: &Digest) -> Result<u64, StoreError> {
         let alone = self.files.lock(digest).await;
         let (files, digest) = (self.files.clone(), digest.clone());

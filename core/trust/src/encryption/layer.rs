@@ -55,7 +55,6 @@ pub struct Recipient {
     pub key: String,
 }
 
-/// An encrypted layer.
 #[derive(Clone, Debug)]
 pub struct EncryptedLayer {
     descriptor: Descriptor,
@@ -132,7 +131,6 @@ impl EncryptedLayer {
         Ok(())
     }
 
-    /// Its descriptor.
     pub fn descriptor(&self) -> &Descriptor {
         &self.descriptor
     }
@@ -174,7 +172,6 @@ impl EncryptedLayer {
         }
     }
 
-    /// Its recipients.
     pub fn recipients(&self) -> Vec<Recipient> {
         let mut recipients = Vec::new();
         for Packet { scheme, bytes } in &self.packets {

@@ -94,7 +94,6 @@ pub enum ProviderAddress {
     Command {
         /// The program.
         path: String,
-        /// Its arguments.
         arguments: Vec<String>,
     },
     /// A gRPC server without TLS: `HOST:PORT` or `unix://PATH`.

@@ -18,7 +18,6 @@ use crate::keys::{Certificate, KeyKind, PrivateKey};
 /// An OCI manifest with one signature, and its blobs.
 #[derive(Clone, Debug)]
 pub struct Artifact {
-    /// The manifest.
     pub manifest: Bytes,
     /// Its config and its layer.
     pub blobs: [Bytes; 2],

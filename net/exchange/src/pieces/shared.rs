@@ -126,7 +126,6 @@ pub(super) struct Joined {
 /// What a connection has to send.
 #[derive(Debug)]
 pub(super) enum Command {
-    /// A message.
     Tell(Message),
     /// What the node must learn by now: see [`SharedBlob::news`].
     News,
@@ -767,7 +766,6 @@ impl SharedBlob {
         file.runtime().blocking("verify an old piece", verify).await.map_err(io::Error::other)
     }
 
-    /// The length of a piece.
     pub(super) fn length_of(&self, piece: usize) -> usize {
         usize::try_from(piece_length(self.size, piece)).unwrap_or(usize::MAX)
     }

@@ -43,7 +43,6 @@ const LOOKUP_MAX: Duration = Duration::from_secs(10);
 /// What a lookup is about.
 #[derive(Clone, Copy)]
 pub struct LookupRequest<'a> {
-    /// The repository.
     pub repository: &'a RepositoryName,
     /// Some names, or all.
     pub names: Option<&'a [Reference]>,

@@ -44,7 +44,6 @@ fn ending_secret(guests: &Secret) -> Secret {
 pub struct GuestStream {
     /// The guest, as proved by the handshake.
     pub node: NodeId,
-    /// Its address.
     pub address: Option<IpAddr>,
     /// The issuer of its token. The connection must not be used after that was replaced.
     pub issuer: NodeId,

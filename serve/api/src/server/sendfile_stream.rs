@@ -50,7 +50,6 @@ impl SendfileStream {
         Self { socket, sendfile, range: None, waited: false, fast: false, usual_unsent: 0, fallback: None }
     }
 
-    /// The socket.
     #[cfg(test)]
     pub(crate) fn socket(&self) -> &TcpStream {
         &self.socket

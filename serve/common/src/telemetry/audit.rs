@@ -362,7 +362,6 @@ impl Preview {
 pub enum Concerns {
     /// A repository, or a pattern.
     Repository(String),
-    /// An organisation.
     Organisation(String),
 }
 

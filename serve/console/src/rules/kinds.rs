@@ -30,7 +30,6 @@ pub(super) struct Field {
     pub(super) name: &'static str,
     pub(super) label: &'static str,
     pub(super) input: Input,
-    /// An example.
     pub(super) example: &'static str,
     pub(super) is_required: bool,
 }

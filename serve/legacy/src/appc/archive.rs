@@ -56,7 +56,6 @@ pub(super) enum Output {
 /// Why writing ended early.
 #[derive(Debug)]
 pub(super) enum Stopped {
-    /// An error.
     Failed(Error),
     /// The client is gone.
     Gone,

@@ -70,7 +70,6 @@ impl<'de> Deserialize<'de> for ImageId {
 /// One image of V1: a layer with its description.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LayerImage {
-    /// Its id.
     pub id: ImageId,
     /// The image below; `None` for the lowest.
     pub parent: Option<ImageId>,
@@ -87,7 +86,6 @@ pub struct LayerImage {
 /// The parts of a description that decide where the image belongs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Description {
-    /// The image.
     pub id: ImageId,
     /// The image below it.
     pub parent: Option<ImageId>,

@@ -49,7 +49,6 @@ pub struct Pushed {
     pub name: String,
     /// The tag that it names.
     pub tag: String,
-    /// Its digest.
     pub digest: Digest,
     /// The lowest layer first; never empty.
     pub layers: Vec<PushedLayer>,
@@ -58,7 +57,6 @@ pub struct Pushed {
 /// A layer of a [`Pushed`] manifest.
 #[derive(Debug)]
 pub struct PushedLayer {
-    /// Its blob.
     pub blob: Digest,
     /// Its description as it was pushed.
     pub json: String,

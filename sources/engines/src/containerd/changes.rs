@@ -39,9 +39,6 @@ pub(crate) struct Writing {
 
 impl Services {
     /// Creates a lease that expires at a time in RFC 3339, and returns its id.
-    ///
-    /// # Errors
-    /// [`CallError`].
     pub(crate) async fn begin_lease(&self, namespace: &str, until: &str) -> Result<String, CallError> {
         let path = "/containerd.services.leases.v1.Leases/Create";
         let request = CreateLease { labels: [(EXPIRE_LABEL.to_owned(), until.to_owned())].into() };
@@ -51,9 +48,6 @@ impl Services {
 
     /// Deletes a lease. Content that nothing else references is then removed: before the call returns if `collect`,
     /// otherwise later.
-    ///
-    /// # Errors
-    /// [`CallError`].
     pub(crate) async fn end_lease(&self, namespace: &str, id: &str, collect: bool) -> Result<(), CallError> {
         let path = "/containerd.services.leases.v1.Leases/Delete";
         self.0.call(namespace.into(), path, &DeleteLease { id: id.to_owned(), sync: collect }).await
@@ -61,9 +55,6 @@ impl Services {
 
     /// Starts writing a blob. `None` if it exists; the lease then includes it. `reference` must be unique among all
     /// writes.
-    ///
-    /// # Errors
-    /// [`CallError`].
     pub(crate) async fn begin_write(
         &self,
         scope: Scope<'_>,
@@ -93,9 +84,6 @@ impl Services {
     }
 
     /// Adds labels to a blob.
-    ///
-    /// # Errors
-    /// [`CallError`].
     pub(crate) async fn label(
         &self,
         scope: Scope<'_>,
@@ -111,9 +99,6 @@ impl Services {
     }
 
     /// Points a name to this manifest, replacing an existing one.
-    ///
-    /// # Errors
-    /// [`CallError`].
     pub(crate) async fn name(
         &self,
         scope: Scope<'_>,
@@ -159,9 +144,6 @@ impl Writing {
     }
 
     /// Finishes a blob after all its bytes were written. containerd verifies the digest.
-    ///
-    /// # Errors
-    /// [`CallError`].
     pub(crate) async fn commit(mut self) -> Result<(), CallError> {
         match self.exchange(COMMIT, Bytes::new(), COMMIT_TIME_MAX).await {
             // Another client was faster.

@@ -41,19 +41,12 @@ impl Services {
         Self(channel)
     }
 
-    /// Its version.
-    ///
-    /// # Errors
-    /// [`CallError`].
     pub(crate) async fn version(&self) -> Result<String, CallError> {
         let path = "/containerd.services.version.v1.Version/Version";
         Ok(self.0.call::<Text>(Scope::default(), path, &()).await?.text)
     }
 
     /// Its content directory, as a path on its own machine.
-    ///
-    /// # Errors
-    /// [`CallError`].
     pub(crate) async fn content_directory(&self) -> Result<Option<PathBuf>, CallError> {
         let path = "/containerd.services.introspection.v1.Introspection/Plugins";
         let filter = Text::from("type==io.containerd.content.v1");
@@ -62,9 +55,6 @@ impl Services {
     }
 
     /// The namespaces to search, in order.
-    ///
-    /// # Errors
-    /// [`CallError`].
     pub(crate) async fn namespaces(&self) -> Result<Vec<String>, CallError> {
         let path = "/containerd.services.namespaces.v1.Namespaces/List";
         let list: List<Text> = self.0.call(Scope::default(), path, &()).await?;
@@ -76,9 +66,6 @@ impl Services {
     }
 
     /// All images of a namespace.
-    ///
-    /// # Errors
-    /// [`CallError`].
     pub(crate) async fn images(&self, namespace: &str) -> Result<Vec<Named>, CallError> {
         let path = "/containerd.services.images.v1.Images/List";
         let list = self.0.call_undecoded(namespace.into(), path, &(), LIST_BYTES_MAX).await?;
@@ -87,18 +74,12 @@ impl Services {
     }
 
     /// The image with this name; `None` if the namespace does not have it.
-    ///
-    /// # Errors
-    /// [`CallError`].
     pub(crate) async fn image(&self, namespace: &str, name: &str) -> Result<Option<Named>, CallError> {
         let path = "/containerd.services.images.v1.Images/Get";
         Ok(found(self.0.call(namespace.into(), path, &Text::from(name)).await)?.and_then(named))
     }
 
     /// The size of a blob; `None` if the namespace does not have it.
-    ///
-    /// # Errors
-    /// [`CallError`].
     pub(crate) async fn size(&self, namespace: &str, digest: &Digest) -> Result<Option<u64>, CallError> {
         let path = "/containerd.services.content.v1.Content/Info";
         let response = self.0.call(namespace.into(), path, &Text::from(digest.as_str())).await;
@@ -106,9 +87,6 @@ impl Services {
     }
 
     /// The bytes of a blob, from its start.
-    ///
-    /// # Errors
-    /// [`CallError`].
     pub(crate) async fn pieces(&self, namespace: &str, digest: &Digest) -> Result<Pieces, CallError> {
         let path = "/containerd.services.content.v1.Content/Read";
         let request = stream::iter([Text::from(digest.as_str()).encode_to_vec()]).boxed();
@@ -118,9 +96,6 @@ impl Services {
 
 impl Pieces {
     /// The next bytes; `None` at the end.
-    ///
-    /// # Errors
-    /// [`CallError`].
     pub(crate) async fn next(&mut self) -> Option<Result<Bytes, CallError>> {
         let response = self.0.next(STALL_TIME_MAX).await.transpose()?;
         Some(response.map(|response: ReadResponse| response.data))

@@ -75,9 +75,6 @@ impl Exporter {
     }
 
     /// A blob of the image, exported first if necessary.
-    ///
-    /// # Errors
-    /// [`SourceError`].
     pub(crate) async fn blob(
         &self,
         image: &Image,

@@ -39,9 +39,6 @@ impl Libpod {
     }
 
     /// The manifest list with this name; `None` if there is none.
-    ///
-    /// # Errors
-    /// [`SocketError`].
     pub(crate) async fn list(&self, name: &str) -> Result<Option<ManifestList>, SocketError> {
         // podman asks a registry for a list that it does not have, so check first.
         let is_here = {
@@ -57,9 +54,6 @@ impl Libpod {
 
     /// The id of the image whose manifest has this digest. podman 4 does not support this search and returns nothing;
     /// images can be found by name and digest there.
-    ///
-    /// # Errors
-    /// [`SocketError`].
     pub(crate) async fn image_of(&self, manifest: &Digest) -> Result<Option<Digest>, SocketError> {
         // {"digest":["..."]}
         let path = format!("/images/json?filters=%7B%22digest%22%3A%5B%22{manifest}%22%5D%7D");

@@ -31,7 +31,6 @@ async fn put(store: &dyn BlobStore, bytes: &[u8]) {
     store.publish(&id, &digest).await.unwrap();
 }
 
-/// A pushed manifest.
 pub(super) fn pushed(bytes: &[u8]) -> LoadManifest {
     let parsed = ParsedManifest::parse(bytes, None).unwrap();
     let (digest, media_type) = (Digest::sha256(bytes), parsed.media_type);

@@ -34,9 +34,6 @@ struct Files {
 
 impl DockerStorage {
     /// Checks whether the layers in docker's data root can be read with this storage driver.
-    ///
-    /// # Errors
-    /// [`StorageError`].
     pub async fn open(
         blocking: BlockingPool,
         docker_root: &Path,
@@ -52,9 +49,6 @@ impl DockerStorage {
     }
 
     /// The locations of the layers with these diffIDs, lowest first, in the same order.
-    ///
-    /// # Errors
-    /// [`LayerError`].
     pub async fn layers(&self, diff_ids: &[Digest]) -> Result<Vec<LayerLocation>, LayerError> {
         check_count(diff_ids)?;
         let (storage, diff_ids) = (self.clone(), diff_ids.to_vec());
@@ -63,9 +57,6 @@ impl DockerStorage {
     }
 
     /// The image's config, verified against the image's id; `None` if there is no such image.
-    ///
-    /// # Errors
-    /// [`LayerError`].
     pub async fn config(&self, image_id: &Digest) -> Result<Option<(Digest, Bytes)>, LayerError> {
         let content = self.images.join("imagedb/content");
         let file = content.join(image_id.algorithm().as_str()).join(image_id.hex());

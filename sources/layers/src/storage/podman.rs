@@ -73,9 +73,6 @@ struct Table {
 
 impl PodmanStorage {
     /// Checks whether layers can be read in the storage at `graph_root`.
-    ///
-    /// # Errors
-    /// [`StorageError`].
     pub async fn open(blocking: BlockingPool, graph_root: &Path) -> Result<Self, StorageError> {
         let (disk, root) = (blocking.runtime.disk.clone(), EngineFile::root(graph_root));
         let graph_root = root.clone();
@@ -85,9 +82,6 @@ impl PodmanStorage {
     }
 
     /// The locations of the layers with these diffIDs, lowest first, in the same order.
-    ///
-    /// # Errors
-    /// [`LayerError`].
     pub async fn layers(&self, diff_ids: &[Digest]) -> Result<Vec<LayerLocation>, LayerError> {
         check_count(diff_ids)?;
         let table = self.table().await?;
@@ -98,9 +92,6 @@ impl PodmanStorage {
 
     /// The image's config, verified; `None` if there is no such image. Its digest is the image's id, unless podman
     /// pulled the image partially (zstd:chunked). The manifest names the digest then.
-    ///
-    /// # Errors
-    /// [`LayerError`].
     pub async fn config(&self, image_id: &Digest) -> Result<Option<(Digest, Bytes)>, LayerError> {
         let images = self.graph_root.join(format!("{}-images", self.driver.name()));
         let id = image_id.clone();

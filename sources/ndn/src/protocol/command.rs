@@ -53,7 +53,6 @@ pub enum Verb {
 pub struct Command {
     /// What to do.
     pub verb: Verb,
-    /// The prefix.
     pub prefix: Name,
     /// The face; the one that sends the command by default.
     pub face: Option<u64>,

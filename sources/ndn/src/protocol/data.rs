@@ -34,7 +34,6 @@ pub mod content_type {
 /// Data that was received.
 #[derive(Clone, Debug)]
 pub struct Data {
-    /// Its name.
     pub name: Name,
     /// The type of its content.
     pub content_type: u64,
@@ -42,7 +41,6 @@ pub struct Data {
     pub freshness: Duration,
     /// The last component of the name of the last segment.
     pub final_block: Option<Bytes>,
-    /// The content.
     pub content: Bytes,
     /// The whole packet.
     pub wire: Bytes,

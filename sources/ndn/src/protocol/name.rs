@@ -22,7 +22,6 @@ pub mod kind {
     pub const GENERIC: u32 = 8;
     /// The number of a segment.
     pub const SEGMENT: u32 = 50;
-    /// A version.
     pub const VERSION: u32 = 54;
 }
 
@@ -51,7 +50,6 @@ pub struct Name {
 pub struct Component<'a> {
     /// Its type.
     pub kind: u32,
-    /// Its value.
     pub value: &'a [u8],
 }
 
@@ -92,7 +90,6 @@ impl Name {
         tlv::element(NAME, &self.value)
     }
 
-    /// The components.
     pub fn components(&self) -> impl Iterator<Item = Component<'_>> {
         let mut reader = Reader::new(&self.value);
         std::iter::from_fn(move || {

@@ -9,12 +9,10 @@ use super::PACKET_BYTES_MAX;
 #[error("malformed NDN packet: {0}")]
 pub struct Malformed(pub &'static str);
 
-/// An element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Element<'a> {
     /// Its type.
     pub kind: u32,
-    /// Its value.
     pub value: &'a [u8],
     /// The whole element with type and length.
     pub wire: &'a [u8],

@@ -13,12 +13,10 @@ use tokio::net::{TcpListener, TcpStream};
 /// The head and body of a request.
 #[derive(Clone, Debug)]
 pub(super) struct Head {
-    /// The method.
     pub(super) method: String,
     /// The path and query.
     pub(super) target: String,
     headers: HashMap<String, String>,
-    /// The body.
     pub(super) body: String,
 }
 

@@ -23,7 +23,6 @@ type Record = (Digest, BlobFact);
 /// A blob of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedBlob {
-    /// Its digest.
     pub digest: Digest,
     /// Its size in bytes.
     pub size: u64,

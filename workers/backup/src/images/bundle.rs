@@ -19,7 +19,6 @@ pub struct Image {
     pub repository: Option<RepositoryName>,
     /// A tag or the digest of the manifest.
     pub reference: Option<Reference>,
-    /// Its manifest.
     pub manifest: Digest,
     /// When its tag was pushed, in milliseconds since 1970, if the files say so.
     pub pushed_ms: Option<u64>,
@@ -42,7 +41,6 @@ pub struct Bundle {
     pub subjects: HashMap<Digest, Digest>,
     /// Manifests that have no file.
     pub(super) made: HashMap<Digest, Bytes>,
-    /// The images.
     pub images: Vec<Image>,
     /// The names that an engine would give them, with their registries, each with its manifest.
     pub engine_names: Vec<(String, Digest)>,

@@ -18,7 +18,6 @@ const LINE_BYTES_MAX: u64 = 4 << 10;
 /// The blob of an earlier image from which another one is made.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Base {
-    /// Its digest.
     pub digest: Digest,
     /// The repository that had it.
     pub repository: RepositoryName,

@@ -34,7 +34,6 @@ const ATTACHMENT_NAME: &str = "dev.dockless.name";
 pub struct NamedImage {
     /// Its name.
     pub target: Target,
-    /// Its manifest.
     pub manifest: Descriptor,
     /// When its tag was pushed, in milliseconds since 1970.
     pub pushed_ms: Option<u64>,

@@ -17,7 +17,6 @@ const DIRECTORY_MODE: rustix::fs::RawMode = 0o755;
 pub(crate) struct Record {
     /// The version of this format.
     version: u32,
-    /// The written files.
     files: Vec<WrittenFile>,
     /// The created directories, outermost first.
     directories: Vec<PathBuf>,

@@ -21,7 +21,6 @@ const HOLDERS_MAX: usize = 10_000;
 /// The images that are named for one repository.
 const FOUND_MAX: usize = 5;
 
-/// A search.
 pub(super) struct Search<'a> {
     words: Vec<&'a str>,
     /// The manifests and blobs whose digest begins with the last word.

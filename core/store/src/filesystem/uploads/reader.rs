@@ -15,7 +15,6 @@ use crate::error::StoreError;
 pub struct UploadReader {
     /// Runs the reads that wait for the disk.
     pub runtime: Runtime,
-    /// The file.
     pub file: Arc<dyn DiskFile>,
 }
 

@@ -22,7 +22,6 @@ use crate::{
     BoundListener, Handler, HandlerParts, ListenerSocket, NodeFacts, Served, Settings, Telemetry, serve,
 };
 
-/// A running server.
 pub(super) struct RunningServer {
     pub(super) address: SocketAddr,
     pub(super) handler: Arc<Handler>,

@@ -18,7 +18,6 @@ pub const MANIFEST_BYTES_MAX: usize = 1 << 20;
 /// What an ACI has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AciFacts {
-    /// Its manifest.
     pub manifest: String,
     /// The layer that was made of its files.
     pub layer: Descriptor,

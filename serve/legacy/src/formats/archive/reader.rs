@@ -35,7 +35,6 @@ impl<V: Visitor> ArchiveReader<V> {
         Self { visitor, reader: Reader::new(LIMITS), extensions: Extensions::default(), error: None }
     }
 
-    /// The visitor.
     pub fn visitor(&mut self) -> &mut V {
         &mut self.visitor
     }

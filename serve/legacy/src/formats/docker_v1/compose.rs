@@ -9,9 +9,7 @@ use super::describe::{ORIGINALS, Original};
 /// An image that can be stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Composed {
-    /// The manifest.
     pub manifest: Vec<u8>,
-    /// Its media type.
     pub media_type: &'static str,
     /// The configuration, which the manifest references.
     pub configuration: Vec<u8>,

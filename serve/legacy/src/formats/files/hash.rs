@@ -36,7 +36,6 @@ impl FileHasher {
         self.size += bytes.len() as u64;
     }
 
-    /// The hashes.
     #[must_use]
     pub fn finish(self) -> FileHashes {
         let sha1 = hex::encode(self.sha1.finish().as_ref());

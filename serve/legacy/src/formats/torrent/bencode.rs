@@ -16,13 +16,11 @@ pub enum Value {
 }
 
 impl Value {
-    /// A text.
     #[must_use]
     pub fn text(text: &str) -> Self {
         Self::Bytes(text.as_bytes().to_vec())
     }
 
-    /// A number.
     #[must_use]
     pub fn number(number: u64) -> Self {
         Self::Integer(number)
