@@ -142,6 +142,7 @@ pub(crate) enum Change {
     },
     RemoveRule,
     RemoveTeam,
+    /// A personal token, and a robot whose permissions are then changed.
     AddToken,
     Link,
     Unlink,
@@ -310,7 +311,17 @@ impl Users {
             Change::Right { right, is_given } => self.set_right(host, right, is_given).await,
             Change::RemoveRule => post("settings", self.settings(true, &BTreeSet::new())).await,
             Change::RemoveTeam => remove("organisations/acme/teams/web").await,
-            Change::AddToken => post("tokens", json!({ "owner": "bob", "name": "laptop" })).await,
+            Change::AddToken => {
+                let grants = |permission| json!([{ "repositories": "bob/spare", "permission": permission }]);
+                let robot = json!({ "owner": "bob", "name": "ci", "robot": true, "grants": grants("pull") });
+                for token in [json!({ "owner": "bob", "name": "laptop" }), robot] {
+                    let response = post("tokens", token).await;
+                    if response.status >= 500 {
+                        return response;
+                    }
+                }
+                post("tokens/bob+ci", json!({ "grants": grants("push") })).await
+            }
             Change::Link => post("users/bob/identity", json!({ "subject": "1" })).await,
             Change::Unlink => remove("users/bob/identity").await,
         }

@@ -3,6 +3,7 @@
 
 mod policy;
 mod results;
+mod search;
 
 use std::fs;
 use std::sync::Arc;

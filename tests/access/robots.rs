@@ -29,6 +29,32 @@ async fn an_expired_robot_is_told_so_and_is_renewed_under_its_name() {
     assert_eq!(tokens["tokens"].as_array().unwrap().iter().filter(|one| one["robot"] == true).count(), 1);
 }
 
+#[tokio::test]
+async fn a_robot_keeps_its_secret_when_its_permissions_change_and_shows_its_last_use() {
+    let (mut node, _) = with_acme();
+    let made = node.ok("token add ci --for acme --robot --grant acme/old=push");
+    let last_use = |node: &Machine| {
+        let listed = node.ok("token ls");
+        listed["tokens"].as_array().unwrap().iter().find(|one| one["robot"] == true).unwrap()["last_used_ms"]
+            .as_u64()
+    };
+    let robot = node.client().with_basic("acme+ci", made["token"].as_str().unwrap());
+    let may_push =
+        async |name: &str| robot.post(&format!("/v2/{name}/blobs/uploads/")).send().await.status == 202;
+    assert_eq!(last_use(&node), None);
+    assert!(may_push("acme/old").await && !may_push("acme/new").await);
+
+    node.ok("token set acme+ci --grant acme/new=push");
+    assert!(!may_push("acme/old").await && may_push("acme/new").await);
+    node.run(&["token", "set", "acme+absent", "--grant", "acme/new=push"]).assert_stderr("acme+absent");
+
+    let used_ms = last_use(&node);
+    assert!(used_ms.is_some());
+    node.stop();
+    node.start();
+    assert_eq!(last_use(&node), used_ms);
+}
+
 #[test]
 fn an_organisation_keeps_an_owner_and_takes_no_impossible_member() {
     let (node, _) = with_acme();

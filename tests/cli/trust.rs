@@ -33,7 +33,7 @@ fn the_certificate_authority_is_installed_and_removed() {
     let root = tempfile::tempdir().unwrap();
     let host = node.address().to_string();
     let written = trust(&host, root.path(), &["--fingerprint", fingerprint]).expect(0);
-    assert!(written.stdout.contains(fingerprint) && written.stdout.contains("+ -----BEGIN CERTIFICATE-----"));
+    assert!(written.stdout.contains(fingerprint) && !written.stdout.contains("BEGIN CERTIFICATE"));
     for client in ["docker", "containers", "containerd"] {
         let path = format!("etc/{client}/certs.d/{host}/ca.crt");
         assert_eq!(text(root.path(), &path).as_deref(), Some(pem), "{client}");

@@ -4,7 +4,8 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::guides::{ACME_DIRECTORY, Machine, blocks, commands};
+use crate::guides::{ACME_DIRECTORY, Machine, block, blocks, commands};
+use crate::inside::sandbox::tools;
 use crate::inside::tool::contains_all;
 use crate::inside::{Daemon, Flavour, Layout};
 
@@ -12,16 +13,21 @@ const PAGE: &str = "docs/guides/certificates.md";
 
 /// Starts pebble, and makes the machine trust the certificates that it issues.
 fn start_pebble(machine: &Machine, lifetime_seconds: u64) -> Daemon {
+    start_pebble_with(machine, json!({ "certificateValidityPeriod": lifetime_seconds }), "")
+}
+
+fn start_pebble_with(machine: &Machine, mut settings: Value, arguments: &str) -> Daemon {
     machine.make_certificate("localhost", "pebble");
-    let settings = json!({ "pebble": {
+    let fixed = json!({
         "listenAddress": "127.0.0.1:14000", "managementListenAddress": "127.0.0.1:15000", "httpPort": 80, "tlsPort": 443,
-        "certificate": "pebble.crt", "privateKey": "pebble.key", "certificateValidityPeriod": lifetime_seconds,
-    }});
-    machine.sandbox.write("pebble.json", &settings.to_string());
+        "certificate": "pebble.crt", "privateKey": "pebble.key",
+    });
+    settings.as_object_mut().unwrap().extend(fixed.as_object().unwrap().clone());
+    machine.sandbox.write("pebble.json", &json!({ "pebble": settings }).to_string());
     let curl = "curl --silent --fail --cacert pebble.crt";
     machine.start(
         "pebble",
-        "PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 PEBBLE_AUTHZREUSE=0 pebble -config pebble.json",
+        &format!("PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 PEBBLE_AUTHZREUSE=0 pebble -config pebble.json {arguments}"),
         &format!("{curl} {ACME_DIRECTORY}; {curl} https://localhost:15000/roots/0 >>/etc/ssl/certs/ca-certificates.crt"),
     )
 }
@@ -76,6 +82,66 @@ fn a_name_that_leads_elsewhere_is_reported_and_spares_the_others() {
         .until("dockless status | grep 'a.lan has no certificate yet.*could not verify the name.*port 443'");
     machine
         .until("curl --silent --fail https://registry.example.org/metrics | grep 'certificate_problems 1'");
+}
+
+/// Sets the record in pebble's name server.
+const DNS_PROGRAM: &str = r#"#!/bin/sh
+echo "$1" >>/etc/dockless/calls
+if [ "$1" = present ]; then action=set-txt; else action=clear-txt; fi
+exec curl --silent --fail --data "{\"host\": \"$2\", \"value\": \"$3\"}" http://127.0.0.1:8055/$action
+"#;
+
+/// The node does not listen on port 443, and the authority demands an external account.
+#[test]
+fn section_a_name_that_the_internet_cannot_reach() {
+    const KEY: &str = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W";
+    let machine = Machine::new();
+    let dns =
+        "pebble-challtestsrv -dns01 127.0.0.1:8053 -management 127.0.0.1:8055 -http01= -https01= -tlsalpn01=";
+    let _dns = machine.start("dns", dns, "curl --silent http://127.0.0.1:8055/");
+    let binding =
+        json!({ "externalAccountBindingRequired": true, "externalAccountMACKeys": { "team": KEY } });
+    let _pebble = start_pebble_with(&machine, binding, "-dnsserver 127.0.0.1:8053");
+    machine.sandbox.write("node.toml", &blocks(PAGE, "A name that the internet cannot reach", "toml")[0]);
+    machine.sandbox.write("dns-record", DNS_PROGRAM);
+    let serve = |variables: &str| {
+        let command = "dockless serve --config node.toml --listen 192.168.77.3:5000";
+        machine.serve(&format!("DOCKLESS_TLS_ACME_CA=pebble.crt {variables} {command}"));
+    };
+    serve("");
+    machine.until("dockless status | grep tls.acme_eab_id");
+    serve(&format!("DOCKLESS_TLS_ACME_EAB_ID=team DOCKLESS_TLS_ACME_EAB_KEY={KEY}"));
+    machine.until("dockless status | grep 'tls.acme_dns_program.*cannot be run'");
+    machine.shell("install -D dns-record /etc/dockless/dns-record").ok();
+    machine.sandbox.write("key", &format!("{KEY}\r\n"));
+    serve("DOCKLESS_TLS_ACME_EAB_ID=team DOCKLESS_TLS_ACME_EAB_KEY_FILE=key");
+    machine.until("curl --silent --fail https://registry.example.org:5000/healthz");
+    machine.until("grep cleanup /etc/dockless/calls");
+    assert_eq!(machine.shell("cat /etc/dockless/calls").ok(), "present\ncleanup\n");
+}
+
+#[test]
+fn a_browser_trusts_the_constrained_copy_for_its_host_alone() {
+    let machine = Machine::new();
+    machine.serve("dockless serve --listen 0.0.0.0:5000");
+    // Debian's script for Chromium fails without a file there.
+    machine.run("mkdir /etc/chromium.d; touch /etc/chromium.d/none");
+    let script = tools().join("console/browser.mjs");
+    let trusted = |hosts: &str| machine.shell(&format!("node {} trusted - - {hosts}", script.display())).ok();
+    let download = block("docs/guides/console.md", "From another machine");
+    let import = |file: &str| {
+        let store = "-d sql:$HOME/.pki/nssdb";
+        format!(
+            "rm -rf ~/.pki; mkdir -p ~/.pki/nssdb; certutil {store} -N --empty-password; certutil {store} -A -t C,, -n registry -i {file}"
+        )
+    };
+    let hosts = "registry.lan:5000 sub.registry.lan:5000 registry.example.org:5000 192.168.77.3:5000 192.168.77.2:5000";
+    assert_eq!(trusted("registry.lan:5000").trim(), "");
+    machine.shell(&format!("{download}\n{}", import("registry.lan.crt"))).ok();
+    assert_eq!(trusted(hosts).trim(), "registry.lan:5000");
+    let download = download.replace("registry.lan", "192.168.77.3");
+    machine.shell(&format!("{download}\n{}", import("192.168.77.3.crt"))).ok();
+    assert_eq!(trusted(hosts).trim(), "192.168.77.3:5000");
 }
 
 #[test]

@@ -46,7 +46,7 @@ async fn a_lost_file_moves_no_tag_and_is_written_again() {
     }
     assert!(has(&site.client(), "app:1", &image(1)).await);
     export();
-    import().expect(0).assert_stderr("leave out: linux/s390x");
+    assert!(!import().expect(0).stderr.contains("s390x"), "it was left out on purpose");
     assert_eq!(digest(&site.client(), "app:1").await, Some(index.digest.to_string()));
     pull(&site.client(), "app", arm.manifest.digest.as_str(), arm).await;
 }
@@ -117,4 +117,71 @@ async fn every_member_serves_what_a_mirror_has_exported_without_its_upstream() {
     pull(&second.client(), "acme/app", "1", &image(4)).await;
     pull(&second.client(), "nginx", "1", &image(2)).await;
     assert!(has(&second.client(), &format!("docker.io/library/nginx:{signature}"), &image(3)).await);
+}
+
+#[tokio::test]
+async fn arguments_mean_what_lists_mean_and_mentioned_images_come_along() {
+    let (hub, site) = (start(), start());
+    for (name, seed) in
+        [("library/alpine:3", 1), ("acme/operator:1", 2), ("acme/solver:1", 3), ("acme/chart:1", 4)]
+    {
+        push(&hub, name, &image(seed)).await;
+    }
+    let node = mirror_of(&hub);
+    let (manifest, stick) = (beside(&node, "operator.yaml"), beside(&node, "stick"));
+    let container = "image: acme/operator:1\nargs: [--solver-image=acme/solver:1, --listen=host:80]\n\
+                     env: [{name: SIDECAR_IMAGE, value: 'acme/absent:1'}]\n";
+    std::fs::write(&manifest, container).unwrap();
+    let manifest = format!("@{manifest}");
+    let names = ["alpine:3", "oci://docker.io/acme/chart:1", &manifest];
+    let said = on(&node.data(), &[&["prefetch"], &names[..]].concat()).expect(0).stderr;
+    assert!(said.contains("line 3 seems to name the image docker.io/acme/absent:1"), "{said}");
+    assert!(!said.contains("host:80"), "{said}");
+    on(&node.data(), &[&["export", "--to", &stick], &names[..]].concat()).expect(0);
+    on(&site.data(), &["import", &stick]).expect(0);
+    for (name, seed) in
+        [("library/alpine:3", 1), ("acme/operator:1", 2), ("acme/solver:1", 3), ("acme/chart:1", 4)]
+    {
+        assert!(has(&site.client(), &format!("docker.io/{name}"), &image(seed)).await, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_name_or_list_that_cannot_be_used_is_explained() {
+    let hub = start();
+    let (node, alone) = (mirror_of(&hub), start());
+    let fails = |node: &Process, arguments: &[&str], cause: &str| {
+        let result = on(&node.data(), arguments);
+        assert!(result.code != Some(0) && result.stderr.contains(cause), "{arguments:?}: {}", result.stderr);
+    };
+    let [chart, list, stick] = ["chart.tgz", "images.txt", "stick"].map(|name| beside(&node, name));
+    fails(&node, &["prefetch", "quay.io/acme/app:1"], "--upstream quay.io");
+    fails(&node, &["prefetch", "oci://quay.io/acme/chart"], "--upstream quay.io");
+    fails(&node, &["export", "quay.io/acme/app:1", "--to", &stick], "--upstream quay.io");
+    fails(&alone, &["export", "alpine", "--to", &stick], "`alpine`");
+    std::fs::write(&chart, [0x1f, 0x8b, 8, 0, 0xff]).unwrap();
+    fails(&node, &["prefetch", &format!("@{chart}")], "helm template");
+    std::fs::write(&list, "# the images\rabsent:1\r").unwrap();
+    fails(&node, &["prefetch", &format!("@{list}")], "absent:1");
+}
+
+#[tokio::test]
+async fn the_start_page_keeps_cached_images_behind_a_filter() {
+    let hub = start();
+    push(&hub, "library/nginx:1", &image(1)).await;
+    let node = mirror_of(&hub);
+    on(&node.data(), &["prefetch", "nginx:1"]).expect(0);
+    let shown = async |path: &str| {
+        let page = String::from_utf8(
+            node.client().get(path).header("accept", "text/html").send().await.expect(200).body.to_vec(),
+        )
+        .unwrap();
+        ["acme/shop", "docker.io/library/nginx"].map(|name| page.contains(&format!("/repositories/{name}")))
+    };
+    assert_eq!(shown("/").await, [false, true], "a mere mirror shows its cache");
+    push(&node, "acme/shop:1", &image(2)).await;
+    assert_eq!(shown("/").await, [true, false]);
+    assert_eq!(shown("/?source=cached").await, [false, true]);
+    assert_eq!(shown("/?source=all").await, [true, true]);
+    assert_eq!(shown("/?q=nginx").await, [false, true]);
 }

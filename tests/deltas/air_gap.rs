@@ -98,3 +98,51 @@ async fn a_directory_takes_a_chain_of_a_moving_tag() {
     on(&site.data(), &["import", &stick]).expect(0);
     pull(&site.client(), "app", "latest", &third).await;
 }
+
+#[tokio::test]
+async fn a_delivery_builds_on_the_previous_one_although_its_tag_has_moved() {
+    let [old, new] = [1, 2].map(|version| release(Packing::Gzip, version));
+    let (source, folder) = (registry_with(&[&old]).await, tempfile::tempdir().unwrap());
+    let [first, receipt] =
+        ["first", "receipt.json"].map(|name| folder.path().join(name).display().to_string());
+    let export =
+        |since: &str, to: &str| on(&source.data(), &["export", "app:1", "--since", since, "--to", to]);
+    on(&source.data(), &["export", "app:1", "--to", &first]).expect(0);
+    source.client().push_image("app", Some("1"), &new).await;
+
+    let refused = folder.path().join("refused");
+    export("app:1", refused.to_str().unwrap()).expect(2).assert_stderr("with itself");
+    export(&first, &first).expect(2).assert_stderr("with itself");
+    export(&format!("{first}/index.json"), refused.to_str().unwrap()).expect(2).assert_stderr("the receipt");
+    assert!(RealDisk.stat(&refused).is_err());
+
+    for (number, since) in [&receipt, &first].into_iter().enumerate() {
+        let (site, update) = (registry_with(&[]).await, folder.path().join(format!("{number}.tar")));
+        on(&site.data(), &["import", &first, "--receipt", &receipt]).expect(0);
+        export(since, update.to_str().unwrap()).expect(0);
+        let size = new.layers[1].bytes.len();
+        assert!(read_file(&RealDisk, &update, size).unwrap().len() < size / 20, "{since}");
+        on(&site.data(), &["import", update.to_str().unwrap()]).expect(0);
+        pull(&site.client(), "app", "1", &new).await;
+    }
+}
+
+#[tokio::test]
+async fn a_node_without_the_earlier_image_takes_it_from_the_delivery_or_writes_whole_layers() {
+    let [old, new] = [1, 2].map(|version| release(Packing::Gzip, version));
+    let (earlier, source) = (registry_with(&[&old]).await, registry_with(&[&new]).await);
+    let folder = tempfile::tempdir().unwrap();
+    let [first, receipt] =
+        ["first.tar", "receipt"].map(|name| folder.path().join(name).display().to_string());
+    on(&earlier.data(), &["export", "app:1", "--to", &first]).expect(0);
+    for (since, is_delta) in [(&first, true), (&receipt, false)] {
+        let (site, update) = (registry_with(&[]).await, folder.path().join(format!("{is_delta}.tar")));
+        on(&site.data(), &["import", &first, "--receipt", &receipt]).expect(0);
+        on(&source.data(), &["export", "app:1", "--since", since, "--to", update.to_str().unwrap()])
+            .expect(0);
+        let size = new.layers[1].bytes.len();
+        assert_eq!(read_file(&RealDisk, &update, size * 2).unwrap().len() < size / 20, is_delta);
+        on(&site.data(), &["import", update.to_str().unwrap()]).expect(0);
+        pull(&site.client(), "app", "1", &new).await;
+    }
+}

@@ -51,3 +51,7 @@ pub(crate) async fn remove<O: Typed<Body = NoBody, Answer = RemovedAccount>>(
     answer.notes.iter().for_each(|note| output::note(note));
     if node.json { output::json(&answer) } else { output::line(done) }
 }
+
+fn last_use(at_ms: Option<u64>) -> String {
+    at_ms.map_or_else(|| "-".to_owned(), output::date)
+}

@@ -12,3 +12,4 @@ pub(crate) mod rm;
 pub(crate) mod scan;
 pub(crate) mod tag;
 pub(crate) mod tags;
+pub(crate) mod vulnerable;

@@ -28,7 +28,9 @@ use self::accounts::{login, org, public, token, user};
 use self::admin_client::addresses;
 use self::disk::{backup, du, fsck, garbage_collect, gc, prune, restore, storage};
 use self::host::{check, commit, kubernetes, mirror, mount, snapshotter, trust, volume};
-use self::images::{about, bin, changes, files, history, inspect, ls, rename, rm, scan, tag, tags};
+use self::images::{
+    about, bin, changes, files, history, inspect, ls, rename, rm, scan, tag, tags, vulnerable,
+};
 use self::members::{cluster, join, ndn, swarm};
 use self::node::{
     check_config, engines, healthcheck, hold_mounts, pulls, serve, settings, status, stop, uploads, version,
@@ -123,6 +125,8 @@ enum Commands {
     Verify(verify::Verify),
     /// Show the scans and vulnerabilities of an image, or scan it again
     Scan(scan::Scan),
+    /// List the images that have a vulnerability, or a vulnerable package
+    Vulnerable(vulnerable::Vulnerable),
     /// Show the disk usage of repositories
     Du(du::Du),
     /// Copy images between this node and other registries
@@ -437,6 +441,7 @@ fn dispatch(command: Commands) -> Result<(), Failure> {
         Commands::Ls(ls) => block_on(ls.run()),
         Commands::About(about) => block_on(about.run()),
         Commands::Scan(scan) => block_on(scan.run()),
+        Commands::Vulnerable(vulnerable) => block_on(vulnerable.run()),
         Commands::Tags(tags) => block_on(tags.run()),
         Commands::Inspect(inspect) => block_on(inspect.run()),
         Commands::Files(files) => block_on(files.run()),

@@ -7,6 +7,7 @@ mod image_list;
 pub(crate) mod import;
 pub(crate) mod move_in;
 pub(crate) mod prefetch;
+mod receipt;
 pub(crate) mod receive;
 pub(crate) mod replicate;
 pub(crate) mod send;

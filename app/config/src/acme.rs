@@ -1,6 +1,7 @@
 //! The settings of certificates that are ordered by ACME.
 
 use dockless_runtime::Disk;
+use dockless_tls::ExternalAccount;
 
 use super::secret::read_text;
 use super::{ConfigError, Settings};
@@ -36,6 +37,16 @@ impl Settings {
                 "`{contact}` in `tls.acme_contact` is not one email address such as `admin@example.org`"
             ));
         }
+        if tls.acme_eab_key.is_some() && tls.acme_eab_key_file.is_some() {
+            return refuse(
+                "`tls.acme_eab_key` and `tls.acme_eab_key_file` are both set; one is enough".to_owned(),
+            );
+        }
+        if tls.acme_eab_id.is_some() != (tls.acme_eab_key.is_some() || tls.acme_eab_key_file.is_some()) {
+            return refuse(
+                "an external account binding needs both `tls.acme_eab_id` and `tls.acme_eab_key`".to_owned(),
+            );
+        }
         let conflicts = [
             (tls.certificate.is_some(), "`tls.certificate` is set too; remove one of them"),
             (
@@ -63,6 +74,17 @@ impl super::settings::Tls {
     /// The URL of the authority's directory.
     pub fn acme_directory(&self) -> &str {
         self.acme_directory.as_deref().unwrap_or(dockless_tls::LETS_ENCRYPT)
+    }
+
+    /// The binding in `tls.acme_eab_id`, and `tls.acme_eab_key` or its file.
+    pub fn external_account(&self, disk: &dyn Disk) -> Result<Option<ExternalAccount>, ConfigError> {
+        let (id, key) = match (&self.acme_eab_id, &self.acme_eab_key, &self.acme_eab_key_file) {
+            (Some(id), Some(key), _) => (id, key.reveal().to_owned()),
+            (Some(id), None, Some(path)) => (id, read_text(disk, path)?),
+            _ => return Ok(None),
+        };
+        let invalid = "the key of `tls.acme_eab_id` is not in base64; copy it as the authority shows it";
+        ExternalAccount::new(id, &key).map(Some).ok_or_else(|| ConfigError::Contradiction(invalid.to_owned()))
     }
 
     /// The content of `tls.acme_ca`.

@@ -35,11 +35,27 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Table, ConfigError> {
 fn without_line(text: &str, error: &toml::de::Error) -> String {
     let cause = error.message().trim_end();
     let Some(before) = error.span().and_then(|span| text.get(..span.start)) else { return cause.to_owned() };
+    let whole_line = text[before.rfind('\n').map_or(0, |at| at + 1)..].lines().next().unwrap_or_default();
+    let cause = with_brackets_advice(cause, whole_line.trim_start());
     let (line, start) = (before.matches('\n').count() + 1, before.rsplit('\n').next().unwrap_or_default());
     let is_key = |key: &&str| keys::keys().iter().any(|known| known.name.ends_with(*key)) && !key.is_empty();
     let key = start.split_once('=').map(|(key, _)| key.trim()).filter(is_key);
     let key = key.map(|key| format!(", in `{key}`")).unwrap_or_default();
     format!("line {line}, column {}{key}: {cause}", start.chars().count() + 1)
+}
+
+/// Says what to write where the parser only names the types that it has found and expected.
+fn with_brackets_advice(cause: &str, line: &str) -> String {
+    let header = line.strip_prefix('[').and_then(|rest| rest.trim_start_matches('[').split(']').next());
+    let expects_list = cause.ends_with("expected a sequence");
+    match header.map(str::trim) {
+        Some(name) if expects_list => format!("there can be several of these, so write `[[{name}]]`"),
+        Some(name) if line.starts_with("[[") && cause.starts_with("invalid type:") => {
+            format!("there is only one of these, so write `[{name}]`")
+        }
+        None if expects_list => format!("{cause}; write a list in brackets: `[\"one\", \"another\"]`"),
+        _ => cause.to_owned(),
+    }
 }
 
 /// The first key in `table` that is not in `known`, and its position.

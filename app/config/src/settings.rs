@@ -128,15 +128,16 @@ pub struct Settings {
 }
 
 /// Logs, written to standard error.
-#[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Log {
     /// `text`, or `json` with one object per line.
     pub format: LogFormat,
     /// The minimum level of logged messages.
     pub level: LogLevel,
-    /// Log each request (at level `info`) with method, path, status, bytes, duration, request id and user.
-    pub access: bool,
+    /// Log each request (at level `info`) with method, path, status, bytes, duration, request id and user. If not set:
+    /// unless the log goes to a terminal.
+    pub access: Option<bool>,
 }
 
 /// The form of a log line.
@@ -231,8 +232,8 @@ pub struct Tls {
     /// on demand.
     pub names: Vec<String>,
     /// Public names of this node, such as `registry.example.org`, whose certificates are ordered and renewed by ACME; see
-    /// `docs/guides/certificates.md`. This accepts the terms of the authority. Port 443 of each name must lead to the node, which
-    /// listens there unless `listen` is set. Requires logins, or `access.open` at each start.
+    /// `docs/guides/certificates.md`. This accepts the terms of the authority. The node listens on port 443 unless `listen` is set.
+    /// Without `tls.acme_dns_program`, the authority must reach it there. Requires logins, or `access.open` at each start.
     pub domains: Vec<String>,
     /// The URL of the ACME directory for `tls.domains`. If not set: that of Let's Encrypt.
     pub acme_directory: Option<String>,
@@ -241,6 +242,15 @@ pub struct Tls {
     /// An email address for the ACME account of `tls.domains`, to which the authority may send notices. It gets the address
     /// with the next order.
     pub acme_contact: Option<String>,
+    /// A program that sets the TXT record with which the authority verifies a name, in place of port 443. Its arguments are
+    /// `present` or `cleanup`, the name of the record, and its text, as for lego's provider `exec`.
+    pub acme_dns_program: Option<PathBuf>,
+    /// The key id of an external account binding, which some authorities require. Needs `tls.acme_eab_key`.
+    pub acme_eab_id: Option<String>,
+    /// The HMAC key of that binding, in base64.
+    pub acme_eab_key: Option<Secret>,
+    /// A file with that key.
+    pub acme_eab_key_file: Option<PathBuf>,
 }
 
 /// Authentication and access rules.
@@ -482,12 +492,6 @@ pub struct Limits {
     pub(crate) ledger_cache_bytes_max: Size,
     /// The older name of `storage.reserve`, which takes precedence.
     pub(crate) disk_free_min: Size,
-}
-
-impl Default for Log {
-    fn default() -> Self {
-        Self { format: LogFormat::default(), level: LogLevel::default(), access: true }
-    }
 }
 
 impl Default for Http {

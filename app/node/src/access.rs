@@ -76,8 +76,8 @@ fn read(runtime: Runtime, settings: &Settings, keys: &Path) -> Result<(Access, O
     Ok((access, unsaved))
 }
 
-/// Lists the robots that are about to expire as a problem, as long as the node runs.
-pub(super) async fn warn_of_expiry(runtime: Runtime, access: std::sync::Weak<Access>) {
+/// Lists the robots that are about to expire as a problem, and saves when accounts were used, as long as the node runs.
+pub(super) async fn watch_accounts(runtime: Runtime, access: std::sync::Weak<Access>, data: PathBuf) {
     const LOOK_EVERY: std::time::Duration = std::time::Duration::from_secs(10);
     let reporter = runtime.reporter();
     while let Some(access) = access.upgrade() {
@@ -85,7 +85,11 @@ pub(super) async fn warn_of_expiry(runtime: Runtime, access: std::sync::Weak<Acc
             Some(accounts) => accounts.expiring_robots().await,
             None => None,
         });
+        let last_uses = access.accounts().map(|_| access.last_uses());
         drop(access);
+        if let Some(last_uses) = last_uses {
+            last_uses.synchronize(&runtime, &data).await;
+        }
         runtime.clock.sleep(LOOK_EVERY).await;
     }
 }

@@ -48,7 +48,15 @@ pub(super) async fn connect(
     let add = move || -> Result<(), Failure> {
         let (directory, ca) = (tls.acme_directory().to_owned(), tls.acme_ca(&*disk)?);
         let rows = Arc::new(LedgerAccounts(ledger));
-        let acme = Acme { domains: tls.domains, directory, ca, contact: tls.acme_contact, rows };
+        let acme = Acme {
+            external_account: tls.external_account(&*disk)?,
+            dns_program: tls.acme_dns_program,
+            domains: tls.domains,
+            directory,
+            ca,
+            contact: tls.acme_contact,
+            rows,
+        };
         certificates.add_domains(&acme).map_err(|error| Failure::usage(error.to_string()))
     };
     runtime.blocking("open domains", add).await.map_err(failed("cannot open the certificates"))?

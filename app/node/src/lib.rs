@@ -356,6 +356,9 @@ impl Services {
             parts.agent.save().await;
         }
         server.flush(runtime).await;
+        if self.access.accounts().is_some() {
+            self.access.last_uses().synchronize(runtime, &context.data).await;
+        }
         if let Some(snapshot) = &self.succession.last_snapshot {
             snapshot.save(runtime).await;
         }

@@ -111,7 +111,7 @@ impl Listening {
             }
             tracing::warn!(
                 "everybody who reaches {addresses} may pull, push and delete everything on this node; \
-                 give `--htpasswd FILE` to make them log in"
+                 add `--accounts` to make them log in"
             );
             if !self.engines.is_empty() && !settings.engine.share.is_empty() {
                 tracing::warn!(

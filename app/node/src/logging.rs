@@ -1,5 +1,7 @@
 //! Logging to standard error, as text or JSON, with a level that can change while the node runs. Traces go elsewhere.
 
+use std::io::IsTerminal as _;
+
 use dockless_config::settings::{Log, LogFormat, LogLevel};
 use dockless_runtime::TRACES;
 use dockless_telemetry::Tracer;
@@ -81,7 +83,8 @@ fn filter(settings: &Log) -> Targets {
     let targets = targets.with_target("libp2p_kad", noisy);
     let targets =
         targets.with_target(OWN, level).with_target(ACCESS, level).with_target(TRACES, LevelFilter::OFF);
-    if settings.access { targets } else { targets.with_target(ACCESS, LevelFilter::OFF) }
+    let logs_requests = settings.access.unwrap_or_else(|| !std::io::stderr().is_terminal());
+    if logs_requests { targets } else { targets.with_target(ACCESS, LevelFilter::OFF) }
 }
 
 #[cfg(test)]
@@ -91,10 +94,10 @@ mod tests {
 
     #[test]
     fn request_lines_can_be_left_out() {
-        let mut settings = Log::default();
+        let mut settings = Log { access: Some(true), ..Log::default() };
         assert!(filter(&settings).would_enable(ACCESS, &Level::INFO));
         assert!(!filter(&settings).would_enable("libp2p_swarm", &Level::INFO));
-        settings.access = false;
+        settings.access = Some(false);
         assert!(!filter(&settings).would_enable(ACCESS, &Level::ERROR));
         assert!(filter(&settings).would_enable("dockless_api", &Level::INFO));
         settings.level = LogLevel::Warn;

@@ -124,6 +124,7 @@ impl Api {
                 names: listening.declared_names(settings),
                 is_agent: settings.agent.is_on(),
                 is_guest: settings.agent.is_guest(),
+                has_objects: !settings.s3.listen.is_empty(),
             },
             swarm: Some(joined),
             keys: Some(directory.keys()),

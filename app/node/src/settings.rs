@@ -161,8 +161,12 @@ impl Opened {
         live.swap(&mut live.state.try_lock().expect("nobody else has the settings yet"));
         runtime.spawn("follow the settings", live.clone().follow());
         runtime.spawn(
-            "expiring robots",
-            crate::access::warn_of_expiry(runtime.clone(), Arc::downgrade(&live.access)),
+            "watch the accounts",
+            crate::access::watch_accounts(
+                runtime.clone(),
+                Arc::downgrade(&live.access),
+                context.data.clone(),
+            ),
         );
         live
     }

@@ -20,6 +20,7 @@ use crate::guard::Guard;
 use crate::htpasswd::Htpasswd;
 use crate::issuer::{SharedClaims, TokenServer, TokenSigner};
 use crate::jwt::Audience;
+use crate::last_use::LastUses;
 use crate::ldap::Ldap;
 use crate::login::Logins;
 use crate::logouts::{Logouts, SESSION_LIFETIME};
@@ -138,6 +139,7 @@ impl Access {
             accounts: Accounts::new(runtime.clone(), current.clone(), passwords),
             namespaces: std::sync::OnceLock::new(),
             logins: Logins::new(runtime.clone(), &settings),
+            last_uses: Arc::default(),
             throttle: Throttle::new(runtime.clock.clone()),
             logouts: Logouts::default(),
             signer: Signer::new(&key),
@@ -207,6 +209,11 @@ impl Access {
     /// The accounts; `None` if the node has none.
     pub fn accounts(&self) -> Option<&Accounts> {
         self.guard().filter(|_| self.rules.load().settings.accounts).map(|guard| &guard.accounts)
+    }
+
+    /// When this node has last accepted each user and token.
+    pub fn last_uses(&self) -> Arc<LastUses> {
+        self.prepared_guard.as_ref().map(|guard| guard.last_uses.clone()).unwrap_or_default()
     }
 
     /// Registers the login counter.

@@ -15,6 +15,7 @@ mod name;
 mod public_key;
 mod record;
 mod reserved;
+mod robots;
 mod store;
 #[cfg(test)]
 mod tests;

@@ -12,6 +12,7 @@ use super::accounts::{Accounts, Directory, Namespaces, User};
 use super::caller::{Caller, LoginToken, TokenGrant};
 use super::error::Refusal;
 use super::htpasswd::Htpasswd;
+use super::last_use::LastUses;
 use super::ldap::Ldap;
 use super::login::Logins;
 use super::logouts::Logouts;
@@ -36,6 +37,7 @@ pub(super) struct Guard {
     pub(super) accounts: Accounts,
     pub(super) namespaces: OnceLock<Weak<dyn Namespaces>>,
     pub(super) logins: Logins,
+    pub(super) last_uses: Arc<LastUses>,
     pub(super) throttle: Throttle,
     pub(super) logouts: Logouts,
     pub(super) signer: Signer,
@@ -59,8 +61,11 @@ impl Guard {
         Box::pin(async move {
             let postpone = self.accounts.postpone_if_unreadable();
             let answer = self.try_login(user, password, address).await.map_err(postpone);
-            let result = match answer {
-                Ok(_) => "accepted",
+            let result = match &answer {
+                Ok(caller) => {
+                    self.last_uses.note(caller, self.runtime.clock.unix_ms());
+                    "accepted"
+                }
                 Err(Refusal::TooMany | Refusal::Unavailable(_)) => "postponed",
                 Err(Refusal::Invalid | Refusal::Expired | Refusal::Workload(_) | Refusal::Account(_)) => {
                     "refused"
@@ -169,7 +174,9 @@ impl Guard {
             }
             directory = self.accounts.current().await;
         }
-        self.known_in(&file, &directory, user, via).ok_or_else(|| postpone(Refusal::Invalid))
+        let caller = self.known_in(&file, &directory, user, via).ok_or_else(|| postpone(Refusal::Invalid))?;
+        self.last_uses.note(&caller, self.runtime.clock.unix_ms());
+        Ok(caller)
     }
 
     fn known_in(

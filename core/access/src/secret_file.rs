@@ -30,8 +30,15 @@ pub struct NotText {
     pub line: usize,
 }
 
-/// The text of a file without a byte-order mark. Windows PowerShell writes UTF-16.
+/// The text of a file without a byte-order mark, and with a line feed for each bare carriage return. Windows PowerShell
+/// writes UTF-16, and some spreadsheets for the Mac end lines with CR alone.
 pub fn decode_text(bytes: &[u8]) -> Result<String, NotText> {
+    let text = decode(bytes)?;
+    let lines = text.split("\r\n").map(|part| part.replace('\r', "\n"));
+    Ok(Vec::from_iter(lines).join("\r\n"))
+}
+
+fn decode(bytes: &[u8]) -> Result<String, NotText> {
     let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, odd) = rest.as_chunks();
         let text = String::from_utf16(&pairs.iter().map(|pair| unit(*pair)).collect::<Vec<_>>());

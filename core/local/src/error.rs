@@ -56,7 +56,7 @@ pub enum Error {
     #[error("the precondition on the tag failed: another client changed it, or it exists already")]
     TagChanged,
     /// The tag is immutable (`tags.immutable`).
-    #[error("the tag is immutable: push under another tag")]
+    #[error("the tag is immutable, so it can be neither moved nor deleted (`tags.immutable`)")]
     TagImmutable,
     /// The request has too many tags.
     #[error("more than {limit} tags in one request")]

@@ -96,8 +96,8 @@ pub use dockless_local::{
     Actor, AwaitedImage, BackupTimes, BlobBody, BlobContent, BlobLink, Collector, Copies, DeletedTags, Error,
     Freshness, FrozenVolumes, GuessedTimes, ImmutableTags, LatestBuild, ListOf, Manifest, ManifestHead,
     Membership, Names, NamesError, PAGE_ITEMS_MAX, Page, Quota, QuotaUse, Requester, SMALL_BYTES_MAX,
-    ScrubStatus, SharedKeys, StorageSettings, Uploads, VolumeSize, VolumeStorage, gc, signature_subject,
-    signature_tags,
+    ScrubStatus, SharedKeys, StorageSettings, Uploads, VolumeSize, VolumeStorage, gc, is_bucket,
+    signature_subject, signature_tags,
 };
 pub use dockless_meta::BinScope;
 pub use dockless_meta::command::TagCondition;

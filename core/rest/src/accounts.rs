@@ -45,6 +45,9 @@ pub struct UserRow {
     /// Whether one of these groups makes the user an administrator.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub administrator_by_group: bool,
+    /// The latest login or request at any member that answers, in milliseconds since 1970; null if none is recorded.
+    #[serde(default)]
+    pub last_used_ms: Option<u64>,
 }
 
 /// A request to add a user.
@@ -160,6 +163,17 @@ pub struct TokenRow {
     /// The workloads that log in as this robot.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub workload: Option<Workload>,
+    /// Its latest use at any member that answers, in milliseconds since 1970; null if none is recorded.
+    #[serde(default)]
+    pub last_used_ms: Option<u64>,
+}
+
+/// A request to change a robot.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ChangedRobot {
+    /// All its permissions from now on.
+    pub grants: Vec<Grant>,
 }
 
 /// A request to create a token or robot.
@@ -200,6 +214,9 @@ pub struct MadeToken {
     pub token: Option<String>,
     /// The secret access key for object storage.
     pub signing_secret: Option<String>,
+    /// Whether this node serves object storage. Earlier releases do not say.
+    #[serde(default)]
+    pub object_storage: Option<bool>,
     /// When it expires, in milliseconds since 1970.
     pub expires_ms: Option<u64>,
     /// The id of the token with which it was created, and with which it ends.

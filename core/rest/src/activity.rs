@@ -31,6 +31,9 @@ pub struct Change {
     /// The user or robot that made it; null if the registry did, or if that is unknown.
     #[serde(default)]
     pub user: Option<String>,
+    /// Whether the repository mirrors an upstream, so that a push is an image that was cached.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cached: bool,
 }
 
 /// The kind of a change.

@@ -116,6 +116,16 @@ operations! {
     RequestScans(repository, reference) = Post "/repositories/{repository}/scans/{reference}", Repository(Push);
         NoBody => scans::RequestedScans;
 
+    /// Find a vulnerability or package in the scans of the tagged images that the caller may pull. A page can be empty
+    /// although the search continues
+    FindVulnerable() = Get "/vulnerabilities", List;
+        [
+            text("q", "The id of a vulnerability, or text that the name of its package must have").required(),
+            text("severity", "The lowest severity that is listed"),
+            AFTER,
+        ]
+        NoBody => scans::Vulnerable;
+
     /// List the images that a tag has named and that still exist, the latest first
     ShowHistory(repository, tag) = Get "/repositories/{repository}/history/{tag}", Repository(Pull);
         NoBody => activity::History;
@@ -394,6 +404,10 @@ operations! {
     /// Make a personal token or a robot. Only this answer has the secret
     AddToken() = Post "/tokens", Login;
         accounts::NewToken => accounts::MadeToken;
+
+    /// Replace the permissions of a robot, by its id or name. It keeps its secret
+    ChangeRobot(token) = Post "/tokens/{token}", Login;
+        accounts::ChangedRobot => accounts::Changed;
 
     /// Delete a token. It ends at once
     RemoveToken(token) = Delete "/tokens/{token}", Login;

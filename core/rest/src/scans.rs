@@ -1,6 +1,6 @@
 //! The scans of an image, and their reports.
 
-use dockless_oci::{Digest, RepositoryName};
+use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_registry::scans::{ScanRow, ScanSummary, Vulnerability};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -56,4 +56,76 @@ pub struct RequestedScans {
     pub digest: Digest,
     /// The number of images that will be scanned.
     pub images: usize,
+}
+
+/// A page of the images that have a vulnerability.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Vulnerable {
+    /// One for each image, platform, vulnerability and package.
+    pub findings: Vec<Finding>,
+    /// The images on this page whose scans were searched.
+    pub searched: u64,
+    /// The images on this page that lack a list of vulnerabilities for a platform.
+    pub unscanned: u64,
+    /// What could not be searched, one sentence for each cause.
+    pub gaps: Vec<String>,
+    /// If the search continues, the `after` of the next page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+}
+
+impl Vulnerable {
+    /// Adds the next page.
+    pub fn append(&mut self, page: Self) {
+        self.findings.extend(page.findings);
+        self.searched += page.searched;
+        self.unscanned += page.unscanned;
+        self.next = page.next;
+        for gap in page.gaps {
+            if !self.gaps.contains(&gap) {
+                self.gaps.push(gap);
+            }
+        }
+    }
+
+    /// The findings as a table (RFC 4180).
+    pub fn to_csv(&self) -> String {
+        let mut text = "repository,tags,digest,platform,id,severity,package,installed,fixed\r\n".to_owned();
+        for Finding { repository, tags, digest, platform, vulnerability } in &self.findings {
+            let tags = Vec::from_iter(tags.iter().map(Tag::as_str)).join(" ");
+            let cells = [
+                repository.as_str(),
+                &tags,
+                digest.as_str(),
+                platform.as_deref().unwrap_or_default(),
+                &vulnerability.id,
+                vulnerability.severity.as_str(),
+                &vulnerability.package,
+                &vulnerability.installed,
+                vulnerability.fixed.as_deref().unwrap_or_default(),
+            ];
+            text.push_str(&cells.map(csv_cell).join(","));
+            text.push_str("\r\n");
+        }
+        text
+    }
+}
+
+/// Whoever builds an image names its packages, and a spreadsheet would run some beginnings as a formula.
+fn csv_cell(text: &str) -> String {
+    let mark = if text.starts_with(['=', '+', '-', '@', '\t', '\r']) { "'" } else { "" };
+    format!("\"{mark}{}\"", text.replace('"', "\"\""))
+}
+
+/// A vulnerability in one image.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Finding {
+    pub repository: RepositoryName,
+    /// All tags of the image.
+    pub tags: Vec<Tag>,
+    /// The manifest that they name.
+    pub digest: Digest,
+    /// The platform that has the vulnerability, if the manifest is an index.
+    pub platform: Option<String>,
+    pub vulnerability: Vulnerability,
 }

@@ -6,30 +6,42 @@ use dockless_common::error::ApiError;
 use dockless_common::telemetry::audit::Concerns;
 use dockless_common::telemetry::details::Details;
 use dockless_oci::ErrorCode;
-use dockless_registry::access::{Accounts, Principal, PublicKey, Team, Token, TokenRequest, User};
+use dockless_registry::access::{Accounts, Principal, PublicKey, Team, Token, TokenRequest, UseTimes, User};
 use dockless_rest::accounts::{
-    Changed, ChangedUser, CurrentUser, Issuer, Issuers, MadeToken, NewIdentity, NewMember, NewOrganisation,
-    NewTeam, NewToken, NewUser, NewVisibility, OrganisationRow, Organisations, PublicRepositories,
-    RemovedAccount, TokenRow, Tokens, UserRow, Users,
+    Changed, ChangedRobot, ChangedUser, CurrentUser, Issuer, Issuers, MadeToken, NewIdentity, NewMember,
+    NewOrganisation, NewTeam, NewToken, NewUser, NewVisibility, OrganisationRow, Organisations,
+    PublicRepositories, RemovedAccount, TokenRow, Tokens, UserRow, Users,
 };
 use dockless_rest::operations::{self as op, Operation};
 use dockless_rest::route::Route;
 use http::{Response, StatusCode};
 
-use super::{Node, json, own_rules, read};
+use super::{Node, json, last_use, own_rules, read};
 
-fn user_row(accounts: &Accounts, name: String, user: User) -> UserRow {
+fn user_row(accounts: &Accounts, name: String, user: User, times: &UseTimes) -> UserRow {
+    let last_used_ms = times.users.get(&name).copied();
     let groups = accounts.groups_of(&user).clone();
     let administrator_by_group = accounts.is_administrator_by_group(&user);
     let User { password, administrator, disabled, created_ms, identity, .. } = user;
     let password = password.is_some();
-    UserRow { name, administrator, disabled, created_ms, password, identity, groups, administrator_by_group }
+    UserRow {
+        name,
+        administrator,
+        disabled,
+        created_ms,
+        password,
+        identity,
+        groups,
+        administrator_by_group,
+        last_used_ms,
+    }
 }
 
-fn token_row(id: String, token: Token) -> TokenRow {
+fn token_row(id: String, token: Token, times: &UseTimes) -> TokenRow {
+    let last_used_ms = times.tokens.get(&id).copied();
     let user = token.user();
     let Token { owner, name, robot, grants, created_ms, expires_ms, parent, workload, .. } = token;
-    TokenRow { id, user, owner, name, robot, grants, created_ms, expires_ms, parent, workload }
+    TokenRow { id, user, owner, name, robot, grants, created_ms, expires_ms, parent, workload, last_used_ms }
 }
 
 /// The accounts of this node. They check the permissions of the caller.
@@ -62,8 +74,9 @@ pub(super) async fn list(
             json::<op::ListIssuers>(&Issuers { issuers: issuers.collect() })
         }
         Operation::ListUsers => {
-            let users =
-                accounts.users(caller).await?.into_iter().map(|(name, user)| user_row(accounts, name, user));
+            let users = accounts.users(caller).await?;
+            let times = last_use::of(node, &users, &[]).await;
+            let users = users.into_iter().map(|(name, user)| user_row(accounts, name, user, &times));
             json::<op::ListUsers>(&Users { users: users.collect() })
         }
         Operation::ListOrganisations => {
@@ -72,7 +85,9 @@ pub(super) async fn list(
             json::<op::ListOrganisations>(&Organisations { organisations: all.collect() })
         }
         Operation::ListTokens => {
-            let tokens = accounts.tokens(caller).await?.into_iter().map(|(id, token)| token_row(id, token));
+            let tokens = accounts.tokens(caller).await?;
+            let times = last_use::of(node, &[], &tokens).await;
+            let tokens = tokens.into_iter().map(|(id, token)| token_row(id, token, &times));
             json::<op::ListTokens>(&Tokens { tokens: tokens.collect() })
         }
         Operation::ListPublic => {
@@ -172,7 +187,13 @@ pub(super) async fn change(
             accounts.set_team_member(caller, name, team, member, true).await?;
             return changed(Vec::from_iter(accounts.unknown_member(caller, member).await));
         }
-        Operation::AddToken => return add_token(accounts, call).await,
+        Operation::AddToken => return add_token(node, call).await,
+        Operation::ChangeRobot => {
+            let ChangedRobot { grants } = read::<op::ChangeRobot>(call).await?;
+            let robot = accounts.set_robot_grants(caller, route.part("token"), &grants).await?;
+            let response = Concerns::owner(changed(Vec::new())?, &robot.owner, true);
+            return Ok(Details::attach(response, &[("user", &robot.user())]));
+        }
         Operation::SetPublic => {
             let NewVisibility { repositories, public } = read::<op::SetPublic>(call).await?;
             accounts.set_public(caller, &repositories, public).await?;
@@ -184,7 +205,8 @@ pub(super) async fn change(
     changed(Vec::new())
 }
 
-async fn add_token(accounts: &Accounts, call: &mut Call<'_>) -> Result<Response<ResponseBody>, ApiError> {
+async fn add_token(node: &Node<'_>, call: &mut Call<'_>) -> Result<Response<ResponseBody>, ApiError> {
+    let accounts = accounts(node)?;
     let NewToken { owner, name, robot, grants, expires_ms, workload, key, renew } =
         read::<op::AddToken>(call).await?;
     let (caller, key) = (&call.caller, key.as_deref().map(PublicKey::parse).transpose()?);
@@ -214,6 +236,7 @@ async fn add_token(accounts: &Accounts, call: &mut Call<'_>) -> Result<Response<
         user: made.user.clone(),
         token: Some(made.secret).filter(|secret| !secret.is_empty()),
         signing_secret: call.access.signing_secret(&made.id).await,
+        object_storage: Some(node.facts.has_objects),
         expires_ms: made.expires_ms,
         parent: made.parent,
     })?;

@@ -30,7 +30,7 @@ const NAMING: [&str; 3] = ["from", "from_repository", "to"];
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
 pub(super) async fn answer(node: &Node<'_>, call: &Call<'_>) -> Result<Response<ResponseBody>, ApiError> {
-    let events = Box::pin(events(node, call, page(&call.query)?.0)).await?;
+    let events = Box::pin(events(node, call, page(&call.query)?.0, false)).await?;
     let mut response = json::<op::ListAuditEvents>(&events)?;
     if !events.missing.is_empty() {
         warn_if_partial(response.headers_mut(), &Err(Error::Unavailable(events.missing.join("; "))));
@@ -54,11 +54,16 @@ pub async fn visible(call: &Call<'_>) -> Result<Option<Vec<String>>, ApiError> {
     Ok(Some(owned))
 }
 
-/// Up to `n` events that the query selects.
-pub async fn events(node: &Node<'_>, call: &Call<'_>, n: usize) -> Result<AuditEvents, ApiError> {
+/// Up to `n` events that the query selects. See [`Filter::omits_uploads`].
+pub async fn events(
+    node: &Node<'_>,
+    call: &Call<'_>,
+    n: usize,
+    omits_uploads: bool,
+) -> Result<AuditEvents, ApiError> {
     let (owned, jobs) = (visible(call).await?, node.registry.jobs());
     let is_administrator = owned.is_none();
-    let filter = filter(call, owned, n)?;
+    let filter = Filter { omits_uploads, ..filter(call, owned, n)? };
     let own = node.audit.ok_or_else(ApiError::no_such_endpoint)?.search(filter.clone()).await;
     let own = own.map_err(|error| ApiError::internal(&format!("cannot read the audit events: {error}")))?;
     let others = jobs.queries().ask_all((&*node.runtime.clock, ANSWER_WITHIN), (QUERY, &json!(filter))).await;
@@ -83,7 +88,7 @@ pub async fn events(node: &Node<'_>, call: &Call<'_>, n: usize) -> Result<AuditE
     // Before the last event of a member that has more, the list would have gaps.
     events.retain(|event| Some(position(event)) >= complete_from);
     // Earlier releases do not filter by kind.
-    events.retain(|event| filter.kind.as_ref().is_none_or(|wanted| kind::matches(wanted, &event.kind)));
+    events.retain(|event| filter.wants_kind_of(event));
     events.sort_by_cached_key(|event| std::cmp::Reverse((position(event), event.summary.clone())));
     events.dedup_by(|one, other| position(one) == position(other) && one.summary == other.summary);
     let next = if events.len() > n { events[..n].last().map(position) } else { complete_from };
@@ -157,6 +162,7 @@ fn filter(call: &Call<'_>, owned: Option<Vec<String>>, limit: usize) -> Result<F
     }
     Ok(Filter {
         kind: given("kind").map(str::to_owned),
+        omits_uploads: false,
         user: given("user").map(str::to_owned),
         repositories: given("repository")
             .map(Pattern::parse)

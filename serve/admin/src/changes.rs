@@ -17,7 +17,10 @@ pub(super) async fn changes(call: &Call<'_>) -> Result<Response<ResponseBody>, A
     let (n, after) = page(&call.query)?;
     let page = call.registry.stored().changes(&call.caller, n, before(after)?).await?;
     let next = page.next.map(|next| next.to_string());
-    json::<op::ListChanges>(&Changes { changes: page.changes.into_iter().map(row).collect(), next })
+    json::<op::ListChanges>(&Changes {
+        changes: page.changes.into_iter().map(|change| row(call, change)).collect(),
+        next,
+    })
 }
 
 /// The images that a tag has named. The caller may pull from the repository.
@@ -47,7 +50,16 @@ pub fn before(after: Option<&str>) -> Result<Option<u64>, ApiError> {
     after.map(|text| text.parse().map_err(bad)).transpose()
 }
 
-fn row(PastChange { at_ms, change, user }: PastChange) -> Change {
+fn row(call: &Call<'_>, PastChange { at_ms, change, user }: PastChange) -> Change {
+    let cached = call.registry.is_mirrored_by_any(&change.repository);
     let action = if change.deleted { ChangeAction::Delete } else { ChangeAction::Push };
-    Change { at_ms, action, repository: change.repository, tag: change.tag, digest: change.digest, user }
+    Change {
+        at_ms,
+        action,
+        repository: change.repository,
+        tag: change.tag,
+        digest: change.digest,
+        user,
+        cached,
+    }
 }

@@ -13,7 +13,7 @@ use http::{Method, Response};
 use super::{
     Node, accounts, audit, backup, bin, changes, digest, files, gc, inspect, jobs, json, nodes, openapi,
     overview, own_rules, page, prefetch, problems, pulls, repositories, repository, scans, settings, sources,
-    status, stored, tag, uploads, volumes,
+    status, stored, tag, uploads, volumes, vulnerable,
 };
 
 /// Finds the operation for a path below `/api/v1` or `/admin/v1`.
@@ -80,6 +80,9 @@ pub fn answer<'a>(
             }
             O::RequestScans => {
                 json::<op::RequestScans>(&Box::pin(scans::request(call, &name()?, &reference()?)).await?)
+            }
+            O::FindVulnerable => {
+                json::<op::FindVulnerable>(&vulnerable::find(call, call.query.get("after")).await?)
             }
             O::ShowHistory => {
                 json::<op::ShowHistory>(&changes::history(call, &name()?, &tag(route.part("tag"))?).await?)
@@ -156,6 +159,7 @@ pub fn answer<'a>(
             | O::SetTeam
             | O::AddTeamMember
             | O::AddToken
+            | O::ChangeRobot
             | O::SetPublic => accounts::change(node, call, route).await,
             O::ShowSwarm
             | O::ShowSwarmSafety

@@ -16,6 +16,7 @@ pub mod health;
 mod image;
 pub mod inspect;
 pub mod jobs;
+pub mod last_use;
 pub mod nodes;
 mod openapi;
 pub mod overview;
@@ -32,6 +33,7 @@ mod status;
 pub mod stored;
 mod uploads;
 pub mod volumes;
+pub mod vulnerable;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -81,6 +83,8 @@ pub struct NodeFacts {
     pub is_agent: bool,
     /// Whether it is a guest.
     pub is_guest: bool,
+    /// Whether it listens for object storage.
+    pub has_objects: bool,
 }
 
 /// An agent, which has no users: the registry behind it decides about logins.

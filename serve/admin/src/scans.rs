@@ -56,9 +56,7 @@ async fn report(
 ) -> Result<Report, ApiError> {
     let wrong = |message: &str| ApiError::bad(ErrorCode::Unsupported, message.to_owned());
     let given = |name: &str| call.query.get(name).map(str::trim).filter(|value| !value.is_empty());
-    let levels = "`severity` is `critical`, `high`, `medium`, `low`, `negligible` or `unknown`";
-    let lowest =
-        given("severity").map_or(Some(Severity::Unknown), Severity::parse).ok_or_else(|| wrong(levels))?;
+    let lowest = lowest_severity(call)?;
     let skipped: usize = given("after")
         .map_or(Ok(0), str::parse)
         .map_err(|_| wrong("`after` must be the `next` of the previous page"))?;
@@ -91,6 +89,15 @@ async fn report(
     let (output, truncated) = text(call, context, newest.filter(is_needed).map(|one| &one.output)).await?;
     let (log, _) = text(call, context, newest.and_then(|one| one.log.as_ref())).await?;
     Ok(Report { scan, vulnerabilities, next, output, truncated, log })
+}
+
+/// The parameter `severity`.
+pub(super) fn lowest_severity(call: &Call<'_>) -> Result<Severity, ApiError> {
+    let levels = "`severity` is `critical`, `high`, `medium`, `low`, `negligible` or `unknown`";
+    match call.query.get("severity").unwrap_or_default().trim() {
+        "" => Ok(Severity::Unknown),
+        name => Severity::parse(name).ok_or_else(|| ApiError::bad(ErrorCode::Unsupported, levels)),
+    }
 }
 
 /// The start of a blob as text, and whether it is longer.

@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_admin::NodeFacts;
+use dockless_admin::last_use::LastUseQueries;
 use dockless_admin::problems::Monitor;
 use dockless_admin::settings::SettingsApi;
 use dockless_common::body::BoxError;
@@ -105,6 +106,7 @@ pub struct Handler {
     pub(crate) access: Arc<Access>,
     /// `access` has only a weak reference, because the sources of the registry have `access`.
     _namespaces: Arc<dyn Namespaces>,
+    _last_use_queries: Arc<LastUseQueries>,
     pub(crate) runtime: Runtime,
     pub(crate) settings: Settings,
     pub(crate) registered: Arc<MetricRegistry>,
@@ -154,6 +156,7 @@ impl Handler {
         let monitor = Monitor::new(&parts.runtime, &parts.metrics, parts.registry.jobs());
         Ok(Arc::new(Self {
             _namespaces: namespaces,
+            _last_use_queries: LastUseQueries::start(parts.access.last_uses(), parts.registry.jobs()),
             registry: parts.registry,
             access: parts.access,
             began: parts.runtime.clock.monotonic(),

@@ -13,7 +13,7 @@ use http::{Response, StatusCode};
 use maud::{Markup, html};
 
 use super::form::{self, Done, Fields, InputKind};
-use super::frame::{page, with_query};
+use super::frame::{last_use, page, with_query};
 use super::{Visit, html as respond};
 
 /// The lifetimes of a new token that the form offers, in days; 0 for one that does not end.
@@ -34,7 +34,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
         @if let Some(account) = account {
             @let groups = Vec::from_iter(accounts.groups_of(account).iter().map(String::as_str));
             @if !groups.is_empty() { p class="facts name" { "Groups at your last login: " (groups.join(", ")) } }
-            (tokens_of(visit, &own, "/account"))
+            (tokens_of(visit, &own, "/account").await)
             h2 { "New token" }
             p { "A token is used as a password, for example by " code { "docker login" } ". It can be limited and ends by itself." }
             (new_token(visit, false, &[]))
@@ -104,14 +104,16 @@ pub(super) fn unknown_form() -> ApiError {
 }
 
 /// A table of tokens with buttons that delete them.
-pub(super) fn tokens_of(visit: &Visit<'_>, tokens: &[(String, Token)], path: &str) -> Markup {
+pub(super) async fn tokens_of(visit: &Visit<'_>, tokens: &[(String, Token)], path: &str) -> Markup {
     let now_ms = visit.call.runtime.clock.unix_ms();
+    let times = dockless_admin::last_use::of(&visit.node, &[], tokens).await;
     html! {
         h2 { "Tokens" }
         @if tokens.is_empty() { p { "There is none." } } @else {
-            table {
+            table class="cards tokens" {
                 thead { tr {
                     th scope="col" { "Name" } th scope="col" { "Permissions" } th scope="col" { "Expiry (UTC)" }
+                    th scope="col" { "Last use" }
                     th scope="col" { span class="skip" { "Delete" } }
                 } }
                 tbody {
@@ -124,11 +126,16 @@ pub(super) fn tokens_of(visit: &Visit<'_>, tokens: &[(String, Token)], path: &st
                                 @if let Some(workload) = &token.workload { div class="faint name" { "for " (workload) } }
                             }
                             td {
+                                span class="unit" { "expiry: " }
                                 @match token.expires_ms { Some(end) => (date(end)), None => "never" }
                                 @if token.expires_ms.is_some_and(|end| end <= now_ms) { " " span class="badge high" { "expired" } }
                                 @else if token.expires_soon(now_ms) { " " span class="badge medium" { "expires soon" } }
                             }
+                            td { (last_use(visit, times.tokens.get(id))) }
                             td {
+                                @if token.robot {
+                                    a href={ (with_query(path, &[("robot", id)])) "#robot" } aria-label={ "Edit " (token.user()) } { "Edit" } " "
+                                }
                                 @if token.robot && token.expires_ms.is_some() && !token.has_key() {
                                     form method="post" action=(path) {
                                         input type="hidden" name="do" value="renew";
@@ -136,6 +143,7 @@ pub(super) fn tokens_of(visit: &Visit<'_>, tokens: &[(String, Token)], path: &st
                                         input type="hidden" name="name" value=(token.name);
                                         button class="plain" aria-label={ "Renew " (token.name) } { "Renew with a new secret" }
                                     }
+                                    " "
                                 }
                                 @if token.robot {
                                     a class="danger" href=(with_query(path, &[("ask", "delete-token"), ("id", id)]))

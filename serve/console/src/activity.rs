@@ -45,7 +45,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
                     th scope="col" { "Time (UTC)" } th scope="col" { "Change" } th scope="col" { "Image" }
                     @if has_users { th scope="col" { "By" } }
                 } }
-                tbody { @for change in &listed.changes { (changed(change, has_users)) } }
+                tbody { @for change in &listed.changes { (changed(change, has_users, call.registry.is_mirrored_by_any(&change.change.repository))) } }
             }
         }
         @if let Some(next) = listed.next {
@@ -56,7 +56,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     Ok(respond(StatusCode::OK, page(visit, "Activity", &content)))
 }
 
-fn changed(PastChange { at_ms, change, user }: &PastChange, has_users: bool) -> Markup {
+fn changed(PastChange { at_ms, change, user }: &PastChange, has_users: bool, is_cached: bool) -> Markup {
     let reference = match (&change.tag, &change.digest) {
         (Some(tag), _) => Some(Reference::Tag(tag.clone())),
         (None, digest) => digest.clone().map(Reference::Digest),
@@ -65,7 +65,7 @@ fn changed(PastChange { at_ms, change, user }: &PastChange, has_users: bool) -> 
     html! {
         tr {
             td class="short" { @if let Some(at_ms) = at_ms { (date(*at_ms)) } }
-            td { @if change.deleted { span class="minus" { "deleted" } } @else { span class="plus" { "pushed" } } }
+            td { @if change.deleted { span class="minus" { "deleted" } } @else if is_cached { span class="faint" { "cached" } } @else { span class="plus" { "pushed" } } }
             td class="name" {
                 @match &name {
                     Some(name) => (image(name, !change.deleted)),

@@ -1,9 +1,12 @@
 //! The latest audit events, for administrators and for the owners of organisations.
 
+use std::collections::HashMap;
+
 use dockless_admin::audit;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::telemetry::kind::Kind;
+use dockless_common::telemetry::recent::position;
 use dockless_rest::activity::AuditEvent;
 use dockless_rest::operations as op;
 use http::{Response, StatusCode};
@@ -18,13 +21,19 @@ pub(super) const PATH: &str = "/audit";
 /// The details that a sentence leaves out, and that are shown below it.
 const DETAILS: [&str; 5] = ["changes", "members", "repositories", "grants", "keys"];
 
+/// How long before its index a platform counts as a part of the same push.
+const PUSH_MS_MAX: u64 = 5 * 60_000;
+
 /// Events on one page.
 const ROWS_MAX: usize = 50;
 
 pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
     visit.permit(op::ListAuditEvents::at()).await?;
     let (query, owned) = (&visit.call.query, audit::visible(&visit.call).await?);
-    let found = Box::pin(audit::events(&visit.node, &visit.call, ROWS_MAX)).await;
+    let mut found = Box::pin(audit::events(&visit.node, &visit.call, ROWS_MAX, true)).await;
+    if let (Ok(found), "") = (&mut found, query.get("kind").unwrap_or_default()) {
+        omit_platforms(&mut found.events);
+    }
     let field = |label: &str, name: &str, kind: &str| {
         html! { label { (label) input name=(name) type=(kind) value=[query.get(name)] autocomplete="off"; } }
     };
@@ -34,7 +43,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
         form class="filters heading" action=(PATH) {
             @if let Some(name) = query.get("organisation") { input type="hidden" name="organisation" value=(name); }
             label { "Kind" select name="kind" {
-                option value="" { "All" }
+                option value="" { "All but uploads" }
                 @for kind in Kind::ALL { option value=(kind.name()) selected[query.get("kind") == Some(kind.name())] { (kind.label()) } }
             } }
             (field("User", "user", "text"))
@@ -64,6 +73,23 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     };
     let status = found.map_or_else(|error| error.status, |_| StatusCode::OK);
     Ok(respond(status, page(visit, "Audit events", &content)))
+}
+
+/// Leaves out the pushes by digest that the same user has completed with a tag: the platforms of an index.
+fn omit_platforms(newest_first: &mut Vec<AuditEvent>) {
+    let mut tagged_ms = HashMap::new();
+    newest_first.retain(|event| {
+        if event.kind != Kind::ImagePush.name() || event.result != "done" {
+            return true;
+        }
+        let (at_ms, _) = position(event);
+        let pusher = (event.user.clone(), event.repository.clone());
+        if !event.target.contains("/manifests/sha256:") {
+            tagged_ms.insert(pusher, at_ms);
+            return true;
+        }
+        tagged_ms.get(&pusher).is_none_or(|tagged_ms| *tagged_ms > at_ms + PUSH_MS_MAX)
+    });
 }
 
 fn row(event: &AuditEvent, has_origin: bool) -> Markup {

@@ -43,6 +43,16 @@ const KIND: Choice<Option<Category>> = Choice {
     ],
 };
 
+const SOURCE: Choice<Option<bool>> = Choice {
+    name: "source",
+    label: "Source",
+    options: &[
+        ("pushed", "pushed here", Some(false)),
+        ("cached", "cached", Some(true)),
+        ("all", "all", None),
+    ],
+};
+
 const VISIBILITY: Choice<Option<Visibility>> = Choice {
     name: "visibility",
     label: "Visibility",
@@ -77,11 +87,15 @@ impl<T: Copy> Choice<T> {
     }
 
     fn field(&self, query: &Query) -> Markup {
+        self.field_with(query.get(self.name))
+    }
+
+    fn field_with(&self, chosen: Option<&str>) -> Markup {
         html! {
             label { (self.label)
                 select name=(self.name) {
                     @for (value, text, _) in self.options {
-                        option value=(value) selected[query.get(self.name) == Some(*value)] { (text) }
+                        option value=(value) selected[chosen == Some(*value)] { (text) }
                     }
                 }
             }
@@ -104,7 +118,10 @@ impl Filters {
         let text = query.get("q").unwrap_or_default().trim();
         // People paste the name of an image with its registry.
         let text = text.strip_prefix(&format!("{}/", visit.host)).unwrap_or(text).to_owned();
-        let list = ListQuery { text, order: ORDER.read(query)?, category: KIND.read(query)? };
+        // A search finds cached images too.
+        let is_cached =
+            if text.is_empty() || query.get(SOURCE.name).is_some() { SOURCE.read(query)? } else { None };
+        let list = ListQuery { text, order: ORDER.read(query)?, category: KIND.read(query)?, is_cached };
         Ok(Self { list, visibility: VISIBILITY.read(query)?, severity: SEVERITY.read(query)? })
     }
 
@@ -118,12 +135,14 @@ impl Filters {
         self.list.text.is_empty() && self.list.category.is_none() && !self.needs_checks()
     }
 
-    pub(super) fn form(&self, visit: &Visit<'_>) -> Markup {
+    pub(super) fn form(&self, visit: &Visit<'_>, has_cached: bool) -> Markup {
         let query = &visit.call.query;
+        let source = SOURCE.options.iter().find(|(.., is_cached)| *is_cached == self.list.is_cached);
         html! {
             form class="filters" action="/" aria-label="Sort and filter" {
                 @if !self.list.text.is_empty() { input type="hidden" name="q" value=(self.list.text); }
                 (ORDER.field(query))
+                @if has_cached { (SOURCE.field_with(source.map(|(value, ..)| *value))) }
                 (KIND.field(query))
                 @if visit.access().required() { (VISIBILITY.field(query)) }
                 (SEVERITY.field(query))

@@ -13,7 +13,7 @@ use dockless_registry::{Completeness, Freshness};
 use http::{Response, StatusCode};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-use super::{Visit, form, navigation, problems};
+use super::{Visit, certificate, form, navigation, problems};
 
 pub(super) const STYLE: &str = include_str!("style.css");
 pub(super) const ICON: &str = include_str!("icon.svg");
@@ -61,8 +61,8 @@ pub(super) fn page(visit: &Visit<'_>, title: &str, content: &Markup) -> Markup {
                 header class="top" {
                     a class="brand" href="/" { img src=(icon) alt="" width="24" height="24"; (visit.host) }
                     form class="search" role="search" action="/" {
-                        input type="search" name="q" value=(query) placeholder="Name, tag or digest"
-                            aria-label="Search by name, tag or digest";
+                        input type="search" name="q" value=(query) placeholder="Name, tag, digest or CVE"
+                            aria-label="Search by name, tag, digest or vulnerability";
                         button { "Search" }
                     }
                     (account(visit))
@@ -71,6 +71,7 @@ pub(super) fn page(visit: &Visit<'_>, title: &str, content: &Markup) -> Markup {
                 (navigation::beside(visit, html! {
                     main id="content" { (problems::banner(visit)) (form::outcome(visit, content)) (content) }
                 }))
+                (certificate::footer(visit))
                 script { (PreEscaped(PAGE_SCRIPT)) }
             }
         }
@@ -98,6 +99,14 @@ pub(super) fn ago(visit: &Visit<'_>, at_ms: u64) -> Markup {
         _ => exact.split(' ').next().unwrap_or_default().to_owned(),
     };
     html! { time datetime={ (exact) "Z" } title={ (exact) " UTC" } { (text) } }
+}
+
+/// When an account was last used.
+pub(super) fn last_use(visit: &Visit<'_>, at_ms: Option<&u64>) -> Markup {
+    html! {
+        span class="unit" { "last use: " }
+        @match at_ms { Some(at_ms) => (ago(visit, *at_ms)), None => span class="faint" { "none recorded" } }
+    }
 }
 
 /// The user behind a push, below its time.

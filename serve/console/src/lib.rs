@@ -4,6 +4,7 @@ mod account;
 mod activity;
 mod audit;
 mod bin;
+mod certificate;
 mod commands;
 mod compare;
 mod delete;
@@ -32,11 +33,13 @@ mod rules;
 mod scans;
 mod session;
 mod settings;
+mod state;
 mod tags;
 mod trust;
 mod untagged;
 mod users;
 mod volumes;
+mod vulnerable;
 
 use std::fmt;
 use std::str::FromStr;
@@ -87,6 +90,9 @@ pub enum Page {
     Activity,
     Disk,
     Volumes,
+    Vulnerable,
+    State,
+    Certificate,
     Nodes,
     Settings,
     /// The rules of an organisation, or else of administrators; with a kind, the form for one.
@@ -188,6 +194,9 @@ fn page_at(path: &str, parts: &Parts) -> Option<Page> {
         "/activity" => Page::Activity,
         "/disk" => Page::Disk,
         "/volumes" => Page::Volumes,
+        vulnerable::PATH => Page::Vulnerable,
+        state::PATH => Page::State,
+        certificate::PATH => Page::Certificate,
         "/nodes" => Page::Nodes,
         "/settings" => Page::Settings,
         "/rules" => Page::Rules(None, None),
@@ -248,6 +257,8 @@ pub struct Visit<'a> {
     pub scheme: Scheme,
     /// For the note above the page; [`answer`] fills it in.
     pub problems: RegistryProblems,
+    /// Whether the caller may see a volume; [`answer`] fills it in.
+    pub has_volumes: bool,
     /// The form of the request; [`answer`] fills it in.
     pub sent: SentForm,
 }
@@ -315,6 +326,7 @@ pub fn answer(
         let is_asset = matches!(page, Page::Style | Page::Icon | Page::Script);
         if !is_asset {
             visit.problems = Box::pin(problems::for_banner(&visit)).await;
+            visit.has_volumes = Box::pin(volumes::exist(&visit)).await;
         }
         let answer = match unchecked.filter(|_| !is_for_login && !is_asset) {
             Some(error) => Err(error),
@@ -403,6 +415,9 @@ async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<Respon
         Page::Audit => Box::pin(audit::show(visit)).await,
         Page::Problems => Box::pin(problems::show(visit)).await,
         Page::Untagged(name) => Box::pin(untagged::show(visit, &name)).await,
+        Page::Vulnerable => Box::pin(vulnerable::show(visit)).await,
+        Page::State => Box::pin(state::show(visit)).await,
+        Page::Certificate => certificate::show(visit),
         Page::Nodes => nodes::show(visit).await,
         Page::Repositories => Box::pin(repositories::show(visit)).await,
         Page::Repository(name) => Box::pin(repository::show(visit, &name)).await,

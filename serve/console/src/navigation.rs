@@ -2,9 +2,7 @@
 
 use maud::{Markup, html};
 
-use super::{Visit, audit, problems};
-
-const NODES: &str = "/nodes";
+use super::{Visit, audit, problems, state};
 
 /// A path and its label.
 type Place = (&'static str, &'static str);
@@ -15,7 +13,16 @@ fn administration(visit: &Visit<'_>) -> Vec<(&'static str, &'static [Place])> {
         (visit.call.may_see_state(), visit.call.caller.is_administrator());
     let has_accounts = visit.access().accounts().is_some();
     let groups: [(bool, &str, &[Place]); 3] = [
-        (may_see_state, "State", &[(NODES, "Nodes"), (problems::PATH, "Problems"), ("/disk", "Disk space")]),
+        (
+            may_see_state,
+            "Operation",
+            &[
+                (state::PATH, "State"),
+                (problems::PATH, "Problems"),
+                ("/disk", "Disk space"),
+                ("/nodes", "Nodes"),
+            ],
+        ),
         (
             is_administrator && has_accounts,
             "Accounts",
@@ -47,9 +54,9 @@ pub(super) fn places(visit: &Visit<'_>) -> Markup {
                 (link("/", "Repositories"))
                 (link("/activity", "Activity"))
                 (link(super::bin::PATH, "Bin"))
-                @if visit.node.volumes.is_some() { (link("/volumes", "Volumes")) }
+                @if visit.has_volumes || visit.path == "/volumes" { (link("/volumes", "Volumes")) }
                 @if visit.call.may_see_state() {
-                    a href=(NODES) aria-current=[current(visit).map(|_| "true")] { "Administration" }
+                    a href=(state::PATH) aria-current=[current(visit).map(|_| "true")] { "Administration" }
                 } @else {
                     (link("/disk", "Disk space"))
                 }

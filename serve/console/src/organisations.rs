@@ -6,6 +6,7 @@ use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::query::Query;
 use dockless_common::readable::count;
+use dockless_common::telemetry::details::Details;
 use dockless_oci::ErrorCode;
 use dockless_registry::access::{Grant, Organisation, Permission, Role, Team, Token};
 use http::{Response, StatusCode};
@@ -23,7 +24,7 @@ use super::{Visit, html as respond};
 
 const PATH: &str = "/organisations";
 
-/// The fields for the repositories of an edited team, with their labels.
+/// The fields for the repositories of an edited team or robot, with their labels.
 const GRANT_FIELDS: [(Permission, &str, &str); 3] = [
     (Permission::Pull, "pull", "May pull from"),
     (Permission::Push, "push", "May pull from and push to"),
@@ -111,7 +112,8 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Response<Respo
         (teams(name, &organisation, manages))
         @if manages {
             (team_form(Fields::of(visit, "team"), name, &organisation, edited, has_provider))
-            (tokens_of(visit, &robots, &path(name)))
+            (tokens_of(visit, &robots, &path(name)).await)
+            (robot_form(visit, &robots))
             h2 { "New robot" }
             p { "A robot is a user for programs, with the permissions of its token only. It can also reach other organisations that you own." }
             (new_token(visit, true, &issuers))
@@ -280,10 +282,7 @@ fn team_form(
                 (fields.input("Groups of the company login, one a line", "groups").kind(InputKind::Lines).initial(&groups))
             }
             @if let Some(team) = team {
-                @for (permission, field, label) in GRANT_FIELDS {
-                    @let own = team.grants.iter().filter(|grant| grant.permission == permission);
-                    (fields.input(label, field).initial(&Vec::from_iter(own.map(|grant| grant.repositories.as_str())).join(", ")))
-                }
+                (grant_inputs(fields, &team.grants))
             } @else {
                 (fields.input("Repositories", "repositories").initial(&format!("{name}/**")).required())
                 (permission_choice(fields, false))
@@ -293,8 +292,33 @@ fn team_form(
     }
 }
 
-/// The grants of a team's form: one permission for a new team, and all three for an edited one.
-fn team_grants(form: &Query) -> Result<Vec<Grant>, ApiError> {
+/// The form for the permissions of the robot that the address, or a refused form, names.
+fn robot_form(visit: &Visit<'_>, robots: &[(String, Token)]) -> Markup {
+    let edited = visit.sent.refused().unwrap_or(&visit.call.query).get("robot");
+    html! {
+        @if let Some((id, robot)) = robots.iter().find(|(id, _)| Some(id.as_str()) == edited) {
+            h2 id="robot" { "Edit the robot " (robot.user()) }
+            form method="post" action=(visit.path) class="stack" {
+                input type="hidden" name="do" value="robot";
+                input type="hidden" name="robot" value=(id);
+                (grant_inputs(Fields::of(visit, "robot"), &robot.grants))
+                button { "Save the permissions" }
+            }
+        }
+    }
+}
+
+fn grant_inputs(fields: Fields<'_>, grants: &[Grant]) -> Markup {
+    html! {
+        @for (permission, field, label) in GRANT_FIELDS {
+            @let own = grants.iter().filter(|grant| grant.permission == permission);
+            (fields.input(label, field).initial(&Vec::from_iter(own.map(|grant| grant.repositories.as_str())).join(", ")))
+        }
+    }
+}
+
+/// The grants of a form: one permission for a new team, and all three for an edited team or robot.
+fn form_grants(form: &Query) -> Result<Vec<Grant>, ApiError> {
     let mut grants = read_grants(form, "")?;
     for (permission, field, _) in GRANT_FIELDS {
         grants.extend(
@@ -312,6 +336,11 @@ pub(super) async fn send(visit: &mut Visit<'_>, name: &str) -> Result<Response<R
     }
     if form.get("do") == Some("delete-token") {
         return delete_token(visit, &form, &path(name)).await;
+    }
+    if form.get("do") == Some("robot") {
+        let id = form.get("robot").unwrap_or_default();
+        let robot = visit.accounts()?.set_robot_grants(&visit.call.caller, id, &form_grants(&form)?).await?;
+        return Ok(Details::attach(Done::Saved.then(visit, &path(name)), &[("user", &robot.user())]));
     }
     if form.get("do") == Some("renew") {
         return renew_robot(visit, &form).await;
@@ -343,7 +372,7 @@ async fn change(visit: &Visit<'_>, name: &str, form: &Query) -> Result<(), ApiEr
                 }
             }
             let members = field("members").split([',', ' ']).filter(|member| !member.is_empty());
-            let team = Team { members: members.map(str::to_owned).collect(), grants: team_grants(form)? };
+            let team = Team { members: members.map(str::to_owned).collect(), grants: form_grants(form)? };
             let groups = field("groups").lines().map(str::trim).filter(|group| !group.is_empty());
             accounts
                 .set_team(caller, name, field("team"), Some((team, groups.map(str::to_owned).collect())))

@@ -1,4 +1,4 @@
-// Adds what needs a script: copy buttons, and a box that selects all rows.
+// Adds what needs a script: copy buttons, a box that selects all rows, and line breaks between the parts of names.
 async function copy(code) {
   // Browsers offer the clipboard only over TLS and on localhost.
   try {
@@ -33,4 +33,12 @@ for (const cell of document.querySelectorAll("thead .select")) {
   const all = Object.assign(document.createElement("input"), { type: "checkbox", ariaLabel: "Select all" });
   all.addEventListener("change", () => boxes.forEach((box) => (box.checked = all.checked)));
   cell.append(all);
+}
+for (const element of document.querySelectorAll("h1, tbody th, .name, .list a")) {
+  const [walker, texts] = [document.createTreeWalker(element, NodeFilter.SHOW_TEXT), []];
+  while (walker.nextNode()) texts.push(walker.currentNode);
+  for (const text of texts) {
+    const parts = text.data.split(/(?<=[/:@+_])(?=\w)/);
+    if (parts.length > 1) text.replaceWith(...parts.flatMap((part) => [document.createElement("wbr"), part]).slice(1));
+  }
 }

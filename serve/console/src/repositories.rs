@@ -8,14 +8,14 @@ use dockless_oci::{Digest, Tag};
 use dockless_registry::access::{Action, Caller, Visibility};
 use dockless_registry::kind::describing_tag;
 use dockless_registry::scans::ScanSummary;
-use dockless_registry::{Error, Listed, Registry};
+use dockless_registry::{Error, ListOrder, ListQuery, Listed, Registry};
 use dockless_rest::images::About;
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
 use super::filters::Filters;
 use super::frame::{ago, list_gap, page, repository_path};
-use super::{ImageName, Visit, html as respond, image, overview, scans};
+use super::{ImageName, Visit, html as respond, image, overview, scans, vulnerable};
 
 /// Repositories on one page.
 const ROWS_MAX: usize = 50;
@@ -30,6 +30,7 @@ const DESCRIPTION_CHARS_MAX: usize = 160;
 struct Row {
     listed: Listed,
     visibility: Visibility,
+    is_cached: bool,
     tags: u64,
     /// `None` if only a source has the repository.
     bytes: Option<u64>,
@@ -51,7 +52,16 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     if !call.caller.may_list() {
         return Ok(respond(StatusCode::OK, page(visit, "Repositories", &nothing_public(visit))));
     }
-    let filters = Filters::read(visit)?;
+    let mut filters = Filters::read(visit)?;
+    if vulnerable::is_id(&filters.list.text) {
+        return Ok(super::see_other(&vulnerable::path(&filters.list.text)));
+    }
+    let has_cached = !call.registry.upstream_names().is_empty() || call.registry.contents().is_distributed();
+    let has_cached = has_cached && has_any(visit, true).await?;
+    // A mere mirror shows its cache.
+    if has_cached && call.query.get("source").is_none() && !has_any(visit, false).await? {
+        filters.list.is_cached = None;
+    }
     let after = call.query.get("after").filter(|after| !after.is_empty());
     let limit = if filters.needs_checks() { CHECKED_MAX } else { ROWS_MAX };
     let (found, completeness) =
@@ -69,11 +79,11 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
         rows.push(row);
     }
     let sought = &filters.list.text;
-    let is_blank = rows.is_empty() && next.is_none() && after.is_none() && filters.is_empty();
+    let is_blank = rows.is_empty() && next.is_none() && after.is_none() && filters.is_empty() && !has_cached;
     let content = html! {
         div class="row apart heading" {
             h1 { @if sought.is_empty() { "Repositories" } @else { "Results for “" (sought) "”" } }
-            @if !is_blank { (filters.form(visit)) }
+            @if !is_blank { (filters.form(visit, has_cached)) }
         }
         (gap)
         @if (filters.list.category.is_some() || filters.severity.is_some()) && call.registry.contents().is_distributed() {
@@ -83,9 +93,15 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
             }
         }
         @if is_blank { (blank(visit)) }
-        @else if !rows.is_empty() { (table(visit, &rows)) }
+        @else if !rows.is_empty() { (table(visit, &rows, filters.list.order)) }
         @else if next.is_none() {
             p { "No " @if after.is_some() { "further " } "repository that you may see matches. " a href="/" { "Show all" } }
+        }
+        @if has_cached && filters.list.is_cached == Some(false) {
+            p class="faint" { a href="/?source=cached" { "Cached images" } " of other registries are not shown." }
+        }
+        @if !sought.is_empty() && vulnerable::has_scanner(visit) {
+            p { a href=(vulnerable::path(sought)) { "Search the scans for a package “" (sought) "”" } }
         }
         @if let Some(next) = &next {
             @if rows.len() < ROWS_MAX { p { "Not all repositories have been searched yet." } }
@@ -93,6 +109,14 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
         }
     };
     Ok(respond(StatusCode::OK, page(visit, "Repositories", &content)))
+}
+
+/// Whether the caller sees a cached repository, or else one that is not.
+async fn has_any(visit: &Visit<'_>, is_cached: bool) -> Result<bool, Error> {
+    let query = ListQuery { is_cached: Some(is_cached), ..ListQuery::default() };
+    let (page, _) =
+        visit.call.registry.contents().list(&visit.call.caller, &query, 1, None).await?.with_gap();
+    Ok(!page.items.is_empty() || page.next.is_some())
 }
 
 /// The row of a repository; `None` if a filter excludes it.
@@ -125,6 +149,7 @@ async fn read(
     let usage = local.stored().view()?.usage(name).map_err(Error::from)?;
     Ok(Some(Row {
         visibility,
+        is_cached: call.registry.is_mirrored_by_any(name),
         tags: listed.tags.map_or(usage.tags, |tags| tags as u64),
         bytes: (usage.manifests > 0).then_some(usage.bytes),
         pulls: may_pull.then(|| local.pull_count(name, None).count),
@@ -143,7 +168,26 @@ fn current(registry: &Registry, listed: &Listed) -> Result<Option<(Tag, Digest)>
     Ok(view.manifest_head(name, &digest)?.map(|_| (tag, digest)))
 }
 
-fn table(visit: &Visit<'_>, rows: &[Row]) -> Markup {
+/// The rows by organisation, each where its first row is. A ranking by pulls or size stays in one piece.
+fn groups(rows: &[Row], order: ListOrder) -> Vec<(&str, Vec<&Row>)> {
+    let mut groups = Vec::<(&str, Vec<&Row>)>::new();
+    for row in rows {
+        let organisation = match order {
+            ListOrder::Pushed | ListOrder::Name => {
+                row.listed.name.as_str().split_once('/').unwrap_or_default().0
+            }
+            ListOrder::Pulls | ListOrder::Size => "",
+        };
+        match groups.iter_mut().find(|(name, _)| *name == organisation) {
+            Some((_, members)) => members.push(row),
+            None => groups.push((organisation, vec![row])),
+        }
+    }
+    groups
+}
+
+fn table(visit: &Visit<'_>, rows: &[Row], order: ListOrder) -> Markup {
+    let groups = groups(rows, order);
     let has_scans = rows.iter().any(|row| row.scans.state.is_some());
     html! {
         table class="cards repositories" {
@@ -152,9 +196,14 @@ fn table(visit: &Visit<'_>, rows: &[Row]) -> Markup {
                 @if has_scans { th scope="col" { "Vulnerabilities" } }
                 th scope="col" class="number" { "Pulls" }
                 th scope="col" class="number" { "Size" }
-                th scope="col" { "Last push" }
+                th scope="col" { @if rows.iter().any(|row| row.is_cached) { "Last change" } @else { "Last push" } }
             } }
-            tbody {
+            @for (organisation, rows) in &groups { tbody {
+                @if groups.len() > 1 {
+                    tr class="group" { th scope="rowgroup" colspan=(4 + u8::from(has_scans)) {
+                        @if organisation.is_empty() { "Without an organisation" } @else { (organisation) }
+                    } }
+                }
                 @for row in rows {
                     @let name = &row.listed.name;
                     tr {
@@ -183,7 +232,7 @@ fn table(visit: &Visit<'_>, rows: &[Row]) -> Markup {
                         }
                     }
                 }
-            }
+            } }
         }
     }
 }
@@ -195,6 +244,7 @@ fn title(row: &Row) -> Markup {
     html! {
         a href=(repository_path(name)) { (name) }
         @if let Some(about) = &row.about { " " span class="badge kind" { (about.kind) } }
+        @if row.is_cached { " " span class="badge" { "cached" } }
         " " (overview::visibility(row.visibility))
         @if let Some(text) = text {
             div class="second" {

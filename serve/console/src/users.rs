@@ -10,7 +10,7 @@ use maud::{Markup, html};
 
 use super::account::unknown_form;
 use super::form::{Done, Fields, InputKind};
-use super::frame::page;
+use super::frame::{last_use, page};
 use super::question::Question;
 use super::{Visit, html as respond, see_other};
 
@@ -28,15 +28,16 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     let is_last = accounts.is_last_administrator(own).await;
     let with_password = users.iter().filter(|(name, user)| user.password.is_some() && name != own);
     let with_password = Vec::from_iter(with_password.map(|(name, _)| (name.as_str(), name.as_str())));
+    let times = dockless_admin::last_use::of(&visit.node, &users, &[]).await;
     let content = html! {
         h1 { "Users" }
         @if users.is_empty() { p { "There is none yet." } } @else {
-            table {
+            table class="cards" {
                 thead { tr {
-                    th scope="col" { "User" } th scope="col" class="wide" { "Since (UTC)" } th scope="col" { "Role" }
+                    th scope="col" { "User" } th scope="col" class="wide" { "Since (UTC)" } th scope="col" { "Last use" } th scope="col" { "Role" }
                     th scope="col" { "Actions" }
                 } }
-                tbody { @for (name, user) in &users { (row(accounts, name, user, is_last && name == own)) } }
+                tbody { @for (name, user) in &users { (row(accounts, name, user, &last_use(visit, times.users.get(name)), is_last && name == own)) } }
             }
         }
         h2 { "New user" }
@@ -87,7 +88,7 @@ fn question(visit: &Visit<'_>) -> Option<Response<ResponseBody>> {
     )
 }
 
-fn row(accounts: &Accounts, name: &str, user: &User, is_last: bool) -> Markup {
+fn row(accounts: &Accounts, name: &str, user: &User, last_use: &Markup, is_last: bool) -> Markup {
     let button = |action: &str, text: &str| {
         html! {
             @let asks = text.ends_with('…');
@@ -101,6 +102,7 @@ fn row(accounts: &Accounts, name: &str, user: &User, is_last: bool) -> Markup {
         tr {
             th scope="row" { (name) }
             td class="short wide" { (date(user.created_ms)) }
+            td { (last_use) }
             td {
                 @if user.disabled { span class="badge" { "disabled" } }
                 @else if user.administrator { span class="badge" { "administrator" } }

@@ -1,16 +1,32 @@
 //! The volumes that the caller may see.
 
+use std::time::Duration;
+
 use dockless_admin::volumes::list;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::{date, size};
 use dockless_rest::volumes::VolumeList;
+use dockless_runtime::timeout;
 use dockless_volumes::{AccessClass, Status};
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
 use super::frame::{bar, page, repository_path, with_query};
 use super::{Visit, html as respond};
+
+/// How long every page waits to know whether there are volumes.
+const LISTED_WITHIN: Duration = Duration::from_millis(100);
+
+/// Whether the caller may see a volume; also if the answer takes too long.
+pub(super) async fn exist(visit: &Visit<'_>) -> bool {
+    let Some(service) = visit.node.volumes else { return false };
+    match timeout(&*visit.call.runtime.clock, LISTED_WITHIN, service.list()).await {
+        Ok(Ok(all)) => all.iter().any(|one| visit.call.caller.sees(&one.volume.name.repository())),
+        Ok(Err(_)) => false,
+        Err(_) => true,
+    }
+}
 
 pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
     visit.call.require_list()?;

@@ -4,6 +4,8 @@
 //! certificate, and each of them answers the challenge.
 
 mod account;
+mod binding;
+mod dns;
 mod domain;
 mod issued;
 mod order;
@@ -11,10 +13,12 @@ mod row;
 #[cfg(test)]
 mod tests;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use dockless_registry::access::AccountStore;
 
+pub use binding::ExternalAccount;
 pub(super) use domain::Domain;
 
 /// The application protocol in which the authority asks for the challenge (RFC 8737).
@@ -33,6 +37,10 @@ pub struct Acme {
     pub ca: Option<Vec<u8>>,
     /// The email address that the authority may write to.
     pub contact: Option<String>,
+    /// The program that sets the records of the DNS challenge. Without one, the names are verified on port 443.
+    pub dns_program: Option<PathBuf>,
+    /// For an authority that requires a binding.
+    pub external_account: Option<ExternalAccount>,
     /// The rows of the ledger.
     pub rows: Arc<dyn AccountStore>,
 }

@@ -39,7 +39,7 @@ const FIRST_YEAR: i32 = 2025;
 pub(super) struct Authority {
     path: PathBuf,
     pem: String,
-    key: KeyPair,
+    pub(super) key: KeyPair,
 }
 
 impl std::fmt::Debug for Authority {

@@ -109,9 +109,18 @@ pub(super) fn own_key(issuer: &x509_parser::certificate::X509Certificate<'_>) ->
 
 /// Whether the leaf is valid for exactly `names`.
 pub(super) fn covers(leaf: &x509_parser::certificate::X509Certificate<'_>, names: &[String]) -> bool {
+    let mut found = names_of(leaf);
+    found.sort();
+    let mut wanted = names.to_vec();
+    wanted.sort();
+    found == wanted
+}
+
+/// The host names and addresses for which a leaf is valid.
+pub(super) fn names_of(leaf: &x509_parser::certificate::X509Certificate<'_>) -> Vec<String> {
     use x509_parser::extensions::GeneralName;
-    let Ok(Some(alternatives)) = leaf.subject_alternative_name() else { return false };
-    let mut found: Vec<String> = alternatives
+    let Ok(Some(alternatives)) = leaf.subject_alternative_name() else { return Vec::new() };
+    alternatives
         .value
         .general_names
         .iter()
@@ -123,11 +132,7 @@ pub(super) fn covers(leaf: &x509_parser::certificate::X509Certificate<'_>, names
             },
             _ => None,
         })
-        .collect();
-    found.sort();
-    let mut wanted = names.to_vec();
-    wanted.sort();
-    found == wanted
+        .collect()
 }
 
 /// The chain and key for rustls, and the key itself. The chain includes the CA certificate, so that clients can see its

@@ -32,7 +32,7 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
 use acme::Domain;
-pub use acme::{ACME_PROTOCOL, Acme, LETS_ENCRYPT};
+pub use acme::{ACME_PROTOCOL, Acme, ExternalAccount, LETS_ENCRYPT};
 pub use addresses::{is_dns_name, machine_names};
 use authority::Authority;
 pub use constrained::constrained_authority;
@@ -246,6 +246,31 @@ impl Certificates {
     pub fn trust(&self) -> Trust {
         let trust = self.served.current.read().trust.clone();
         Trust { domains: self.served.domains().iter().map(Domain::status).collect(), ..trust }
+    }
+
+    /// Whether a client that asks for this host gets a certificate of the node's own CA.
+    #[must_use]
+    pub fn is_own_for(&self, host: &str) -> bool {
+        self.served.domain(host).is_none() && self.served.current.read().named.is_some()
+    }
+
+    /// The node's CA in PEM, constrained so that a browser accepts it only for the certificate of this host name or
+    /// address. `None` unless [`Certificates::is_own_for`] it.
+    #[must_use]
+    pub fn authority_for_browsers(&self, host: &str) -> Option<String> {
+        if !self.is_own_for(host) {
+            return None;
+        }
+        let named = self.served.current.read().named.clone()?;
+        constrained::for_browsers(&named, host)
+    }
+
+    /// When the certificate that is served for a host expires, in milliseconds since 1970.
+    #[must_use]
+    pub fn expires_ms(&self, host: &str) -> Option<u64> {
+        let served = self.served.for_name(Some(host));
+        let seconds = given::parse(served.cert.first()?)?.validity().not_after.timestamp();
+        u64::try_from(seconds).ok()?.checked_mul(1000)
     }
 
     /// The certificates that are missing, cannot be renewed, have expired or will soon.

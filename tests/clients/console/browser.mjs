@@ -10,6 +10,7 @@
 //   node browser.mjs administer ADDRESS USER PASSWORD LDAP CA UP DOWN   adds a rule of each kind; a registry is UP, none DOWN
 //   node browser.mjs own ADDRESS USER PASSWORD                    manages the organisation `acme`
 //   node browser.mjs stranger ADDRESS USER PASSWORD               looks for the pages of administrators and owners
+//   node browser.mjs trusted - - HOST...                          prints the hosts whose certificate the browser accepts
 import { ok, deepEqual, equal } from "node:assert/strict";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
@@ -119,7 +120,7 @@ async function hidden(password, repository) {
   const absent = `${repository}-of-nobody`;
   const text = async (path) => {
     const answer = await page.goto(address + path);
-    return [answer.status(), (await page.content()).replaceAll(absent, repository)];
+    return [answer.status(), (await page.content()).replaceAll("<wbr>", "").replaceAll(absent, repository)];
   };
   for (const path of ["/", "/activity", "/disk", "/organisations"]) {
     const [status, content] = await text(path);
@@ -410,8 +411,18 @@ async function stranger(password) {
   }
 }
 
+async function trusted(...hosts) {
+  for (const host of hosts) {
+    const page = await browser.newPage(DESKTOP);
+    await page.goto(`https://${host}/certificate`).then(
+      () => console.log(host),
+      (error) => ok(error.message.includes("net::ERR_CERT_"), error.message),
+    );
+  }
+}
+
 try {
-  await { pages, keyboard, hidden, scans, cleanup, openid, content, sites, administer, own, stranger }[command](...rest);
+  await { pages, keyboard, hidden, scans, cleanup, openid, content, sites, administer, own, stranger, trusted }[command](...rest);
 } finally {
   await browser.close();
 }

@@ -2,7 +2,7 @@
 //!
 //! Debian's docker-registry stands in for each of them, under its name in the machine's own `/etc/hosts`.
 
-use super::{Machine, block, blocks, fill};
+use super::{Lan, Machine, block, blocks, fill};
 use crate::inside::tool::contains_all;
 use crate::inside::{Daemon, Flavour, Layout};
 
@@ -183,10 +183,62 @@ fn air_gap() {
     machine.run("rm -r node\ndockless serve");
     push(&machine, "v2", &format!("{NODE}/nginx:1.27"));
     machine.run(&block(PAGE, "Import them"));
-    let [setup, pulls] = &blocks(PAGE, "Pull them", "sh")[..] else { panic!("the section has two blocks") };
+    let [setup, pulls, _] = &blocks(PAGE, "Pull them", "sh")[..] else {
+        panic!("the section has three blocks")
+    };
     machine.run(&fill(setup, &[("setup", "setup --yes")]));
     machine.docker();
     machine.containerd();
     contains_all(&machine.run(pulls), &[&format!("Digest: {v1}"), &v2]);
     assert_eq!(pull(&machine, &format!("{NODE}/nginx:1.27")), v2);
+}
+
+/// Two deliveries and a signed chart, to a site whose node and containerd are on different machines.
+#[test]
+fn air_gap_with_a_chart_and_a_second_delivery() {
+    const PAGE: &str = "docs/guides/air-gap.md";
+    const POD: &str = "kind: Pod\nmetadata: { name: shop }\nspec:\n  containers:\n  - image: quay.io/acme/operator:1\n    \
+                       args: [--solver=quay.io/acme/solver:1]\n";
+    let (connected, [_, v2]) = machine();
+    let _upstreams = [registry(&connected, HUB, ""), trusted(&connected, "quay.io", "")];
+    push(&connected, "v1", &format!("{HUB}/library/nginx:1.27"));
+    push(&connected, "v1", "quay.io/acme/operator:1");
+    push(&connected, "v2", "quay.io/acme/solver:1");
+    connected.sandbox.write("images.txt", &blocks(PAGE, "Name the images", "text")[0]);
+    connected.run("mkdir -p shop/templates");
+    connected.sandbox.write("shop/Chart.yaml", "apiVersion: v2\nname: shop\nversion: 1.0.0\n");
+    connected.sandbox.write("shop/templates/pod.yaml", POD);
+    let cosign = "COSIGN_PASSWORD=secret TUF_MIRROR=http://127.0.0.1:1 cosign";
+    let signed = ["quay.io/acme/charts/shop:1.0.0", "quay.io/acme/solver:1"];
+    connected.run(&format!(
+        "helm package shop; helm push shop-1.0.0.tgz oci://quay.io/acme/charts; {cosign} generate-key-pair
+         {cosign} sign --yes --tlog-upload=false --key cosign.key {}",
+        signed.join(" ")
+    ));
+    let lan = Lan::new(&["registry", "worker"]);
+    let (site, worker) = (lan.machine("registry"), lan.machine("worker"));
+    let stick = connected.sandbox.path("stick").display().to_string();
+    let run = |machine: &Machine, commands: &str| machine.run(&commands.replace("/media/stick", &stick));
+
+    run(&connected, &(block(PAGE, "Fetch them") + &block(PAGE, "Export them")));
+    run(site, &fill(&block(PAGE, "Import them"), &[("serve", "serve --listen 0.0.0.0:5000")]));
+    push(&connected, "v2", "quay.io/acme/operator:1");
+    for section in ["The next delivery", "Carry a chart"] {
+        let [export, import] = &blocks(PAGE, section, "sh")[..] else { panic!("{section} has two blocks") };
+        run(&connected, export);
+        site.run("dockless trust registry.lan:5000 --yes");
+        run(site, import);
+    }
+    site.run("tar -tf shop-1.0.0.tgz shop/templates/pod.yaml");
+    let key = connected.sandbox.path("cosign.pub").display().to_string();
+    for image in signed {
+        site.run(&format!("{cosign} verify --insecure-ignore-tlog --key {key} registry.lan:5000/{image}"));
+    }
+    let setup = &blocks(PAGE, "Pull them", "sh")[2];
+    worker.run(&fill(setup, &[("trust", "trust --yes"), ("setup", "setup --yes")]));
+    worker.containerd();
+    for image in ["operator", "solver"] {
+        let pull = format!("ctr images pull --hosts-dir /etc/containerd/certs.d quay.io/acme/{image}:1");
+        contains_all(&worker.run(&pull), &[&v2]);
+    }
 }

@@ -88,6 +88,10 @@ fn a_scan_lists_vulnerabilities_and_its_rule_refuses_the_image() {
     assert!(printed[1].contains("CVE-2024-3094") && !printed[1].contains("CVE-2022-0563"), "{}", printed[1]);
     assert_eq!(std::fs::read_to_string(runs).unwrap().lines().count(), 2, "after the push, and again");
 
+    let found = machine.run(&block(page, "Find the images with a vulnerability"));
+    contains_all(&found, &["team/app:1", "liblzma5"]);
+    contains_all(&machine.run("cat findings.csv"), &["\"team/app\"", "CVE-2024-3094"]);
+
     let section = "Refuse vulnerable images";
     machine.serve_with(&(scan + &blocks(page, section, "toml").concat()));
     push(&machine, "production/app:2", 1);

@@ -6,7 +6,7 @@ use super::conda;
 use crate::program::Program;
 
 /// What the tests start, by the file that shows it is there, and the package that brings it.
-const PACKAGES: [(&str, &str); 49] = [
+const PACKAGES: [(&str, &str); 50] = [
     ("/usr/bin/docker", "docker.io"),
     ("/usr/sbin/dockerd", "docker.io"),
     ("/usr/bin/podman", "podman"),
@@ -51,6 +51,7 @@ const PACKAGES: [(&str, &str); 49] = [
     ("/usr/bin/getfattr", "attr"),
     ("/usr/bin/umoci", "umoci"),
     ("/usr/bin/chromium", "chromium"),
+    ("/usr/bin/certutil", "libnss3-tools"),
     ("/usr/share/gocode/src/github.com/appc/spec", "golang-github-appc-spec-dev"),
     ("/usr/bin/docker-compose", "docker-compose"),
     ("/usr/bin/prometheus", "prometheus"),

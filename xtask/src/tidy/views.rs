@@ -21,6 +21,7 @@ const ABOUT_THIS_NODE: &[&str] = &[
     "serve/api/src/handler/route.rs",
     "serve/console/src/activity.rs",
     "serve/console/src/disk.rs",
+    "serve/console/src/state.rs",
     // Rows of complete lists, which say "elsewhere" for what is not here.
     "serve/console/src/repositories.rs",
     "serve/console/src/tags.rs",
@@ -29,6 +30,8 @@ const ABOUT_THIS_NODE: &[&str] = &[
     "serve/v2/src/alias.rs",
     // The objects that `Contents::gather_objects` has just copied here.
     "serve/s3/src/store.rs",
+    // The tags that `Contents::repository` has just fetched.
+    "serve/admin/src/vulnerable.rs",
     // Each member scans the images that it stores, and receives the blobs that it lacks.
     "workers/scan/src/lib.rs",
     "workers/sync/src/local.rs",

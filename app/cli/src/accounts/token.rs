@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use dockless_config::failure::Failure;
 use dockless_config::units::Period;
 use dockless_registry::access::{Grant, PatternError, Permission, PublicKey, Workload};
-use dockless_rest::accounts::{Issuer, Issuers, MadeToken, NewToken, TokenRow, Tokens};
+use dockless_rest::accounts::{ChangedRobot, Issuer, Issuers, MadeToken, NewToken, TokenRow, Tokens};
 use dockless_rest::operations as op;
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::read_file;
@@ -47,6 +47,8 @@ enum Action {
     Add(Add),
     /// Give a robot a new secret and a new expiry; its old secret ends at once
     Renew(Renew),
+    /// Replace the permissions of a robot; it keeps its secret
+    Set(Set),
     /// Delete a token; it is revoked immediately
     Rm(Rm),
     /// List the issuers whose OIDC tokens a robot can accept
@@ -61,6 +63,18 @@ struct Rm {
     /// Do not ask on a terminal before a robot is deleted
     #[arg(long, short)]
     yes: bool,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+#[derive(Args)]
+struct Set {
+    /// The robot
+    #[arg(value_name = "OWNER+NAME", value_parser = addresses::path_segment)]
+    robot: String,
+    /// A permission that it has from now on, as for `token add`; may be given several times
+    #[arg(long, required = true, value_name = "REPOSITORIES=PERMISSION")]
+    grant: Vec<GrantArg>,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -172,6 +186,7 @@ impl Token {
             }
             Action::Add(add) => add.run().await,
             Action::Renew(renew) => renew.run().await,
+            Action::Set(set) => set.run().await,
             Action::Rm(rm) => rm.run().await,
         }
     }
@@ -195,6 +210,15 @@ impl Rm {
 fn end_ms(lifetime: Option<Period>) -> Option<u64> {
     let now_ms = Runtime::real().clock.unix_ms();
     lifetime.map(|period| now_ms.saturating_add(u64::try_from(period.0.as_millis()).unwrap_or(u64::MAX)))
+}
+
+impl Set {
+    async fn run(&self) -> Result<(), Failure> {
+        GrantArg::warn(&self.grant);
+        let body = ChangedRobot { grants: self.grant.iter().map(GrantArg::grant).collect() };
+        let done = format!("{} may now: {}", self.robot, GrantArg::list(&body.grants));
+        accounts::change(&self.node, op::ChangeRobot::at(&self.robot), &body, &done).await
+    }
 }
 
 impl Renew {
@@ -249,7 +273,9 @@ async fn send(node: &NodeArgs, body: &NewToken) -> Result<(), Failure> {
             "it ends when the token {parent}, with which you are logged in, expires or is deleted"
         ));
     }
-    if let Some(secret) = &answer.signing_secret {
+    if let Some(secret) = &answer.signing_secret
+        && answer.object_storage != Some(false)
+    {
         output::note(&format!("for object storage: access key id {}, secret access key {secret}", answer.id));
     }
     if body.key.is_some() {
@@ -277,8 +303,10 @@ fn read_key(path: &Path) -> Result<String, Failure> {
 
 fn table(answer: &Tokens) -> Table {
     let now_ms = Runtime::real().clock.unix_ms();
-    let mut table = Table::new(&["ID", "USER", "NAME", "EXPIRES", "MAY"]);
-    for TokenRow { id, user, name, grants, expires_ms, workload, .. } in answer.tokens.iter().cloned() {
+    let mut table = Table::new(&["ID", "USER", "NAME", "EXPIRES", "LAST USE", "MAY"]);
+    for TokenRow { id, user, name, grants, expires_ms, workload, last_used_ms, .. } in
+        answer.tokens.iter().cloned()
+    {
         let mut grants = GrantArg::list(&grants);
         if let Some(workload) = workload {
             grants.push_str(&format!(", for {workload}"));
@@ -289,7 +317,7 @@ fn table(answer: &Tokens) -> Table {
             Some(end_ms) => output::date(end_ms),
         };
         let grants = if grants.is_empty() { "all that the user may".to_owned() } else { grants };
-        table.row(vec![id, user, name, expires, grants]);
+        table.row(vec![id, user, name, expires, accounts::last_use(last_used_ms), grants]);
     }
     table
 }

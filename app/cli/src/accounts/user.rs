@@ -233,7 +233,7 @@ impl User {
 }
 
 fn table(answer: &Users) -> Table {
-    let mut table = Table::new(&["USER", "SINCE", "RIGHTS"]);
+    let mut table = Table::new(&["USER", "SINCE", "LAST USE", "RIGHTS"]);
     for user in &answer.users {
         let state = match (user.disabled, user.administrator) {
             (true, _) => "disabled",
@@ -241,7 +241,12 @@ fn table(answer: &Users) -> Table {
             (false, false) if user.administrator_by_group => "administrator by group",
             (false, false) => "",
         };
-        table.row(vec![user.name.clone(), output::date(user.created_ms), state.to_owned()]);
+        table.row(vec![
+            user.name.clone(),
+            output::date(user.created_ms),
+            super::last_use(user.last_used_ms),
+            state.to_owned(),
+        ]);
     }
     table
 }

@@ -19,17 +19,34 @@ use super::remote::Remote;
 use crate::NodeArgs;
 
 /// The placeholders in `--help` of arguments that name images.
-const IMAGE_ARGUMENTS: [&str; 8] =
-    ["IMAGE", "NEW", "PREFIX", "REPOSITORY", "REPOSITORY[:TAG]", "REPOSITORY|DIGEST", "SOURCE", "TARGET"];
+const IMAGE_ARGUMENTS: [&str; 9] = [
+    "IMAGE",
+    "NEW",
+    "PATH|IMAGE",
+    "PREFIX",
+    "REPOSITORY",
+    "REPOSITORY[:TAG]",
+    "REPOSITORY|DIGEST",
+    "SOURCE",
+    "TARGET",
+];
 
 /// The commands whose images may have the name of any registry.
 const TAKE_ANY_HOST: [&str; 2] = ["copy", "send"];
+
+/// The commands that also take the images of upstreams under their public names.
+const TAKE_UPSTREAMS: [&str; 2] = ["export", "prefetch"];
 
 /// For `import` and `export` with an address.
 const COPY_HINT: &str = "`dockless copy SOURCE TARGET` copies images from and to other registries";
 
 /// The time limit for resolving a host name. A user waits for it.
 const RESOLVED_WITHIN: Duration = Duration::from_secs(5);
+
+/// A name without what helm and skopeo write before it.
+pub(crate) fn without_scheme(text: &str) -> &str {
+    text.strip_prefix("docker://").or(text.strip_prefix("oci://")).unwrap_or(text)
+}
 
 /// Checks the arguments of the command that `matches` selects.
 ///
@@ -51,12 +68,16 @@ pub(crate) fn check(command: &Command, matches: &ArgMatches) -> Result<(), Failu
     }
     // A signature may name any registry, and a digest is the same image in all of them.
     let is_signed_name = |image: &str| command.get_name() == "sign" && image.contains('@');
+    let takes_upstreams = TAKE_UPSTREAMS.contains(&command.get_name());
+    if takes_upstreams {
+        images = images.into_iter().map(without_scheme).collect();
+    }
     images.retain(|image| address_of(image).is_some() && !is_signed_name(image));
     if images.is_empty() {
         return Ok(());
     }
     let node = NodeArgs::from_arg_matches(matches).map_err(|error| Failure::usage(error.to_string()))?;
-    crate::block_on(check_images(&node, &images)).map_err(|failure| match &failure.hint {
+    crate::block_on(check_images(&node, &images, takes_upstreams)).map_err(|failure| match &failure.hint {
         Some(hint) if is_transfer && failure.exit == Exit::Usage => {
             let hint = format!("{COPY_HINT}; {hint}");
             failure.hint(hint)
@@ -118,15 +139,27 @@ fn address_of(image: &str) -> Option<&str> {
     image.strip_suffix(without_host(image))?.strip_suffix('/')
 }
 
-async fn check_images(node: &NodeArgs, images: &[&str]) -> Result<(), Failure> {
+async fn check_images(node: &NodeArgs, images: &[&str], takes_upstreams: bool) -> Result<(), Failure> {
     let mut accepted = Vec::new();
     for (image, address) in images.iter().filter_map(|image| Some((*image, address_of(image)?))) {
-        if !accepted.contains(&address) && !is_address_of(node, address).await? {
+        if address.ends_with(':') {
+            let hint = format!("leave out `{address}//`");
+            return Err(Failure::usage(format!("`{image}` is a URL, and no name of an image")).hint(hint));
+        }
+        let is_accepted = accepted.contains(&address)
+            || is_address_of(node, address).await?
+            || (takes_upstreams && is_upstream_of(node, address).await?);
+        if !is_accepted {
+            let upstream = if takes_upstreams {
+                format!("to mirror it, give the node `--upstream {address}`; ")
+            } else {
+                String::new()
+            };
             let own =
                 node.remote.as_ref().map_or_else(|| "the node on this machine".to_owned(), Remote::to_string);
             let message = format!("`{image}` is an image of {address}, but this command acts on {own}");
             return Err(Failure::usage(message).hint(format!(
-                "for a node at that address, add `--host {address}`; for this one, write `{}`, or set its \
+                "{upstream}for a node at that address, add `--host {address}`; for this one, write `{}`, or set its \
                  `http.public_url` if the address leads to it",
                 without_host(image)
             )));
@@ -134,6 +167,12 @@ async fn check_images(node: &NodeArgs, images: &[&str]) -> Result<(), Failure> {
         accepted.push(address);
     }
     Ok(())
+}
+
+async fn is_upstream_of(node: &NodeArgs, address: &str) -> Result<bool, Failure> {
+    let status = node.connect().await?.ask_optional(op::ShowStatus::at()).await?;
+    let name = address.replace(':', "_");
+    Ok(status.is_some_and(|status| status.upstreams.iter().any(|upstream| upstream.name == name)))
 }
 
 /// Whether `address` is known to lead to the node. It is resolved, but never connected to.

@@ -146,17 +146,32 @@ impl Gc {
         if self.node.json {
             return output::json(&plan);
         }
-        let mut table = Table::new(&["GOES", "WHY", "MANIFEST"]);
-        for PlannedManifest { repository, digest, expired_tags, goes_at_ms, reason, .. } in plan.manifests {
-            for tag in expired_tags {
-                let why = "retention deletes this tag".to_owned();
-                table.row(vec!["at the next run".to_owned(), why, format!("{repository}:{tag}")]);
-            }
-            let goes = goes_at_ms.map_or_else(|| "stays".to_owned(), output::date);
-            table.row(vec![goes, reason, format!("{repository}@{digest}")]);
-        }
-        output::text(&table.render())
+        output::text(&plan_text(plan.manifests))
     }
+}
+
+/// What goes, the earliest first, and then what stays.
+fn plan_text(mut manifests: Vec<PlannedManifest>) -> String {
+    let mut table = Table::new(&["GOES", "WHY", "MANIFEST"]);
+    for PlannedManifest { repository, expired_tags, .. } in &manifests {
+        for tag in expired_tags {
+            let why = "retention deletes this tag".to_owned();
+            table.row(vec!["at the next run".to_owned(), why, format!("{repository}:{tag}")]);
+        }
+    }
+    let tags: usize = manifests.iter().map(|one| one.expired_tags.len()).sum();
+    let going = manifests.iter().filter(|one| one.goes_at_ms.is_some()).count();
+    output::note(&format!(
+        "{} and {} will be deleted",
+        output::count(tags as u64, "tag"),
+        output::count(going as u64, "manifest")
+    ));
+    manifests.sort_by_key(|one| one.goes_at_ms.unwrap_or(u64::MAX));
+    for PlannedManifest { repository, digest, goes_at_ms, reason, .. } in manifests {
+        let goes = goes_at_ms.map_or_else(|| "stays".to_owned(), output::date);
+        table.row(vec![goes, reason, format!("{repository}@{digest}")]);
+    }
+    table.render()
 }
 
 /// A line about the bytes that will be freed, and when; empty if there are none.

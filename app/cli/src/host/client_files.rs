@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use dockless_config as config;
 use dockless_config::failure::Failure;
 use dockless_runtime::disk::{self, Disk};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 use serde::Serialize;
 
 /// The maximum size of a compared file. A certificate or a hosts.toml has some thousand bytes; a larger file was not
@@ -123,8 +125,7 @@ pub(crate) struct PlannedFile {
     pub(crate) content: String,
 }
 
-/// The plan as a diff: `+` for new lines, `-` for removed ones. The certificate, which several files contain, is shown
-/// once.
+/// The plan as a diff: `+` for new lines, `-` for removed ones. A content that several files have is shown once.
 pub(crate) fn diff(files: &[PlannedFile]) -> String {
     let mut text = String::new();
     let mut shown: Vec<(&PlannedFile, &str)> = Vec::new();
@@ -144,8 +145,8 @@ pub(crate) fn diff(files: &[PlannedFile]) -> String {
             text.push_str(&format!("  as {}\n", same.path.display()));
             continue;
         }
-        let (old_lines, new_lines): (Vec<_>, Vec<_>) =
-            (old.lines().collect(), file.content.lines().collect());
+        let old_lines = readable_lines(old);
+        let new_lines = readable_lines(&file.content);
         let (gone, come) = differing(&old_lines, &new_lines);
         gone.iter().for_each(|line| text.push_str(&format!("- {line}\n")));
         come.iter().for_each(|line| text.push_str(&format!("+ {line}\n")));
@@ -154,8 +155,27 @@ pub(crate) fn diff(files: &[PlannedFile]) -> String {
     text
 }
 
+/// The lines of a file, with the fingerprint of each certificate in its place.
+fn readable_lines(text: &str) -> Vec<String> {
+    let (mut lines, mut block_start) = (Vec::<String>::new(), None);
+    for line in text.lines() {
+        if line == "-----BEGIN CERTIFICATE-----" {
+            block_start = Some(lines.len());
+        }
+        lines.push(line.to_owned());
+        if line == "-----END CERTIFICATE-----"
+            && let Some(start) = block_start.take()
+            && let Ok(certificate) = CertificateDer::from_pem_slice(lines[start..].join("\n").as_bytes())
+        {
+            lines.truncate(start);
+            lines.push(format!("the certificate {:.23}…", dockless_tls::fingerprint(&certificate)));
+        }
+    }
+    lines
+}
+
 /// Two texts without the lines that are equal at their beginnings and ends.
-fn differing<'a, 'b>(old: &'b [&'a str], new: &'b [&'a str]) -> (&'b [&'a str], &'b [&'a str]) {
+fn differing<'a>(old: &'a [String], new: &'a [String]) -> (&'a [String], &'a [String]) {
     let first = old.iter().zip(new).take_while(|(old, new)| old == new).count();
     let (old, new) = (&old[first..], &new[first..]);
     let last = old.iter().rev().zip(new.iter().rev()).take_while(|(old, new)| old == new).count();

@@ -67,7 +67,10 @@ pub(super) fn of_image(Details { about, trust, scans, .. }: &Details) -> Vec<Fie
     let signed = match trust.signatures.iter().find(|signature| signature.trusted) {
         Some(trusted) => format!("by {}", trusted.signer.as_deref().unwrap_or("a trusted signer")),
         None if trust.signatures.is_empty() => "no".to_owned(),
-        None => "not by a trusted signer".to_owned(),
+        None if trust.signatures.iter().any(|signature| signature.problem.is_some()) => {
+            "not by a trusted signer".to_owned()
+        }
+        None => "yes, not verified: no policy names a signer".to_owned(),
     };
     vec![
         ("kind", Some(about.kind.clone())),

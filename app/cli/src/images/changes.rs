@@ -50,14 +50,20 @@ impl Changes {
 fn shown(changes: &[Change], now_ms: u64) -> String {
     let has_users = changes.iter().any(|change| change.user.is_some());
     let mut table = Table::new(&[">AGO", "CHANGE", "IMAGE", "BY"][..3 + usize::from(has_users)]);
-    for Change { at_ms, action, repository, tag, digest, user } in changes {
+    for Change { at_ms, action, repository, tag, digest, user, cached } in changes {
         let ago = at_ms.map(|at| output::elapsed(now_ms.saturating_sub(at) / 1000));
         let image = match (tag, digest) {
             (Some(tag), _) => format!("{repository}:{tag}"),
             (None, Some(digest)) => format!("{repository}@{}:{}", digest.algorithm(), output::digits(digest)),
             (None, None) => repository.to_string(),
         };
-        let action = if *action == ChangeAction::Delete { "deleted" } else { "pushed" };
+        let action = if *action == ChangeAction::Delete {
+            "deleted"
+        } else if *cached {
+            "cached"
+        } else {
+            "pushed"
+        };
         let mut row = vec![ago.unwrap_or_else(|| "-".to_owned()), action.to_owned(), image];
         row.extend(has_users.then(|| user.clone().unwrap_or_else(|| "-".to_owned())));
         table.row(row);

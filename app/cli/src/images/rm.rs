@@ -106,8 +106,13 @@ impl Rm {
                     confirm_removal(client, repository).await?;
                 }
                 let request = || op::DeleteRepository::at().with("name", repository);
-                while !client.ask::<_, RemovedRepository>(request()).await?.complete {}
-                return Ok(());
+                loop {
+                    match client.ask::<_, RemovedRepository>(request()).await {
+                        Ok(RemovedRepository { complete: true, .. }) => return Ok(()),
+                        Ok(_) => {}
+                        Err(failure) => return Err(name_immutable_tags(client, repository, failure).await),
+                    }
+                }
             }
             Some(Reference::Digest(digest)) if self.blob => {
                 client.ask(op::DeleteBlob::at(repository, digest)).await?
@@ -153,6 +158,23 @@ impl Rm {
             _ => Ok(()),
         }
     }
+}
+
+/// Says which tags have kept a repository from being removed, if that is the `failure`.
+async fn name_immutable_tags(
+    client: &mut AdminClient,
+    repository: &RepositoryName,
+    failure: Failure,
+) -> Failure {
+    if failure.message != dockless_registry::Error::TagImmutable.to_string() {
+        return failure;
+    }
+    let mut tags = client.tags(repository).await.unwrap_or_default();
+    tags.retain(|row| row.immutable);
+    let Some(first) = tags.first() else { return failure };
+    let count = output::count(tags.len() as u64, "immutable tag");
+    Failure::failed(format!("it has {count}, such as `{}`, so nothing was removed", first.tag))
+        .hint("remove the other tags by their names, or change the rule in `tags.immutable` first")
 }
 
 /// To docker, a name without a tag means `latest`, so the user may have forgotten the tag.

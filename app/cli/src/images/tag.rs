@@ -112,7 +112,7 @@ impl Tag {
                 }
             };
             if !self.node.json {
-                output::line(&format!("{repository}:{tag} is {}", answer.digest))?;
+                output::fitted_line(&format!("{repository}:{tag} is {}", answer.digest))?;
             }
             digest = Some(answer.digest);
             names.push(format!("{repository}:{tag}"));

@@ -9,7 +9,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Copy images", &["send", "copy", "move-in", "replicate", "export", "import", "login", "logout"]),
     ("Cache other registries", &["mirror", "prefetch"]),
     ("Manage access", &["user", "org", "token", "public"]),
-    ("Sign, scan and encrypt", &["sign", "verify", "scan", "encrypt", "decrypt", "recipients"]),
+    ("Sign, scan and encrypt", &["sign", "verify", "scan", "vulnerable", "encrypt", "decrypt", "recipients"]),
     ("Connect machines", &["join", "swarm", "cluster"]),
     ("Start containers early, and keep their data", &["mount", "unmount", "commit", "snapshotter", "volume"]),
     (

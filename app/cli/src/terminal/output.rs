@@ -15,6 +15,32 @@ pub(crate) fn line(line: &str) -> Result<(), Failure> {
     text(&format!("{line}\n"))
 }
 
+/// Like [`line`], with short digests if it is wider than the terminal.
+pub(crate) fn fitted_line(text: &str) -> Result<(), Failure> {
+    if is_too_wide(text) { line(&with_short_digests(text)) } else { line(text) }
+}
+
+/// False if standard output is no terminal, so that scripts get whole digests.
+fn is_too_wide(text: &str) -> bool {
+    let Some((_, columns)) = console::Term::stdout().size_checked() else { return false };
+    text.lines().any(|line| line.chars().count() > usize::from(columns))
+}
+
+/// Cuts each run of at least 64 hexadecimal digits to twelve.
+fn with_short_digests(text: &str) -> String {
+    let is_digit = |letter: char| letter.is_ascii_hexdigit();
+    let mut short = String::new();
+    for piece in text.split_inclusive(|letter| !is_digit(letter)) {
+        let rest = piece.trim_start_matches(is_digit);
+        if piece.len() - rest.len() >= 64 {
+            short.extend([&piece[..12], "…", rest]);
+        } else {
+            short.push_str(piece);
+        }
+    }
+    short
+}
+
 /// Writes text to standard output. It is not an error if the reader is gone, as with `| head`.
 ///
 /// # Errors
@@ -75,8 +101,18 @@ impl Table {
         self.rows.push(cells.iter().map(|cell| visible(cell)).collect());
     }
 
-    /// The table as text, without spaces at the ends of lines.
+    /// The table as text, with short digests if it is wider than the terminal.
     pub(crate) fn render(&self) -> String {
+        let text = self.aligned();
+        if !is_too_wide(&text) {
+            return text;
+        }
+        let rows = self.rows.iter().map(|row| row.iter().map(|cell| with_short_digests(cell)).collect());
+        Self { rows: rows.collect(), right: self.right.clone() }.aligned()
+    }
+
+    /// Without spaces at the ends of lines.
+    fn aligned(&self) -> String {
         let width =
             |column: usize| self.rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
         let widths: Vec<_> = (0..self.right.len()).map(width).collect();
@@ -144,6 +180,13 @@ mod tests {
         table.row(vec!["a".into(), "1 B".into(), String::new()]);
         table.row(vec!["longer".into(), "10 KiB".into(), "x".into()]);
         assert_eq!(table.render(), "NAME      SIZE  NOTE\na          1 B\nlonger  10 KiB  x\n");
+    }
+
+    #[test]
+    fn digests_are_shortened_wherever_they_stand() {
+        let digits = "0123456789abcdef".repeat(4);
+        let text = format!("café:sha256-{digits}.sig sha256:{digits}");
+        assert_eq!(with_short_digests(&text), "café:sha256-0123456789ab….sig sha256:0123456789ab…");
     }
 
     #[test]

@@ -149,6 +149,7 @@ impl CopyImages {
     /// Copies all that it can.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let (files, list) = (ClientFiles::find()?, ImageList::of_argument(&self.source)?);
+        list.iter().for_each(ImageList::note_mentioned);
         let mut report = Report { dry_run: self.dry_run, ..Report::default() };
         let Some(list) = list else {
             let (source, from) = Box::pin(self.open(&self.source, &files)).await?;

@@ -26,9 +26,10 @@ use serde_json::json;
 use self::since::{Blob, Earlier};
 use self::target::{LayoutFiles, Written};
 use super::foreign;
-use super::image_list::ImageList;
+use super::image_list::{self, ImageArgument, ImageList};
 use crate::NodeArgs;
-use crate::admin_client::{AdminClient, logins};
+use crate::admin_client::addresses::without_scheme;
+use crate::admin_client::{AdminClient, logins, missing};
 use crate::terminal::output;
 use crate::terminal::progress::Progress;
 
@@ -49,10 +50,10 @@ files to 4 GiB: use a directory there.
 
 docker, podman, skopeo and containerd read the same files.
 
-With --since, only the difference from an image that the target machine has is
-written: no blob of that image, and deltas for rebuilt layers. Only
-`dockless import` reads such files.
+With --since, only what the target machine lacks is written, and rebuilt layers
+as deltas. Only `dockless import` reads such files.
 
+  dockless export @images.txt --since receipt.json --to update.tar
   dockless export you/app:2 --since you/app:1 --to update.tar")]
 pub(crate) struct Export {
     /// REPOSITORY:TAG, REPOSITORY@DIGEST, or REPOSITORY for all its tags. @FILE is a list of images, or a YAML file that
@@ -68,9 +69,9 @@ pub(crate) struct Export {
     /// Write only this platform, such as linux/amd64; can be repeated. The image keeps its digest
     #[arg(long = "platform", value_name = "PLATFORM", value_delimiter = ',', value_parser = super::copy::platform)]
     platforms: Vec<String>,
-    /// An image that the target machine has: write only the difference from it (repeatable)
-    #[arg(long, value_name = "IMAGE")]
-    since: Vec<Target>,
+    /// What the target machine has: the directory, .tar or receipt of the previous delivery, or an image (repeatable)
+    #[arg(long, value_name = "PATH|IMAGE")]
+    since: Vec<String>,
     /// Also write images that the trust policy of the node refuses
     #[arg(long)]
     unverified: bool,
@@ -80,7 +81,7 @@ pub(crate) struct Export {
 
 fn image_or_list(text: &str) -> Result<String, TargetError> {
     if !text.starts_with('@') {
-        text.parse::<Target>()?;
+        without_scheme(text).parse::<Target>()?;
     }
     Ok(text.to_owned())
 }
@@ -125,7 +126,9 @@ impl Export {
         if self.unverified {
             client.skip_trust_policy();
         }
-        let targets = self.targets(&mut client).await?;
+        let (mut targets, repositories) = self.named(&mut client).await?;
+        let named = HashSet::from_iter(targets.iter().map(|(target, _)| target.to_string()));
+        targets.extend(self.tags_of(&mut client, repositories).await?);
         let node = Arc::new(logins::open_node(
             (&self.node, &client),
             None,
@@ -151,11 +154,12 @@ impl Export {
         for target in targets {
             let name = target.0.clone();
             if let Err(failure) = Box::pin(content.add(&mut client, &planner, target)).await {
+                let failure = image_list::explain_unmirrored(&mut client, &name.repository, failure).await;
                 self.skip_if_deleted(&mut client, &name, failure).await?;
                 content.leave_out(&name);
             }
         }
-        content.earlier = Earlier::read(&mut client, &self.since).await?;
+        content.earlier = Earlier::read(&mut client, &self.since, &named, &self.to).await?;
         let output = Output::open(Arc::new(RealDisk), &self.to)?;
         if !output.is_archive() && (!self.since.is_empty() || output.has_differences()) {
             content.earlier.exported =
@@ -186,6 +190,9 @@ impl Export {
         deleted.iter().for_each(|target| content.leave_out(target));
         let Written { output, digests } = &mut *files.state.lock().await;
         content.finish(output, saved == 0).map_err(failed(&self.to))?;
+        if !self.since.is_empty() {
+            content.earlier.prove_import(&self.to, &content.images)?;
+        }
         content.note_gaps(digests);
         if self.all {
             content.note_earlier_tags(output, &self.to);
@@ -198,7 +205,7 @@ impl Export {
             );
         }
         for image in images {
-            output::line(&format!("exported {}", image.target))?;
+            output::fitted_line(&format!("exported {}", image.target))?;
         }
         let saved = if self.since.is_empty() {
             String::new()
@@ -227,16 +234,30 @@ impl Export {
         Ok(())
     }
 
-    /// The requested images, each with a tag or digest.
-    async fn targets(&self, client: &mut AdminClient) -> Result<Vec<Wanted>, Failure> {
-        let (mut targets, mut tagged, mut elsewhere) = (Vec::new(), Vec::new(), HashSet::new());
+    /// What the arguments name: images with a tag or digest, and whole repositories.
+    async fn named(&self, client: &mut AdminClient) -> Result<(Vec<Wanted>, Vec<Target>), Failure> {
+        let (mut images, mut repositories) = (Vec::new(), Vec::new());
         for argument in &self.images {
-            match ImageList::of_argument(argument)? {
-                Some(list) => tagged
-                    .extend(list.on_node(client).await?.into_iter().map(|image| (image.target(), image.tag))),
-                None => targets.push(argument.parse::<Target>()?),
+            if let Some(list) = ImageList::of_argument(argument)? {
+                images
+                    .extend(list.on_node(client).await?.into_iter().map(|image| (image.target(), image.tag)));
+                continue;
+            }
+            match ImageArgument::resolve(client, argument).await? {
+                ImageArgument { target, .. } if target.reference.is_none() => repositories.push(target),
+                ImageArgument { target, tag } => images.push((target, tag)),
             }
         }
+        Ok((images, repositories))
+    }
+
+    /// The tags of some repositories, and with `--all` those of every other.
+    async fn tags_of(
+        &self,
+        client: &mut AdminClient,
+        mut targets: Vec<Target>,
+    ) -> Result<Vec<Wanted>, Failure> {
+        let (mut tagged, mut elsewhere) = (Vec::new(), HashSet::new());
         if self.all {
             for RepositoryRow { name, held, .. } in client.repositories().await? {
                 elsewhere.extend((!held).then(|| name.clone()));
@@ -244,14 +265,11 @@ impl Export {
             }
         }
         for target in targets {
-            if target.reference.is_some() {
-                tagged.push((target, None));
-                continue;
-            }
             let mut tags = match client.tags(&target.repository).await {
                 // It was deleted meanwhile, or has only untagged manifests on other members.
                 Err(failure) if failure.exit == Exit::NotFound && self.all => continue,
-                tags => tags?,
+                Err(failure) => return Err(missing::explain(client, &target, failure).await),
+                Ok(tags) => tags,
             };
             // A tag without a digest is one of an engine, and was never pushed.
             tags.retain(|row| row.digest.is_some() || !elsewhere.contains(&target.repository));

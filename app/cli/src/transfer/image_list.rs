@@ -1,5 +1,6 @@
 //! `@FILE` in place of an image: the images that a file names.
 
+mod argument;
 mod compose;
 mod parse;
 
@@ -13,6 +14,7 @@ use dockless_oci::target::Target;
 use dockless_registry::access::decode_text;
 use dockless_runtime::disk::{RealDisk, read_file};
 
+pub(super) use self::argument::{ImageArgument, explain_unmirrored};
 pub(super) use self::parse::Listed;
 use crate::admin_client::AdminClient;
 use crate::terminal::output;
@@ -20,9 +22,14 @@ use crate::terminal::output;
 /// The largest file. A chart with all its custom resource definitions renders to a few MiB.
 const FILE_BYTES_MAX: usize = 64 << 20;
 
+/// How a file begins that gzip has compressed.
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+
 /// The images of a file, each once.
 pub(super) struct ImageList {
     pub(super) images: Vec<Listed>,
+    /// What looks like an image in an argument, a variable or a setting of a container, with its line.
+    mentioned: Vec<(usize, Listed)>,
     /// Whether it is written for engines, which know no registry but Docker Hub for a name without a host.
     pub(super) is_yaml: bool,
 }
@@ -55,6 +62,10 @@ impl ImageList {
         if bytes.len() > FILE_BYTES_MAX {
             return Err(invalid(&format_args!("it has more than {FILE_BYTES_MAX} bytes")));
         }
+        if bytes.starts_with(&GZIP_MAGIC) {
+            return Err(invalid(&"it is a compressed archive, such as a Helm chart")
+                .hint("render a chart first: `helm template CHART >chart.yaml`, and name `@chart.yaml`"));
+        }
         let text = decode_text(&bytes).map_err(|error| invalid(&error))?;
         let mut list = parse::list(&text).map_err(|error| invalid(&error))?;
         for name in more(&text, path) {
@@ -67,10 +78,28 @@ impl ImageList {
         Ok(Some(list))
     }
 
-    /// The images under their names on a node.
+    /// Names the images that are only mentioned, for a command that leaves them out.
+    pub(super) fn note_mentioned(&self) {
+        for (line, image) in &self.mentioned {
+            note_left_out(*line, image);
+        }
+    }
+
+    /// The images under their names on a node, with the mentioned ones that it can get.
     pub(super) async fn on_node(self, client: &mut AdminClient) -> Result<Vec<Listed>, Failure> {
         let (own, mut images) = (own_repositories(client).await?, Vec::new());
-        for image in self.images {
+        let mut listed = self.images;
+        for (line, image) in self.mentioned {
+            let of_node = Target { repository: image.path.clone(), ..image.target() };
+            let target =
+                if image.host.is_none() && own.contains(&image.path) { of_node } else { image.target() };
+            if has(client, &target).await.unwrap_or(false) {
+                listed.push(image);
+            } else {
+                note_left_out(line, &image);
+            }
+        }
+        for image in listed {
             let is_own = own.contains(&image.path)
                 && match &image.host {
                     None => true,
@@ -84,6 +113,13 @@ impl ImageList {
         }
         Ok(images)
     }
+}
+
+fn note_left_out(line: usize, image: &Listed) {
+    output::note(&format!(
+        "warning: line {line} seems to name the image {}, which is left out; if it is one, add it as an argument",
+        image.target()
+    ));
 }
 
 pub(super) async fn own_repositories(client: &mut AdminClient) -> Result<HashSet<RepositoryName>, Failure> {

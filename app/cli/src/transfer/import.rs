@@ -1,6 +1,6 @@
 //! `dockless import`: imports images from files and from the storage of another registry.
 
-mod parts;
+pub(super) mod parts;
 mod rebuild;
 mod source;
 
@@ -24,6 +24,7 @@ use serde_json::json;
 use self::parts::{Parts, Step};
 use self::source::ImageFiles;
 use super::foreign;
+use super::receipt::Receipt;
 use crate::NodeArgs;
 use crate::admin_client::{AdminClient, logins};
 use crate::terminal::output;
@@ -43,7 +44,7 @@ Tags keep their push times where PATH has them. A damaged or unsupported image
 is reported and skipped, and the command then exits with 1. So is an image of
 `dockless export --since` whose earlier image the node does not have.
 
-  dockless import /media/stick/images
+  dockless import /media/stick/images --receipt /media/stick/receipt.json
   dockless import app.tar --as you/app:1
   dockless import /var/lib/registry
   distribd export > export.json; dockless import /var/lib/distribd --names export.json")]
@@ -60,6 +61,9 @@ pub(crate) struct Import {
     /// Copy the blobs of a registry instead of hard-linking them
     #[arg(long)]
     copy: bool,
+    /// Write what has arrived into this file, or print it with `-`, for `dockless export --since`
+    #[arg(long, value_name = "FILE")]
+    receipt: Option<PathBuf>,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -100,13 +104,18 @@ struct Done {
 impl Import {
     /// Copies the images to the node.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
+        if self.prints_receipt() && self.node.json {
+            return Err(
+                Failure::usage("`--receipt -` and `--json` would both print").hint("give `--receipt` a file")
+            );
+        }
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         self.add(Bundle::open(&disk, &self.path, self.names.as_deref(), &self.scratch()?)?).await
     }
 
     /// Copies images that another command has read from `path`.
     pub(crate) async fn of_bundle(node: &NodeArgs, path: &Path, bundle: Bundle) -> Result<(), Failure> {
-        Self { path: path.to_owned(), name: None, names: None, copy: true, node: node.clone() }
+        Self { path: path.to_owned(), name: None, names: None, copy: true, receipt: None, node: node.clone() }
             .add(bundle)
             .await
     }
@@ -129,6 +138,7 @@ impl Import {
         let data = data.as_deref().filter(|_| !self.copy && client.guest().is_none());
         let from = Origin { bundle: &bundle, node: &self.node, registry: &registry, data };
         let mut imported = Vec::new();
+        let mut receipt = Receipt::new();
         let progress = Progress::of(
             images
                 .iter()
@@ -141,10 +151,13 @@ impl Import {
             let (before, mut later) = (imported.len(), Vec::new());
             for planned in std::mem::take(&mut waiting) {
                 progress.begin(planned.name());
-                let Err(failure) = Box::pin(done.add_image(&mut client, from, planned, &progress)).await
-                else {
-                    imported.push((planned.name(), planned.image.manifest.clone()));
-                    continue;
+                let failure = match Box::pin(done.add_image(&mut client, from, planned, &progress)).await {
+                    Ok(parts) => {
+                        receipt.add(&planned.repository, &planned.image.manifest, &parts);
+                        imported.push((planned.name(), planned.image.manifest.clone()));
+                        continue;
+                    }
+                    Err(failure) => failure,
                 };
                 if done.without_base.contains(&planned.image.manifest) {
                     later.push((planned, failure.message));
@@ -163,7 +176,12 @@ impl Import {
             }
         }
         drop(progress);
-        self.tell(&done, &imported)
+        let written = self.receipt.as_deref().map_or(Ok(()), |path| receipt.write(path));
+        self.tell(&done, &imported).and(written)
+    }
+
+    fn prints_receipt(&self) -> bool {
+        self.receipt.as_deref() == Some(Path::new("-"))
     }
 
     /// The directory for what must be unpacked. `/tmp` is often in memory, and a container may have none.
@@ -224,9 +242,9 @@ impl Import {
                 "shared_blobs": done.shared.blobs,
                 "shared_bytes": done.shared.bytes,
             }))?;
-        } else {
+        } else if !self.prints_receipt() {
             for (image, _) in imported {
-                output::line(&format!("imported {image}"))?;
+                output::fitted_line(&format!("imported {image}"))?;
             }
             output::line(&format!(
                 "{} in {} copied",
@@ -294,7 +312,7 @@ impl Done {
         from: Origin<'_>,
         planned: &Planned<'_>,
         progress: &Progress,
-    ) -> Result<(), Failure> {
+    ) -> Result<Parts, Failure> {
         let (Planned { repository, image, .. }, name) = (planned, planned.name());
         let parts = Parts::of(from.bundle, &image.manifest).map_err(Failure::failed)?;
         if let Some(why) = self.lacking_base(client, from.bundle, planned, &parts).await? {
@@ -305,7 +323,8 @@ impl Done {
             self.add_without_copy(client, from, repository, step, progress).await?;
         }
         self.copy(from, planned, &parts.steps, progress).await?;
-        if !parts.omitted.is_empty() {
+        // An export records the platforms that its user has left out.
+        if !parts.omitted.is_empty() && !from.bundle.omitted.contains_key(&image.manifest) {
             let platforms = parts.omitted.join(", ");
             progress.above(|| {
                 output::note(&output::visible(&format!(
@@ -321,7 +340,7 @@ impl Done {
                 progress.above(|| foreign::note(&name, &step.bytes, &layer.digest));
             }
         }
-        Ok(())
+        Ok(parts)
     }
 
     /// Copies what the node still lacks of an image, and names it.

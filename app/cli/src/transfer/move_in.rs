@@ -10,6 +10,7 @@ use dockless_registry::access::decode_text;
 use dockless_rest::node::Status;
 use dockless_rest::operations as op;
 use dockless_rest::replication::RuleStatus;
+use dockless_rest::repositories::Usage;
 use dockless_rest::settings::{AppliedSettings, NewSettings, StoredSettings};
 use dockless_runtime::disk::{RealDisk, read_file_or_pipe};
 use dockless_upstream::{Credentials, UpstreamAddress};
@@ -122,6 +123,7 @@ impl MoveIn {
                 "warning: this node needs no login, so everybody who reaches it can pull the moved images",
             );
         }
+        let tags_before = count_tags(&mut client).await;
         set_rule(&mut client, &name, Some(rule)).await?;
         let mut status = replicate::compare(&mut client, &name).await?;
         let copied =
@@ -136,8 +138,19 @@ impl MoveIn {
             )));
         }
         // The old registry may have changed during a long copy.
-        if copied(&status) > 0 {
+        let copied_first = copied(&status);
+        if copied_first > 0 {
             status = replicate::compare(&mut client, &name).await?;
+        }
+        // Passes before the last one have copied these, and so has the one that a new rule starts by itself.
+        let new_tags = count_tags(&mut client)
+            .await
+            .zip(tags_before)
+            .map_or(0, |(now, before)| now.saturating_sub(before));
+        if let Some(last) = &mut status.comparison {
+            let earlier = new_tags.saturating_sub(last.copied).max(copied_first).min(last.equal);
+            last.equal -= earlier;
+            last.copied += earlier;
         }
         match replicate::report(&self.node, &status) {
             Err(_) if self.skip_failed && status.failed > 0 => {
@@ -310,6 +323,14 @@ impl MoveIn {
                 .map(str::to_owned),
         );
         if names.is_empty() { Err(unreadable("it has no names".to_owned())) } else { Ok(names) }
+    }
+}
+
+/// The tags on the node, if it tells.
+async fn count_tags(client: &mut AdminClient) -> Option<u64> {
+    match client.ask_optional(op::ShowUsage::at()).await.ok()?? {
+        Usage::Node(usage) => Some(usage.totals.tags),
+        Usage::Repository(_) => None,
     }
 }
 

@@ -15,9 +15,10 @@ use futures_util::stream::{self, StreamExt as _};
 use serde::Serialize;
 use serde_json::json;
 
-use super::image_list::{ImageList, Listed};
+use super::image_list::{self, ImageArgument, ImageList, Listed};
 use crate::NodeArgs;
 use crate::admin_client::AdminClient;
+use crate::admin_client::addresses::without_scheme;
 use crate::terminal::output;
 
 /// The number of blobs that are fetched at the same time, like clients do.
@@ -27,7 +28,7 @@ const AT_ONCE: usize = 3;
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
-  dockless prefetch docker.io/library/alpine:3.20 quay.io/org/app
+  dockless prefetch alpine:3.20 oci://quay.io/org/charts/app:1.0.0
   dockless prefetch --dry-run 'docker.io/library/debian:bookworm*'
   helm template my-chart | dockless prefetch @-
 
@@ -36,7 +37,7 @@ has fetched the others. `sync` in the configuration file prefetches images perio
 pub(crate) struct Prefetch {
     #[command(flatten)]
     node: NodeArgs,
-    /// The images, by their full names on the node; `*` matches any text in a tag or within one component.
+    /// The images, as for `docker pull`. In a full name, `*` matches any text in a tag or within one component.
     /// @FILE is a list of images, or a YAML file that names them
     #[arg(value_name = "IMAGE", required = true)]
     images: Vec<String>,
@@ -71,7 +72,11 @@ impl Prefetch {
         let lists = lists.collect::<Result<Vec<_>, _>>()?;
         let mut client = AdminClient::connect(&data).await?;
         let (mut fetched, mut failures) = (Vec::new(), Vec::new());
-        for (pattern, list) in self.images.iter().zip(lists) {
+        for (argument, list) in self.images.iter().zip(lists) {
+            let pattern = &match list {
+                Some(_) => argument.clone(),
+                None => name_on_node(&mut client, argument).await,
+            };
             let images = match list {
                 Some(list) => list.on_node(&mut client).await?.iter().map(Listed::target).collect(),
                 None if pattern.contains('@') => vec![pattern.parse()?],
@@ -85,6 +90,12 @@ impl Prefetch {
                         images.into_iter().map(target).collect()
                     }
                     Err(failure) => {
+                        let failure = match Listed::parse(argument) {
+                            Ok(image) => {
+                                image_list::explain_unmirrored(&mut client, &image.repository, failure).await
+                            }
+                            Err(_) => failure,
+                        };
                         failures.push(about(pattern, failure)?);
                         continue;
                     }
@@ -93,7 +104,11 @@ impl Prefetch {
             for image in images {
                 match self.fetch(&data, &mut client, &image).await {
                     Ok(done) => fetched.push(done),
-                    Err(failure) => failures.push(about(&image.to_string(), failure)?),
+                    Err(failure) => {
+                        let failure =
+                            image_list::explain_unmirrored(&mut client, &image.repository, failure).await;
+                        failures.push(about(&image.to_string(), failure)?);
+                    }
                 }
             }
         }
@@ -136,7 +151,8 @@ impl Prefetch {
         if !self.node.json {
             let verb = if self.dry_run { "to fetch" } else { "fetched" };
             let (count, size) = (output::count(missing.len() as u64, "blob"), output::size(size));
-            output::line(&format!("{name}  {}  {count}, {size} {verb}", plan.digest))?;
+            let digest = if name.contains('@') { String::new() } else { format!("  {}", plan.digest) };
+            output::fitted_line(&format!("{name}{digest}  {count}, {size} {verb}"))?;
         }
         Ok(Fetched { image: name, digest: plan.digest, blobs: missing.len(), bytes: size })
     }
@@ -147,6 +163,14 @@ impl Prefetch {
             (false, []) => vec![format!("linux/{}", Platform::own_architecture())],
             (false, platforms) => platforms.to_vec(),
         }
+    }
+}
+
+/// A pattern stays as it is.
+async fn name_on_node(client: &mut AdminClient, argument: &str) -> String {
+    match ImageArgument::resolve(client, argument).await {
+        Ok(image) => image.target.to_string(),
+        Err(_) => without_scheme(argument).to_owned(),
     }
 }
 

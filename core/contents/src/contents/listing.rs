@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use dockless_access::{Action, Caller};
+use dockless_fetch::Fetcher;
 use dockless_local::{Error, ListOf, PAGE_ITEMS_MAX, Page};
 use dockless_meta::View;
 use dockless_oci::{Reference, RepositoryName, Tag};
@@ -53,6 +54,15 @@ pub struct ListQuery {
     pub order: ListOrder,
     /// What the repository must hold.
     pub category: Option<Category>,
+    /// Only the repositories that mirror an upstream, or only the others.
+    pub is_cached: Option<bool>,
+}
+
+impl ListQuery {
+    fn admits(&self, fetcher: &Fetcher, name: &RepositoryName) -> bool {
+        let is_cached = || fetcher.sources.is_mirrored(name) || !fetcher.other_mirrors(name).is_empty();
+        self.is_cached.is_none_or(|wanted| wanted == is_cached())
+    }
 }
 
 /// A repository in a list.
@@ -102,6 +112,7 @@ type Searched = (Page<Listed>, Result<(), Error>);
 /// One page that is read from the index.
 struct Request {
     caller: Caller,
+    fetcher: Arc<Fetcher>,
     query: ListQuery,
     /// The pulls of repositories, if the order needs them.
     pulls: HashMap<RepositoryName, u64>,
@@ -141,6 +152,9 @@ impl Request {
     ) -> Result<Option<Listed>, Error> {
         let name = &place.1;
         let Some(entry) = index.entry(name) else { return Ok(None) };
+        if !self.query.admits(&self.fetcher, name) {
+            return Ok(None);
+        }
         let found = search.find(view, name, entry)?;
         let may_pull = || self.caller.may(name, Action::Pull);
         if !search.is_in_name(name) && (found.is_empty() || !may_pull()) {
@@ -205,8 +219,14 @@ impl Contents {
                 HashMap::new()
             };
             pulls.retain(|name, _| caller.may(name, Action::Pull));
-            let request =
-                Request { caller: caller.clone(), query: query.clone(), pulls, limit, after: after.clone() };
+            let request = Request {
+                caller: caller.clone(),
+                fetcher: self.fetcher.clone(),
+                query: query.clone(),
+                pulls,
+                limit,
+                after: after.clone(),
+            };
             // Lists wait here, and not in the threads for blocking work, which pushes and pulls need.
             let mut index = self.listing.0.clone().lock_owned().await;
             let view = self.local.view()?;
@@ -240,7 +260,7 @@ impl Contents {
                         true => view.usage(&name)?.manifests == 0,
                         false => !found.is_empty() && items.iter().all(|one| one.name != name),
                     };
-                    if items.len() < enough && is_missing {
+                    if items.len() < enough && is_missing && query.admits(&self.fetcher, &name) {
                         items.push(Listed { found, ..Listed::named(name) });
                     }
                 }
@@ -294,7 +314,11 @@ impl Contents {
         let Page { items, next } =
             self.stored.search_with(|_| true, caller, &terms, Some(limit), last).await?;
         Ok(Page {
-            items: items.into_iter().map(Listed::named).collect(),
+            items: items
+                .into_iter()
+                .filter(|name| query.admits(&self.fetcher, name))
+                .map(Listed::named)
+                .collect(),
             next: next.map(|name| format!("0:{name}")),
         })
     }

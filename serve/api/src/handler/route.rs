@@ -296,6 +296,7 @@ impl Handler {
             call,
             node: self.node(),
             problems: Default::default(),
+            has_volumes: false,
             sent: console::SentForm::default(),
         };
         Ok(console::answer(visit, page, error).await)

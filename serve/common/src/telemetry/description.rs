@@ -57,6 +57,7 @@ enum Change<'a> {
     AddToken {
         is_renewal: bool,
     },
+    SetRobot,
     DeleteToken,
     Settings,
     Collect,
@@ -200,6 +201,7 @@ impl Facts<'_> {
             }
             Change::AddToken { is_renewal: true } => (Kind::TokenAdd, ("renew", "renewed"), self.token()),
             Change::AddToken { is_renewal: false } => (Kind::TokenAdd, ADD, self.token()),
+            Change::SetRobot => (Kind::TokenChange, CHANGE, format!("the permissions of {}", self.token())),
             Change::DeleteToken => (Kind::TokenDelete, DELETE, self.token()),
             Change::Settings => {
                 let own = self.organisation.map(|name| format!("the rules of {name}"));
@@ -274,6 +276,7 @@ impl Facts<'_> {
             O::AddTeamMember => Change::AddToTeam(part("user"), part("team")),
             O::RemoveTeamMember => Change::RemoveFromTeam(part("user"), part("team")),
             O::AddToken => Change::AddToken { is_renewal: self.flag("renew") == Some(true) },
+            O::ChangeRobot => Change::SetRobot,
             O::RemoveToken => Change::DeleteToken,
             O::ApplySettings | O::UndoSettings | O::AddRule | O::ReplaceRule | O::RemoveRule => {
                 Change::Settings
@@ -343,6 +346,7 @@ impl Facts<'_> {
                 ("organisations", _) if self.organisation.is_none() => {
                     Change::AddOrganisation(self.text("name"))
                 }
+                ("organisations", "robot") => Change::SetRobot,
                 ("organisations", "delete") => Change::DeleteOrganisation,
                 ("organisations", "member") => Change::SetMember(self.text("user")),
                 ("organisations", "remove-member") => Change::RemoveMember(self.text("user")),

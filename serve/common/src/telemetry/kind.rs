@@ -48,6 +48,7 @@ kinds! {
     OrganisationTeam = "organisation.team", "Changes of teams";
     OrganisationDelete = "organisation.delete", "Deletions of organisations";
     TokenAdd = "token.add", "New tokens and robots";
+    TokenChange = "token.change", "Changes of robots";
     TokenDelete = "token.delete", "Deletions of tokens and robots";
     Settings = "settings", "Changes of settings and rules";
     Maintenance = "maintenance", "Maintenance";

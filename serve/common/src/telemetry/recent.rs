@@ -74,6 +74,9 @@ pub struct Filter {
     /// Only those of this kind, or group of kinds.
     #[serde(default)]
     pub kind: Option<String>,
+    /// Whether the accepted uploads of blobs are left out. The push of their manifest stands for them.
+    #[serde(default)]
+    pub omits_uploads: bool,
     /// Only those of this user.
     pub user: Option<String>,
     /// Only those about these repositories.
@@ -89,6 +92,17 @@ pub struct Filter {
 }
 
 impl Filter {
+    /// Whether an event is of a kind that is wanted.
+    #[must_use]
+    pub fn wants_kind_of(&self, event: &AuditEvent) -> bool {
+        match &self.kind {
+            Some(wanted) => kind::matches(wanted, &event.kind),
+            None => {
+                !(self.omits_uploads && event.kind == kind::Kind::BlobUpload.name() && event.result == "done")
+            }
+        }
+    }
+
     fn matches(&self, event: &AuditEvent) -> bool {
         let (repository, position) = (event.repository.as_deref(), position(event));
         let namespace = repository.and_then(|name| Some(name.split_once('/')?.0));
@@ -99,7 +113,7 @@ impl Filter {
                 .as_ref()
                 .is_none_or(|pattern| repository.is_some_and(|name| pattern.matches(name)))
             && self.organisations.as_ref().is_none_or(|names| names.iter().any(is_about))
-            && self.kind.as_ref().is_none_or(|wanted| kind::matches(wanted, &event.kind))
+            && self.wants_kind_of(event)
             && position.0 >= self.since_ms
             && self.before.as_ref().is_none_or(|before| position < *before)
     }

@@ -1,5 +1,6 @@
 //! One public name: the certificate that is served for it, and which member orders the next one, and when.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -7,11 +8,14 @@ use std::time::Duration;
 use dockless_registry::access::RowError;
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::{Backoff, Runtime, timeout};
+use instant_acme::ChallengeType;
 use parking_lot::Mutex;
 use rustls::sign::CertifiedKey;
 
 use super::Acme;
 use super::account::SharedAccount;
+use super::binding::ExternalAccount;
+use super::dns::DnsRecord;
 use super::issued::Issued;
 use super::order::{Client, LIMITED_MAX, ORDER_MAX, OrderError, PendingOrder, challenge_certificate};
 use super::row::{FailedOrders, Lease, RateLimit, Row, State};
@@ -23,6 +27,9 @@ const CHECKS: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs
 
 /// The time that a member has for an order, and for storing its result.
 const LEASE: Duration = ORDER_MAX.saturating_add(Duration::from_secs(30));
+
+/// How much longer both are with the DNS challenge. Other members honour a lease of up to twice [`LEASE`].
+const DNS_EXTRA: Duration = Duration::from_secs(150);
 
 /// The longest wait after a failed order.
 const RETRY_MAX: Duration = Duration::from_secs(4 * 3600);
@@ -49,6 +56,8 @@ pub(crate) struct Domain {
     runtime: Runtime,
     http: reqwest::Client,
     account: SharedAccount,
+    external_account: Option<ExternalAccount>,
+    dns_program: Option<PathBuf>,
     contact: Option<String>,
     row: Row,
     known: Mutex<Known>,
@@ -95,6 +104,8 @@ impl Domain {
                 runtime: runtime.clone(),
                 http: http.clone(),
                 account: SharedAccount::new(acme.rows.clone()),
+                external_account: acme.external_account.clone(),
+                dns_program: acme.dns_program.clone(),
                 contact: acme.contact.clone(),
                 known: Mutex::default(),
                 is_urgent: AtomicBool::new(false),
@@ -176,9 +187,20 @@ impl Domain {
         let Some(claim) = self.claim().await? else { return Ok(()) };
         tracing::info!(domain = self.name, "ordering a certificate");
         let client = Client::new(self.http.clone());
-        let ordered = timeout(&*self.runtime.clock, ORDER_MAX, Box::pin(self.order(&client, &claim))).await;
+        let mut record = None;
+        let order = Box::pin(self.order(&client, &claim, &mut record));
+        let ordered = timeout(&*self.runtime.clock, ORDER_MAX + self.extra_time(), order).await;
         let ordered = ordered.unwrap_or(Err(OrderError::Timeout));
-        self.conclude(&claim, ordered.map_err(|error| client.with_wait(error, self.now_ms()))).await
+        let concluded =
+            self.conclude(&claim, ordered.map_err(|error| client.with_wait(error, self.now_ms()))).await;
+        if let Some(record) = record {
+            record.clean_up(&self.runtime).await;
+        }
+        concluded
+    }
+
+    fn extra_time(&self) -> Duration {
+        if self.dns_program.is_some() { DNS_EXTRA } else { Duration::ZERO }
     }
 
     /// Takes the lease if a certificate is due, no other member orders it, and the wait after a failure is over.
@@ -211,8 +233,12 @@ impl Domain {
             }
             state.account_key.clone_from(&account_key);
             let (id, member) = (hex_id(&*self.runtime.entropy, 8), self.member.clone());
-            state.lease =
-                Some(Lease { id: id.clone(), member, until_ms: later(now_ms, LEASE), challenge: None });
+            state.lease = Some(Lease {
+                id: id.clone(),
+                member,
+                until_ms: later(now_ms, LEASE + self.extra_time()),
+                challenge: None,
+            });
             Some(Claim { id, account_key: state.account_key.clone().unwrap_or_default() })
         });
         let claim = claim.await?;
@@ -222,14 +248,37 @@ impl Domain {
         Ok(claim)
     }
 
-    async fn order(&self, client: &Client, claim: &Claim) -> Result<String, OrderError> {
-        let (key, contact) = (&claim.account_key, self.contact.as_deref());
-        let mut order =
-            PendingOrder::begin(client.clone(), &self.directory, key, contact, &self.name).await?;
-        if let Some(digest) = order.challenge().await? {
-            self.publish(claim, digest).await?;
-            self.runtime.clock.sleep(CHALLENGE_DELAY).await;
-            order.verify().await?;
+    /// Leaves the DNS record that it has set in `record`, also if it is cancelled.
+    async fn order(
+        &self,
+        client: &Client,
+        claim: &Claim,
+        record: &mut Option<DnsRecord>,
+    ) -> Result<String, OrderError> {
+        let mut order = PendingOrder::begin(
+            client.clone(),
+            &self.directory,
+            &claim.account_key,
+            self.external_account.as_ref(),
+            self.contact.as_deref(),
+            &self.name,
+        )
+        .await?;
+        let kind = if self.dns_program.is_some() { ChallengeType::Dns01 } else { ChallengeType::TlsAlpn01 };
+        if let Some(digest) = order.challenge(kind.clone()).await? {
+            match &self.dns_program {
+                Some(program) => {
+                    record
+                        .insert(DnsRecord::new(program.clone(), &self.name, &digest))
+                        .present(&self.runtime)
+                        .await?;
+                }
+                None => {
+                    self.publish(claim, digest).await?;
+                    self.runtime.clock.sleep(CHALLENGE_DELAY).await;
+                }
+            }
+            order.verify(kind).await?;
         }
         order.finish().await
     }

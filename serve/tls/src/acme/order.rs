@@ -1,4 +1,4 @@
-//! One order at the authority, with the challenge TLS-ALPN-01 (RFC 8737).
+//! One order at the authority, with the challenge TLS-ALPN-01 (RFC 8737) or DNS-01.
 
 use std::error::Error as StdError;
 use std::sync::{Arc, OnceLock};
@@ -18,6 +18,9 @@ use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
+
+use super::binding::ExternalAccount;
+use super::dns::ProgramError;
 
 /// The time limit of an order. Authorities usually need some seconds.
 pub(super) const ORDER_MAX: Duration = Duration::from_secs(150);
@@ -44,6 +47,17 @@ pub(super) enum OrderError {
          proxy may terminate TLS"
     )]
     Challenge(String),
+    #[error(
+        "the authority could not verify the DNS record ({0}); `tls.acme_dns_program` must not end before all name \
+         servers have it"
+    )]
+    DnsChallenge(String),
+    #[error("`tls.acme_dns_program` {0}")]
+    DnsProgram(#[from] ProgramError),
+    #[error(
+        "the authority requires an external account binding: set `tls.acme_eab_id` and `tls.acme_eab_key`"
+    )]
+    BindingRequired,
     #[error("the authority refuses: {0}")]
     Refused(String),
     #[error("{cause}; it is asked again in {} minutes, as it demands", wait.as_secs().div_ceil(60))]
@@ -54,9 +68,11 @@ pub(super) enum OrderError {
     },
     #[error("the request to `tls.acme_directory` failed: {0}")]
     Request(#[source] Error),
-    #[error("the authority did not finish the order within {} s", ORDER_MAX.as_secs())]
+    #[error("the authority did not finish the order in time")]
     Timeout,
-    #[error("the authority does not offer the challenge tls-alpn-01")]
+    #[error(
+        "the authority does not offer this challenge; `tls.acme_dns_program` selects dns-01 in place of tls-alpn-01"
+    )]
     NoChallenge,
     #[error("the authority sent a certificate for another name or key")]
     WrongCertificate,
@@ -73,11 +89,16 @@ pub(super) enum OrderError {
 impl From<Error> for OrderError {
     fn from(error: Error) -> Self {
         match error {
+            Error::Api(problem) if is_of_type(&problem, "externalAccountRequired") => Self::BindingRequired,
             Error::Api(problem) => Self::Refused(detail(&problem)),
             Error::Timeout(_) => Self::Timeout,
             error => Self::Request(error),
         }
     }
+}
+
+pub(super) fn is_of_type(problem: &Problem, name: &str) -> bool {
+    problem.r#type.as_deref().and_then(|urn| urn.strip_prefix("urn:ietf:params:acme:error:")) == Some(name)
 }
 
 fn detail(problem: &Problem) -> String {
@@ -166,14 +187,27 @@ impl PendingOrder {
         client: Client,
         directory: &str,
         account_key: &str,
+        external_account: Option<&ExternalAccount>,
         contact: Option<&str>,
         name: &str,
     ) -> Result<Self, OrderError> {
         let der =
             PrivatePkcs8KeyDer::from_pem_slice(account_key.as_bytes()).map_err(|_| OrderError::AccountKey)?;
-        let key = Key::from_pkcs8_der(der.clone_key()).map_err(|_| OrderError::AccountKey)?;
-        let builder = Account::builder_with_http(Box::new(client));
-        let (account, _) = builder.create_from_key((key, der.into()), directory.to_owned()).await?;
+        let key = || {
+            let key = Key::from_pkcs8_der(der.clone_key()).map_err(|_| OrderError::AccountKey)?;
+            Ok::<_, OrderError>((key, der.clone_key().into()))
+        };
+        let builder = || Account::builder_with_http(Box::new(client.clone()));
+        let (account, _) = match external_account {
+            None => builder().create_from_key(key()?, directory.to_owned()).await?,
+            Some(external) => match builder().from_key(key()?, directory.to_owned()).await {
+                Err(Error::Api(problem)) if is_of_type(&problem, "accountDoesNotExist") => {
+                    external.register(&client, directory, der.secret_pkcs8_der()).await?;
+                    builder().from_key(key()?, directory.to_owned()).await?
+                }
+                known => known?,
+            },
+        };
         // A certificate matters more than the address.
         if let Some(contact) = contact
             && let Err(error) = account.update_contacts(&[&format!("mailto:{contact}")]).await
@@ -185,13 +219,13 @@ impl PendingOrder {
     }
 
     /// The digest that the name must present; `None` if the authority has verified it lately.
-    pub(super) async fn challenge(&mut self) -> Result<Option<[u8; 32]>, OrderError> {
+    pub(super) async fn challenge(&mut self, kind: ChallengeType) -> Result<Option<[u8; 32]>, OrderError> {
         let mut authorizations = self.0.authorizations();
         let Some(mut authorization) = authorizations.next().await.transpose()? else { return Ok(None) };
         if authorization.status == AuthorizationStatus::Valid {
             return Ok(None);
         }
-        let challenge = authorization.challenge(ChallengeType::TlsAlpn01).ok_or(OrderError::NoChallenge)?;
+        let challenge = authorization.challenge(kind).ok_or(OrderError::NoChallenge)?;
         let key_authorization = challenge.key_authorization();
         let mut digest = [0; 32];
         digest.copy_from_slice(key_authorization.digest().as_ref());
@@ -199,15 +233,17 @@ impl PendingOrder {
     }
 
     /// Lets the authority ask for the challenge, and waits for its verdict.
-    pub(super) async fn verify(&mut self) -> Result<(), OrderError> {
+    pub(super) async fn verify(&mut self, kind: ChallengeType) -> Result<(), OrderError> {
+        let failed =
+            if kind == ChallengeType::Dns01 { OrderError::DnsChallenge } else { OrderError::Challenge };
         let mut authorizations = self.0.authorizations();
         let mut authorization = authorizations.next().await.ok_or(OrderError::NoChallenge)??;
-        authorization.challenge(ChallengeType::TlsAlpn01).ok_or(OrderError::NoChallenge)?.set_ready().await?;
+        authorization.challenge(kind).ok_or(OrderError::NoChallenge)?.set_ready().await?;
         match self.0.poll_ready(&POLLING).await {
             Ok(OrderStatus::Ready) => return Ok(()),
             Ok(_) => {}
             Err(Error::Api(problem)) if self.0.state().status == OrderStatus::Invalid => {
-                return Err(OrderError::Challenge(detail(&problem)));
+                return Err(failed(detail(&problem)));
             }
             Err(error) => return Err(error.into()),
         }
@@ -216,7 +252,7 @@ impl PendingOrder {
         let mut authorization = authorizations.next().await.ok_or(OrderError::NoChallenge)??;
         let challenges = &authorization.refresh().await?.challenges;
         let problem = challenges.iter().find_map(|challenge| challenge.error.as_ref());
-        Err(OrderError::Challenge(problem.map_or_else(|| "it gives no cause".to_owned(), detail)))
+        Err(failed(problem.map_or_else(|| "it gives no cause".to_owned(), detail)))
     }
 
     /// The chain and its new key, in PEM.

@@ -62,7 +62,15 @@ impl Members {
 
     fn start_for(&self, name: &str, member: &str, directory: &str) -> Domain {
         let (domains, directory) = (vec![name.to_uppercase(), name.to_owned()], directory.to_owned());
-        let acme = Acme { domains, directory, ca: None, contact: None, rows: self.ledger.clone() };
+        let acme = Acme {
+            domains,
+            directory,
+            ca: None,
+            contact: None,
+            dns_program: None,
+            external_account: None,
+            rows: self.ledger.clone(),
+        };
         let [domain] =
             Domain::open_all(&self.simulation.runtime(), &acme, member).unwrap().try_into().unwrap();
         domain

@@ -56,6 +56,15 @@ impl FileSlice {
         self.read(0, self.size)
     }
 
+    /// The bytes of several ranges in a row.
+    pub fn ranges(&self, ranges: &[std::ops::Range<u64>]) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        for range in ranges {
+            bytes.extend_from_slice(&self.read(range.start, range.end - range.start)?);
+        }
+        Ok(bytes)
+    }
+
     /// The content from `at` on, in pieces.
     pub fn pieces(&self, mut at: u64) -> impl Iterator<Item = io::Result<Bytes>> + Send + use<> {
         let slice = self.clone();

@@ -3,11 +3,15 @@
 use std::collections::{HashMap, HashSet};
 
 use dockless_oci::target::{Target, TargetError};
-use dockless_oci::{Reference, RepositoryName, Tag};
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::public_name::{DOCKER, is_docker, is_host};
 use saphyr_parser::{Event, Parser};
 
 use super::ImageList;
+use crate::admin_client::addresses::without_scheme;
+
+/// The keys below which operators get the images that they start.
+const MENTIONING_KEYS: [&str; 5] = ["args", "command", "data", "env", "environment"];
 
 /// An image as engines name it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -37,8 +41,8 @@ pub(super) enum ListError {
 }
 
 impl Listed {
-    pub(super) fn parse(text: &str) -> Result<Self, TargetError> {
-        let text = text.strip_prefix("docker://").or(text.strip_prefix("oci://")).unwrap_or(text);
+    pub(crate) fn parse(text: &str) -> Result<Self, TargetError> {
+        let text = without_scheme(text);
         let (host, rest) = match text.split_once('/') {
             Some((first, rest)) if is_docker(first) => (Some(DOCKER.to_owned()), rest),
             Some((first, rest)) if is_host(first) || first.contains(':') => {
@@ -66,12 +70,24 @@ impl Listed {
     pub(crate) fn target(&self) -> Target {
         Target { repository: self.repository.clone(), reference: Some(self.reference.clone()) }
     }
+
+    /// Its tag, or else one that is made of its digest.
+    pub(super) fn tag_or_pinned(&self) -> Option<Tag> {
+        match (&self.tag, &self.reference) {
+            (None, Reference::Digest(digest)) => pinned_tag(digest),
+            _ => self.tag.clone(),
+        }
+    }
 }
 
 pub(super) fn list(text: &str) -> Result<ImageList, ListError> {
     let plain = plain(text);
     let (is_yaml, mut images, mut seen) = (plain.is_none(), Vec::new(), HashSet::new());
-    for (line, name) in plain.map_or_else(|| yaml(text), Ok)? {
+    let found = match plain {
+        Some(names) => FoundNames { names, mentioned: Vec::new() },
+        None => yaml(text)?,
+    };
+    for (line, name) in found.names {
         if name.contains(['$', '{']) {
             return Err(ListError::Variable(line, name));
         }
@@ -79,7 +95,17 @@ pub(super) fn list(text: &str) -> Result<ImageList, ListError> {
         images.extend(seen.insert(image.clone()).then_some(image));
     }
     tag_pinned(&mut images);
-    Ok(ImageList { images, is_yaml })
+    let mut mentioned = Vec::new();
+    for (line, image) in found.mentioned {
+        if seen.insert(image.clone()) {
+            mentioned.push((line, Listed { tag: image.tag_or_pinned(), ..image }));
+        }
+    }
+    Ok(ImageList { images, mentioned, is_yaml })
+}
+
+fn pinned_tag(digest: &Digest) -> Option<Tag> {
+    format!("pinned-{:.12}", digest.hex()).parse().ok()
 }
 
 /// Gives a tag of its own to each image with a digest that has none, or whose tag the list needs for another one.
@@ -91,7 +117,7 @@ fn tag_pinned(images: &mut [Listed]) {
         if let Reference::Digest(digest) = &image.reference
             && (image.tag.is_none() || !taken.insert((image.repository.clone(), image.tag.clone())))
         {
-            image.tag = format!("pinned-{:.12}", digest.hex()).parse().ok();
+            image.tag = pinned_tag(digest);
         }
     }
 }
@@ -122,10 +148,40 @@ struct Open {
     key: Option<String>,
     /// For the value of `image`: its keys that have texts.
     parts: Option<HashMap<String, String>>,
+    /// The previous text in it: the flag before its value, or the name of a variable.
+    previous: String,
 }
 
-/// The values of all `image` keys with their lines.
-fn yaml(text: &str) -> Result<Vec<(usize, String)>, ListError> {
+/// Names with their lines.
+struct FoundNames {
+    /// The values of all `image` keys.
+    names: Vec<(usize, String)>,
+    mentioned: Vec<(usize, Listed)>,
+}
+
+/// The images with a tag or digest in the text of an argument or variable. Such a name needs its registry, unless its
+/// flag, or the `label` of the text, speaks of an image.
+fn mentions(text: &str, label: &str) -> Vec<Listed> {
+    let mut found = Vec::new();
+    let mut before = label;
+    for word in
+        text.split(|one: char| one.is_whitespace() || "=,\"'".contains(one)).filter(|word| !word.is_empty())
+    {
+        let has_version = word.rsplit('/').next().is_some_and(|last| last.contains(':'));
+        if has_version
+            && !word.contains("://")
+            && let Ok(image) = Listed::parse(word)
+            && (image.host.is_some() || before.to_ascii_lowercase().contains("image"))
+        {
+            found.push(image);
+        }
+        before = word;
+    }
+    found
+}
+
+fn yaml(text: &str) -> Result<FoundNames, ListError> {
+    let mut mentioned = Vec::new();
     let (mut open, mut anchors, mut names) =
         (Vec::<Open>::new(), HashMap::<usize, String>::new(), Vec::new());
     for event in Parser::new_from_str(text) {
@@ -135,7 +191,7 @@ fn yaml(text: &str) -> Result<Vec<(usize, String)>, ListError> {
         let text = match event {
             Event::MappingStart(..) | Event::SequenceStart(..) => {
                 let is_mapping = matches!(event, Event::MappingStart(..));
-                open.push(Open { is_mapping, key: None, parts: is_image.then(HashMap::new) });
+                open.push(Open { is_mapping, parts: is_image.then(HashMap::new), ..Open::default() });
                 continue;
             }
             Event::MappingEnd | Event::SequenceEnd => {
@@ -150,7 +206,20 @@ fn yaml(text: &str) -> Result<Vec<(usize, String)>, ListError> {
             Event::Alias(anchor) => anchors.get(&anchor).cloned().unwrap_or_default(),
             _ => continue,
         };
-        let Some(last) = open.last_mut().filter(|last| last.is_mapping) else { continue };
+        let may_mention = open
+            .iter()
+            .filter_map(|one| one.key.as_deref())
+            .any(|key| MENTIONING_KEYS.contains(&key) || key.ends_with("Image"));
+        let Some(last) = open.last_mut() else { continue };
+        let is_value = !last.is_mapping || last.key.is_some();
+        if is_value && may_mention && !is_image {
+            let label = last.key.as_ref().filter(|key| *key != "value").unwrap_or(&last.previous);
+            mentioned.extend(mentions(&text, label).into_iter().map(|image| (line, image)));
+            last.previous.clone_from(&text);
+        }
+        if !last.is_mapping {
+            continue;
+        }
         match (last.key.take(), &mut last.parts) {
             (None, _) => last.key = Some(text),
             _ if ["", "~", "null"].contains(&text.as_str()) => {}
@@ -159,7 +228,7 @@ fn yaml(text: &str) -> Result<Vec<(usize, String)>, ListError> {
             (Some(_), None) => {}
         }
     }
-    Ok(names)
+    Ok(FoundNames { names, mentioned })
 }
 
 /// The image of a volume, or one that is written in parts. A schema that describes an `image` has none of these keys.
@@ -202,6 +271,16 @@ mod tests {
             assert_eq!(read(text), "docker.io/library/nginx:latest quay.io/a/b:1", "{text}");
         }
         assert_eq!(read("nas:5000/a"), "nas_5000/a:latest");
+    }
+
+    #[test]
+    fn images_in_arguments_and_variables_are_mentioned() {
+        let text = "image: a:1\nargs: [--reloader=quay.io/a/b:1, --image, c:2, --listen=db:5432, https://a.io/b:1, a:1]\n\
+                    env:\n- {name: SIDECAR_IMAGE, value: 'd/e:3'}\n- {name: CACHE, value: 'redis:6379'}\n\
+                    description: such as quay.io/x/y:1\ninitImage: f:4\n";
+        let mentioned =
+            list(text).unwrap().mentioned.into_iter().map(|(line, image)| format!("{line} {}", image.path));
+        assert_eq!(Vec::from_iter(mentioned), ["2 a/b", "2 c", "4 d/e", "7 f"]);
     }
 
     #[test]

@@ -10,21 +10,21 @@ use dockless_oci::{Digest, Index};
 use super::rebuild;
 
 /// A manifest, and the content that must exist before it.
-pub(super) struct Step {
-    pub(super) digest: Digest,
-    pub(super) bytes: Bytes,
-    pub(super) parsed: ParsedManifest,
+pub(crate) struct Step {
+    pub(crate) digest: Digest,
+    pub(crate) bytes: Bytes,
+    pub(crate) parsed: ParsedManifest,
 }
 
 /// The manifests of an image, each after those to which it refers.
 #[derive(Default)]
-pub(super) struct Parts {
-    pub(super) steps: Vec<Step>,
-    pub(super) seen: HashSet<Digest>,
+pub(crate) struct Parts {
+    pub(crate) steps: Vec<Step>,
+    pub(crate) seen: HashSet<Digest>,
     /// The platforms that were left out on purpose.
-    pub(super) omitted: Vec<String>,
+    pub(crate) omitted: Vec<String>,
     /// The blobs that are made from those of an earlier image.
-    pub(super) bases: Vec<(Digest, Base)>,
+    pub(crate) bases: Vec<(Digest, Base)>,
 }
 
 /// Why a manifest cannot be imported.
@@ -36,7 +36,7 @@ enum Defect {
 
 impl Parts {
     /// The parts of an image, or why it is not whole.
-    pub(super) fn of(bundle: &Bundle, image: &Digest) -> Result<Self, String> {
+    pub(crate) fn of(bundle: &Bundle, image: &Digest) -> Result<Self, String> {
         let mut parts = Self::default();
         match parts.add(bundle, image, bundle.omitted.get(image).map(Vec::as_slice)) {
             Ok(()) => Ok(parts),
@@ -45,7 +45,7 @@ impl Parts {
     }
 
     /// The total size of their blobs.
-    pub(super) fn size(&self) -> u64 {
+    pub(crate) fn size(&self) -> u64 {
         let references = self.steps.iter().flat_map(|step| &step.parsed.facts.references);
         references.filter(|one| one.kind == ReferenceKind::Blob && !one.foreign).map(|one| one.size).sum()
     }

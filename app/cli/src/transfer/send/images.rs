@@ -20,6 +20,7 @@ pub(super) fn words_of(argument: &str, project: Option<&str>) -> Result<Vec<Stri
         None if is_file(argument) => words.push(argument.to_owned()),
         None => words.extend(argument.split(',').map(str::to_owned)),
         Some(list) => {
+            list.note_mentioned();
             for image in &list.images {
                 let host = image.host.as_ref().map(|host| format!("{host}/")).unwrap_or_default();
                 words.push(match &image.reference {

@@ -1,0 +1,83 @@
+//! `dockless vulnerable`: the images whose scans list a vulnerability or package.
+
+use clap::Args;
+use dockless_config::failure::Failure;
+use dockless_registry::scans::Severity;
+use dockless_rest::operations as op;
+use dockless_rest::scans::{self, Finding};
+
+use crate::NodeArgs;
+use crate::terminal::output::{self, Table};
+
+/// `dockless vulnerable ID|PACKAGE`.
+#[derive(Args)]
+#[command(after_help = "\
+Searches the stored scans of all tagged images that you may pull, and scans
+nothing anew. Exits with 1 if a part of the registry could not be searched.
+
+  dockless vulnerable CVE-2024-3094
+  dockless vulnerable openssl --severity high --csv >openssl.csv")]
+pub(crate) struct Vulnerable {
+    /// The id of a vulnerability, or a part of the name of a package
+    #[arg(value_name = "ID|PACKAGE")]
+    sought: String,
+    /// List only vulnerabilities of this severity or worse
+    #[arg(long, value_parser = Severity::ALL.map(Severity::as_str))]
+    severity: Option<String>,
+    /// Print a table for spreadsheets
+    #[arg(long, conflicts_with = "json")]
+    csv: bool,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+impl Vulnerable {
+    pub(crate) async fn run(&self) -> Result<(), Failure> {
+        let mut client = self.node.connect().await?;
+        let mut found = scans::Vulnerable { next: Some(String::new()), ..Default::default() };
+        while let Some(after) = found.next.take() {
+            let request = op::FindVulnerable::at().with("q", &self.sought).with("after", after);
+            found.append(
+                client.ask(request.with("severity", self.severity.as_deref().unwrap_or_default())).await?,
+            );
+        }
+        if self.node.json {
+            output::json(&found)?;
+        } else if self.csv {
+            output::text(&found.to_csv())?;
+        } else if !found.findings.is_empty() {
+            output::text(&table(&found.findings).render())?;
+        }
+        let findings = output::count(found.findings.len() as u64, "finding");
+        output::note(&format!("{findings} in the scans of {}", output::count(found.searched, "image")));
+        if found.unscanned > 0 {
+            let images = output::count(found.unscanned, "further image");
+            output::note(&format!(
+                "warning: the vulnerabilities of {images} are unknown, for lack of a scan"
+            ));
+        }
+        if found.gaps.is_empty() {
+            return Ok(());
+        }
+        found.gaps.iter().for_each(|gap| output::note(&output::visible(gap)));
+        Err(Failure::failed("not all images could be searched"))
+    }
+}
+
+fn table(findings: &[Finding]) -> Table {
+    let mut table = Table::new(&["IMAGE", "PLATFORM", "SEVERITY", "ID", "PACKAGE", "INSTALLED", "FIXED IN"]);
+    for Finding { repository, tags, platform, vulnerability, .. } in findings {
+        for tag in tags {
+            table.row(vec![
+                format!("{repository}:{tag}"),
+                platform.as_deref().unwrap_or("-").to_owned(),
+                vulnerability.severity.as_str().to_owned(),
+                vulnerability.id.clone(),
+                vulnerability.package.clone(),
+                vulnerability.installed.clone(),
+                vulnerability.fixed.as_deref().unwrap_or("-").to_owned(),
+            ]);
+        }
+    }
+    table
+}

@@ -1,0 +1,39 @@
+//! Changes the permissions of a robot, which keeps its secret.
+
+use super::record::encode;
+use super::{
+    AccountError, Accounts, Grant, Result, TOKEN, Token, check_reach, require_lasting, require_owner,
+};
+use crate::caller::Caller;
+
+impl Accounts {
+    /// Replaces the permissions of the robot with this name or id, and returns it. They apply to its next request.
+    pub async fn set_robot_grants(&self, caller: &Caller, robot: &str, grants: &[Grant]) -> Result<Token> {
+        if grants.is_empty() {
+            return Err(AccountError::Invalid(
+                "a robot needs a permission: give it one, or delete it".into(),
+            ));
+        }
+        self.update_confirmed(|directory| {
+            let id = directory.robot_id(robot).unwrap_or(robot);
+            let found = directory.tokens.get(id).map(|token| &token.record);
+            let found =
+                found.filter(|token| token.robot && require_owner(directory, caller, &token.owner).is_ok());
+            let old = found.ok_or_else(|| AccountError::Unknown(format!("you have no robot {robot}")))?;
+            // What the robot has stays allowed, even if only an administrator could have granted it.
+            let is_covered = |new: &&Grant| {
+                old.grants
+                    .iter()
+                    .any(|had| had.repositories == new.repositories && had.permission >= new.permission)
+            };
+            let added = Vec::from_iter(grants.iter().filter(|grant| !is_covered(grant)).cloned());
+            if !added.is_empty() {
+                require_lasting(caller, &old.user())?;
+                check_reach(directory, caller, &old.owner, &added)?;
+            }
+            let changed = Token { grants: grants.to_vec(), ..old.clone() };
+            Ok((vec![(format!("{TOKEN}{id}"), Some(encode(&changed)))], changed))
+        })
+        .await
+    }
+}

@@ -1,0 +1,120 @@
+//! When this node has last accepted each user and token. The times are for people: nothing is revoked by them.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use dockless_runtime::disk::{read_file, write_file_durable};
+use dockless_runtime::{Disk, Runtime};
+use parking_lot::{Mutex, RwLock};
+use serde::{Deserialize, Serialize};
+
+use crate::caller::Caller;
+
+const FILE: &str = "last-use.json";
+
+/// A time is renewed only after this long, so that a busy robot causes few writes.
+const RESOLUTION_MS: u64 = 10 * 60_000;
+
+/// The most users, and the most tokens. Beyond it, the one that was used longest ago goes.
+const ENTRIES_MAX: usize = 100_000;
+
+/// More than the entries take with the longest names.
+const FILE_BYTES_MAX: usize = 64 << 20;
+
+/// Times in milliseconds since 1970.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UseTimes {
+    /// By name. A personal token counts for its user too.
+    pub users: BTreeMap<String, u64>,
+    /// By id, with those of robots.
+    pub tokens: BTreeMap<String, u64>,
+}
+
+impl UseTimes {
+    /// Keeps the later of each two times.
+    pub fn merge(&mut self, other: Self) {
+        for (own, times) in [(&mut self.users, other.users), (&mut self.tokens, other.tokens)] {
+            for (key, at_ms) in times {
+                let known_ms = own.entry(key).or_default();
+                *known_ms = at_ms.max(*known_ms);
+            }
+        }
+    }
+
+    /// The times of those users and tokens that `wanted` has.
+    fn of(&self, wanted: &Self) -> Self {
+        let pick = |known: &BTreeMap<String, u64>, wanted: &BTreeMap<String, u64>| {
+            wanted.keys().filter_map(|key| Some((key.clone(), *known.get(key)?))).collect()
+        };
+        Self { users: pick(&self.users, &wanted.users), tokens: pick(&self.tokens, &wanted.tokens) }
+    }
+}
+
+/// The times of one node.
+#[derive(Default)]
+pub struct LastUses {
+    times: RwLock<UseTimes>,
+    is_changed: AtomicBool,
+    /// Whether the file was read. Held while it is read or written.
+    is_loaded: Mutex<bool>,
+}
+
+impl LastUses {
+    pub(crate) fn note(&self, caller: &Caller, now_ms: u64) {
+        let (user, token) = (caller.user(), caller.login_token());
+        let is_recent = |times: &BTreeMap<String, u64>, key: Option<&str>| {
+            key.is_none_or(|key| times.get(key).is_some_and(|at_ms| at_ms.abs_diff(now_ms) < RESOLUTION_MS))
+        };
+        let times = self.times.read();
+        if is_recent(&times.users, user) && is_recent(&times.tokens, token) {
+            return;
+        }
+        drop(times);
+        let UseTimes { users, tokens } = &mut *self.times.write();
+        for (times, key) in [(users, user), (tokens, token)] {
+            times.extend(key.map(|key| (key.to_owned(), now_ms)));
+            if times.len() > ENTRIES_MAX {
+                let oldest_ms = times.values().min().copied();
+                times.retain(|_, at_ms| Some(*at_ms) > oldest_ms);
+            }
+        }
+        self.is_changed.store(true, Ordering::Relaxed);
+    }
+
+    /// The times of those users and tokens that `wanted` has.
+    pub fn of(&self, wanted: &UseTimes) -> UseTimes {
+        self.times.read().of(wanted)
+    }
+
+    /// Reads the file in the directory `data` on the first call, and writes it if a time has changed.
+    pub async fn synchronize(self: &Arc<Self>, runtime: &Runtime, data: &Path) {
+        let (this, disk, path) = (self.clone(), runtime.disk.clone(), data.join(FILE));
+        if let Ok(Err(error)) =
+            runtime.blocking("last use of accounts", move || this.exchange(&*disk, path)).await
+        {
+            tracing::debug!(%error, "reading or writing `{FILE}` failed; a restart may lose when accounts were used");
+        }
+    }
+
+    fn exchange(&self, disk: &dyn Disk, path: PathBuf) -> io::Result<()> {
+        let mut is_loaded = self.is_loaded.lock();
+        if !*is_loaded {
+            match read_file(disk, &path, FILE_BYTES_MAX) {
+                Ok(bytes) => self.times.write().merge(serde_json::from_slice(&bytes).unwrap_or_default()),
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+            *is_loaded = true;
+        }
+        if !self.is_changed.swap(false, Ordering::Relaxed) {
+            return Ok(());
+        }
+        let bytes = serde_json::to_vec(&*self.times.read())?;
+        write_file_durable(disk, &path, &bytes, true)
+            .inspect_err(|_| self.is_changed.store(true, Ordering::Relaxed))
+    }
+}
