@@ -37,6 +37,7 @@ const USAGE: &str = "usage: cargo xtask <command>
   verify --clients  with the real clients
   ci [code|clients]  the same without the tests of the short tier, which `.ci/run` has run before; or one half of it
   fix               writes: clippy's fixes, format, generated pages
+  fix pages         writes only the generated pages
   tidy              layers, owners, names and documents, in a second
   test              the short tier: the crates' own tests, conformance, a few seeds, and one test of each feature
   test --all [CRATE] [FILTER]...
@@ -89,6 +90,7 @@ fn main() -> ExitCode {
         ["ci", "code"] => verify::run(&root, &[], Share::Rest),
         ["ci", "clients"] => test::run_clients(&root),
         ["fix"] => verify::fix(&root),
+        ["fix", "pages"] => verify::write_pages(&root),
         ["tidy"] => tidy::run(&root),
         ["test", "--long", rest @ ..] => test::long::run(&root, rest),
         ["test", rest @ ..] => test::run(&root, rest),

@@ -106,6 +106,10 @@ pub(crate) fn fix(root: &Path) -> Result<(), String> {
         cargo(root, words).arguments(["--fix", "--allow-dirty", "--allow-staged"]).run()?;
     }
     cargo(root, &["fmt", "--all"]).run()?;
+    write_pages(root)
+}
+
+pub(crate) fn write_pages(root: &Path) -> Result<(), String> {
     build::product(root, &[], Warnings::Allow)?;
     pages::write(root, &Workspace::read(root)?.binary())
 }

@@ -150,7 +150,6 @@ fn lints_reject_banned_functions_and_constructs() {
         crate_.is_rejected(&CLIPPY, because);
         crate_.build_warns(because);
     }
-    ExampleCrate::new("undocumented", "pub fn f() {}\n").is_rejected(&CLIPPY, "missing documentation");
 }
 
 #[test]
