@@ -21,7 +21,6 @@ use crate::checksum::{Stated, checksum_fields, default_type, of_parts};
 use crate::condition;
 use crate::copy::unread_source;
 use crate::delete::AT_ONCE;
-use crate::error::of_ledger;
 use crate::listing::ITEMS_MAX;
 use crate::name::{self, OBJECT, PART, UPLOAD, part_version};
 use crate::record::{Head, Piece, Record, Summary};
@@ -332,8 +331,8 @@ impl Multipart {
         let mut entries = self.parts(&place, &input.upload_id, after, limit + 1).await?;
         let more = entries.len() > limit;
         entries.truncate(limit);
-        let view = self.store.view()?;
-        let part = |entry: &ObjectEntry| {
+        let mut parts = Vec::new();
+        for entry in &entries {
             let summary = Summary::parse(&entry.summary)?;
             let mut part = Part {
                 part_number: entry.version.parse().ok(),
@@ -342,15 +341,11 @@ impl Multipart {
                 last_modified: Some(summary.modified()),
                 ..Part::default()
             };
-            if has_checksums
-                && let Some(stored) =
-                    view.manifest_record(&place.repository, &entry.digest).map_err(of_ledger)?
-            {
-                checksum_fields!(write part, &Record::parse(&stored.bytes)?.head.checksums);
+            if has_checksums && let Some(record) = self.store.record(&place, &entry.digest).await? {
+                checksum_fields!(write part, &record.head.checksums);
             }
-            Ok(part)
-        };
-        let parts: Vec<Part> = entries.iter().map(part).collect::<S3Result<_>>()?;
+            parts.push(part);
+        }
         Ok(S3Response::new(ListPartsOutput {
             bucket: Some(input.bucket),
             key: Some(input.key),

@@ -190,6 +190,16 @@ impl ObjectStore {
         }
     }
 
+    /// The record of an entry of a list; `None` if it has been replaced since.
+    pub(crate) async fn record(&self, place: &Place, digest: &Digest) -> S3Result<Option<Record>> {
+        let reference = Reference::Digest(digest.clone());
+        match place.gate(&self.registry).manifest(&place.context(), &reference, ClientInfo::default()).await {
+            Ok((manifest, _)) => Ok(Some(Record::parse(&manifest.bytes)?)),
+            Err(Error::ManifestUnknown) => Ok(None),
+            Err(error) => Err(of_registry(error)),
+        }
+    }
+
     /// Writes a record, durably, in place of the one with the same class, name and version.
     pub(crate) async fn write(
         &self,
