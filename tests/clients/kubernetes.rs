@@ -103,9 +103,7 @@ fn no_request_fails_during_accounts_upgrade_and_scaling() {
         0,
         "helm package deploy/helm/dockless --app-version $VERSION --version 99.0.0 --destination $WORK",
     );
-    lab.enter(
-        &crate::guides::block(GUIDE, "Upgrade").replace("deploy/helm/dockless", "$WORK/dockless-99.0.0.tgz"),
-    );
+    lab.enter(&block(GUIDE, "Upgrade").replace("deploy/helm/dockless", "$WORK/dockless-99.0.0.tgz"));
     let images = lab.run(0, "kubectl -n registry get statefulsets,daemonsets -o jsonpath={..image}");
     assert_eq!(images, "dockless:next dockless:next");
     for (number, count) in [(1, 5), (2, 3), (1, 5)] {

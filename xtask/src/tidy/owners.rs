@@ -95,7 +95,7 @@ const USES: &[(&str, &[&str], &str)] = &[
             "app/config/src/host_name.rs",
             // These lower the cost of password hashes for simulated nodes, which no setting must be able to do.
             "core/access/src/htpasswd.rs",
-            "serve/agent/src/offline.rs",
+            "serve/agent/src/password.rs",
         ],
         ONLY_TESTS,
     ),

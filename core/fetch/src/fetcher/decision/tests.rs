@@ -127,8 +127,9 @@ fn the_next_source_is_asked_if_one_is_slower_than_usual() {
         &[
             (0, Start, &[Ask(0), WaitUntil(at(10))]),
             (10, Time, &[Ask(1), WaitUntil(at(30))]),
-            (11, Answer(0, No), &[Ask(2)]),
-            (12, Answer(2, Good), &[Cancel(1), Done(Won(2))]),
+            (11, Answer(0, No), &[WaitUntil(at(30))]),
+            (30, Time, &[Ask(2)]),
+            (31, Answer(2, Good), &[Cancel(1), Done(Won(2))]),
         ],
     );
 }
@@ -172,12 +173,16 @@ fn a_lookup_always_ends_and_asks_all_sources() {
         let count = random.below(6);
         let known_absent = random.one_in(4);
         let mut decision = Decision::new(candidates(count), known_absent);
-        let (mut now, mut input) = (Duration::ZERO, Start);
+        let mut now = Duration::ZERO;
+        let mut input = Start;
         let mut under_way: BTreeSet<usize> = BTreeSet::new();
-        let (mut promised, mut refused, mut said_no) = (BTreeSet::new(), BTreeSet::new(), known_absent);
+        let mut promised = BTreeSet::new();
+        let mut refused = BTreeSet::new();
+        let mut said_no = known_absent;
         for step in 0.. {
             assert!(step < 100, "seed {seed} does not end");
-            let (mut wait, mut done) = (None, None);
+            let mut wait = None;
+            let mut done = None;
             for output in decision.handle(now, input) {
                 assert_eq!(done, None, "seed {seed}: no action after the end");
                 match output {
