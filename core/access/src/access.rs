@@ -160,7 +160,7 @@ impl Access {
 
     /// The guard, if logins are needed now.
     pub(crate) fn guard(&self) -> Option<&Guard> {
-        self.prepared_guard.as_ref().filter(|_| self.rules.load().required)
+        if self.rules.load().required { self.prepared_guard.as_ref() } else { None }
     }
 
     /// The issuers that robots can trust.
@@ -190,7 +190,7 @@ impl Access {
 
     /// Where users can log in without a password of this node.
     pub fn provider(&self) -> Option<Arc<dyn IdentityProvider>> {
-        self.rules.load().provider.clone().filter(|_| self.accounts().is_some())
+        if self.accounts().is_some() { self.rules.load().provider.clone() } else { None }
     }
 
     /// Whether users can log in at an LDAP directory.
@@ -208,7 +208,10 @@ impl Access {
 
     /// The accounts; `None` if the node has none.
     pub fn accounts(&self) -> Option<&Accounts> {
-        self.guard().filter(|_| self.rules.load().settings.accounts).map(|guard| &guard.accounts)
+        if !self.rules.load().settings.accounts {
+            return None;
+        }
+        self.guard().map(|guard| &guard.accounts)
     }
 
     /// When this node has last accepted each user and token.
@@ -510,7 +513,8 @@ fn foreign(claims: &SharedClaims, expired: bool) -> Caller {
 /// The part of a scope that the caller is allowed; `None` if that is nothing.
 fn allowed_part(caller: &Caller, scope: &Scope) -> Option<Scope> {
     let actions: Actions = match &scope.resource {
-        Resource::Catalog => scope.actions.iter().filter(|_| caller.may_list()).collect(),
+        Resource::Catalog if caller.may_list() => scope.actions.iter().collect(),
+        Resource::Catalog => return None,
         Resource::Repository(name) => {
             scope.actions.iter().filter(|action| caller.may(name, *action)).collect()
         }

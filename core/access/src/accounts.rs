@@ -230,9 +230,12 @@ impl Accounts {
         let earlier = self.reads_begun.load(Ordering::SeqCst);
         let last_kept = self.reading.clone().lock_owned().await;
         // A read that began after this request has all that the request must see.
-        let Some(store) = self.changed_store()?.filter(|_| *last_kept <= earlier) else {
+        let Some(store) = self.changed_store()? else {
             return Ok(self.loaded());
         };
+        if *last_kept > earlier {
+            return Ok(self.loaded());
+        }
         let number = self.reads_begun.fetch_add(1, Ordering::SeqCst) + 1;
         // The lock goes along, so that a cancelled request starts no second read beside this one.
         let read = self.runtime.blocking("accounts", move || (Directory::load(&*store), last_kept)).await;
@@ -244,7 +247,7 @@ impl Accounts {
 
     /// The store, if its rows are not the loaded ones.
     fn changed_store(&self) -> std::result::Result<Option<Arc<dyn AccountStore>>, RowError> {
-        let store = self.store.get().filter(|_| self.rules.load().settings.accounts);
+        let store = if self.rules.load().settings.accounts { self.store.get() } else { None };
         let Some(store) = store else { return Ok(None) };
         let has_changed = store.revision()? != self.loaded().rows.revision;
         // A read that failed is repeated even so, which ends its problem.
@@ -467,7 +470,8 @@ impl Accounts {
 
     /// The organisations whose owner the caller is.
     pub async fn owned_organisations(&self, caller: &Caller) -> Result<Vec<String>> {
-        let (directory, user) = (self.try_current().await?, caller.user().filter(|_| !caller.is_limited()));
+        let directory = self.try_current().await?;
+        let user = if caller.is_limited() { None } else { caller.user() };
         let owned =
             directory.organisations.keys().filter(|name| user.is_some_and(|user| directory.owns(user, name)));
         Ok(owned.cloned().collect())
@@ -836,7 +840,8 @@ impl Accounts {
                     && !caller.is_administrator()
                     && !directory.rows.rows.contains_key(&key)
                 {
-                    let (owner, patterns) = (namespace_of(text), directory.public.patterns());
+                    let owner = namespace_of(text);
+                    let patterns = directory.public.patterns();
                     let own = patterns.iter().filter(|one| namespace_of(one.as_str()) == owner).count();
                     if !self.public_patterns.allows(InUse { own: own as u64, all: patterns.len() as u64 }, 1)
                     {
@@ -886,7 +891,8 @@ impl Accounts {
         if secret::id(password).is_some() {
             return invalid("a password cannot begin like a token".into());
         }
-        let (mut salt, password) = ([0; 16], password.to_owned());
+        let mut salt = [0; 16];
+        let password = password.to_owned();
         self.runtime.entropy.fill(&mut salt);
         let hash = move || bcrypt::hash_with_salt(password, crate::htpasswd::usual_cost(), salt);
         let hashed = self.runtime.blocking("password hash", hash).await;
@@ -985,7 +991,8 @@ fn check_reach(directory: &Directory, caller: &Caller, owner: &str, grants: &[Gr
 
 /// The namespaces that the grants of a robot name.
 fn reached_by(token: &Token) -> impl Iterator<Item = &str> {
-    token.grants.iter().filter(|_| token.robot).map(|grant| namespace_of(grant.repositories.as_str()))
+    let grants = if token.robot { &token.grants[..] } else { &[] };
+    grants.iter().map(|grant| namespace_of(grant.repositories.as_str()))
 }
 
 /// Whether the caller manages the owner of a token, or a namespace that a robot names.

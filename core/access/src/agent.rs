@@ -82,7 +82,8 @@ mod tests {
             password: None,
             via: None,
         };
-        let (key, token) = (TokenKey::of_seed(&[1; 32]).unwrap(), sign(&[1; 32], &claims).unwrap());
+        let key = TokenKey::of_seed(&[1; 32]).unwrap();
+        let token = sign(&[1; 32], &claims).unwrap();
         assert_eq!(TokenKey::parse(&key.to_string()), Some(key));
         assert!(key.allows_pull(&token, &name("a"), 199));
         let of_another = sign(&[2; 32], &claims).unwrap();

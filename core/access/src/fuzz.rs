@@ -93,7 +93,8 @@ pub fn records(bytes: &[u8]) {
     for (time_ms, step) in (1..).zip(steps.into_iter().chain([Step::Exchange])) {
         match step {
             Step::Write(member, key, row) if is_shared(&key) => {
-                let (writer, text) = (member % 2, (!row.is_null()).then(|| row.to_string()));
+                let writer = member % 2;
+                let text = (!row.is_null()).then(|| row.to_string());
                 let _unreadable =
                     tables[writer].write(&[(key, text)], Stamp { time_ms, writer: writer as u64 });
             }

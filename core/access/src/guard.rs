@@ -91,7 +91,8 @@ impl Guard {
         }
         // A directory ignores the case of names.
         let attempt = self.throttle.admit(address, &user.to_lowercase()).await?;
-        let (file, directory) = (self.file().await, self.accounts.current().await);
+        let file = self.file().await;
+        let directory = self.accounts.current().await;
         if let Some(ldap) = self.ldap_for(&file, &directory, user) {
             let answer = self.login_by_ldap(&ldap, user, password).await;
             match answer {
@@ -122,7 +123,7 @@ impl Guard {
                     .account(name)
                     .is_some_and(|one| one.password.is_some() && one.ldap_subject().is_none())
         });
-        self.rules.load().ldap.clone().filter(|_| !has_own_password)
+        if has_own_password { None } else { self.rules.load().ldap.clone() }
     }
 
     /// The caller with a personal token or a robot's token. `user` is the name in a login with a password.
@@ -165,7 +166,8 @@ impl Guard {
     /// Somebody who logged in before, with the token `via` if one was used, unless that would fail now.
     pub(super) async fn known(&self, user: &str, via: Option<&str>) -> Result<Caller, Refusal> {
         let postpone = self.accounts.postpone_if_unreadable();
-        let (file, mut directory) = (self.file().await, self.accounts.current().await);
+        let file = self.file().await;
+        let mut directory = self.accounts.current().await;
         let is_of_file = via.is_none() && file.hash(user).is_some();
         let to_confirm = if is_of_file { Vec::new() } else { directory.ldap_users_behind(user, via) };
         if !to_confirm.is_empty() {

@@ -96,7 +96,8 @@ fn list_or_null<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Vec<ScopeCl
 
 impl VerifyingKey {
     fn verifies(&self, algorithm: &str, signed: &str, signature: &[u8]) -> bool {
-        let (signed, rsa) = (signed.as_bytes(), &RSA_PKCS1_2048_8192_SHA256);
+        let signed = signed.as_bytes();
+        let rsa = &RSA_PKCS1_2048_8192_SHA256;
         let verified = match (self, algorithm) {
             (Self::P256(point), "ES256") => {
                 UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).verify(signed, signature)
@@ -119,7 +120,10 @@ impl TokenServer {
         service: &str,
         now: u64,
     ) -> Result<(SharedClaims, bool), Refusal> {
-        let jwt = Jwt::split(token).filter(|_| token.len() <= TOKEN_BYTES_MAX).ok_or(Refusal::Invalid)?;
+        if token.len() > TOKEN_BYTES_MAX {
+            return Err(Refusal::Invalid);
+        }
+        let jwt = Jwt::split(token).ok_or(Refusal::Invalid)?;
         let (header, signature) =
             jwt::decode::<Header>(jwt.header).zip(jwt.signature()).ok_or(Refusal::Invalid)?;
         if jwt.has_critical_header()
@@ -237,7 +241,8 @@ mod tests {
 
     #[test]
     fn forged_tokens_are_refused() {
-        let ((signer, server), (_, stranger)) = (pair(), pair());
+        let (signer, server) = pair();
+        let (_, stranger) = pair();
         let token = signer.sign(&claims()).unwrap();
         assert!(stranger.verify(&token, "other", NOW).is_err());
         let parts: Vec<&str> = token.split('.').collect();

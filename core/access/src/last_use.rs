@@ -65,7 +65,8 @@ pub struct LastUses {
 
 impl LastUses {
     pub(crate) fn note(&self, caller: &Caller, now_ms: u64) {
-        let (user, token) = (caller.user(), caller.login_token());
+        let user = caller.user();
+        let token = caller.login_token();
         let is_recent = |times: &BTreeMap<String, u64>, key: Option<&str>| {
             key.is_none_or(|key| times.get(key).is_some_and(|at_ms| at_ms.abs_diff(now_ms) < RESOLUTION_MS))
         };
@@ -92,7 +93,9 @@ impl LastUses {
 
     /// Reads the file in the directory `data` on the first call, and writes it if a time has changed.
     pub async fn synchronize(self: &Arc<Self>, runtime: &Runtime, data: &Path) {
-        let (this, disk, path) = (self.clone(), runtime.disk.clone(), data.join(FILE));
+        let this = self.clone();
+        let disk = runtime.disk.clone();
+        let path = data.join(FILE);
         if let Ok(Err(error)) =
             runtime.blocking("last use of accounts", move || this.exchange(&*disk, path)).await
         {

@@ -182,8 +182,10 @@ impl Ldap {
         if self.failed_at.lock().is_some_and(|at| clock.monotonic() < at + OUTAGE_HOLDS) {
             return Err(Refusal::Unavailable(OUTAGE));
         }
-        let (first, count) = (self.preferred.load(Ordering::Relaxed), self.servers.len());
-        let (mut causes, mut is_outage) = (Vec::new(), true);
+        let first = self.preferred.load(Ordering::Relaxed);
+        let count = self.servers.len();
+        let mut causes = Vec::new();
+        let mut is_outage = true;
         for position in (first..first + count).map(|position| position % count) {
             let server = &self.servers[position];
             // The library panics on responses that break the protocol.

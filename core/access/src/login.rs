@@ -65,7 +65,8 @@ impl Logins {
         if self.remembers(&key) {
             return Ok(true);
         }
-        let (hash, password) = (hash.to_owned(), password.to_owned());
+        let hash = hash.to_owned();
+        let password = password.to_owned();
         let compare = move || {
             // Released when the check is over, not when the client disconnects. Otherwise clients that disconnect at
             // once could start any number of checks.

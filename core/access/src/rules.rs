@@ -66,7 +66,7 @@ impl AccessRules {
     /// Lets the people of an LDAP directory log in, if there are accounts.
     #[must_use]
     pub fn with_ldap(self, ldap: Option<Arc<Ldap>>) -> Self {
-        Self { ldap: ldap.filter(|_| self.settings.accounts), ..self }
+        Self { ldap: if self.settings.accounts { ldap } else { None }, ..self }
     }
 
     /// What the groups of a user mean: each source of identities has its own settings.

@@ -42,7 +42,10 @@ fn decode(bytes: &[u8]) -> Result<String, NotText> {
     let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, odd) = rest.as_chunks();
         let text = String::from_utf16(&pairs.iter().map(|pair| unit(*pair)).collect::<Vec<_>>());
-        text.ok().filter(|_| odd.is_empty()).ok_or(NotText { line: 1 })
+        match text {
+            Ok(text) if odd.is_empty() => Ok(text),
+            _ => Err(NotText { line: 1 }),
+        }
     };
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => return utf16(rest, u16::from_le_bytes),
@@ -111,7 +114,9 @@ impl SecretSource {
         if let Some(path) = &self.path
             && self.is_due(runtime.clock.monotonic())
         {
-            let (this, within, path) = (self.clone(), runtime.clone(), path.clone());
+            let this = self.clone();
+            let within = runtime.clone();
+            let path = path.clone();
             // Fails only while the node is stopping.
             let _ = runtime.blocking("secret file", move || this.refresh(&within, &path)).await;
         }
@@ -158,7 +163,8 @@ mod tests {
     use super::*;
 
     fn open(simulation: &Simulation, bytes: &[u8]) -> io::Result<SecretSource> {
-        let (disk, path) = (simulation.disk(), Path::new("/secret"));
+        let disk = simulation.disk();
+        let path = Path::new("/secret");
         write_file_durable(&*disk, path, bytes, true).unwrap();
         SecretSource::open(&*disk, path)
     }

@@ -285,7 +285,8 @@ fn an_expired_token_may_only_finish_the_upload_it_started() {
     let token = fixture.token(&alice, "repository:team/a:pull,push").token;
     let narrow = fixture.token(&alice, "repository:team/a:pull").token;
     let begun = upload(&fixture, "alice", "team/a");
-    let (of_bob, elsewhere) = (upload(&fixture, "bob", "team/a"), upload(&fixture, "alice", "team/b"));
+    let of_bob = upload(&fixture, "bob", "team/a");
+    let elsewhere = upload(&fixture, "alice", "team/b");
     fixture.simulation.run_for(Duration::from_secs(3600));
     let after = upload(&fixture, "alice", "team/a");
     let show = |token: &str| {
@@ -437,7 +438,8 @@ fn credentials_are_never_shown() {
 #[test]
 fn sources_learn_who_may_pull_by_the_rules_alone() {
     let guarded = Fixture::new(rules()).access;
-    let (open, users) = (Access::anonymous(), Fixture::new(Vec::new()).access);
+    let open = Access::anonymous();
+    let users = Fixture::new(Vec::new()).access;
     assert!(guarded.has_rules() && !open.has_rules() && !users.has_rules());
     let alice = Principal::User("alice".into());
     for (principal, repository, expected) in [
@@ -458,7 +460,8 @@ fn exchanging_a_token_never_extends_its_lifetime() {
     let fixture = Fixture::with(Fixture::new(rules()).simulation, rules(), KEY, settings);
     let redeem = |token: &str| fixture.simulation.block_on(fixture.access.redeem(token));
     let alice = fixture.login("alice", "secret").unwrap();
-    let (access, refresh) = (fixture.token(&alice, "").token, fixture.access.issue_refresh(&alice).unwrap());
+    let access = fixture.token(&alice, "").token;
+    let refresh = fixture.access.issue_refresh(&alice).unwrap();
     fixture.simulation.run_for(Duration::from_secs(800));
     assert_eq!(fixture.token(&fixture.bearer(&access).unwrap(), "").expires_in, 100);
     assert_eq!(fixture.token(&redeem(&refresh).unwrap(), "").expires_in, 200);
@@ -470,7 +473,8 @@ fn exchanging_a_token_never_extends_its_lifetime() {
 
 #[test]
 fn a_token_of_a_node_with_other_salts_counts_until_the_file_changes() {
-    let (here, there) = (Fixture::new(rules()), Fixture::new(rules()));
+    let here = Fixture::new(rules());
+    let there = Fixture::new(rules());
     write(&there.simulation, &format!("alice:{}", bcrypt::hash_with_salt("secret", 4, [8; 16]).unwrap()));
     here.simulation.run_for(Duration::from_secs(3));
     there.simulation.run_for(Duration::from_secs(3));
@@ -484,7 +488,8 @@ fn a_token_of_a_node_with_other_salts_counts_until_the_file_changes() {
 #[test]
 fn a_foreign_token_proves_only_its_scopes() {
     let caller = Caller::with_push_token("alice", "own", 0, u64::MAX, false);
-    let (own, other) = ("own".parse().unwrap(), "other".parse().unwrap());
+    let own = "own".parse().unwrap();
+    let other = "other".parse().unwrap();
     assert!(caller.has_permission(&own, Action::Push));
     assert!(caller.is_entitled(&other, Action::Push) && !caller.has_permission(&other, Action::Push));
 }

@@ -66,7 +66,9 @@ impl Throttle {
         let of_user = self.wait(self.users.get_or_insert_with(&key, 0, Queue::default)).await?;
         let mut charged = Vec::new();
         // A user who has logged in from here before does not wait for the failures of other names.
-        if let Some(address) = address.filter(|_| !of_user.has_succeeded) {
+        if let Some(address) = address
+            && !of_user.has_succeeded
+        {
             let of_address =
                 self.wait(self.addresses.get_or_insert_with(&address, 0, Queue::default)).await?;
             charged.push(self.charge(of_address, FREE_PER_ADDRESS));
@@ -95,7 +97,8 @@ impl Throttle {
         mut history: OwnedMutexGuard<History>,
         free: u32,
     ) -> (OwnedMutexGuard<History>, History) {
-        let (before, now) = (*history, self.clock.monotonic());
+        let before = *history;
+        let now = self.clock.monotonic();
         history.failures =
             if now < before.next + FORGET_AFTER { before.failures.saturating_add(1) } else { 1 };
         history.next =

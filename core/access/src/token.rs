@@ -105,7 +105,10 @@ impl Signer {
     /// The key for new tokens.
     fn current(&self) -> Hmac<Sha256> {
         let shared = self.shared.read();
-        shared.accepted.first().filter(|_| shared.signs).unwrap_or(&self.mac).clone()
+        match shared.accepted.first() {
+            Some(first) if shared.signs => first.clone(),
+            _ => self.mac.clone(),
+        }
     }
 
     /// Signs the claims; `None` if the token would be longer than [`TOKEN_BYTES_MAX`].

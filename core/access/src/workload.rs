@@ -121,9 +121,10 @@ impl Guard {
     ) -> BoxFuture<'a, Result<Caller, Refusal>> {
         Box::pin(async move {
             let unreadable = || Refusal::Workload("it cannot be read, or lacks `iss`, `aud` or `exp`");
-            let jwt = Jwt::split(token.trim_end())
-                .filter(|_| token.len() <= TOKEN_BYTES_MAX)
-                .ok_or_else(unreadable)?;
+            if token.len() > TOKEN_BYTES_MAX {
+                return Err(unreadable());
+            }
+            let jwt = Jwt::split(token.trim_end()).ok_or_else(unreadable)?;
             let validity: Validity = jwt::decode(jwt.claims).ok_or_else(unreadable)?;
             let claims: Map<String, Value> = jwt::decode(jwt.claims).ok_or_else(unreadable)?;
             let directory = self.accounts.current().await;

@@ -143,15 +143,19 @@ impl Authors {
 
     /// The author of the change with this number in a command. If that was applied just now, it is waited for.
     pub async fn of_change(&self, command: &CommandChanges, number: usize) -> Result<Author, Error> {
-        let (clock, wanted) = (&self.local.runtime.clock, Wanted::of_command(command).nth(number));
+        let clock = &self.local.runtime.clock;
+        let wanted = Wanted::of_command(command).nth(number);
         let Some(wanted) = wanted else { return Ok(Author::default()) };
         let is_cluster = self.holders.jobs.workers().topology == Topology::Cluster;
         let age = Duration::from_millis(clock.unix_ms().saturating_sub(command.time_ms.unwrap_or(0)));
         let until =
             clock.monotonic() + if is_cluster { REPLICATED_WITHIN } else { NOTED_WITHIN }.saturating_sub(age);
         loop {
-            let request =
-                self.local.unsaved_authors.request(command.index).filter(|_| wanted.member.is_none());
+            let request = if wanted.member.is_none() {
+                self.local.unsaved_authors.request(command.index)
+            } else {
+                None
+            };
             let found = self.find(std::slice::from_ref(&wanted)).await?;
             let user = wanted.pick(&found).map(|(_, user)| user.clone());
             if user.is_some() || request.is_some() || wanted.member.is_some() || clock.monotonic() >= until {
@@ -167,7 +171,7 @@ impl Authors {
             let view = self.local.view()?;
             let own = view.member()?.map(|member| member.node);
             for change in &changes {
-                let name = change.tag.clone().map(Reference::Tag).filter(|_| own.is_some());
+                let name = if own.is_some() { change.tag.clone().map(Reference::Tag) } else { None };
                 let last = name.map(|name| view.change(&change.repository, &name)).transpose()?.flatten();
                 let member = last.map(|last| last.stamp.node).filter(|node| Some(*node) != own);
                 wanted.push(Wanted {
@@ -193,7 +197,8 @@ impl Authors {
 
     async fn read(&self, keys: BTreeSet<Key>) -> Result<BTreeMap<Key, Entries>, Error> {
         // In this order, no row is missed that is saved meanwhile.
-        let (unsaved, view) = (self.local.unsaved_authors.list(), self.local.view()?);
+        let unsaved = self.local.unsaved_authors.list();
+        let view = self.local.view()?;
         self.local.runtime.blocking("read authors", move || rows::read(&view, &keys, &unsaved)).await?
     }
 
@@ -221,12 +226,15 @@ impl Authors {
         &self,
         by_member: BTreeMap<String, Vec<&'a Key>>,
     ) -> (BTreeMap<Key, Entries>, Vec<&'a Key>) {
-        let (mut found, mut unanswered) = (BTreeMap::new(), Vec::new());
+        let mut found = BTreeMap::new();
+        let mut unanswered = Vec::new();
         if by_member.is_empty() {
             return (found, unanswered);
         }
-        let (jobs, within) = (&self.holders.jobs, (&*self.local.runtime.clock, ANSWER_WITHIN));
-        let (others, mut asking) = (jobs.workers().others, Vec::new());
+        let jobs = &self.holders.jobs;
+        let within = (&*self.local.runtime.clock, ANSWER_WITHIN);
+        let others = jobs.workers().others;
+        let mut asking = Vec::new();
         for (member, keys) in &by_member {
             let worker = others.iter().find(|one| one.id == *member);
             asking.extend(keys.chunks(KEYS_MAX).map(|keys| async move {
@@ -254,12 +262,13 @@ impl Authors {
 
     /// Writes the users of this node's latest commands.
     pub async fn save(&self) -> Result<(), Error> {
-        let (unsaved, view) = (self.local.unsaved_authors.list(), self.local.view()?);
+        let unsaved = self.local.unsaved_authors.list();
+        let view = self.local.view()?;
         if unsaved.is_empty() {
             return Ok(());
         }
-        let (commands, read) =
-            (Vec::from_iter(unsaved.keys().copied()), move || rows::of_unsaved(&view, &unsaved));
+        let commands = Vec::from_iter(unsaved.keys().copied());
+        let read = move || rows::of_unsaved(&view, &unsaved);
         rows::write(&self.local, self.local.runtime.blocking("read authors", read).await??).await?;
         self.local.unsaved_authors.remove(&commands);
         Ok(())

@@ -112,7 +112,8 @@ impl Classifier {
         };
         let Some(rest) = bytes_left.checked_sub(content.size) else { return Ok(false) };
         *bytes_left = rest;
-        let (mut offset, mut is_text) = (0, true);
+        let mut offset = 0;
+        let mut is_text = true;
         while is_text && offset < content.size {
             let bytes = content.read(offset).await?;
             is_text = bytes.iter().all(|byte| *byte >= b' ' || byte.is_ascii_whitespace());

@@ -29,9 +29,11 @@ impl Holders {
 
     /// The ids of all other members that keep images of a repository.
     pub async fn others(&self, repository: &RepositoryName) -> Vec<String> {
-        match self.fetcher.names.0.as_ref().filter(|_| !self.fetcher.sources.is_mirrored(repository)) {
-            Some(names) => names.replica_holders(repository).await.iter().map(ToString::to_string).collect(),
-            None => Vec::new(),
+        match &self.fetcher.names.0 {
+            Some(names) if !self.fetcher.sources.is_mirrored(repository) => {
+                names.replica_holders(repository).await.iter().map(ToString::to_string).collect()
+            }
+            _ => Vec::new(),
         }
     }
 

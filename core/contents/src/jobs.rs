@@ -230,7 +230,8 @@ impl Jobs {
     #[must_use]
     pub fn workers(&self) -> Workers {
         let mut workers = self.peers().find_map(|peers| peers.workers()).unwrap_or_else(|| {
-            let (id, rank) = (String::new(), Rank::Leader);
+            let id = String::new();
+            let rank = Rank::Leader;
             let own =
                 Worker { name: id.clone(), id, rank, is_reachable: true, shares_state: false, offers: None };
             Workers { topology: Topology::Alone, own, others: Vec::new(), is_settled: true }

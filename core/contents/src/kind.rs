@@ -94,9 +94,9 @@ impl Category {
         let own = of(&manifest.bytes);
         // An index is what its first entry is.
         let mut entries = manifest.facts.references.iter().filter(|one| one.kind == ReferenceKind::Manifest);
-        Ok(Some(match entries.next().filter(|_| own == Self::Image) {
-            Some(entry) => read(&entry.digest)?.map_or(own, |first| of(&first.bytes)),
-            None => own,
+        Ok(Some(match entries.next() {
+            Some(entry) if own == Self::Image => read(&entry.digest)?.map_or(own, |first| of(&first.bytes)),
+            _ => own,
         }))
     }
 }

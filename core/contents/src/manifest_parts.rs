@@ -125,6 +125,9 @@ fn is_manifest(entry: &Descriptor) -> bool {
 
 /// How the key of an encrypted layer is wrapped, such as `jwe`; empty for a plain layer.
 pub fn key_schemes(layer: &Descriptor) -> Vec<&str> {
-    let names = layer.annotations.iter().flatten().filter(|_| layer.media_type.ends_with("+encrypted"));
+    if !layer.media_type.ends_with("+encrypted") {
+        return Vec::new();
+    }
+    let names = layer.annotations.iter().flatten();
     names.filter_map(|(name, _)| name.strip_prefix("org.opencontainers.image.enc.keys.")).collect()
 }

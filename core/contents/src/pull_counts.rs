@@ -115,7 +115,8 @@ impl PullCounts {
     /// Reads the file on the first call, and writes it if a count has changed.
     pub async fn synchronize(self: &Arc<Self>, runtime: &Runtime) {
         if self.path.is_some() {
-            let (this, disk) = (self.clone(), runtime.disk.clone());
+            let this = self.clone();
+            let disk = runtime.disk.clone();
             if let Ok(Err(error)) = runtime.blocking("pull counts", move || this.exchange(&*disk)).await {
                 tracing::warn!(%error, "reading or writing `{FILE}` failed; pull counts may be lost at a restart");
             }
@@ -150,7 +151,8 @@ impl PullCounts {
 
 fn parse(line: &str) -> Option<((RepositoryName, Option<Digest>), u64, u64)> {
     let mut words = line.split(' ');
-    let (count, at_ms) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+    let count = words.next()?.parse().ok()?;
+    let at_ms = words.next()?.parse().ok()?;
     Some(((words.next()?.parse().ok()?, words.next().map(str::parse).transpose().ok()?), count, at_ms))
 }
 

@@ -132,14 +132,16 @@ type ByPlace = Family<[(&'static str, String); 1], Counter>;
 impl Place {
     fn new(label: &str, [pulls, bytes]: &[ByPlace; 2]) -> Arc<Self> {
         let labels = [("source", label.to_owned())];
-        let (pulls, bytes) = (pulls.get_or_create(&labels).clone(), bytes.get_or_create(&labels).clone());
+        let pulls = pulls.get_or_create(&labels).clone();
+        let bytes = bytes.get_or_create(&labels).clone();
         Arc::new(Self { label: label.into(), pulls, bytes })
     }
 }
 
 impl Pulls {
     pub(crate) fn new(sources: &[String], metrics: &MetricRegistry) -> Self {
-        let (pulls, bytes) = (ByPlace::default(), ByPlace::default());
+        let pulls = ByPlace::default();
+        let bytes = ByPlace::default();
         metrics.register("pulls", "Manifests and blobs pulled, by where they came from", pulls.clone());
         metrics.register(
             "pulls_bytes",
@@ -181,7 +183,8 @@ impl Pulls {
         place.pulls.inc();
         place.bytes.inc_by(bytes);
         let took = runtime.clock.monotonic().saturating_sub(began);
-        let (repository, from) = (&context.repository, sender.as_ref().unwrap_or(&place.label));
+        let repository = &context.repository;
+        let from = sender.as_ref().unwrap_or(&place.label);
         let (kind, tag) = match &content {
             PulledContent::Manifest(tag) => ("manifest", tag.as_ref().map(Tag::as_str)),
             PulledContent::Blob => ("blob", None),

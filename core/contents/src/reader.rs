@@ -88,8 +88,9 @@ impl Reader {
     ) -> Delivery {
         self.local.statistics.pull(Content::Manifest);
         let tag = if let Reference::Tag(tag) = reference { Some(tag.clone()) } else { None };
-        let (content, digest, bytes) =
-            (PulledContent::Manifest(tag), &manifest.digest, manifest.bytes.len() as u64);
+        let content = PulledContent::Manifest(tag);
+        let digest = &manifest.digest;
+        let bytes = manifest.bytes.len() as u64;
         let pull = NewPull { context, client, began, origin, sender: None, content, digest, bytes };
         self.pulls.record(&self.local.runtime, pull)
     }
@@ -107,7 +108,8 @@ impl Reader {
             matches!(origin, Origin::Source(source) if self.fetcher.sources.is_member(source));
         self.read_ahead.continue_pull(context, client.address, digest, is_from_member);
         self.local.statistics.pull(Content::Blob);
-        let (content, bytes) = (PulledContent::Blob, blob.size);
+        let content = PulledContent::Blob;
+        let bytes = blob.size;
         let pull = NewPull { context, client, began, origin, sender, content, digest, bytes };
         Ok((blob, self.pulls.record(&self.local.runtime, pull)))
     }
@@ -120,8 +122,8 @@ impl Reader {
     ) -> Result<(BlobContent, Origin, Option<Arc<str>>), Error> {
         match self.local.blob(&context.repository, digest).await {
             Err(Error::BlobUnknown) => {
-                let (name, found) =
-                    (Reference::Digest(digest.clone()), self.fetcher.blob(context, digest).await);
+                let name = Reference::Digest(digest.clone());
+                let found = self.fetcher.blob(context, digest).await;
                 let won = self.fetcher.unless_unreachable(&context.repository, Some(&name), found).await?;
                 Ok((won.content, self.fetcher.sources.origin_of_blob(won.source), won.from))
             }
@@ -136,7 +138,8 @@ impl Reader {
         context: &RequestContext,
         digest: &Digest,
     ) -> Result<(), Error> {
-        let (repository, name) = (&context.repository, Reference::Digest(digest.clone()));
+        let repository = &context.repository;
+        let name = Reference::Digest(digest.clone());
         if self.fetcher.names.0.is_none() || self.local.view()?.manifest_head(repository, digest)?.is_some() {
             return Ok(());
         }
@@ -229,7 +232,8 @@ impl Reader {
         context: &RequestContext,
         reference: &Reference,
     ) -> Result<Manifest, Error> {
-        let (began, client) = (self.local.runtime.clock.monotonic(), ClientInfo::default());
+        let began = self.local.runtime.clock.monotonic();
+        let client = ClientInfo::default();
         let (manifest, origin) = self.fetcher.find_manifest(context, reference).await?;
         self.note_pull(context, reference, &manifest, origin, &client).await;
         self.record_manifest(context, reference, &manifest, origin, client, began);

@@ -76,8 +76,10 @@ impl Views {
         scans: Vec<ScanScope>,
         metrics: &MetricRegistry,
     ) -> Self {
-        let (local, jobs) = (&fetcher.local, Arc::<Jobs>::default());
-        let (runtime, pull_counts) = (&local.runtime, Arc::new(PullCounts::new(&local.settings)));
+        let local = &fetcher.local;
+        let jobs = Arc::<Jobs>::default();
+        let runtime = &local.runtime;
+        let pull_counts = Arc::new(PullCounts::new(&local.settings));
         runtime.spawn(
             "save pull counts",
             pull_counts::run(pull_counts.clone(), runtime.clone(), local.stopping()),
@@ -104,7 +106,8 @@ impl Views {
 
     /// The views with the sources of `fetcher`. Each part uses only those before it.
     pub fn new(shared: Arc<SharedViews>, fetcher: &Arc<Fetcher>, metrics: &MetricRegistry) -> Self {
-        let (local, jobs) = (&fetcher.local, shared.jobs.clone());
+        let local = &fetcher.local;
+        let jobs = shared.jobs.clone();
         let pulls = Arc::new(Pulls::new(&fetcher.sources.labels(), metrics));
         let unconfirmed = Arc::new(UnconfirmedAnswers::new(local.runtime.clock.clone(), metrics));
         let mirror = Arc::new(Mirror::new(fetcher.clone()));

@@ -81,7 +81,9 @@ mod tests {
 
     /// The limits of the attempts in seconds, if each of them runs into its limit.
     fn limits(is_connected: bool) -> Vec<u64> {
-        let (attempts, mut now, mut limits) = (Attempts::default(), Duration::ZERO, Vec::new());
+        let attempts = Attempts::default();
+        let mut now = Duration::ZERO;
+        let mut limits = Vec::new();
         loop {
             limits.push(attempts.limit().as_secs());
             now += attempts.limit();

@@ -69,7 +69,8 @@ impl ImageCompressor {
     }
 
     fn learn_layers(&self, image: &EngineImage, earlier: &Digest) -> Option<()> {
-        let (local, repository) = (&self.fetcher.local, &image.context.repository);
+        let local = &self.fetcher.local;
+        let repository = &image.context.repository;
         let record = local.view().ok()?.manifest_record(repository, earlier).ok()??;
         let manifest: ImageManifest = serde_json::from_slice(&record.bytes).ok()?;
         for layer in manifest.layers {
@@ -115,9 +116,12 @@ impl ImageCompressor {
         compress: bool,
     ) -> BoxFuture<'static, Result<Option<Descriptor>, Error>> {
         let key = (image.context.repository.clone(), blob.digest.clone());
-        let (this, image, blob) = (self.clone(), image.clone(), blob.clone());
+        let this = self.clone();
+        let image = image.clone();
+        let blob = blob.clone();
         let store = async move {
-            let (local, repository) = (&this.fetcher.local, &image.context.repository);
+            let local = &this.fetcher.local;
+            let repository = &image.context.repository;
             let known = if compress { this.compressed.get(&blob.digest) } else { Some(blob.clone()) };
             if let Some(known) = known
                 && local.confirmed_size(repository, &known.digest).await.is_ok()
@@ -188,7 +192,8 @@ async fn write(
     digest: &Digest,
     compress: bool,
 ) -> Result<(), Error> {
-    let (mut writer, mut parts) = (local.blobs.append(id, Some(0)).await?, bytes_of(blob, digest.clone()));
+    let mut writer = local.blobs.append(id, Some(0)).await?;
+    let mut parts = bytes_of(blob, digest.clone());
     let mut encoder = compress.then(|| GzEncoder::new(Vec::new(), LEVEL));
     let failed = |error: std::io::Error| StoreError::Io(error.to_string());
     while let Some(mut part) = parts.try_next().await.map_err(unreadable)? {

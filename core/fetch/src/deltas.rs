@@ -151,18 +151,21 @@ pub struct Deltas {
 impl Deltas {
     /// Starts to trim the cache.
     pub(crate) fn start(local: Arc<LocalStorage>, metrics: &MetricRegistry) -> Arc<Self> {
-        let (runtime, data) = (&local.runtime, local.settings.data_directory.as_ref());
+        let runtime = &local.runtime;
+        let data = local.settings.data_directory.as_ref();
         let cache = data.map(|data| DeltaCache::new(runtime.clone(), data.join("deltas")));
         if let Some(cache) = &cache {
             runtime.budget.register(Arc::<DeltaCache>::downgrade(cache));
             runtime
                 .spawn("trim deltas", cache::trim(Arc::downgrade(&local), cache.clone(), local.stopping()));
         }
-        let (saved_bytes, events) = (Counter::default(), Family::default());
+        let saved_bytes = Counter::default();
+        let events = Family::default();
         metrics.register("deltas", "Deltas between layers, by what became of them", events.clone());
         let help = "Bytes of layers that this node did not have to receive or push thanks to deltas";
         metrics.register("delta_saved_bytes", help, saved_bytes.clone());
-        let (maker, rebuilds) = (Maker::new(), Semaphore::new(REBUILDS_MAX));
+        let maker = Maker::new();
+        let rebuilds = Semaphore::new(REBUILDS_MAX);
         let (unsupported, links, expected, savings) = Default::default();
         Arc::new(Self {
             local,
@@ -205,7 +208,8 @@ impl Deltas {
 
     /// Notes that a layer may arrive as a delta, until the result is dropped. Other nodes then wait for that delta.
     pub(crate) fn expect(&self, repository: &RepositoryName, digest: &Digest) -> Arc<Layer> {
-        let (layer, mut expected) = (Arc::new((repository.clone(), digest.clone())), self.expected.lock());
+        let layer = Arc::new((repository.clone(), digest.clone()));
+        let mut expected = self.expected.lock();
         expected.retain(|layer| layer.strong_count() > 0);
         expected.push(Arc::downgrade(&layer));
         layer
@@ -235,7 +239,8 @@ impl Deltas {
 async fn read_ranges(blob: &Blob, ranges: &[Range<u64>]) -> Result<Vec<u8>, StoreError> {
     let mut bytes = window_buffer();
     for range in ranges {
-        let (mut offset, end) = (range.start, range.end.min(blob.size));
+        let mut offset = range.start;
+        let end = range.end.min(blob.size);
         blob.will_read(offset.min(end)..end);
         while offset < end {
             let part = blob.read(offset, (end - offset) as usize).await?;

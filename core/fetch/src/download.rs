@@ -292,7 +292,9 @@ impl Download {
 
     /// Sets [`Download::served`], unless some of the bytes that clients may have read cannot be read again.
     pub(crate) async fn hash_served(self: &Arc<Self>, algorithm: Algorithm) {
-        let (blob, mut hasher, mut offset) = (self.read(), Hasher::new(algorithm), 0);
+        let blob = self.read();
+        let mut hasher = Hasher::new(algorithm);
+        let mut offset = 0;
         let bytes = {
             let state = self.state.lock();
             if state.received() < state.file_bytes {

@@ -99,8 +99,8 @@ impl Deletion {
     #[must_use]
     pub fn to_header(&self) -> String {
         let word = |is_set, word| if is_set { word } else { "" };
-        let (retention, guessed) =
-            (word(self.has_retention, " retention"), word(self.is_guessed, " guessed"));
+        let retention = word(self.has_retention, " retention");
+        let guessed = word(self.is_guessed, " guessed");
         format!("{} {}{retention}{guessed}", self.digest, self.at_ms)
     }
 
@@ -108,7 +108,8 @@ impl Deletion {
     #[must_use]
     pub fn from_header(text: &str) -> Option<Self> {
         let mut words = text.split(' ');
-        let (digest, at_ms) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+        let digest = words.next()?.parse().ok()?;
+        let at_ms = words.next()?.parse().ok()?;
         let has = |wanted| words.clone().any(|word| word == wanted);
         Some(Self { digest, at_ms, has_retention: has("retention"), is_guessed: has("guessed") })
     }

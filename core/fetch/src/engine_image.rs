@@ -37,7 +37,8 @@ impl EngineImage {
         context: &RequestContext,
         tag: &Tag,
     ) -> Result<Option<Self>, SourceError> {
-        let (mut images, mut failure) = (Vec::new(), None);
+        let mut images = Vec::new();
+        let mut failure = None;
         for engine in engines {
             match Self::find(engine, context, tag).await {
                 Ok(image) => images.extend(image),

@@ -194,7 +194,8 @@ impl Fetcher {
         key: &LookupKey,
         ask: &Ask<T>,
     ) -> BoxFuture<'static, Result<Won<T>, LookupError>> {
-        let (local, sources) = (self.local.clone(), self.sources.all());
+        let local = self.local.clone();
+        let sources = self.sources.all();
         Box::pin(RunningLookup::run(local, self.downloads.clone(), sources, key.clone(), ask.clone()))
     }
 }

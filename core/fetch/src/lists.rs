@@ -79,7 +79,8 @@ impl SourceLists {
 
     /// Like [`SourceLists::tags`]. A client that `continues` with a later page gets the list that was read for its first.
     pub async fn paged_tags(&self, context: &RequestContext, continues: bool) -> Result<Arc<[Tag]>, Error> {
-        let (clock, kept) = (&self.local.runtime.clock, &self.tag_lists);
+        let clock = &self.local.runtime.clock;
+        let kept = &self.tag_lists;
         if continues
             && let Some((read_at, tags)) = kept.get(context)
             && clock.monotonic() < read_at + PAGING_MAX
@@ -130,7 +131,9 @@ impl SourceLists {
         last: Option<&str>,
         limit: usize,
     ) -> Page<RepositoryName> {
-        let (sources, mut all, mut unpaged) = (self.sources.all(), Page::default(), Vec::new());
+        let sources = self.sources.all();
+        let mut all = Page::default();
+        let mut unpaged = Vec::new();
         for tracked in sources.iter().filter(|tracked| asked(tracked.traits.kind)) {
             match tracked.source.page_of_repositories(principal, last, limit).await {
                 Some(page) => {
@@ -150,7 +153,8 @@ impl SourceLists {
     pub async fn catalogs(&self, prefix: &str) -> Vec<(String, Result<Vec<RepositoryName>, SourceError>)> {
         let mut catalogs = Vec::new();
         for tracked in self.sources.all().iter() {
-            let (label, own) = (tracked.traits.label.as_str(), format!("{}/", tracked.traits.label));
+            let label = tracked.traits.label.as_str();
+            let own = format!("{}/", tracked.traits.label);
             if let Some(upstream) = tracked.source.upstream()
                 && (own.starts_with(prefix) || prefix.starts_with(&own))
             {
@@ -162,7 +166,8 @@ impl SourceLists {
 
     /// The repositories that other members of the swarm offer to everybody, and whose names begin with `prefix`.
     pub async fn repositories_of_members(&self, prefix: &str) -> Vec<RepositoryName> {
-        let (sources, mut all) = (self.sources.all(), Vec::new());
+        let sources = self.sources.all();
+        let mut all = Vec::new();
         for tracked in sources.iter().filter(|tracked| tracked.traits.kind == SourceKind::Member) {
             let mut next = Some(prefix.to_owned());
             while let Some(last) = next {

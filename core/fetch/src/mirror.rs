@@ -146,7 +146,9 @@ impl Mirror {
         Box::pin(async move {
             let clock = &self.fetcher.local.runtime.clock;
             let begin = || {
-                let (this, repository, tag) = (self.clone(), key.context.repository.clone(), tag.clone());
+                let this = self.clone();
+                let repository = key.context.repository.clone();
+                let tag = tag.clone();
                 let began = clock.monotonic();
                 Box::pin(async move { Ok((this.check_tag(&repository, &tag).await, began)) }) as _
             };
@@ -309,7 +311,8 @@ impl Mirror {
         digest: Digest,
     ) -> Result<(), Error> {
         if self.fetcher.local.view()?.tag(repository, tag)?.as_ref() != Some(&digest) {
-            let (repository, tag) = (repository.clone(), tag.clone());
+            let repository = repository.clone();
+            let tag = tag.clone();
             // Only the upstream registry decides whether its tags move.
             self.fetcher
                 .local

@@ -90,7 +90,8 @@ impl ReadAhead {
         }
         let Some(layers) = &mut pull.layers else { return };
         for digest in next_layers(layers, digest) {
-            let (this, context) = (self.clone(), context.clone());
+            let this = self.clone();
+            let context = context.clone();
             self.fetcher.local.runtime.spawn("read ahead", async move {
                 if let Err(error) = this.fetch_ahead(&context, &digest).await {
                     tracing::debug!(%digest, %error, "reading ahead a layer failed; it is fetched when a client requests it");

@@ -50,8 +50,8 @@ impl Visibilities {
     }
 
     pub(crate) fn new(local: Arc<LocalStorage>, sources: Arc<Sources>) -> Self {
-        let (known, background) =
-            (ArcSwap::from_pointee(Lru::new(REPOSITORIES_MAX)), Arc::new(Semaphore::new(BACKGROUND_MAX)));
+        let known = ArcSwap::from_pointee(Lru::new(REPOSITORIES_MAX));
+        let background = Arc::new(Semaphore::new(BACKGROUND_MAX));
         Self { local, sources, known, under_way: SingleFlight::default(), background }
     }
 
@@ -70,7 +70,8 @@ impl Visibilities {
             return false;
         }
         if let Ok(permit) = self.background.clone().try_acquire_owned() {
-            let (this, repository) = (self.clone(), repository.clone());
+            let this = self.clone();
+            let repository = repository.clone();
             self.local.runtime.spawn("visibility of a copy", async move {
                 this.check(&repository, None).await;
                 drop(permit);
@@ -81,7 +82,8 @@ impl Visibilities {
 
     pub async fn check(self: &Arc<Self>, repository: &RepositoryName, new: Option<&Digest>) {
         let Some(manifest) = self.manifest_to_check(repository, new) else { return };
-        let (this, name) = (self.clone(), repository.clone());
+        let this = self.clone();
+        let name = repository.clone();
         let check = async move {
             let Some(source) = this.upstream_with_credentials(&name) else { return };
             let Some(upstream) = source.upstream() else { return };

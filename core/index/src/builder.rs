@@ -182,7 +182,8 @@ impl Builder {
         if self.codec.is_none() {
             self.begin()?;
         }
-        let (mut spans, mut has_several_members) = (self.spans, false);
+        let mut spans = self.spans;
+        let mut has_several_members = false;
         let is_complete = match self.codec {
             Some(Codec::Blocks(inflater, checkpoint)) => {
                 spans.close_blocks(&inflater, checkpoint, &self.pending)?;

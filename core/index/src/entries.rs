@@ -41,7 +41,8 @@ pub(crate) struct Collector {
 impl Collector {
     pub(crate) fn new() -> Result<Self, IndexError> {
         let table = zstd::Encoder::new(Vec::new(), 3).map_err(|error| refused(error.to_string()))?;
-        let (reader, extensions) = (Reader::new(LIMITS), Extensions::default());
+        let reader = Reader::new(LIMITS);
+        let extensions = Extensions::default();
         Ok(Self { reader, extensions, table, table_bytes: 0, count: 0, position: 0 })
     }
 

@@ -42,7 +42,8 @@ pub struct Metadata {
 /// If the tree has more layers.
 pub fn write(tree: &Tree, tar_sizes: &[u64]) -> Result<Metadata, IndexError> {
     let inodes = tree.inodes();
-    let (mut positions, mut end) = (Vec::with_capacity(inodes.len()), INODES_START);
+    let mut positions = Vec::with_capacity(inodes.len());
+    let mut end = INODES_START;
     for inode in inodes {
         // Older kernels read an inode's fields from one block.
         if end % BLOCK_BYTES + INODE_BYTES > BLOCK_BYTES {
@@ -66,7 +67,8 @@ pub fn write(tree: &Tree, tar_sizes: &[u64]) -> Result<Metadata, IndexError> {
     }
     bytes.resize(bytes.len().next_multiple_of(PAGE_BYTES as usize), 0);
 
-    let (mut starts, mut device_size) = (Vec::new(), bytes.len() as u64);
+    let mut starts = Vec::new();
+    let mut device_size = bytes.len() as u64;
     for size in tar_sizes {
         starts.push(device_size);
         device_size += size.next_multiple_of(PAGE_BYTES);

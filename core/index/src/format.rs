@@ -126,8 +126,11 @@ impl LayerIndex {
             .get(usize::from(rest.try_get_u8()?))
             .ok_or(IndexError::Damaged)?;
         let has_several_members = rest.try_get_u8()? != 0;
-        let (digest, diff_id, size) = (take_digest(rest)?, take_digest(rest)?, rest.try_get_u64_le()?);
-        let (entries, mut spans) = (Part::take(rest, parts_start)?, Vec::<Span>::new());
+        let digest = take_digest(rest)?;
+        let diff_id = take_digest(rest)?;
+        let size = rest.try_get_u64_le()?;
+        let entries = Part::take(rest, parts_start)?;
+        let mut spans = Vec::<Span>::new();
         while !rest.is_empty() {
             let ends = |last: &Span| (last.stored.end, last.tar.end, last.window.range.end);
             let (stored, tar, window) = spans.last().map_or((0, 0, entries.range.end), ends);
@@ -169,7 +172,8 @@ impl LayerIndex {
             head.put_slice(&[span.checkpoint.bits, span.checkpoint.byte]);
             span.window.put(&mut head);
         }
-        let (length, crc) = ((head.len() as u32).to_le_bytes(), crc32fast::hash(&head).to_le_bytes());
+        let length = (head.len() as u32).to_le_bytes();
+        let crc = crc32fast::hash(&head).to_le_bytes();
         [MAGIC, &length, &crc, &head, entries, windows].concat()
     }
 

@@ -34,7 +34,8 @@ fn layer(bytes: &[u8]) {
 
 /// The head of an index. It gets a matching checksum, as a sender can give it.
 fn head(bytes: &[u8]) {
-    let (length, crc) = ((bytes.len() as u32).to_le_bytes(), crc32fast::hash(bytes).to_le_bytes());
+    let length = (bytes.len() as u32).to_le_bytes();
+    let crc = crc32fast::hash(bytes).to_le_bytes();
     let Ok(index) = LayerIndex::decode_head(&[b"dki1", &length[..], &crc, bytes].concat()) else { return };
     assert_eq!(index.span_at_tar(index.tar_size()), index.span_count());
     for span in 0..index.span_count().min(4) {

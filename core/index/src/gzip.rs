@@ -167,7 +167,8 @@ fn header_bytes(bytes: &[u8]) -> Result<Option<usize>, IndexError> {
     if fixed[..3] != [0x1f, 0x8b, 8] {
         return Err(refused("cannot be decompressed: other data follows its gzip data"));
     }
-    let (has, mut length) = (|flag: u8| fixed[3] & flag != 0, fixed.len());
+    let has = |flag: u8| fixed[3] & flag != 0;
+    let mut length = fixed.len();
     if has(EXTRA) {
         let Some(extra) = bytes[length..].first_chunk() else { return Ok(None) };
         length += 2 + usize::from(u16::from_le_bytes(*extra));

@@ -76,14 +76,16 @@ pub fn ztoc(file: &[u8], digests: &[Digest]) -> Result<Vec<u8>, IndexError> {
         checkpoints.put_slice(&index.window(number, part(index.window_range(number)))?);
     }
     let digests: Vec<_> = digests.iter().map(|digest| builder.create_string(digest.as_str())).collect();
-    let (digests, checkpoints) = (builder.create_vector(&digests), builder.create_vector(&checkpoints));
+    let digests = builder.create_vector(&digests);
+    let checkpoints = builder.create_vector(&checkpoints);
     let table = builder.start_table();
     builder.push_slot_always(slot(1), count as i32 - 1);
     builder.push_slot_always(slot(2), digests);
     builder.push_slot_always(slot(3), checkpoints);
     let compression = builder.end_table(table);
 
-    let (version, tool) = (builder.create_string("0.9"), builder.create_string(BUILD_TOOL));
+    let version = builder.create_string("0.9");
+    let tool = builder.create_string(BUILD_TOOL);
     let table = builder.start_table();
     builder.push_slot_always(slot(0), version);
     builder.push_slot_always(slot(1), tool);
@@ -117,7 +119,8 @@ fn file_metadata(
     let strings = strings.map(|(field, text)| (field, builder.create_byte_string(text)));
     let mut attributes = Vec::new();
     for (name, value) in &entry.attributes {
-        let (name, value) = (builder.create_string(name), builder.create_byte_string(value));
+        let name = builder.create_string(name);
+        let value = builder.create_byte_string(value);
         let table = builder.start_table();
         builder.push_slot_always(slot(0), name);
         builder.push_slot_always(slot(1), value);

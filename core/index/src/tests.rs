@@ -76,7 +76,8 @@ fn tree(layers: &[&[(Entry, Vec<u8>)]]) -> Result<Tree, IndexError> {
 }
 
 fn paths(tree: &Tree) -> Vec<String> {
-    let (mut found, mut open) = (Vec::new(), vec![(String::new(), Tree::ROOT)]);
+    let mut found = Vec::new();
+    let mut open = vec![(String::new(), Tree::ROOT)];
     while let Some((path, id)) = open.pop() {
         for (name, child) in tree.inodes()[id].children() {
             found.push(format!("{path}{}", String::from_utf8_lossy(name)));
@@ -147,8 +148,8 @@ fn a_compression_bomb_is_refused() {
 
 #[test]
 fn too_many_entries_are_refused() {
-    let (one, mut collector) =
-        (&archive(&[file("a", b"")])[..512].repeat(1000), entries::Collector::new().unwrap());
+    let one = &archive(&[file("a", b"")])[..512].repeat(1000);
+    let mut collector = entries::Collector::new().unwrap();
     (0..entries::ENTRIES_MAX / 1000).for_each(|_| collector.push(one).unwrap());
     assert_eq!(collector.push(&one[..512]), Err(refused("has more than 500000 entries")));
 }

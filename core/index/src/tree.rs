@@ -155,7 +155,9 @@ impl Tree {
     /// The inode at a path, as a container would find it. `follows` decides about a symbolic link at its end.
     #[must_use]
     pub fn find(&self, path: &[u8], follows: bool) -> Option<InodeId> {
-        let (mut at, mut rest, mut links) = (Self::ROOT, reversed_names(path), 0);
+        let mut at = Self::ROOT;
+        let mut rest = reversed_names(path);
+        let mut links = 0;
         while let Some(name) = rest.pop() {
             let Content::Directory { parent, .. } = self.0[at].content else { return None };
             let next = if name == b".." { parent } else { self.0[at].child(&name)? };
@@ -217,7 +219,8 @@ impl TreeBuilder {
         }
         for link in early_links {
             if !self.add(&link, 0)? {
-                let (path, target) = (quoted(&link.path), quoted(&link.link));
+                let path = quoted(&link.path);
+                let target = quoted(&link.link);
                 return Err(refused(format!(
                     "has the hard link {path} to {target}, which is not a file of the image"
                 )));
@@ -328,7 +331,10 @@ impl TreeBuilder {
 
     /// Follows a path to a directory. With `creates`, missing directories are made, and all count as part of this layer.
     fn directory(&mut self, path: &[u8], creates: bool) -> Result<Option<InodeId>, IndexError> {
-        let (mut above, mut at, mut rest, mut links) = (Vec::new(), Tree::ROOT, reversed_names(path), 0);
+        let mut above = Vec::new();
+        let mut at = Tree::ROOT;
+        let mut rest = reversed_names(path);
+        let mut links = 0;
         while let Some(name) = rest.pop() {
             self.steps += 1;
             if self.steps > STEPS_MAX || links > LINKS_MAX {
@@ -394,7 +400,8 @@ impl TreeBuilder {
         let mut order = vec![(Tree::ROOT, Tree::ROOT, 1)];
         let mut inodes = Vec::new();
         while let Some(&(old, parent, _)) = order.get(inodes.len()) {
-            let (id, mut inode) = (inodes.len(), std::mem::replace(&mut self.inodes[old], Inode::implied(0)));
+            let id = inodes.len();
+            let mut inode = std::mem::replace(&mut self.inodes[old], Inode::implied(0));
             if inode.is_directory() {
                 let mut children = Vec::new();
                 order[id].2 += 1;

@@ -68,7 +68,8 @@ impl Actor {
     /// For a request. If the registry `has_logins`, [`Actor::identify`] will name its user.
     #[must_use]
     pub fn of_request(request: Requester, has_logins: bool) -> Self {
-        let (request, user) = (Arc::new(request), has_logins.then(OnceLock::new));
+        let request = Arc::new(request);
+        let user = has_logins.then(OnceLock::new);
         Self {
             acting: Some(Arc::new(Acting { request, user, deleted: Mutex::default() })),
             deletion_ms: None,

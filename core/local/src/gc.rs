@@ -138,7 +138,8 @@ pub(crate) async fn run(
     let Some(grace) = gc.upgrade().map(|gc| gc.local.settings.gc_grace) else { return };
     // Pushes may continue after a restart, but it is no longer known what they rely on.
     let first = grace.clamp(INTERVAL_MIN, INTERVAL_MAX);
-    let (mut interval, mut offset_ms) = (first, offset_ms(&runtime));
+    let mut interval = first;
+    let mut offset_ms = offset_ms(&runtime);
     let reporter = runtime.reporter();
     loop {
         let pause = runtime.clock.sleep(interval);
@@ -198,7 +199,8 @@ pub struct GarbageCollector {
 
 impl GarbageCollector {
     pub(crate) fn new(local: Arc<LocalStorage>, layers: Arc<Layers>) -> Self {
-        let (uses, wanted) = (Arc::new(UseTracker::new(local.clone())), Wanted::default());
+        let uses = Arc::new(UseTracker::new(local.clone()));
+        let wanted = Wanted::default();
         let (deleted, running, forecasting, known_space, deletion_problem, retention_ms) = Default::default();
         Self {
             local,
@@ -259,8 +261,8 @@ impl GarbageCollector {
 
     /// Whether a push that may still be running was told that this exists, and so does not upload it.
     pub fn is_promised(&self, repository: &RepositoryName, digest: &Digest) -> bool {
-        let (now_ms, pause_ms) =
-            (self.local.runtime.clock.unix_ms(), millis(push_pause(&self.local.settings)));
+        let now_ms = self.local.runtime.clock.unix_ms();
+        let pause_ms = millis(push_pause(&self.local.settings));
         self.wanted.promised_at(repository, digest).is_some_and(|at_ms| at_ms + pause_ms > now_ms)
     }
 
@@ -285,13 +287,14 @@ impl GarbageCollector {
         &self,
         mut content: Vec<(RepositoryName, Digest)>,
     ) -> Result<Vec<(RepositoryName, Digest)>, Error> {
-        let (now_ms, pause_ms) =
-            (self.local.runtime.clock.unix_ms(), millis(push_pause(&self.local.settings)));
+        let now_ms = self.local.runtime.clock.unix_ms();
+        let pause_ms = millis(push_pause(&self.local.settings));
         let uploads = self.open_uploads(Wait::None, now_ms).await?;
         let is_wanted = |repository: &RepositoryName, by_push_ms: u64| {
             by_push_ms > 0 && by_push_ms + pause_ms > now_ms || uploads.continues(repository, by_push_ms)
         };
-        let (view, mut pushed) = (self.local.view()?, Vec::new());
+        let view = self.local.view()?;
+        let mut pushed = Vec::new();
         for (repository, digest) in &content {
             let unused = view.unused_since(ReferenceKind::Blob, repository, digest)?;
             if unused.is_some_and(|unused| {
@@ -325,7 +328,8 @@ impl GarbageCollector {
         mut cursor: Cursor,
     ) -> Result<(Collected, Cursor), Error> {
         self.local.writable()?;
-        let (this, fetcher) = (self.clone(), fetcher.clone());
+        let this = self.clone();
+        let fetcher = fetcher.clone();
         let until = self.local.runtime.clock.monotonic() + limit;
         let work = async move {
             let done = this.run_once(&fetcher, wait, Some(until), &mut cursor).await?;
@@ -350,7 +354,8 @@ impl GarbageCollector {
             Err(error) => return Err(error),
         }
         let pruner = self.pruner(fetcher, self.local.runtime.job(COLLECTION_JOB));
-        let (mut inquiry, mut tags) = (Inquiry::default(), 0);
+        let mut inquiry = Inquiry::default();
+        let mut tags = 0;
         let is_continued = *cursor != Cursor::default();
         if let Cursor::Tags(after) = cursor
             && pruner.apply_retention(until, after, &mut inquiry, &mut tags).await?
@@ -405,7 +410,8 @@ impl GarbageCollector {
         self.uses.synchronize().await?;
         let pruner = self.pruner(fetcher, self.local.runtime.job(USAGE_JOB));
         let tags = pruner.evaluate_rule(repository, HashSet::new(), &mut Inquiry::default()).await?;
-        let (repository, after) = (repository.clone(), after.cloned());
+        let repository = repository.clone();
+        let after = after.cloned();
         let work = move || plan::plan(&pruner, &repository, tags, after.as_ref(), limit);
         self.local.runtime.blocking("plan", work).await?
     }
@@ -413,7 +419,8 @@ impl GarbageCollector {
     pub(crate) async fn space(self: &Arc<Self>, fetcher: Arc<dyn Fetch>) -> Result<Space, Error> {
         self.uses.synchronize().await?;
         let job = self.local.runtime.job(USAGE_JOB);
-        let (view, this) = (self.local.view()?.for_job(&job), self.clone());
+        let view = self.local.view()?.for_job(&job);
+        let this = self.clone();
         let work = move || Forecast::new(&view, &this.local.settings(), &*fetcher, &this.uses.log).space();
         let (mut space, loose) = self.local.runtime.blocking("forecast", work).await??;
         job.begin_step("unreferenced files measured", Some(loose.len() as u64));
@@ -501,7 +508,8 @@ impl GarbageCollector {
         let is_released = self.wanted.is_released(repository, digest);
         let is_at_risk =
             |unused: Option<Unused>| unused.is_some_and(|unused| is_released || unused.since_ms <= before_ms);
-        let (repository, digest) = (repository.clone(), digest.clone());
+        let repository = repository.clone();
+        let digest = digest.clone();
         if is_at_risk(view.unused_since(ReferenceKind::Blob, &repository, &digest)?) {
             // From itself: refused if it was removed meanwhile.
             let mount = Command::MountBlob { from: repository.clone(), repository, digest };
@@ -520,7 +528,8 @@ impl GarbageCollector {
 
     /// Extends the protection of everything that a push has uploaded so far, after a long upload.
     pub(crate) fn upload_finished(&self, repository: &RepositoryName, began_ms: u64) -> Result<(), Error> {
-        let (now_ms, pause) = (self.local.runtime.clock.unix_ms(), millis(push_pause(&self.local.settings)));
+        let now_ms = self.local.runtime.clock.unix_ms();
+        let pause = millis(push_pause(&self.local.settings));
         if now_ms.saturating_sub(began_ms) < pause / 2 {
             return Ok(());
         }
@@ -579,8 +588,11 @@ impl<'a> Run<'a> {
         gc.uses.synchronize().await?;
         let local = &*gc.local;
         let now_ms = local.runtime.clock.unix_ms();
-        let (uploads, absent) = (gc.open_uploads(wait, now_ms).await?, HashSet::new());
-        let (inquiry, signed, done) = (Inquiry::default(), BTreeMap::new(), Collected::default());
+        let uploads = gc.open_uploads(wait, now_ms).await?;
+        let absent = HashSet::new();
+        let inquiry = Inquiry::default();
+        let signed = BTreeMap::new();
+        let done = Collected::default();
         Ok(Self { gc, local, fetcher, wait, until, now_ms, uploads, absent, inquiry, signed, done, job })
     }
 
@@ -625,7 +637,8 @@ impl<'a> Run<'a> {
         repository: &RepositoryName,
         images: HashSet<Digest>,
     ) -> Result<(), Error> {
-        let (view, mut signatures) = (self.local.view()?, BTreeSet::new());
+        let view = self.local.view()?;
+        let mut signatures = BTreeSet::new();
         for tag in images.iter().flat_map(signature_tags) {
             signatures.extend(view.tag(repository, &tag)?);
         }
@@ -672,7 +685,9 @@ impl<'a> Run<'a> {
 
     /// Whether an entry is due, also according to the uses on other members.
     async fn has_expired(&mut self, unused: &Unused) -> Result<bool, Error> {
-        let (local, uses, Unused { repository, digest, .. }) = (self.local, &self.gc.uses, unused);
+        let local = self.local;
+        let uses = &self.gc.uses;
+        let Unused { repository, digest, .. } = unused;
         let is_due = self.is_due(unused, 0);
         if !is_due || unused.kind == ReferenceKind::Blob {
             return Ok(is_due);
@@ -718,7 +733,10 @@ impl<'a> Run<'a> {
 
     /// Leaves out what pushes at other members rely on. Within a grace period, they say so through the log.
     async fn spare_wanted_elsewhere(&mut self, due: &mut Vec<Unused>) {
-        let Some(membership) = self.local.membership().filter(|_| self.wait == Wait::None) else { return };
+        let Some(membership) = self.local.membership() else { return };
+        if self.wait != Wait::None {
+            return;
+        }
         let content = |unused: &Unused| (unused.repository.clone(), unused.digest.clone());
         let wanted = membership.wanted_elsewhere(due.iter().map(content).collect(), &mut self.absent).await;
         due.retain(|unused| !wanted.contains(&content(unused)));
@@ -744,7 +762,8 @@ impl<'a> Run<'a> {
         until_ms: u64,
         paused_ms: u64,
     ) -> Result<usize, Error> {
-        let (view, wanted) = (self.local.view()?, &self.gc.wanted);
+        let view = self.local.view()?;
+        let wanted = &self.gc.wanted;
         let is_used = |Unused { repository, digest, kind, .. }: &Unused| -> Result<bool, Error> {
             Ok(match kind {
                 ReferenceKind::Blob => view.referenced_by(repository, digest)?.is_some(),

@@ -174,7 +174,8 @@ impl Quotas {
             return Ok(writer);
         }
         self.load_uploads().await?;
-        let (quotas, held) = (self.clone(), upload.offset);
+        let quotas = self.clone();
+        let held = upload.offset;
         Ok(Box::new(LimitedWriter {
             quotas,
             writer,
@@ -191,7 +192,8 @@ impl Quotas {
 
     /// The usage of quotas, which need not be in force.
     pub fn uses_of(&self, quotas: &[Quota]) -> Result<Vec<QuotaUse>, Error> {
-        let (view, rules) = (self.local.view()?, self.rules.load());
+        let view = self.local.view()?;
+        let rules = self.rules.load();
         let mut uses = Vec::new();
         for quota in quotas {
             let number = rules.iter().position(|rule| rule == quota);
@@ -199,7 +201,8 @@ impl Quotas {
             let volumes: HashMap<_, _> = volumes.iter().map(|volume| (&volume.repository, volume)).collect();
             let in_volumes: u64 = volumes.values().map(|volume| volume.size).sum();
             let mut largest = volumes.values().map(|volume| volume.size).max().unwrap_or(0);
-            let (mut sum, mut all_covered) = (in_volumes, 0);
+            let mut sum = in_volumes;
+            let mut all_covered = 0;
             each_usage(&view, quota, &mut |repository, usage| {
                 let volume = volumes.get(repository);
                 let (size, covered) =
@@ -301,7 +304,8 @@ impl Quotas {
         let mut state = self.state.lock();
         let upload = if let Purpose::Upload(id) = purpose { Some(id) } else { None };
         let held = upload.and_then(|id| state.uploads.get(id)).map_or(0, |(_, held)| *held);
-        let (more, stored) = (bytes.saturating_sub(held), stored.saturating_sub(held));
+        let more = bytes.saturating_sub(held);
+        let stored = stored.saturating_sub(held);
         let pools = self.pools(repository);
         let rules = self.rules.load();
         for pool in &pools {
@@ -315,13 +319,15 @@ impl Quotas {
                 continue;
             }
             // Content may have been deleted since the sum was cached.
-            let (mut used, mut charged) = (self.used(&mut state, pool, quota, true)?, more);
-            let (view, mut counted) = (self.local.view()?, reserved);
+            let mut used = self.used(&mut state, pool, quota, true)?;
+            let mut charged = more;
+            let view = self.local.view()?;
+            let mut counted = reserved;
             for volume in &volumes {
                 let stored = view.usage(&volume.repository)?.bytes;
                 let uploads = state.uploads.values().filter(|(other, _)| *other == volume.repository);
-                let (arriving, left) =
-                    (uploads.map(|(_, bytes)| bytes).sum::<u64>(), volume.covered().saturating_sub(stored));
+                let arriving = uploads.map(|(_, bytes)| bytes).sum::<u64>();
+                let left = volume.covered().saturating_sub(stored);
                 used = used.saturating_sub(stored.min(volume.covered()));
                 counted = counted.saturating_sub(arriving.min(left));
                 if volume.repository == *repository && purpose != Purpose::Volume {
@@ -502,7 +508,8 @@ impl Collector for SpaceCollector {
         if uses.is_empty() {
             return Ok(());
         }
-        let (limits, used) = (ByPattern::default(), ByPattern::default());
+        let limits = ByPattern::default();
+        let used = ByPattern::default();
         for QuotaUse { quota, used: bytes } in uses {
             let label = [("repositories", quota.name())];
             limits.get_or_create(&label).set(i64::try_from(quota.bytes).unwrap_or(i64::MAX));

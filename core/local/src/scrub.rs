@@ -95,7 +95,10 @@ pub(crate) async fn run(
         let pause = runtime.clock.sleep(LOOK_EVERY);
         futures_util::future::select(pause, std::pin::pin!(stopping.requested())).await;
         let parts = scrubber.upgrade().zip(fetcher.upgrade());
-        let Some((scrubber, fetcher)) = parts.filter(|_| !stopping.is_requested()) else { return };
+        let Some((scrubber, fetcher)) = parts else { return };
+        if stopping.is_requested() {
+            return;
+        }
         let Some(every) = scrubber.local.settings.scrub_every else { return };
         let scrubbing = Box::pin(scrubber.scrub_if_due(&*fetcher, every));
         // Progress that is not stored yet is repeated after the next start.

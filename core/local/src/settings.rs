@@ -107,25 +107,27 @@ impl StorageSettings {
             repositories.applies_to(repository.as_str(), RuleKind::Retention)
                 && (repositories.names_namespace() || !is_mirrored)
         };
-        let first = [&self.retention, &self.shared_retention].map(|rules| rules.iter().find(applies));
         let untagged_for = self.gc_untagged_after.unwrap_or(Duration::MAX);
-        let of_owners =
-            Vec::from_iter(self.owners_retention.iter().filter(applies).cloned().map(|mut rule| {
-                // `gc.untagged_after` is a rule of administrators too.
-                rule.keep.untagged_for = rule.keep.untagged_for.map(|time| time.max(untagged_for));
-                rule
-            }));
-        // A rule that one side has removed deletes nothing.
-        let contested =
-            self.contested_retention.iter().filter(|_| first[1].is_some() || !of_owners.is_empty());
-        let contested = contested.map(|rules| rules.iter().find(applies));
-        first
-            .into_iter()
-            .chain(contested)
-            .flatten()
-            .cloned()
-            .chain(of_owners.clone())
-            .reduce(|one, other| one.or(other, untagged_for))
+        let of_file = self.retention.iter().find(applies);
+        let of_administrators = self.shared_retention.iter().find(applies);
+        let mut of_owners = Vec::from_iter(self.owners_retention.iter().filter(applies).cloned());
+        for rule in &mut of_owners {
+            // `gc.untagged_after` is a rule of administrators too.
+            rule.keep.untagged_for = rule.keep.untagged_for.map(|time| time.max(untagged_for));
+        }
+
+        let mut rules = Vec::new();
+        rules.extend(of_file.cloned());
+        rules.extend(of_administrators.cloned());
+        // Contested rules only keep more. Alone they do not count, because one side has removed them.
+        if of_administrators.is_some() || !of_owners.is_empty() {
+            for contested in &self.contested_retention {
+                rules.extend(contested.iter().find(applies).cloned());
+            }
+        }
+        rules.extend(of_owners);
+        // A tag stays if any of the rules keeps it.
+        rules.into_iter().reduce(|one, other| one.or(other, untagged_for))
     }
 
     /// All retention rules.

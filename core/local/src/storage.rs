@@ -126,7 +126,8 @@ impl LocalStorage {
         settings: StorageSettings,
         metrics: &MetricRegistry,
     ) -> Self {
-        let ((stop, stopping), statistics) = (shutdown(), Statistics::default());
+        let (stop, stopping) = shutdown();
+        let statistics = Statistics::default();
         statistics.register(metrics);
         metrics.register_collector(Box::new(TotalsCollector(ledger.clone())));
         Self {

@@ -50,7 +50,8 @@ pub(crate) async fn run(
 async fn sweep_uploads(local: &LocalStorage, quotas: &Quotas) -> Result<usize, Error> {
     let expires_after = u64::try_from(local.settings.upload_expires_after.as_millis()).unwrap_or(u64::MAX);
     let now = local.runtime.clock.unix_ms();
-    let (mut dropped, mut failed) = (0, None);
+    let mut dropped = 0;
+    let mut failed = None;
     let counted = quotas.uploads();
     let uploads = local.blobs.uploads().await?;
     // Uploads that ended unexpectedly, for example because the disk failed.

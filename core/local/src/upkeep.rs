@@ -32,8 +32,8 @@ pub struct Upkeep {
 impl Upkeep {
     /// Starts their background tasks, which end with the storage.
     pub fn start(local: &Arc<LocalStorage>, fetcher: &Arc<dyn Fetch>, metrics: &MetricRegistry) -> Self {
-        let (runtime, StorageSettings { data_directory, index, .. }) =
-            (&local.runtime, local.settings.clone());
+        let runtime = &local.runtime;
+        let StorageSettings { data_directory, index, .. } = local.settings.clone();
         let layers = Arc::new(Layers::new(runtime.clone(), data_directory, index));
         layers.register(metrics);
         let gc = Arc::new(GarbageCollector::new(local.clone(), layers.clone()));
@@ -46,7 +46,8 @@ impl Upkeep {
         runtime.budget.register(Arc::<Layers>::downgrade(&layers));
         runtime.budget.register(Arc::<Quotas>::downgrade(&quotas));
         metrics.register_collector(Box::new(SpaceCollector(Arc::downgrade(&quotas))));
-        let (stopping, sources) = (|| local.stopping(), || Arc::downgrade(fetcher));
+        let stopping = || local.stopping();
+        let sources = || Arc::downgrade(fetcher);
         runtime.spawn(
             "upload sweep",
             sweep::run(Arc::downgrade(local), Arc::downgrade(&quotas), runtime.clone(), stopping()),

@@ -59,7 +59,8 @@ impl Uploads {
 
     /// A place within the caller's share. Abandoned uploads give way: first the caller's own, and then any.
     async fn take_place(&self, caller: &Caller) -> Result<Lease, Error> {
-        let (open, consumer) = (&self.local.open_uploads, caller.consumer());
+        let open = &self.local.open_uploads;
+        let consumer = caller.consumer();
         let mut may_discard = true;
         loop {
             let mut own = self.local.blobs.uploads().await?;
@@ -166,7 +167,8 @@ impl Uploads {
         Box::pin(async move {
             self.local.writable()?;
             let upload = self.upload(caller, repository, id).await?;
-            let (began_ms, _request) = (upload.begun_ms, self.local.open_uploads.begin_request(id));
+            let began_ms = upload.begun_ms;
+            let _request = self.local.open_uploads.begin_request(id);
             let size = match self.local.store_upload(id, digest, Some(repository)).await {
                 Ok(size) => size,
                 Err(error) => return Err(self.refuse_seal(id, error).await),
@@ -229,7 +231,9 @@ impl Uploads {
     ) -> Result<(), Error> {
         self.local.writable()?;
         self.require_push(caller, repository)?;
-        let (local, repository, digest) = (self.local.clone(), repository.clone(), digest.clone());
+        let local = self.local.clone();
+        let repository = repository.clone();
+        let digest = digest.clone();
         let work = async move {
             let _bringing = local.file_lock(&digest).read().await;
             local.submit(Command::ExpectBlob { digest: digest.clone() }).await??;
@@ -258,8 +262,10 @@ impl Uploads {
     ) -> BoxFuture<'a, Result<Option<u64>, Error>> {
         Box::pin(async move {
             self.local.writable()?;
-            let (local, quotas) = (self.local.clone(), self.quotas.clone());
-            let (repository, digest) = (repository.clone(), digest.clone());
+            let local = self.local.clone();
+            let quotas = self.quotas.clone();
+            let repository = repository.clone();
+            let digest = digest.clone();
             let work = async move {
                 let _bringing = local.file_lock(&digest).read().await;
                 local.submit(Command::ExpectBlob { digest: digest.clone() }).await??;

@@ -313,7 +313,8 @@ pub(crate) fn forget(
     until_ms: u64,
 ) -> Result<(), TableError> {
     let prefix = entries_prefix(repository, digest);
-    let (mut from, end) = (prefix.clone().into_bytes(), key::after_prefix(prefix.as_bytes()));
+    let mut from = prefix.clone().into_bytes();
+    let end = key::after_prefix(prefix.as_bytes());
     loop {
         let page = tables.range(Table::Accounts, &from, end.as_deref(), RANGE_ROWS_MAX)?;
         for row in &page {

@@ -81,7 +81,8 @@ impl View {
         tag: &Tag,
         limit: usize,
     ) -> Result<Vec<EarlierTarget>, LedgerError> {
-        let (prefix, mut targets) = (of_tag(repository, tag), Vec::new());
+        let prefix = of_tag(repository, tag);
+        let mut targets = Vec::new();
         let read = |(key, since_ms): &(String, String)| {
             let (order, digest) = key[prefix.len()..].split_once(' ')?;
             Some(EarlierTarget {

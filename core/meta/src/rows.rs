@@ -273,7 +273,8 @@ pub(crate) fn each(
     loop {
         let page = tables.range(table, &from, until, page_rows)?;
         let Some(last) = page.last() else { return Ok(()) };
-        let (full, next) = (page.len() == page_rows, key::successor(&last.key));
+        let full = page.len() == page_rows;
+        let next = key::successor(&last.key);
         for row in page {
             if visit(row)?.is_break() {
                 return Ok(());

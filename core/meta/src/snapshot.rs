@@ -344,13 +344,15 @@ fn write_lines<W: Write>(
     write_table(lines, view, Table::Manifests, &manifest_line)?;
     write_table(lines, view, Table::Tags, &|tables, row| {
         let (repository, tag) = key::split_repository(&row.key)?;
-        let (tag, digest) = (key::tag(tag)?, rows::decode_digest(&row.value)?);
+        let tag = key::tag(tag)?;
+        let digest = rows::decode_digest(&row.value)?;
         let since_ms = rows::tagged_since(tables, &repository, &digest, &tag)?;
         Ok(Line::Tag(line::Tagged { repository, tag, digest, since_ms }))
     })?;
     write_table(lines, view, Table::Links, &|_, row| {
         let (repository, digest) = key::split_repository(&row.key)?;
-        let (digest, size) = (rows::decode_digest(digest)?, rows::decode_integer(&row.value)?);
+        let digest = rows::decode_digest(digest)?;
+        let size = rows::decode_integer(&row.value)?;
         Ok(Line::Blob(line::Blob { repository, digest, size }))
     })?;
     if with_orphans {
@@ -382,12 +384,14 @@ fn write_lines<W: Write>(
     })?;
     write_table(lines, view, Table::Pulled, &|_, row| {
         let (repository, digest) = key::split_repository(&row.key)?;
-        let (digest, time_ms) = (rows::decode_digest(digest)?, rows::decode_integer(&row.value)?);
+        let digest = rows::decode_digest(digest)?;
+        let time_ms = rows::decode_integer(&row.value)?;
         Ok(Line::Pulled(line::Pulled { repository, digest, time_ms }))
     })?;
     let mut written = Ok(());
     rows::each(view.tables(), Table::Accounts, &[], None, &mut |row| {
-        let (key, value) = (rows::text(&row.key)?, rows::text(&row.value)?);
+        let key = rows::text(&row.key)?;
+        let value = rows::text(&row.value)?;
         if !edits.left_out.iter().any(|prefix| key.starts_with(prefix)) {
             written = lines.put(&Line::Account(line::Account { key, value }));
         }

@@ -217,7 +217,8 @@ impl View {
 
     /// All tags of a repository, in no useful order, each with the time of [`View::tagged_since`] or 0.
     pub fn tag_times(&self, repository: &RepositoryName) -> Result<Vec<(u64, Tag)>, LedgerError> {
-        let (prefix, mut tags) = (key::of_repository(repository), Vec::new());
+        let prefix = key::of_repository(repository);
+        let mut tags = Vec::new();
         rows::each(
             &*self.tables,
             Table::Tagged,
@@ -404,7 +405,8 @@ impl View {
     ) -> Result<Vec<ObjectEntry>, LedgerError> {
         let class = rows::object::prefix(repository, class);
         let place = |rest: &[u8]| [class.as_slice(), rest].concat();
-        let (first, from) = (place(prefix.as_bytes()), place(from));
+        let first = place(prefix.as_bytes());
+        let from = place(from);
         let until = key::after_prefix(&first);
         let rows = self.tables.range(Table::Objects, first.max(from).as_slice(), until.as_deref(), limit)?;
         let entry = |row: &Row| {
@@ -464,7 +466,8 @@ impl View {
         if after.saturating_add(1) < first {
             return Err(LedgerError::Trimmed { first });
         }
-        let (from, limit) = (key::of_index(after.saturating_add(1)), limit.clamp(1, EVENTS_PAGE_MAX));
+        let from = key::of_index(after.saturating_add(1));
+        let limit = limit.clamp(1, EVENTS_PAGE_MAX);
         self.tables.range(Table::Events, &from, None, limit)?.iter().map(|row| self.changes_in(row)).collect()
     }
 
@@ -473,7 +476,8 @@ impl View {
         // Renewals come last.
         events.retain(|event| !event.is_renewal());
         origins.truncate(events.len());
-        let (index, mut changes) = (key::index(&row.key)?, origin::changes(events, origins));
+        let index = key::index(&row.key)?;
+        let mut changes = origin::changes(events, origins);
         crate::scan_marks::leave_out(&*self.tables, index, &mut changes)?;
         Ok(CommandChanges { index, time_ms, changes })
     }
@@ -501,7 +505,8 @@ impl View {
         let mut until = self.index + 1;
         for _ in 0..PAGES_MAX {
             let from = until.saturating_sub(PAGE);
-            let (first, end) = (key::of_index(from), key::of_index(until));
+            let first = key::of_index(from);
+            let end = key::of_index(until);
             for row in self.tables.range(Table::Events, &first, Some(&end), PAGE as usize)?.iter().rev() {
                 let EventsRow { events, time_ms, .. } = rows::event::decode(&row.value)?;
                 // Imports have the times of their first pushes, so an earlier time does not end the search.
@@ -525,7 +530,9 @@ impl View {
         after: u64,
         limit: usize,
     ) -> Result<Option<BTreeSet<Reference>>, LedgerError> {
-        let (mut names, mut after, mut count) = (BTreeSet::new(), after, 0);
+        let mut names = BTreeSet::new();
+        let mut after = after;
+        let mut count = 0;
         while after < self.index {
             let events = match self.stored_events(after, EVENTS_PAGE_MAX, |_| true) {
                 Err(LedgerError::Trimmed { .. }) => return Ok(None),
@@ -663,7 +670,8 @@ impl View {
         rows::each(&*self.tables, Table::Changes, &[], None, &mut |row| {
             let (repository, name) = key::split_repository(&row.key)?;
             let row = change::decode(&*self.tables, &row.value)?;
-            let (arrived_ms, change) = (row.arrived_ms, named(&repository, key::name(name)?, row));
+            let arrived_ms = row.arrived_ms;
+            let change = named(&repository, key::name(name)?, row);
             found.extend(is_wanted(&change, arrived_ms).then_some(change));
             Ok(ControlFlow::Continue(()))
         })?;

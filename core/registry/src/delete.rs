@@ -126,8 +126,9 @@ impl Deleter {
             let command = Command::DeleteManifest { repository: repository.clone(), digest: digest.clone() };
             if self.local.settings().has_immutable(repository) {
                 Box::pin(self.fetch_immutable_images(repository)).await?;
-                let (name, digest, is_mirrored) =
-                    (repository.clone(), digest.clone(), self.fetcher.sources.is_mirrored(repository));
+                let name = repository.clone();
+                let digest = digest.clone();
+                let is_mirrored = self.fetcher.sources.is_mirrored(repository);
                 let check = move |local: &LocalStorage, view: &View| match local.has_immutable_tag(
                     view,
                     &name,
@@ -150,7 +151,8 @@ impl Deleter {
 
     /// The images of the immutable tags that this node knows. A mirror has none.
     fn immutable_images(&self, repository: &RepositoryName) -> Result<BTreeSet<Digest>, Error> {
-        let (view, mut images) = (self.local.view()?, BTreeSet::new());
+        let view = self.local.view()?;
+        let mut images = BTreeSet::new();
         if self.fetcher.sources.is_mirrored(repository) {
             return Ok(images);
         }
@@ -184,8 +186,11 @@ impl Deleter {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             self.local.writable()?;
-            let member =
-                self.local.view()?.member()?.filter(|_| !self.fetcher.sources.is_mirrored(repository));
+            let member = if self.fetcher.sources.is_mirrored(repository) {
+                None
+            } else {
+                self.local.view()?.member()?
+            };
             match member {
                 Some(member) => self.delete_blob_everywhere(member, repository, digest).await,
                 None => self.unlink_blob(repository, digest).await,
@@ -250,7 +255,8 @@ impl Deleter {
             let time_ms = earlier
                 .map(|at_ms| at_ms.saturating_add(1))
                 .fold(self.local.runtime.clock.unix_ms(), u64::max);
-            let (repository, stamp) = (repository.clone(), Stamp { time_ms, node });
+            let repository = repository.clone();
+            let stamp = Stamp { time_ms, node };
             let tombstone = NameChange { repository, name, target: None, stamp, accounts, signature: None };
             self.local.submit(Command::MergeChanges { changes: vec![tombstone] }).await??;
         }

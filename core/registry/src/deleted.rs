@@ -200,7 +200,8 @@ impl Bin {
         let refreshing = repositories.iter().map(|name| self.fetcher.names.refresh(name, None).boxed());
         stream::iter(Vec::from_iter(refreshing)).buffer_unordered(REFRESHED_AT_ONCE).count().await;
         restore_times(&mut all);
-        let (view, mut entries) = (self.local.view()?, Entries::default());
+        let view = self.local.view()?;
+        let mut entries = Entries::default();
         for entry in all {
             if !is_back(&view, &entry)? {
                 entries.add(entry);

@@ -168,7 +168,8 @@ impl<'a> Gate<'a> {
     ) -> BoxFuture<'a, Result<(Manifest, Delivery), Error>> {
         Box::pin(async move {
             self.require(&context.repository, self.permission)?;
-            let (registry, began) = (self.registry, self.registry.local.runtime.clock.monotonic());
+            let registry = self.registry;
+            let began = self.registry.local.runtime.clock.monotonic();
             let stand_in = self.stand_in.cloned().map(Reference::Digest);
             let (manifest, origin) =
                 registry.fetcher.find_manifest(context, stand_in.as_ref().unwrap_or(reference)).await?;
@@ -192,7 +193,8 @@ impl<'a> Gate<'a> {
         client: &'a ClientInfo,
     ) -> BoxFuture<'a, Result<ManifestHead, Error>> {
         Box::pin(async move {
-            let (registry, repository) = (self.registry, &context.repository);
+            let registry = self.registry;
+            let repository = &context.repository;
             self.require_any(repository)?;
             let stand_in = self.stand_in.cloned().map(Reference::Digest);
             let found = registry.fetcher.find_head(context, stand_in.as_ref().unwrap_or(reference)).await;
@@ -266,8 +268,8 @@ impl<'a> Gate<'a> {
     ) -> BoxFuture<'a, Result<(Bytes, bool), Error>> {
         Box::pin(async move {
             self.admit_blob(context, digest).await?;
-            let (content, mut bytes) =
-                (self.registry.fetcher.open_blob(context, digest).await?, BytesMut::new());
+            let content = self.registry.fetcher.open_blob(context, digest).await?;
+            let mut bytes = BytesMut::new();
             while (bytes.len() as u64) < content.size && bytes.len() < bytes_max {
                 bytes.extend_from_slice(&content.read(bytes.len() as u64).await?);
             }

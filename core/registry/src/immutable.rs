@@ -116,7 +116,8 @@ impl TagGuard {
             if plan.changes.is_empty() && plan.conflicts.is_empty() {
                 return Ok(());
             }
-            let (guard, repository) = (self.clone(), repository.clone());
+            let guard = self.clone();
+            let repository = repository.clone();
             let work = async move {
                 let _changing = guard.registry.local.lock_repository(&repository).await;
                 let Plan { changes, conflicts } = guard.plan(&repository, &rules, &received)?;

@@ -74,9 +74,13 @@ impl Repository for LayerSource {
         if self.context.principal != Principal::Owner {
             return Ok(Vec::new());
         }
-        let (all, own, layer) = (self.all.clone(), self.name().clone(), layer.clone());
+        let all = self.all.clone();
+        let own = self.name().clone();
+        let layer = layer.clone();
         let search = move || -> Result<Vec<_>, Error> {
-            let (view, mut found, mut after) = (all.local.view()?, Vec::new(), None::<RepositoryName>);
+            let view = all.local.view()?;
+            let mut found = Vec::new();
+            let mut after = None::<RepositoryName>;
             loop {
                 let page = view.repositories(after.as_ref().map(RepositoryName::as_str), SEARCH_PAGE)?;
                 for name in page.iter().filter(|name| **name != own) {
@@ -112,7 +116,8 @@ impl Repository for LayerSource {
 
     async fn stored_blob(&self, layer: &Digest) -> Result<Option<Blob>, SpanError> {
         let local = &self.all.local;
-        if let Some(pushed) = local.pushed.get(layer).filter(|_| local.blob_size(self.name(), layer).is_ok())
+        if let Some(pushed) = local.pushed.get(layer)
+            && local.blob_size(self.name(), layer).is_ok()
         {
             return Ok(Some(pushed));
         }

@@ -77,7 +77,8 @@ async fn list_files<'a>(
     layout.add(&Descriptor::new(media_type.clone(), digest.clone(), bytes.len() as u64));
     let mut files =
         BTreeMap::from(layout.files().map(|(name, text)| (name.to_owned(), LayoutFile::Memory(text.into()))));
-    let (mut walk, mut root) = (ImageWalk::new(manifest.digest.clone()), Some(manifest));
+    let mut walk = ImageWalk::new(manifest.digest.clone());
+    let mut root = Some(manifest);
     while let Some(digest) = walk.next() {
         let manifest = match root.take() {
             Some(root) => root,

@@ -256,7 +256,8 @@ impl TrustPolicy {
         reach: Reach,
     ) -> Result<Arc<Decision>, Error> {
         let decision = self.decide(rule, context, digest, wanted, reach).await?;
-        let policy = rule.scans.as_ref().filter(|_| !matches!(decision.finding, Finding::Violation(_)));
+        let policy =
+            if matches!(decision.finding, Finding::Violation(_)) { None } else { rule.scans.as_ref() };
         let Some(policy) = policy else { return Ok(decision) };
         Ok(match self.scan_violation(rule.id, policy, context, digest).await? {
             Some(reason) => {
@@ -275,8 +276,8 @@ impl TrustPolicy {
         wanted: Wanted,
         reach: Reach,
     ) -> Result<Arc<Decision>, Error> {
-        let (key, clock) =
-            ((context.repository.clone(), (digest.clone(), wanted), rule.id), &self.local.runtime.clock);
+        let key = (context.repository.clone(), (digest.clone(), wanted), rule.id);
+        let clock = &self.local.runtime.clock;
         let ledger_index = {
             let view = self.local.view()?;
             if let Some(known) = self.caches.decisions.get(&key)
@@ -317,7 +318,9 @@ impl TrustPolicy {
             Finding::Violation(reason.clone())
         } else if self.classifier.is_attachment(context, &manifest, wanted).await? {
             Finding::Attachment
-        } else if let Some(reason) = layers.plain_layer().filter(|_| rule.require_encryption) {
+        } else if let Some(reason) = layers.plain_layer()
+            && rule.require_encryption
+        {
             Finding::Violation(reason)
         } else if rule.trust.is_empty()
             || (layers.claims_to_be_build_cache() && !self.classifier.is_runnable(context, &manifest).await)

@@ -286,7 +286,8 @@ impl Prefetcher {
     /// does not) and those that this node has copies of.
     pub fn matching_images<'a>(&'a self, pattern: &'a ImagePattern) -> BoxFuture<'a, Result<Matches, Error>> {
         Box::pin(async move {
-            let (ImagePattern { repositories, tags }, mut found) = (pattern, Matches::default());
+            let ImagePattern { repositories, tags } = pattern;
+            let mut found = Matches::default();
             let names = match RepositoryName::parse(repositories.as_str()) {
                 Ok(name) => BTreeSet::from([name]),
                 Err(_) => self.matching_repositories(repositories, &mut found.unlisted).await?,
@@ -320,7 +321,8 @@ impl Prefetcher {
         pattern: &Pattern,
         unlisted: &mut Vec<String>,
     ) -> Result<BTreeSet<RepositoryName>, Error> {
-        let (prefix, mut names) = (pattern.literal_prefix(), BTreeSet::new());
+        let prefix = pattern.literal_prefix();
+        let mut names = BTreeSet::new();
         let is_wanted =
             |name: &RepositoryName| pattern.matches(name.as_str()) && self.fetcher.sources.is_mirrored(name);
         for (upstream, catalog) in self.fetcher.lists.catalogs(prefix).await {
@@ -354,7 +356,8 @@ impl Prefetcher {
             let context = RequestContext::by_owner(&plan.repository);
             let missing = plan.blobs.into_iter().filter(|blob| !blob.here);
             let fetch = missing.map(|blob| {
-                let (fetcher, context) = (self.fetcher.clone(), context.clone());
+                let fetcher = self.fetcher.clone();
+                let context = context.clone();
                 async move { fetcher.copy(&context, &blob.digest).await }
             });
             let sizes: Vec<u64> = stream::iter(fetch).buffer_unordered(AT_ONCE).try_collect().await?;

@@ -311,7 +311,9 @@ impl Pusher {
     }
 
     async fn was_just_deleted(&self, repository: &RepositoryName, digests: &[Digest]) -> Result<bool, Error> {
-        let (gc, repository, digests) = (self.gc.clone(), repository.clone(), digests.to_vec());
+        let gc = self.gc.clone();
+        let repository = repository.clone();
+        let digests = digests.to_vec();
         let search = move || gc.was_just_deleted(&repository, &digests);
         self.local.runtime.blocking("look for deletions", search).await?
     }
@@ -416,8 +418,9 @@ impl Pusher {
                 return Err(Error::ManifestUnknown);
             }
             let immutable = self.local.settings().is_immutable(repository, tag);
-            if let Some(cluster) =
-                self.local.membership().filter(|_| immutable && self.local.ledger.is_replicated())
+            if let Some(cluster) = self.local.membership()
+                && immutable
+                && self.local.ledger.is_replicated()
             {
                 // No command may follow, so this member's own tables must be current.
                 cluster.catch_up().await?;

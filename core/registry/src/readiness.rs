@@ -105,7 +105,8 @@ impl Registry {
     }
 
     fn disk_problem(&self) -> Option<Problem> {
-        let (directory, budget) = (self.local.settings.data_directory.as_ref()?, &self.local.runtime.budget);
+        let directory = self.local.settings.data_directory.as_ref()?;
+        let budget = &self.local.runtime.budget;
         let limit = budget.reserve();
         let message = match budget.free_bytes()? {
             Ok(free) if free >= limit => return None,

@@ -118,7 +118,8 @@ impl Registry {
 
     /// Each part uses only those before it.
     fn wire(shared: Arc<Shared>, upkeep: Arc<Upkeep>, fetcher: Arc<Fetcher>, views: Arc<Views>) -> Self {
-        let (local, settings) = (fetcher.local.clone(), &shared.settings);
+        let local = fetcher.local.clone();
+        let settings = &shared.settings;
         let Upkeep { gc, evictor, quotas, layers, uploads, .. } = &*upkeep;
         let Views { jobs, reader, classifier, scans, holders, contents, .. } = &*views;
         let decryption = settings.load().decryption.clone();

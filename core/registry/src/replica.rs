@@ -68,7 +68,9 @@ impl Replicas {
             return Ok(());
         }
         let repository = &context.repository;
-        let (mut walk, mut layers, mut missing) = (ImageWalk::new(manifest.clone()), BTreeSet::new(), 0);
+        let mut walk = ImageWalk::new(manifest.clone());
+        let mut layers = BTreeSet::new();
+        let mut missing = 0;
         while let Some(part) = walk.next() {
             let stored = self.local.view()?.facts(repository, &part)?.unwrap_or_default();
             let references = if part == *manifest { &facts.references } else { &stored.references };
@@ -100,7 +102,8 @@ impl Replicas {
     /// In a swarm, records a manifest that has got a tag as pushed now. An earlier deletion that this member does not
     /// know yet would otherwise leave the tag without its image.
     pub(crate) async fn renew_push(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
-        let (view, name) = (self.local.view()?, Reference::Digest(digest.clone()));
+        let view = self.local.view()?;
+        let name = Reference::Digest(digest.clone());
         let Some(Member { node, accounts }) = view.member()? else { return Ok(()) };
         let known = view.change(repository, &name)?;
         drop(view);
@@ -110,7 +113,9 @@ impl Replicas {
         }
         let time_ms =
             self.local.runtime.clock.unix_ms().max(known.map_or(0, |known| known.stamp.time_ms + 1));
-        let (repository, target, stamp) = (repository.clone(), Some(digest.clone()), Stamp { time_ms, node });
+        let repository = repository.clone();
+        let target = Some(digest.clone());
+        let stamp = Stamp { time_ms, node };
         let change = NameChange { repository, name, target, stamp, accounts, signature: None };
         self.local.submit(Command::MergeChanges { changes: vec![change] }).await??;
         Ok(())

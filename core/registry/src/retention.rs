@@ -71,7 +71,8 @@ impl RetentionRules {
                 self.local.writable()?;
             }
             // Each member knows only of its own manifests since when they are unused.
-            let (holders, mut answers) = (self.holders.others(repository).await, Vec::new());
+            let holders = self.holders.others(repository).await;
+            let mut answers = Vec::new();
             for holder in &holders {
                 let request = (KIND, json!(PruneUntagged { unused_for, dry_run }));
                 answers.extend(self.holders.ask(holder, request, repository, PRUNED_WITHIN).await?);
@@ -88,7 +89,8 @@ impl RetentionRules {
                 Err(Error::NameUnknown) if !answers.is_empty() => {}
                 here => answers.push(here?),
             }
-            let (mut seen, bytes) = (HashSet::new(), answers.iter().map(|(_, bytes)| bytes).sum());
+            let mut seen = HashSet::new();
+            let bytes = answers.iter().map(|(_, bytes)| bytes).sum();
             let removed = answers.into_iter().flat_map(|(removed, _)| removed);
             Ok((removed.filter(|digest| seen.insert(digest.clone())).collect(), bytes))
         })
@@ -100,7 +102,9 @@ impl RetentionRules {
         unused_for: Duration,
         dry_run: bool,
     ) -> Result<(Vec<Digest>, u64), Error> {
-        let (gc, fetcher, repository) = (self.gc.clone(), self.fetcher.clone(), repository.clone());
+        let gc = self.gc.clone();
+        let fetcher = self.fetcher.clone();
+        let repository = repository.clone();
         let work =
             async move { gc.prune_untagged(&(fetcher.clone() as _), &repository, unused_for, dry_run).await };
         self.local.detached("prune", work).await
@@ -113,8 +117,8 @@ impl RetentionRules {
         other: &'a Arc<StorageSettings>,
     ) -> BoxFuture<'a, Result<Vec<Tag>, Error>> {
         Box::pin(async move {
-            let (present, is_mirrored) =
-                (self.local.settings(), self.fetcher.sources.is_mirrored(repository));
+            let present = self.local.settings();
+            let is_mirrored = self.fetcher.sources.is_mirrored(repository);
             let rule = other.retention_of(repository, is_mirrored);
             let loses_protection =
                 present.has_immutable(repository) && present.immutable_tags != other.immutable_tags;
@@ -147,7 +151,8 @@ impl RetentionRules {
         }
         self.fetcher.names.refresh(repository, None).await;
         let pruner = self.gc.pruner(&(self.fetcher.clone() as _), self.local.runtime.job(USAGE_JOB));
-        let (repository, tag) = (repository.clone(), tag.clone());
+        let repository = repository.clone();
+        let tag = tag.clone();
         self.local
             .runtime
             .blocking("retention", move || pruner.would_expire(&repository, &tag, pushed_ms))
@@ -176,7 +181,7 @@ impl RetentionRules {
             return Ok(None);
         };
         let has_retention = self.rule_of(repository).is_some();
-        let times = self.local.guessed_times.get().and_then(Weak::upgrade).filter(|_| has_retention);
+        let times = if has_retention { self.local.guessed_times.get().and_then(Weak::upgrade) } else { None };
         let is_guessed = times.map_or(Ok(false), |times| times.is_guessed(repository, tag, digest))?;
         Ok(Some(Deletion { digest: digest.clone(), at_ms: *at_ms, has_retention, is_guessed }))
     }

@@ -77,7 +77,8 @@ impl ScanWriter {
             }
             let [log, table] = digests;
             let at_ms = self.local.runtime.clock.unix_ms();
-            let (name, output) = (name.to_owned(), output.digest);
+            let name = name.to_owned();
+            let output = output.digest;
             let result =
                 ScanResult { name, outcome, at_ms, problem, vulnerabilities: counts, output, log, table };
             let annotations = self.scans.annotations(repository, &image.digest, result, requests).await?;

@@ -166,7 +166,8 @@ impl Session<'_> {
         }
         // A small row counts as its part of the number of rows.
         let kib = |bytes: usize| (bytes.max(SESSION_BYTES_MAX / SESSION_ROWS_MAX) as u64).div_ceil(1 << 10);
-        let (own, mut in_use) = (self.consumer.to_string(), InUse::default());
+        let own = self.consumer.to_string();
+        let mut in_use = InUse::default();
         for (_, text) in &live {
             let row = serde_json::from_str::<SessionRow<serde::de::IgnoredAny>>(text);
             in_use.own += if row.is_ok_and(|row| row.consumer == own) { kib(text.len()) } else { 0 };
@@ -178,7 +179,8 @@ impl Session<'_> {
 
     /// Deletes rows. If one was changed meanwhile, its batch stays until it expires.
     async fn delete(&self, rows: Vec<(String, String)>) -> Result<(), Error> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         let mut rows = rows.into_iter().peekable();
         while let Some((key, text)) = rows.next() {
             bytes += text.len();

@@ -32,7 +32,8 @@ impl Pusher {
         tag: &Tag,
         request: &PutRequest,
     ) -> Result<PutDone, Error> {
-        let (repository, clock) = (&context.repository, &self.local.runtime.clock);
+        let repository = &context.repository;
+        let clock = &self.local.runtime.clock;
         let rules = self.policy.policy_rules(repository);
         for _ in 0..ATTEMPTS_MAX {
             self.fetcher.names.before_change(repository, vec![request.reference.clone()], None).await?;
@@ -84,7 +85,10 @@ impl Pusher {
             return Ok(());
         }
         let written = view.index();
-        let (this, context, tag, own) = (self.clone(), context.clone(), tag.clone(), request.clone());
+        let this = self.clone();
+        let context = context.clone();
+        let tag = tag.clone();
+        let own = request.clone();
         self.local.runtime.spawn("keep cosign signatures", async move {
             let stopping = this.local.stopping();
             for seconds in RECHECKS {

@@ -113,7 +113,8 @@ impl Route {
 
 /// The named parts of a path, if it is one of this operation.
 fn parts(declaration: &Declaration, path: &str) -> Option<Vec<(&'static str, String)>> {
-    let (mut given, mut found) = (path.split('/'), Vec::new());
+    let mut given = path.split('/');
+    let mut found = Vec::new();
     let mut surplus = path.matches('/').count().checked_sub(declaration.path.matches('/').count())?;
     for wanted in declaration.path.split('/') {
         let Some(name) = wanted.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')) else {

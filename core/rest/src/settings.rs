@@ -267,7 +267,8 @@ pub enum ChangeKind {
 impl std::fmt::Display for Change {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { key, kind, before, after } = self;
-        let (before, after) = (before.as_deref().unwrap_or_default(), after.as_deref().unwrap_or_default());
+        let before = before.as_deref().unwrap_or_default();
+        let after = after.as_deref().unwrap_or_default();
         match kind {
             ChangeKind::Added => write!(f, "+ {key} = {after}"),
             ChangeKind::Removed => write!(f, "- {key} = {before}"),

@@ -79,11 +79,14 @@ impl Layers {
         otherwise: IfUnindexed,
     ) -> Result<LazyImage, SpanError> {
         let open = |position: usize| async move {
-            let (descriptor, diff_id) = (&image.layers[position], &image.diff_ids[position]);
-            let (cipher, digest) = (Cipher(repository.key_of(descriptor).await?), &descriptor.digest);
+            let descriptor = &image.layers[position];
+            let diff_id = &image.diff_ids[position];
+            let cipher = Cipher(repository.key_of(descriptor).await?);
+            let digest = &descriptor.digest;
             let layer = self.open_layer(repository, digest, &cipher, otherwise).await?;
             if layer.index().diff_id != *diff_id {
-                let (actual, listed) = (Box::new(layer.index().diff_id.clone()), Box::new(diff_id.clone()));
+                let actual = Box::new(layer.index().diff_id.clone());
+                let listed = Box::new(diff_id.clone());
                 return Err(SpanError::WrongDiffId { layer: digest.clone(), actual, listed });
             }
             Ok((layer, Some(self.origin(repository, digest).await)))
@@ -132,7 +135,8 @@ impl LazyImage {
     ) -> BoxFuture<'a, Option<Self>> {
         Box::pin(async move {
             let settings = IndexSettings { read_timeout, ..IndexSettings::default() };
-            let (shared, mut layers) = (Arc::new(Layers::new(runtime.clone(), None, settings)), Vec::new());
+            let shared = Arc::new(Layers::new(runtime.clone(), None, settings));
+            let mut layers = Vec::new();
             for directory in directories {
                 layers.push((
                     shared.open_cached(&data.join("spans").join(directory), &Cipher(None)).await.ok()??,
@@ -260,7 +264,8 @@ impl LazyImage {
     /// If it has no layer.
     pub fn overlay_layer(&self, is_lowest: bool) -> BoxFuture<'_, Result<OverlayLayer, SpanError>> {
         Box::pin(async move {
-            let (_permit, layers) = (self.shared.builds.acquire().await, self.layers.clone());
+            let _permit = self.shared.builds.acquire().await;
+            let layers = self.layers.clone();
             let build = move || {
                 let failed = |at: usize, error| index_error(&layers[at].0.index().digest, &error);
                 let read = |at: usize, is_lowest| {
@@ -285,7 +290,8 @@ impl LazyImage {
     /// Merges the entries of the layers.
     pub fn tree(&self) -> BoxFuture<'_, Result<Tree, SpanError>> {
         Box::pin(async move {
-            let (_permit, layers) = (self.shared.builds.acquire().await, self.layers.clone());
+            let _permit = self.shared.builds.acquire().await;
+            let layers = self.layers.clone();
             let merge = move || {
                 let mut tree = TreeBuilder::default();
                 for (layer, _) in layers.iter() {
@@ -322,7 +328,8 @@ impl LazyImage {
         is_start: bool,
     ) -> BoxFuture<'_, Result<Bytes, SpanError>> {
         Box::pin(async move {
-            let ((layer, origin), length) = (&self.layers[layer], (range.end - range.start) as usize);
+            let (layer, origin) = &self.layers[layer];
+            let length = (range.end - range.start) as usize;
             let mut bytes = BytesMut::new();
             while bytes.len() < length {
                 let part =
@@ -341,7 +348,8 @@ impl LazyImage {
     /// checks the indexes that came from other nodes.
     pub fn complete(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let (runtime, mut backoff) = (&self.shared.runtime, RETRY);
+            let runtime = &self.shared.runtime;
+            let mut backoff = RETRY;
             while let Err(error) = self.try_to_complete().await {
                 tracing::debug!(%error, "downloading the rest of a mounted image failed; retrying");
                 runtime.clock.sleep(backoff.next_delay(&*runtime.entropy)).await;
@@ -364,7 +372,9 @@ impl LazyImage {
         failure = self.fetch(rest.collect(), Some(began)).await.err().or(failure);
         for (layer, origin) in self.layers.iter().filter(|(layer, _)| !layer.is_rejected()) {
             layer.save().await?;
-            if let Some(origin) = origin.as_ref().filter(|_| failure.is_none()) {
+            if let Some(origin) = origin.as_ref()
+                && failure.is_none()
+            {
                 layer.check(origin).await?;
             }
         }
@@ -384,8 +394,8 @@ impl LazyImage {
         let read = move |disk: &dyn Disk| {
             let mut spans = Vec::new();
             for (position, (layer, _)) in layers.iter().enumerate() {
-                let (index, offsets) =
-                    (layer.index(), order::decode(&order::read(disk, &layer.cached.directory)));
+                let index = layer.index();
+                let offsets = order::decode(&order::read(disk, &layer.cached.directory));
                 let known = offsets
                     .into_iter()
                     .map(|offset| index.span_at_stored(offset))
@@ -436,7 +446,7 @@ impl LazyImage {
             let misses = sum(|layer| layer.misses.load(Ordering::Relaxed));
             let wants_all = misses * MISSED_SHARE
                 >= sum(|layer| layer.index().span_count() as u64).max(MISSES_MIN * MISSED_SHARE);
-            let since = pauses_since.filter(|_| !wants_all);
+            let since = if wants_all { None } else { pauses_since };
             let left = since.and_then(|since| self.shared.shared.pauses.left(since, clock.monotonic()));
             let Some(left) = left else { return permit };
             drop(permit);

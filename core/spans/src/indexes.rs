@@ -71,7 +71,8 @@ impl Layers {
 
     /// Notes that a reader waits for the index of a layer, until the result is dropped.
     pub(crate) fn note_awaited(&self, digest: &Digest) -> Arc<Digest> {
-        let (mut awaited, digest) = (self.awaited.lock(), Arc::new(digest.clone()));
+        let mut awaited = self.awaited.lock();
+        let digest = Arc::new(digest.clone());
         awaited.retain(|other| other.strong_count() > 0);
         awaited.push(Arc::downgrade(&digest));
         digest
@@ -126,8 +127,8 @@ impl Layers {
             built = self.build_as(Layout::Unpacked, digest, cipher, open().await?).await?;
         }
         let index = built.map_err(|error| index_error(digest, &error));
-        let (index, cipher) =
-            (index.inspect_err(|error| self.refusals.insert(name, error.clone()))?, cipher.clone());
+        let index = index.inspect_err(|error| self.refusals.insert(name, error.clone()))?;
+        let cipher = cipher.clone();
         self.count_index("built");
         Ok(self.runtime.blocking("encrypt an index", move || cipher.seal(index)).await?)
     }
@@ -178,7 +179,8 @@ impl Layers {
         repository: &Arc<dyn Repository>,
         layer: &Descriptor,
     ) -> Result<bool, SpanError> {
-        let (cipher, digest) = (Cipher(repository.key_of(layer).await?), &layer.digest);
+        let cipher = Cipher(repository.key_of(layer).await?);
+        let digest = &layer.digest;
         Ok(self.has_index(&**repository, digest, &cipher).await?
             || match cipher.0 {
                 None => self.plain_index(repository, digest, false).await?.is_some(),
@@ -196,8 +198,10 @@ impl Layers {
     ) -> Result<Option<Bytes>, SpanError> {
         let Some(content) = repository.stored_blob(digest).await? else { return Ok(None) };
         let path = self.index_path(digest, cipher.id().as_deref())?;
-        let (layers, repository, digest, cipher) =
-            (self.clone(), repository.clone(), digest.clone(), cipher.clone());
+        let layers = self.clone();
+        let repository = repository.clone();
+        let digest = digest.clone();
+        let cipher = cipher.clone();
         let work = self.building.join(path.clone(), || {
             Box::pin(async move {
                 if let Some(file) = layers.intact_index(path.clone(), &cipher).await? {
@@ -234,7 +238,8 @@ impl Batches {
     }
 
     pub(crate) async fn next(&mut self) -> Result<Option<Batch>, SpanError> {
-        let (start, mut pieces) = (self.offset, Vec::new());
+        let start = self.offset;
+        let mut pieces = Vec::new();
         while self.offset < self.content.size && self.offset - start < BATCH_BYTES {
             let piece = read_piece(&self.content, self.offset).await?;
             self.offset += piece.len() as u64;
@@ -273,7 +278,8 @@ pub(crate) fn read_index(disk: &dyn Disk, path: &Path) -> io::Result<Bytes> {
 
 /// Replaces a file, atomically for readers and without sync.
 pub(crate) fn write_derived(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let (directory, temporary) = (path.parent().unwrap_or(path), path.with_extension("new"));
+    let directory = path.parent().unwrap_or(path);
+    let temporary = path.with_extension("new");
     disk.create_dir_all(directory)?;
     let file = disk.open(&temporary, OpenMode::ReadWriteOrCreate)?;
     file.set_len(0)?;

@@ -105,7 +105,8 @@ impl Layer {
         offset: u64,
         is_start: bool,
     ) -> Result<Bytes, SpanError> {
-        let (index, span) = (self.index(), self.index().span_at_tar(offset));
+        let index = self.index();
+        let span = self.index().span_at_tar(offset);
         if self.is_rejected() {
             return Err(SpanError::WrongIndex(index.digest.clone()));
         }
@@ -115,7 +116,8 @@ impl Layer {
         let tar = match self.shared.decompressed.get(&(self.serial, span)) {
             Some(tar) => tar,
             None => {
-                let (layer, origin) = (self.clone(), origin.cloned());
+                let layer = self.clone();
+                let origin = origin.cloned();
                 self.decompressing.join(span, || Box::pin(layer.decompress(origin, span, is_start))).await?
             }
         };
@@ -131,7 +133,8 @@ impl Layer {
         if let Some(origin) = &origin {
             self.read_ahead(origin, span);
         }
-        let (plain, layer) = (self.read_stored(origin.as_ref(), span).await?, self.clone());
+        let plain = self.read_stored(origin.as_ref(), span).await?;
+        let layer = self.clone();
         let decompress = move || {
             if is_start {
                 layer.note_read(span);
@@ -186,7 +189,9 @@ impl Layer {
         origin: Option<&Origin>,
         span: usize,
     ) -> Result<Bytes, SpanError> {
-        let (clock, mut progress, mut backoff) = (&*self.runtime.clock, self.streamed.subscribe(), RETRY);
+        let clock = &*self.runtime.clock;
+        let mut progress = self.streamed.subscribe();
+        let mut backoff = RETRY;
         let is_failing = clock.monotonic() < self.reader.lock().failing_until;
         let mut deadline = clock.monotonic()
             + if is_failing { FAILING_TIMEOUT.min(self.read_timeout) } else { self.read_timeout };
@@ -199,7 +204,8 @@ impl Layer {
                 progress.mark_unchanged();
                 deadline = clock.monotonic() + self.read_timeout;
             }
-            let (now, digest) = (clock.monotonic(), &self.index().digest);
+            let now = clock.monotonic();
+            let digest = &self.index().digest;
             if now >= deadline {
                 tracing::warn!(layer = %digest, span, %error, "fetching a span timed out; the read fails");
                 if !is_failing {
@@ -259,7 +265,8 @@ impl Layer {
                 Ok(None) | Err(_) => self.failures.store(0, Ordering::Relaxed),
             }
         }
-        let (mut progress, mut stream) = (self.streamed.subscribe(), None);
+        let mut progress = self.streamed.subscribe();
+        let mut stream = None;
         while !self.cached.has(span) {
             let stream = stream.get_or_insert_with(|| self.stream(origin));
             tokio::select! {
@@ -277,11 +284,12 @@ impl Layer {
         span: usize,
         is_urgent: bool,
     ) -> impl Future<Output = Result<Option<Bytes>, SpanError>> + use<> {
-        let (layer, origin) = (self.clone(), origin.clone());
+        let layer = self.clone();
+        let origin = origin.clone();
         self.fetching.join(span, || {
             Box::pin(async move {
-                let (range, local) =
-                    (layer.index().stored_range(span), origin.stored(&layer.index().digest).await);
+                let range = layer.index().stored_range(span);
+                let local = origin.stored(&layer.index().digest).await;
                 if let Some(content) = local
                     && let Ok(stored) = read_range(&content, range.clone()).await
                 {
@@ -312,7 +320,8 @@ impl Layer {
         stored: Bytes,
         caches: bool,
     ) -> Result<Option<Bytes>, SpanError> {
-        let (layer, mut allocation) = (self.clone(), None);
+        let layer = self.clone();
+        let mut allocation = None;
         if self.allocation.lock().is_some() && caches {
             allocation = Some(self.runtime.budget.empty_allocation(Priority::Push));
         } else if caches {
@@ -355,7 +364,8 @@ impl Layer {
         self: &Arc<Self>,
         origin: &Origin,
     ) -> impl Future<Output = Result<(), SpanError>> + Unpin + use<> {
-        let (layer, origin) = (self.clone(), origin.clone());
+        let layer = self.clone();
+        let origin = origin.clone();
         let filling = self.streaming.join((), || Box::pin(async move { layer.fill(&origin).await }));
         self.runtime.spawn("stream a layer", filling.clone().map(drop));
         filling
@@ -366,7 +376,8 @@ impl Layer {
             let allocation = self.allocate_rest().await?;
             *self.allocation.lock() = Some(allocation);
         }
-        let (index, local) = (self.index(), origin.local.lock().clone());
+        let index = self.index();
+        let local = origin.local.lock().clone();
         let content = match local {
             Some(content) => content,
             None => origin.repository().blob(&index.digest).await?,
@@ -391,13 +402,15 @@ impl Layer {
 
     /// Checks an index from another node against the complete layer. A wrong one is deleted, and fails all reads.
     pub(crate) async fn check(self: &Arc<Self>, origin: &Origin) -> Result<(), SpanError> {
-        let (index, _alone) = (self.index(), self.checking.lock().await);
+        let index = self.index();
+        let _alone = self.checking.lock().await;
         if self.record.lock().is_verified || self.is_rejected() {
             return Ok(());
         }
         let mut builder = Builder::new(index.digest.clone(), index.tar_size(), Layout::Seekable);
         for span in 0..index.span_count() {
-            let (plain, layer) = (self.read_stored(Some(origin), span).await?, self.clone());
+            let plain = self.read_stored(Some(origin), span).await?;
+            let layer = self.clone();
             let _permit = origin.layers.builds.acquire().await;
             let push = move || {
                 builder.and_then(|mut builder| {

@@ -45,7 +45,8 @@ impl Layers {
         if let Some(layer) = self.open_now(directory) {
             return Ok(Some(layer));
         }
-        let (path, key) = (directory.to_owned(), cipher.clone());
+        let path = directory.to_owned();
+        let key = cipher.clone();
         let open = self.on_disk(move |disk| {
             // The record is rewritten without a sync, and its loss must not cost the spans.
             let record = || Record::read(disk, &path).unwrap_or_default();
@@ -75,7 +76,8 @@ impl Layers {
         if let Some(layer) = self.open_locked(directory, cipher).await? {
             return Ok(Some(layer));
         }
-        let (path, record) = (directory.to_owned(), Record { is_verified, ..Record::default() });
+        let path = directory.to_owned();
+        let record = Record { is_verified, ..Record::default() };
         self.on_disk(move |disk| CachedLayer::create(disk, &path, &index, &record)).await?;
         self.open_locked(directory, cipher).await
     }
@@ -98,7 +100,8 @@ impl Layers {
         digest: &Digest,
         key_id: Option<&str>,
     ) -> Result<PathBuf, SpanError> {
-        let upstream = repository.name().as_str().split('/').next().filter(|_| repository.is_mirrored());
+        let upstream =
+            if repository.is_mirrored() { repository.name().as_str().split('/').next() } else { None };
         let id = Digest::sha256(
             format!("{}/{}", upstream.unwrap_or_default(), key_id.unwrap_or_default()).as_bytes(),
         );
@@ -121,8 +124,10 @@ impl Layers {
             self.recent.insert(directory, layer.clone());
             return Ok(layer);
         }
-        let (layers, repository, digest, cipher) =
-            (self.clone(), repository.clone(), digest.clone(), cipher.clone());
+        let layers = self.clone();
+        let repository = repository.clone();
+        let digest = digest.clone();
+        let cipher = cipher.clone();
         // An engine may show the layer to this user alone.
         let key = (directory.clone(), repository.reader_id(), otherwise);
         let open = async move { layers.add_layer(&repository, &digest, &cipher, directory, otherwise).await };
@@ -154,9 +159,9 @@ impl Layers {
                 .unwrap_or(None),
         };
         // Without an order, only reading the whole blob through this repository shows that it has the layer.
-        let layer = match self.open_cached(&directory, cipher).await?.filter(|_| order.is_some()) {
-            Some(layer) => layer,
-            None => {
+        let layer = match self.open_cached(&directory, cipher).await? {
+            Some(layer) if order.is_some() => layer,
+            _ => {
                 let asks = order.is_some() && self.refusals.get(&directory).is_none();
                 let (index, is_verified) =
                     self.find_index(repository, digest, cipher, asks, otherwise).await?;
@@ -168,7 +173,8 @@ impl Layers {
         if order.is_some() || !repository.has_private_sources() {
             layer.record.lock().add(repository.name());
         }
-        let (path, offsets) = (directory.clone(), order::decode(&order.unwrap_or_default()));
+        let path = directory.clone();
+        let offsets = order::decode(&order.unwrap_or_default());
         self.on_disk(move |disk| order::append(disk, &path, &offsets)).await?;
         layer.save().await?;
         self.recent.insert(directory, layer.clone());
@@ -184,7 +190,8 @@ impl Layers {
         asks_sources: bool,
         otherwise: IfUnindexed,
     ) -> Result<(Bytes, bool), SpanError> {
-        let (_awaited, key_id) = (self.note_awaited(digest), cipher.id());
+        let _awaited = self.note_awaited(digest);
+        let key_id = cipher.id();
         let of_stored = match key_id {
             None => self.plain_index(repository, digest, true).await?.map(|index| (index.file, index.is_own)),
             Some(_) => self.own_index(repository, digest, cipher).await?.map(|file| (file, true)),

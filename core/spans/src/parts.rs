@@ -174,7 +174,8 @@ impl Layers {
                     && range.end <= content.size
                     && range.end - range.start <= RANGE_BYTES_MAX =>
             {
-                let (bytes, offset) = (read_range(&content, range.clone()).await?, range.start);
+                let bytes = read_range(&content, range.clone()).await?;
+                let offset = range.start;
                 if *is_urgent {
                     let _: Result<(), SpanError> =
                         self.on_disk(move |disk| order::append(disk, &directory, &[offset])).await;
@@ -215,7 +216,8 @@ impl Layers {
         part: &LayerPart,
     ) -> Result<Option<Bytes>, SpanError> {
         let Some(layer) = self.cached_layer(repository, digest, part).await? else { return Ok(None) };
-        let (index, cached) = (layer.index(), layer.clone());
+        let index = layer.index();
+        let cached = layer.clone();
         match part {
             LayerPart::Order => {
                 self.on_disk(move |disk| Ok(Some(order::read(disk, &cached.cached.directory).into()))).await

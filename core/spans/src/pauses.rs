@@ -65,7 +65,8 @@ mod tests {
     /// When a download goes on, in ms after its image was opened, beside a read that waits during these seconds.
     fn resumes_beside(begins: u64, ends: u64) -> u128 {
         let simulation = Simulation::new(1);
-        let (clock, pauses) = (simulation.runtime().clock.clone(), Pauses::default());
+        let clock = simulation.runtime().clock.clone();
+        let pauses = Pauses::default();
         let opened = clock.monotonic();
         let read = async {
             clock.sleep(Duration::from_secs(begins)).await;

@@ -33,7 +33,8 @@ impl Layers {
         let open = self.open_layer(repository, digest, &Cipher(None), IfUnindexed::Fail);
         let layer = timeout(&*self.runtime.clock, INDEX_WITHIN, open).await.ok().and_then(Result::ok);
         let layer = layer.filter(|layer| layer.index().layout == Layout::Seekable)?;
-        let (size, origin) = (layer.index().size, self.origin(repository, digest).await);
+        let size = layer.index().size;
+        let origin = self.origin(repository, digest).await;
         Some(Blob::new(size, Arc::new(Spans { layer, origin, last: Mutex::default() })))
     }
 }
@@ -59,10 +60,8 @@ impl BlobRead for Spans {
         }
         let span = self.layer.index().span_at_stored(offset);
         let bytes = self.layer.read_stored(Some(&self.origin), span).await;
-        let (start, bytes) = (
-            self.layer.index().stored_range(span).start,
-            bytes.map_err(|error| StoreError::Io(error.to_string()))?,
-        );
+        let start = self.layer.index().stored_range(span).start;
+        let bytes = bytes.map_err(|error| StoreError::Io(error.to_string()))?;
         *self.last.lock() = (start, bytes.clone());
         let from = (offset - start) as usize;
         Ok(bytes.slice(from..bytes.len().min(from + max)))

@@ -73,7 +73,9 @@ impl Layers {
         let directory = self.span_directory(&**repository, digest, None)?;
         if size >= ASKED_BYTES_MIN && self.refusals.get(&directory).is_none() {
             let path = self.received_path(digest, &directory)?;
-            let (layers, repository, digest) = (self.clone(), repository.clone(), digest.clone());
+            let layers = self.clone();
+            let repository = repository.clone();
+            let digest = digest.clone();
             let receiving = self.receiving.join(path.clone(), || {
                 Box::pin(async move { layers.receive(&*repository, &digest, size, path, is_urgent).await })
             });

@@ -33,7 +33,8 @@ impl Layers {
 
     /// Trims the span cache regularly; never returns.
     pub async fn keep_trimming(&self, images: &dyn IsReferenced) {
-        let (clock, mut due) = (&self.runtime.clock, Duration::ZERO);
+        let clock = &self.runtime.clock;
+        let mut due = Duration::ZERO;
         loop {
             let has_grown =
                 self.shared.written.load(Ordering::Relaxed) > self.settings.cache_bytes_max / TRIM_SHARE;

@@ -169,7 +169,8 @@ impl BucketStore {
     ) -> BoxFuture<'a, Result<Arc<Self>, StoreError>> {
         Box::pin(async move {
             let connector = Connector::new(settings)?;
-            let (probe, bucket) = (connector.connect(RETRIED_AT_START)?, connector.connect(RETRIED_MAX)?);
+            let probe = connector.connect(RETRIED_AT_START)?;
+            let bucket = connector.connect(RETRIED_MAX)?;
             let owner = Some(Owner::new(&runtime, node, settings.leaving));
             let store = Self::new(runtime, disk, bucket.clone(), &settings.prefix, settings.leaving, owner);
             store.start(&*probe, node, is_known).await.map_err(|error| settings.explain(error))?;
@@ -193,7 +194,8 @@ impl BucketStore {
     ) -> BoxFuture<'a, Result<Arc<Self>, StoreError>> {
         Box::pin(async move {
             let connector = Connector::new(settings)?;
-            let (probe, bucket) = (connector.connect(RETRIED_AT_START)?, connector.connect(RETRIED_MAX)?);
+            let probe = connector.connect(RETRIED_AT_START)?;
+            let bucket = connector.connect(RETRIED_MAX)?;
             let store = Self::new(runtime, disk, bucket.clone(), &settings.prefix, settings.leaving, None);
             let store = Self { shared: Some(Shared::new(store.inside.clone(), ledger, node)), ..store };
             store.start(&*probe, node, is_known).await.map_err(|error| settings.explain(error))?;
@@ -292,7 +294,9 @@ impl BucketStore {
     ) -> Self {
         let read_ahead = Arc::new(tokio::sync::Semaphore::new(SPANS_MAX));
         let prefix = Path::from(prefix);
-        let (signer, generation, opened) = (OnceLock::new(), None, Mutex::default());
+        let signer = OnceLock::new();
+        let generation = None;
+        let opened = Mutex::default();
         let inside =
             Arc::new(Inside { runtime, disk, bucket, prefix, owner, signer, generation, read_ahead, opened });
         let locks = (0..LOCKS).map(|_| tokio::sync::Mutex::default()).collect();
@@ -704,7 +708,8 @@ impl Inside {
             self.copy(&self.blob(digest), &place, size).await?;
             object.copy.get_or_init(|| place);
         }
-        let (blob, chain) = (self.blob(digest), self.chain(digest));
+        let blob = self.blob(digest);
+        let chain = self.chain(digest);
         let (blob, chain) = tokio::join!(self.remove(&blob), self.remove(&chain));
         blob.and(chain).map(|()| size)
     }
@@ -762,7 +767,8 @@ fn existing<T>(result: object_store::Result<T>) -> Result<Option<T>, StoreError>
 
 fn failed(error: object_store::Error) -> StoreError {
     // Only the innermost error names a refused connection or an unknown certificate.
-    let (text, cause) = (format!("the bucket: {error}"), dockless_http::root_cause(&error).to_string());
+    let text = format!("the bucket: {error}");
+    let cause = dockless_http::root_cause(&error).to_string();
     StoreError::Io(if text.contains(&cause) { text } else { format!("{text}: {cause}") })
 }
 
@@ -818,7 +824,8 @@ impl BlobStore for BucketStore {
             }
         };
         let (owned, folder) = tokio::join!(owned, inventory::list_folder(&**bucket, prefix, first));
-        let (folder, mut blobs) = (owned.and(folder)?, disk.list_buckets(first).await?);
+        let folder = owned.and(folder)?;
+        let mut blobs = disk.list_buckets(first).await?;
         for (digest, objects) in folder {
             let generation = self.shared.as_ref().map(|shared| shared.generation(&digest)).transpose()?;
             let is_current = |object: &&inventory::Listed| {

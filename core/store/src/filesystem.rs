@@ -126,7 +126,9 @@ impl FilesystemStore {
         job: impl FnOnce(&Context, &Standing, &mut Work) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let mut stage = session.lock().await;
-        let (context, session, sessions) = (self.context.clone(), session.clone(), self.sessions.clone());
+        let context = self.context.clone();
+        let session = session.clone();
+        let sessions = self.sessions.clone();
         let job = move || {
             let result =
                 session.work(&context, &mut stage).and_then(|work| job(&context, &session.standing, work));
@@ -177,7 +179,8 @@ impl BlobStore for FilesystemStore {
         let file = match self.files.opened(digest) {
             Some(file) => Some(file),
             None => {
-                let (files, digest) = (self.files.clone(), digest.clone());
+                let files = self.files.clone();
+                let digest = digest.clone();
                 self.context.runtime.blocking("open a blob", move || files.open(&digest)).await??
             }
         };
@@ -193,7 +196,8 @@ impl BlobStore for FilesystemStore {
     }
 
     async fn chain_list(&self, digest: &Digest) -> Result<Option<ChainList>, StoreError> {
-        let (files, digest) = (self.files.clone(), digest.clone());
+        let files = self.files.clone();
+        let digest = digest.clone();
         let list = move || Ok(files.open(&digest)?.and_then(|file| files.list(&file)));
         self.context.runtime.blocking("read a chain list", list).await?
     }
@@ -241,7 +245,8 @@ impl BlobStore for FilesystemStore {
         if length == 0 {
             return Err(StoreError::UploadUnknown);
         }
-        let (disk, path) = (self.context.runtime.disk.clone(), self.context.layout.data(id));
+        let disk = self.context.runtime.disk.clone();
+        let path = self.context.layout.data(id);
         let read = move || -> Result<Bytes, StoreError> {
             let file = match disk.open(&path, OpenMode::Read) {
                 // It was published meanwhile.
@@ -258,7 +263,8 @@ impl BlobStore for FilesystemStore {
     async fn open_upload(&self, id: &UploadId) -> Result<Option<Arc<dyn BlobRead>>, StoreError> {
         self.sessions.get(id)?;
         let runtime = self.context.runtime.clone();
-        let (disk, path) = (runtime.disk.clone(), self.context.layout.data(id));
+        let disk = runtime.disk.clone();
+        let path = self.context.layout.data(id);
         let file = runtime.blocking("open an upload", move || disk.open(&path, OpenMode::Read)).await??;
         Ok(Some(Arc::new(UploadReader { runtime, file })))
     }
@@ -290,8 +296,10 @@ impl BlobStore for FilesystemStore {
         let session = self.sessions.get(id)?;
         let alone = self.files.lock(digest).await;
         let mut stage = session.lock().await;
-        let (files, shards) = (self.files.clone(), self.shards.clone());
-        let (sessions, digest) = (self.sessions.clone(), digest.clone());
+        let files = self.files.clone();
+        let shards = self.shards.clone();
+        let sessions = self.sessions.clone();
+        let digest = digest.clone();
         let job = move || {
             let _alone = alone;
             let published = publish::publish(&files, &shards, &session, &mut stage, &digest);
@@ -331,7 +339,8 @@ impl BlobStore for FilesystemStore {
         let session = self.sessions.get(id)?;
         session.standing.fence();
         let mut stage = session.lock().await;
-        let (context, sessions) = (self.context.clone(), self.sessions.clone());
+        let context = self.context.clone();
+        let sessions = self.sessions.clone();
         let job = move || {
             if matches!(*stage, Stage::Gone) {
                 return Err(StoreError::UploadUnknown);

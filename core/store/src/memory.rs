@@ -67,7 +67,7 @@ impl BlobStore for MemoryStore {
         let bytes = lock(&self.held).blobs.get(digest).cloned();
         let mut progress = Progress::new(None);
         bytes.iter().for_each(|bytes| progress.update(bytes, |_| ()));
-        Ok(progress.chain().filter(|_| digest.algorithm() == Algorithm::Sha256))
+        if digest.algorithm() == Algorithm::Sha256 { Ok(progress.chain()) } else { Ok(None) }
     }
 
     async fn begin(&self, upload: NewUpload) -> Result<UploadId, StoreError> {

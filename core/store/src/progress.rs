@@ -69,7 +69,10 @@ impl Progress {
 
     /// The chain list so far of a blob that will have `size` bytes.
     pub(crate) fn partial_chain(&self, size: u64) -> Option<ChainList> {
-        Some(self.chain.clone().filter(|_| size >= self.length())?.beginning(size))
+        if size < self.length() {
+            return None;
+        }
+        Some(self.chain.clone()?.beginning(size))
     }
 
     /// The chain list, if all of its states were recorded.

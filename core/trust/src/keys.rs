@@ -337,7 +337,10 @@ impl Contents {
 /// The PEM label for a file in DER, told from the tags of its first elements.
 fn der_label(file: &[u8]) -> Option<&'static str> {
     let mut whole = Reader(file);
-    let mut outer = whole.enter(SEQUENCE).filter(|_| whole.0.is_empty())?;
+    let mut outer = whole.enter(SEQUENCE)?;
+    if !whole.0.is_empty() {
+        return None;
+    }
     Some(match (outer.any()?.tag, outer.any()?.tag, outer.0.is_empty()) {
         (SEQUENCE, SEQUENCE, _) => "CERTIFICATE",
         (SEQUENCE, BIT_STRING, _) => "PUBLIC KEY",

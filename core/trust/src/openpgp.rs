@@ -57,7 +57,8 @@ impl SigningKey {
     pub fn generate(seed: [u8; 32], user: &str, now: u32) -> Result<Self, SignatureError> {
         // The builder of `pgp` would sign the user's name with the `rsa` crate.
         let generate = || {
-            let (mut random, kind) = (StdRng::from_seed(seed), KeyType::Rsa(KEY_BITS));
+            let mut random = StdRng::from_seed(seed);
+            let kind = KeyType::Rsa(KEY_BITS);
             let (public, secret) = kind.generate(&mut random)?;
             let public =
                 PubKeyInner::new(KeyVersion::V4, kind.to_alg(), Timestamp::from_secs(now), None, public)?;

@@ -86,7 +86,9 @@ impl VolumeStorage for Engine {
 
 impl Engine {
     async fn freeze_for_backup(&self) -> Result<FrozenVolumes, Error> {
-        let (storage, runtime, mut result) = (&self.storage, &self.storage.runtime, FrozenVolumes::default());
+        let storage = &self.storage;
+        let runtime = &self.storage.runtime;
+        let mut result = FrozenVolumes::default();
         // A member without a quorum is backed up as it is.
         let has_quorum = storage.catch_up().await.is_ok();
         let live = storage.state.borrow().catalog().clone();
@@ -99,7 +101,8 @@ impl Engine {
             return Ok(result);
         }
         let directory = storage.settings.directory.join(BACKUPS).join(hex_id(&*runtime.entropy, 8));
-        let (disk, place) = (runtime.disk.clone(), directory.clone());
+        let disk = runtime.disk.clone();
+        let place = directory.clone();
         let begin = move || disk.create_dir_all(&place).and_then(|()| lock_directory(&*disk, &place));
         let locked = runtime.blocking("volumes-backup", begin).await??;
         result.lock =
@@ -113,7 +116,8 @@ impl Engine {
                 Err(error) => result.left_out.push((format!("the volume {name}"), error.to_string())),
             }
         }
-        let (disk, path) = (runtime.disk.clone(), directory.join(CATALOG_FILE));
+        let disk = runtime.disk.clone();
+        let path = directory.join(CATALOG_FILE);
         runtime
             .blocking("volumes-backup", move || write_file_durable(&*disk, &path, &catalog.encode(), true))
             .await??;
@@ -152,7 +156,8 @@ impl Engine {
 
     /// Links the files of a pinned root. Returns whether all were there.
     async fn link_root(&self, root: &Root, frozen: &Arc<Store>) -> Result<bool, Error> {
-        let (storage, mut failures) = (&self.storage, 0);
+        let storage = &self.storage;
+        let mut failures = 0;
         for (_, id) in root.pages.iter().copied() {
             let page = storage.with_files(move |store| store.page(id)).await.unwrap_or_default();
             for file in page.files().chain([id]).collect::<Vec<_>>() {
@@ -181,7 +186,8 @@ impl Storage {
         let mut unlocked = Vec::new();
         loop {
             self.runtime.clock.sleep(ABANDONED_AFTER).await;
-            let (disk, backups) = (self.runtime.disk.clone(), self.settings.directory.join(BACKUPS));
+            let disk = self.runtime.disk.clone();
+            let backups = self.settings.directory.join(BACKUPS);
             let look = move || {
                 let mut now_unlocked = Vec::new();
                 for directory in directories_in(&*disk, &backups)?.into_iter().map(|name| backups.join(name))
@@ -212,7 +218,8 @@ pub async fn hold_frozen(runtime: &Runtime, directory: &Path) -> Result<Arc<dyn 
     const RETRY_AFTER: Duration = Duration::from_millis(20);
     let until = runtime.clock.monotonic() + ABANDONED_AFTER;
     loop {
-        let (disk, place) = (runtime.disk.clone(), directory.to_owned());
+        let disk = runtime.disk.clone();
+        let place = directory.to_owned();
         let take = move || {
             let locked = lock_directory(&*disk, &place)?;
             disk.stat(&place.join(CATALOG_FILE)).map(|_| locked)
@@ -297,7 +304,8 @@ pub fn keep_state(disk: &dyn Disk, from: &Origin, to: &Path) -> Result<(), Error
 /// If the catalog cannot be read, or `to` cannot be written.
 pub fn copy(disk: &Arc<dyn Disk>, from: Option<&Origin>, to: &Path, quick: bool) -> Result<Copied, Error> {
     let read = |from: &Origin| from.catalog(&**disk);
-    let (catalog, mut copied) = (from.map(read).transpose()?.flatten(), Copied::default());
+    let catalog = from.map(read).transpose()?.flatten();
+    let mut copied = Copied::default();
     if catalog.is_none() && disk.stat(to).is_err() {
         return Ok(copied);
     }
@@ -340,7 +348,8 @@ pub fn copy(disk: &Arc<dyn Disk>, from: Option<&Origin>, to: &Path, quick: bool)
     }
     target.sync()?;
     create_dir_durable(&**disk, to)?;
-    let (path, previous) = (to.join(CATALOG_FILE), to.join(PREVIOUS_FILE));
+    let path = to.join(CATALOG_FILE);
+    let previous = to.join(PREVIOUS_FILE);
     if let (Ok(Some(earlier)), Err(_)) = (read_catalog(&**disk, &path), disk.stat(&previous)) {
         write_file_durable(&**disk, &previous, &earlier.encode(), true)?;
     }
@@ -368,7 +377,8 @@ pub fn remove_earlier(
     if is_complete {
         remove_durable(&**disk, &backup.join(PREVIOUS_FILE))?;
     }
-    let (store, mut used) = (Store::new(disk.clone(), backup), BTreeSet::new());
+    let store = Store::new(disk.clone(), backup);
+    let mut used = BTreeSet::new();
     let own = [CATALOG_FILE, PREVIOUS_FILE].map(|name| backup.join(name));
     for catalog in kept.iter().map(|directory| directory.join(CATALOG_FILE)).chain(own) {
         let references = read_catalog(&**disk, &catalog)?.unwrap_or_default().references();

@@ -50,7 +50,8 @@ pub fn check(
     saved: Option<&Bytes>,
     repair: bool,
 ) -> Result<Checked, Error> {
-    let (store, mut checked) = (Store::new(disk.clone(), directory), Checked::default());
+    let store = Store::new(disk.clone(), directory);
+    let mut checked = Checked::default();
     let catalog = read_catalog(&**disk, &directory.join(CATALOG_FILE))?;
     let is_member = catalog.is_none();
     let present = if is_member { store.list(false)? } else { Vec::new() };
@@ -77,8 +78,8 @@ pub fn check(
             Ok(bytes) => checked.bytes += bytes.len() as u64,
             Err(ReadError::Other(error)) => return Err(error),
             Err(ReadError::Lacking(_)) => {
-                let (file, state) =
-                    (store.path(id), if disk.stat(&store.path(id)).is_ok() { "damaged" } else { "missing" });
+                let file = store.path(id);
+                let state = if disk.stat(&store.path(id)).is_ok() { "damaged" } else { "missing" };
                 if repair && is_member && state == "damaged" {
                     disk.rename(&file, &file.with_extension("damaged"))?;
                 }

@@ -44,7 +44,7 @@ impl ChunkId {
     }
 
     pub(crate) fn from_digest(digest: &Digest) -> Option<Self> {
-        Self::parse(digest.hex()).filter(|_| digest.algorithm() == Algorithm::Sha256)
+        if digest.algorithm() == Algorithm::Sha256 { Self::parse(digest.hex()) } else { None }
     }
 
     /// The same hash as the digest of a blob.

@@ -157,7 +157,8 @@ impl Storage {
             lacking: BTreeSet::new(),
             is_complete,
         };
-        let (mut by_volume, mut roots) = (BTreeMap::new(), Vec::new());
+        let mut by_volume = BTreeMap::new();
+        let mut roots = Vec::new();
         for (entry, tail) in volumes {
             let of_root = marks.mark_root(&entry.base.root)?;
             let count = of_root + marks.mark_files(tail);
@@ -183,7 +184,8 @@ impl Storage {
     /// Records the current roots that are whole here. For the others, it keeps the files of the last whole one, unless
     /// the disk needs their space. Blocks.
     fn keep_whole_roots(&self, roots: Vec<(Entry, bool)>, marks: &mut Marks<'_>) -> Result<(), Error> {
-        let (before, mut whole) = (self.whole_roots(), Catalog::default());
+        let before = self.whole_roots();
+        let mut whole = Catalog::default();
         let has_room = self.runtime.budget.available(Priority::Volume) > 0;
         for (current, is_whole) in roots {
             let earlier = before.volumes.get(&current.volume.name);
@@ -224,7 +226,8 @@ impl Storage {
     /// The pinned root that a member has kept of a volume, if it is an earlier one than that of `current`.
     pub(crate) async fn earlier_whole_root(self: &Arc<Self>, current: &Entry) -> Option<(Root, Pin)> {
         self.replicas()?;
-        let (this, _alone) = (self.clone(), self.collecting.lock().await);
+        let this = self.clone();
+        let _alone = self.collecting.lock().await;
         let mut whole = self.runtime.blocking("volumes-read", move || this.whole_roots()).await.ok()?;
         let Entry { volume, base, .. } = whole.volumes.remove(&current.volume.name)?;
         let is_earlier =

@@ -64,7 +64,9 @@ impl Writer<'_> {
     /// Stores runs of blocks as one file; `None` if all are zero.
     async fn store(&self, runs: Vec<Range<u32>>) -> Result<Option<SizedFile>, Error> {
         let runs: Arc<[_]> = runs.into_iter().map(|run| (self.newer.find(&run), run)).collect();
-        let (old, pin, budget) = (self.old.clone(), self.pin.clone(), self.storage.runtime.budget.clone());
+        let old = self.old.clone();
+        let pin = self.pin.clone();
+        let budget = self.storage.runtime.budget.clone();
         let stored = self.storage.with_files(move |store| {
             let parts = runs.iter().map(|(newer, run)| store.read(&old, newer, run));
             let data = parts.collect::<Result<Vec<_>, _>>()?.into_iter().reduce(|mut all, part| {
@@ -89,7 +91,8 @@ impl Writer<'_> {
     ) -> Result<Vec<ChunkId>, Error> {
         let blocks = |chunk: &u32| chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS;
         let writing: Vec<_> = chunks.iter().map(|chunk| self.store(vec![blocks(chunk)])).collect();
-        let (mut writing, mut new) = (stream::iter(writing).buffered(CHUNKS_AT_ONCE), Vec::new());
+        let mut writing = stream::iter(writing).buffered(CHUNKS_AT_ONCE);
+        let mut new = Vec::new();
         for chunk in chunks {
             match writing.try_next().await.map(Option::flatten) {
                 Ok(file) => {
@@ -133,7 +136,8 @@ impl Storage {
         let measure =
             move || [Priority::Volume, Priority::Compaction].map(|priority| budget.available(priority));
         let [for_growth, for_compaction] = self.runtime.blocking("volumes-space", measure).await?;
-        let (usual, mut policy) = (self.settings.compact_bytes / 2, self.common_policy());
+        let usual = self.settings.compact_bytes / 2;
+        let mut policy = self.common_policy();
         if policy == Policy::Patch && for_growth < usual {
             policy = Policy::SaveSpace;
             unmerged.extend(old.pages.iter().map(|(number, _)| *number));
@@ -152,7 +156,9 @@ impl Storage {
         let Step { policy, allowance, unmerged: mut numbers } = step;
         let pin = self.store.pin(Root::default(), Vec::new());
         let writer = Writer { storage: self, old: Arc::new(old.clone()), newer, pin: pin.clone() };
-        let (mut pages, mut used, mut new) = (BTreeMap::from_iter(old.pages.clone()), old.used, Vec::new());
+        let mut pages = BTreeMap::from_iter(old.pages.clone());
+        let mut used = old.used;
+        let mut new = Vec::new();
         let mut allowance = Allowance { blocks: allowance / BLOCK_BYTES, has_refused: false };
         let mut unmerged = BTreeSet::new();
         for extent in newer.iter() {
@@ -188,7 +194,8 @@ impl Storage {
             used = used.saturating_sub(before.used()) + page.used();
             pages.remove(&number);
             if !page.is_empty() {
-                let (page, pin) = (Arc::new(page), pin.clone());
+                let page = Arc::new(page);
+                let pin = pin.clone();
                 let id = self.with_files(move |store| Ok(store.add(&page.encode(), &pin)?)).await?;
                 pages.insert(number, id);
                 new.push(id);
@@ -237,7 +244,8 @@ impl Storage {
         }
         // No lease refers to this directory, so it is removed later if this is cancelled.
         let directory = self.logs().join(hex_id(&*self.runtime.entropy, 16));
-        let (runtime, place) = (self.runtime.clone(), directory.clone());
+        let runtime = self.runtime.clone();
+        let place = directory.clone();
         let open = move || {
             create_dir_durable(&*runtime.disk, &place)?;
             let lock = lock_directory(&*runtime.disk, &place)?;

@@ -96,12 +96,14 @@ impl OpenVolume {
         if let Some(previous) = storage.device(&lease.fence.name) {
             previous.lose();
         }
-        let (base, end) = (lease.base.sequence, tail.end.max(lease.base.sequence));
+        let base = lease.base.sequence;
+        let end = tail.end.max(lease.base.sequence);
         let may_rebuild = matches!(opening, Opening::Acquire { .. });
         let is_replicated = matches!(opening, Opening::Acquire { is_local: false });
         let log = loop {
-            let (runtime, directory, lease) =
-                (storage.runtime.clone(), storage.logs().join(lease.directory()), lease.clone());
+            let runtime = storage.runtime.clone();
+            let directory = storage.logs().join(lease.directory());
+            let lease = lease.clone();
             let open = move || {
                 let disk = &*runtime.disk;
                 create_dir_durable(disk, directory.parent().unwrap_or(&directory))?;
@@ -125,7 +127,8 @@ impl OpenVolume {
             storage.replay(&tail, &log).await?;
         }
         let base_pin = storage.store.pin(lease.base.root.clone(), Vec::new());
-        let (budget, backlog) = (storage.runtime.budget.clone(), log.backlog().bytes);
+        let budget = storage.runtime.budget.clone();
+        let backlog = log.backlog().bytes;
         let space = storage.runtime.blocking("volumes-open", move || LogSpace::new(&budget, backlog)).await?;
         let device = Arc::new(Self {
             storage: storage.clone(),
@@ -248,7 +251,8 @@ impl OpenVolume {
         let read = self.patiently(|| async {
             // In this order: a compaction replaces the base before it trims the log.
             let newer = self.parts()?.0.find(&blocks);
-            let (base, blocks) = (self.parts()?.1, blocks.clone());
+            let base = self.parts()?.1;
+            let blocks = blocks.clone();
             self.storage.with_files(move |store| store.read(&base.lease.base.root, &newer, &blocks)).await
         });
         let skipped = (offset % BLOCK_BYTES) as usize;
@@ -272,7 +276,9 @@ impl OpenVolume {
         if blocks.is_empty() {
             return Ok(());
         }
-        let (storage, log, bytes) = (self.storage.clone(), self.parts()?.0, data.len() as u64);
+        let storage = self.storage.clone();
+        let log = self.parts()?.0;
+        let bytes = data.len() as u64;
         let backlog = log.backlog().bytes;
         let oldest = log.last().min(self.progress.borrow().compacted + 1);
         if backlog >= storage.settings.compact_bytes {
@@ -343,7 +349,10 @@ impl OpenVolume {
         let over = progress
             .wait_for(|now| now.compacted >= sequence || now.failures > failures && now.problem.is_some());
         let now = self.while_open(async { Ok(over.await.map_err(|_| self.lease_lost())?.clone()) }).await?;
-        now.problem.filter(|_| now.compacted < sequence).map_or(Ok(()), Err)
+        match now.problem {
+            Some(problem) if now.compacted < sequence => Err(problem),
+            _ => Ok(()),
+        }
     }
 
     /// Compacts all answered writes into the base in the catalog.
@@ -352,7 +361,8 @@ impl OpenVolume {
     }
 
     async fn sync(&self) -> Result<(), Error> {
-        let (log, began) = (self.parts()?.0, self.storage.runtime.clock.monotonic());
+        let log = self.parts()?.0;
+        let began = self.storage.runtime.clock.monotonic();
         // Before the look at the cluster: a node that founds one sends it all records that exist by then.
         let last = log.last();
         let synced = match self.storage.replicas() {

@@ -133,7 +133,10 @@ impl Engine {
 
     /// Refuses if a volume cannot grow by `bytes`. Its whole size counts, so that no quota ends a write.
     async fn check_quota(&self, name: &VolumeName, bytes: u64) -> Result<(), Error> {
-        let Some(registry) = self.registry.get().filter(|_| bytes > 0) else { return Ok(()) };
+        let Some(registry) = self.registry.get() else { return Ok(()) };
+        if bytes == 0 {
+            return Ok(());
+        }
         registry.check_quota(&name.repository(), bytes).await.map_err(|error| match error.into() {
             Error::Full(why) => Error::Full(format!(
                 "a volume counts with its whole size, and {} MiB more do not fit: {why}",
@@ -176,7 +179,7 @@ impl Engine {
         }
         let challenge_in = |state: &State| {
             let lease = state.catalog().leased(&fence)?.lease.as_ref()?;
-            lease.challenge.filter(|_| !lease.is_released)
+            if lease.is_released { None } else { lease.challenge }
         };
         let challenge = challenge_in(&storage.state.borrow());
         if let Some(number) = challenge {
@@ -295,7 +298,8 @@ impl Volumes for Engine {
             None => (Root::default(), None),
         };
         let runtime = &self.storage.runtime;
-        let (id, created_ms) = (hex_id(&*runtime.entropy, 16), runtime.clock.unix_ms());
+        let id = hex_id(&*runtime.entropy, 16);
+        let created_ms = runtime.clock.unix_ms();
         let volume = Volume {
             name: name.clone(),
             id,
@@ -370,12 +374,14 @@ impl Volumes for Engine {
     }
 
     async fn resume(&self, name: &VolumeName, token: u64) -> Result<Arc<dyn Device>, Error> {
-        let (storage, lost) = (&self.storage, || Error::LeaseLost(name.clone()));
+        let storage = &self.storage;
+        let lost = || Error::LeaseLost(name.clone());
         let _locked = self.lock_volume(name).await;
         if storage.device(name).is_some_and(|device| device.is_in_use() && device.fence.token == token) {
             return Err(Error::Held { name: name.clone(), node: storage.node().name });
         }
-        let (disk, logs) = (storage.runtime.disk.clone(), storage.logs());
+        let disk = storage.runtime.disk.clone();
+        let logs = storage.logs();
         let files =
             storage.runtime.blocking("volumes-resume", move || LeaseFile::read_all(&*disk, &logs)).await??;
         let mut file = files
@@ -441,8 +447,8 @@ impl Volumes for Engine {
         // The device may be resumed before the catalog has its lease.
         if self.storage.device(name).is_none_or(|device| device.fence.token != token) {
             let lease = self.holder_of(name, token).await?;
-            if let Some((replicas, member)) =
-                self.storage.replicas().zip(lease.member).filter(|_| !self.is_own(&lease))
+            if let Some((replicas, member)) = self.storage.replicas().zip(lease.member)
+                && !self.is_own(&lease)
             {
                 return replicas.call(member, name, token, request).await;
             }

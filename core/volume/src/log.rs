@@ -140,13 +140,16 @@ pub(crate) fn scan(
     first: u64,
     mut visit: impl FnMut(&Record, &[u8], u64, bool) -> io::Result<()>,
 ) -> io::Result<Option<u64>> {
-    let (size, mut mark) = (file.stat()?.size, [0; 12]);
+    let size = file.stat()?.size;
+    let mut mark = [0; 12];
     if size >= mark.len() as u64 {
         read_exact_at(file, &mut mark, 0)?;
     }
     let synced = mark.first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
     let synced = synced.filter(|synced| encode_mark(*synced) == mark).unwrap_or(0);
-    let (mut offset, mut sequence, mut bytes) = (RECORDS_OFFSET, first, Vec::new());
+    let mut offset = RECORDS_OFFSET;
+    let mut sequence = first;
+    let mut bytes = Vec::new();
     while offset + record::HEADER_BYTES as u64 <= size {
         let mut header = [0; record::HEADER_BYTES];
         read_exact_at(file, &mut header, offset)?;
@@ -175,7 +178,9 @@ impl Log {
         lock: Arc<dyn DiskFile>,
         base: u64,
     ) -> Result<Self, Error> {
-        let (disk, mut index, mut next) = (&*runtime.disk, Index::default(), base + 1);
+        let disk = &*runtime.disk;
+        let mut index = Index::default();
+        let mut next = base + 1;
         for first in segments_in(disk, directory)? {
             let path = segment_path(directory, first);
             // It was compacted, or records before it were lost with the power.
@@ -225,7 +230,8 @@ impl Log {
     }
 
     fn begin_segment(&self, first: u64) -> io::Result<()> {
-        let (disk, path) = (&*self.runtime.disk, segment_path(&self.directory, first));
+        let disk = &*self.runtime.disk;
+        let path = segment_path(&self.directory, first);
         let file = disk.open(&path, OpenMode::CreateNewPrivate)?;
         if let Err(error) = disk.sync_dir(&self.directory) {
             let _ = disk.remove(&path);

@@ -40,8 +40,10 @@ const SCRUB_FILE: &str = "scrubbed";
 impl Storage {
     /// Verifies all files if that is due.
     async fn scrub(self: &Arc<Self>, every: Duration) -> Result<(), Error> {
-        let (runtime, path) = (&self.runtime, self.settings.directory.join(SCRUB_FILE));
-        let (this, place) = (self.clone(), path.clone());
+        let runtime = &self.runtime;
+        let path = self.settings.directory.join(SCRUB_FILE);
+        let this = self.clone();
+        let place = path.clone();
         let look = move || {
             let text =
                 read_file(&*this.runtime.disk, &place, 64).ok().and_then(|text| String::from_utf8(text).ok());
@@ -57,7 +59,8 @@ impl Storage {
             runtime.clock.sleep(SCRUB_PAUSE).await;
         }
         if !files.is_empty() {
-            let (disk, now) = (runtime.disk.clone(), runtime.clock.unix_ms().to_string());
+            let disk = runtime.disk.clone();
+            let now = runtime.clock.unix_ms().to_string();
             runtime
                 .blocking("volumes-scrub", move || write_file_durable(&*disk, &path, now.as_bytes(), true))
                 .await??;
@@ -69,7 +72,8 @@ impl Storage {
 
 impl Engine {
     pub(crate) fn start_maintenance(self: &Arc<Self>) {
-        let (storage, runtime) = (self.storage.clone(), &self.storage.runtime);
+        let storage = self.storage.clone();
+        let runtime = &self.storage.runtime;
         runtime.spawn("volume chunks", self.clone().keep_chunks());
         runtime.spawn("volume backups", storage.clone().keep_removing_abandoned());
         if !storage.settings.read_only {
@@ -88,8 +92,11 @@ impl Engine {
     }
 
     async fn keep_chunks(self: Arc<Self>) {
-        let (storage, clock) = (&self.storage, &*self.storage.runtime.clock);
-        let (mut state, mut pause, mut is_copying) = (storage.state.subscribe(), PAUSE, false);
+        let storage = &self.storage;
+        let clock = &*self.storage.runtime.clock;
+        let mut state = storage.state.subscribe();
+        let mut pause = PAUSE;
+        let mut is_copying = false;
         loop {
             if !std::mem::take(&mut is_copying) {
                 clock.sleep(pause).await;
@@ -108,7 +115,8 @@ impl Engine {
             }
             let fetching: Vec<_> = lacking.iter().map(|file| self.repair(*file)).collect();
             let mut fetching = stream::iter(fetching).buffer_unordered(CHUNKS_AT_ONCE);
-            let (mut has_repaired, recount_at) = (false, clock.monotonic() + 5 * pause);
+            let mut has_repaired = false;
+            let recount_at = clock.monotonic() + 5 * pause;
             while let Some(is_repaired) = fetching.next().await {
                 has_repaired |= is_repaired;
                 // So that the status shows the progress of a long copy.
@@ -133,7 +141,8 @@ impl Engine {
             return true;
         }
         let from_snapshot = async {
-            let (registry, digest) = (self.registry().ok()?, file.digest());
+            let registry = self.registry().ok()?;
+            let digest = file.digest();
             let repository = registry.stored().view().ok()?.blob_holders(&digest, None, 1).ok()?.pop()?;
             let context = RequestContext::by_owner(&repository);
             let bytes = registry.blob_bytes(&context, &digest, FILE_BYTES_MAX).await.ok()??;
@@ -146,14 +155,16 @@ impl Engine {
 
     /// Releases the leases of this node that have no device, which also compacts their logs.
     async fn keep_leases(self: Arc<Self>) {
-        let (storage, clock) = (&self.storage, &*self.storage.runtime.clock);
+        let storage = &self.storage;
+        let clock = &*self.storage.runtime.clock;
         let mut closed_since: BTreeMap<(VolumeName, u64), Duration> = BTreeMap::new();
         loop {
             clock.sleep(5 * PAUSE).await;
             if !storage.is_current() {
                 continue;
             }
-            let (now, now_ms) = (clock.monotonic(), clock.unix_ms());
+            let now = clock.monotonic();
+            let now_ms = clock.unix_ms();
             let catalog = storage.state.borrow().catalog().clone();
             let own = catalog
                 .volumes

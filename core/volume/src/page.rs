@@ -87,10 +87,11 @@ impl Page {
         let chunk = self.chunks.get(&Self::position(blocks.start / CHUNK_BLOCKS));
         let of_chunk = |run: Range<u32>| {
             let position = (run.start % CHUNK_BLOCKS) as usize;
-            chunk.filter(|_| !run.is_empty()).map(|(id, _)| (run, *id, position))
+            if run.is_empty() { None } else { chunk.map(|(id, _)| (run, *id, position)) }
         };
         let first = self.patches.partition_point(|patch| origin + patch.blocks().end <= blocks.start);
-        let (mut runs, mut next) = (Vec::new(), blocks.start);
+        let mut runs = Vec::new();
+        let mut next = blocks.start;
         for patch in self.patches[first..].iter().take_while(|patch| origin + patch.block < blocks.end) {
             let run = next.max(origin + patch.block)..blocks.end.min(origin + patch.blocks().end);
             runs.extend(of_chunk(next..run.start));
@@ -141,7 +142,8 @@ impl Page {
         page.patches.reserve_exact(patches.len());
         let mut next = 0;
         for &[a, b, c, d, e, f, position, further] in patches {
-            let (block, pack) = (u32::from_le_bytes([a, b, c, d]), u16::from_le_bytes([e, f]));
+            let block = u32::from_le_bytes([a, b, c, d]);
+            let pack = u16::from_le_bytes([e, f]);
             let is_valid = (next..PAGE_BLOCKS).contains(&block)
                 && block % CHUNK_BLOCKS + u32::from(further) < CHUNK_BLOCKS
                 && position.checked_add(further).is_some()
@@ -155,7 +157,8 @@ impl Page {
 }
 
 fn take_file(bytes: &mut &[u8]) -> Option<SizedFile> {
-    let (size, mut id) = (bytes.try_get_u32_le().ok()?, ChunkId([0; 32]));
+    let size = bytes.try_get_u32_le().ok()?;
+    let mut id = ChunkId([0; 32]);
     bytes.try_copy_to_slice(&mut id.0).ok()?;
     Some((id, size))
 }

@@ -70,7 +70,8 @@ impl Engine {
         let switch = move || {
             let _writing = storage.writing.lock();
             let is_empty = storage.state.borrow().own.as_ref().is_some_and(|own| own.volumes.is_empty());
-            let (disk, path) = (&*storage.runtime.disk, storage.settings.directory.join(CATALOG_FILE));
+            let disk = &*storage.runtime.disk;
+            let path = storage.settings.directory.join(CATALOG_FILE);
             if is_empty && disk.stat(&path).is_ok() {
                 remove_durable(disk, &path)?;
             }
@@ -177,7 +178,8 @@ impl Engine {
         let (command, raw) = envelope::decode::<Command>(command).ok_or_else(|| unreadable("a command"))?;
         let storage = &self.storage;
         let appended = if let Command::Append(fence) = &command { Some(fence.name.clone()) } else { None };
-        let (mut outcome, mut due) = (Ok(()), None);
+        let mut outcome = Ok(());
+        let mut due = None;
         let is_of_interest = !matches!(command, Command::Append(_) | Command::Nothing);
         let sets_root = matches!(
             command,
@@ -195,7 +197,9 @@ impl Engine {
         let Some((records, name)) = due else { return Ok(outcome) };
         let pin = storage.store.pin(Default::default(), Vec::new());
         let file = loop {
-            let (within, records, pin) = (storage.clone(), records.clone(), pin.clone());
+            let within = storage.clone();
+            let records = records.clone();
+            let pin = pin.clone();
             let seal = move || {
                 within
                     .store
@@ -284,7 +288,9 @@ impl Engine {
         let is_open =
             self.storage.device(name).is_some_and(|device| device.is_in_use() && device.fence.token == token);
         let service = self.service.lock().clone();
-        if let Some(service) = service.filter(|_| is_open) {
+        if let Some(service) = service
+            && is_open
+        {
             return Ok(service.call(name, token, request).await);
         }
         self.holder_of(name, token).await?;

@@ -41,7 +41,8 @@ pub(crate) struct Key {
 impl Key {
     /// Reads the key, or makes one that [`Key::keep`] stores. Blocks.
     pub(crate) fn open(runtime: &Runtime, directory: &Path) -> Result<Self, Error> {
-        let (path, mut seed) = (directory.join(KEY_FILE), [0; 32]);
+        let path = directory.join(KEY_FILE);
+        let mut seed = [0; 32];
         let damaged = || Error::Failed(format!("`{}` is not a key of 32 bytes: put it back", path.display()));
         let is_kept = match read_file(&*runtime.disk, &path, 1024) {
             Err(error) if error.kind() == ErrorKind::NotFound => false,

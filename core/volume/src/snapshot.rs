@@ -60,7 +60,10 @@ fn signed_bytes(description: &str) -> Vec<u8> {
 fn read_index(index: &Manifest) -> Option<(Description, String, String)> {
     let index: Value = serde_json::from_slice(&index.bytes).ok()?;
     let annotation = |key: &str| Some(index["annotations"][key].as_str()?.to_owned());
-    let text = annotation(DESCRIPTION).filter(|_| index["artifactType"] == SNAPSHOT)?;
+    if index["artifactType"] != SNAPSHOT {
+        return None;
+    }
+    let text = annotation(DESCRIPTION)?;
     Some((serde_json::from_str(&text).ok()?, text, annotation(SIGNATURES)?))
 }
 
@@ -77,7 +80,9 @@ impl Description {
 
 impl Engine {
     pub(crate) async fn export_snapshot(&self, name: &VolumeName, tag: &Tag) -> Result<Snapshot, Error> {
-        let (storage, registry, repository) = (&self.storage, self.registry()?, name.repository());
+        let storage = &self.storage;
+        let registry = self.registry()?;
+        let repository = name.repository();
         let snapshot =
             SnapshotName { repository: repository.clone(), reference: Reference::Tag(tag.clone()) };
         storage.entry(name)?;
@@ -145,7 +150,8 @@ impl Engine {
     }
 
     async fn export_file(&self, repository: &RepositoryName, file: ChunkId) -> Result<(), Error> {
-        let (registry, digest) = (self.registry()?, file.digest());
+        let registry = self.registry()?;
+        let digest = file.digest();
         if registry.collector().want_everywhere(repository, &digest).await.is_ok()
             && registry.replicas().stores_blob(repository, &digest).await?
         {
@@ -191,7 +197,9 @@ impl Engine {
     }
 
     pub(crate) async fn list_snapshots(&self, volume: &VolumeName) -> Result<Vec<Snapshot>, Error> {
-        let (repository, mut snapshots, mut last) = (volume.repository(), Vec::new(), None);
+        let repository = volume.repository();
+        let mut snapshots = Vec::new();
+        let mut last = None;
         let context = RequestContext::by_owner(&repository);
         loop {
             let page = match self.registry()?.contents().tags(&context, None, last.as_deref()).await {
@@ -224,7 +232,8 @@ impl Engine {
         };
         let keys = signers(&signed_bytes(&text), &signatures);
         let is_trusted = |key: &[u8; 32]| {
-            let (storage, text) = (&self.storage, hex::encode(key));
+            let storage = &self.storage;
+            let text = hex::encode(key);
             text == storage.key().public()
                 || storage.settings.trusted_keys.contains(&text)
                 || storage.state.borrow().catalog().signers.contains(&text)
@@ -258,7 +267,8 @@ impl Engine {
         // Counts as a pull, so that it does not expire meanwhile.
         let context = RequestContext::by_owner(&source.name.repository);
         self.registry()?.manifest(&context, &Reference::Digest(source.digest.clone())).await?;
-        let (pin, mut files) = (storage.store.pin(Root::default(), Vec::new()), Vec::new());
+        let pin = storage.store.pin(Root::default(), Vec::new());
+        let mut files = Vec::new();
         for (_, id) in source.root.pages.iter().copied() {
             self.import_file(source, id, &pin).await?;
             let page = storage.with_files(move |store| store.page(id)).await?;
@@ -277,7 +287,9 @@ impl Engine {
     }
 
     async fn import_file(&self, source: &Verified, file: ChunkId, pin: &Pin) -> Result<(), Error> {
-        let (storage, registry, digest) = (&self.storage, self.registry()?, file.digest());
+        let storage = &self.storage;
+        let registry = self.registry()?;
+        let digest = file.digest();
         let incomplete = || {
             Error::Failed(format!(
                 "{} lacks the blob {digest}: copy the snapshot again with all its manifests",

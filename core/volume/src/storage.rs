@@ -123,7 +123,8 @@ pub(crate) fn read_catalog(disk: &dyn Disk, path: &Path) -> Result<Option<Catalo
 impl Storage {
     /// Blocks.
     pub(crate) fn open(runtime: Runtime, settings: Settings, is_member: bool) -> Result<Self, Error> {
-        let (disk, directory) = (&*runtime.disk, &settings.directory);
+        let disk = &*runtime.disk;
+        let directory = &settings.directory;
         let mut key = Key::open(&runtime, directory)?;
         if disk.stat(directory).is_ok() {
             // The last process may have died before its catalog was durable.
@@ -167,7 +168,8 @@ impl Storage {
     /// Moves chunks and logs that no catalog here refers to into a directory of their own, with their catalog if it is
     /// known. Garbage collection would delete them otherwise. Blocks.
     pub(crate) fn set_aside(&self, catalog: Option<Catalog>) -> Result<(), Error> {
-        let (disk, directory) = (&*self.runtime.disk, &self.settings.directory);
+        let disk = &*self.runtime.disk;
+        let directory = &self.settings.directory;
         let aside = directory.join(format!("set-aside-{}", self.runtime.clock.unix_ms()));
         if disk.stat(self.store.directory()).is_ok()
             && catalog.as_ref().is_none_or(|catalog| !catalog.volumes.is_empty())
@@ -301,7 +303,9 @@ impl Storage {
                 let is_repeatable = matches!(command, Command::Append(_));
                 return replicas.submit(envelope::encode(&command, [&raw]), is_repeatable).await;
             }
-            let (this, command, raw) = (self.clone(), command.clone(), raw.clone());
+            let this = self.clone();
+            let command = command.clone();
+            let raw = raw.clone();
             if let Some(outcome) =
                 self.runtime.blocking("volumes-change", move || this.apply_alone(command, raw)).await??
             {
@@ -321,7 +325,8 @@ impl Storage {
             own.ok_or_else(|| Error::Unavailable("the node is starting: try again".to_owned()))?;
         let outcome = catalog.apply(command, raw);
         if outcome.is_ok() {
-            let (disk, directory) = (&*self.runtime.disk, &self.settings.directory);
+            let disk = &*self.runtime.disk;
+            let directory = &self.settings.directory;
             self.runtime.budget.release_ballast();
             self.key().keep(disk, &self.settings)?;
             write_file_durable(disk, &directory.join(CATALOG_FILE), &catalog.encode(), true)?;
@@ -396,7 +401,8 @@ impl Storage {
         // A quorum of copies is part of a write.
         let priority = if need == Need::Copy { Priority::Overwrite } else { Priority::Compaction };
         let _allocation = self.runtime.budget.allocate(priority, FILE_BYTES_MAX as u64).await?;
-        let (this, bytes) = (self.clone(), replicas.fetch(file).await?);
+        let this = self.clone();
+        let bytes = replicas.fetch(file).await?;
         self.counters.fetched_bytes.inc_by(bytes.len() as u64);
         Ok(self.runtime.blocking("volumes-store", move || this.store.put(file, &bytes)).await??)
     }
@@ -408,7 +414,8 @@ impl Storage {
     ) -> Result<T, Error> {
         let mut fetched = Vec::new();
         loop {
-            let (this, work) = (self.clone(), work.clone());
+            let this = self.clone();
+            let work = work.clone();
             let file = match self.runtime.blocking("volumes-read", move || work(&this.store)).await? {
                 Ok(done) => return Ok(done),
                 Err(ReadError::Lacking(file)) => file,

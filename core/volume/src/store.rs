@@ -179,7 +179,8 @@ impl Store {
 
     /// Creates the directory of a file.
     pub(crate) fn create_shard(&self, id: ChunkId) -> io::Result<PathBuf> {
-        let (shard, mut created) = (self.shard(id.0[0] >> 4), self.created.lock());
+        let shard = self.shard(id.0[0] >> 4);
+        let mut created = self.created.lock();
         if !created.contains(&shard) {
             // An earlier process may have died before it synced them.
             for directory in [self.directory.parent().unwrap_or(&self.directory), &self.directory, &shard] {

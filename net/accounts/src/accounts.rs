@@ -65,7 +65,8 @@ impl SharedAccounts {
     /// For a node that is in no swarm yet.
     pub fn new(runtime: Runtime, access: Arc<Access>, settings: &Settings) -> Arc<Self> {
         let store = Arc::new(Store::new(runtime.clone(), access.clone(), !settings.has_token_key));
-        let (freshness, is_agent) = (Freshness::new(runtime.clock.clone()), settings.is_agent);
+        let freshness = Freshness::new(runtime.clock.clone());
+        let is_agent = settings.is_agent;
         let (wake, spreading, is_unconfirmed, differing, announced, peers) = Default::default();
         Arc::new(Self {
             store,

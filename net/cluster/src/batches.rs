@@ -59,8 +59,8 @@ impl<K: Copy + Eq + Hash + Send + 'static, Q: Send + 'static, A: Send + 'static>
             has_sender
         };
         if !has_sender {
-            let (mut sender, sent) =
-                (Sender { queues: self.queues.clone(), key: Some(key) }, self.sent.clone());
+            let mut sender = Sender { queues: self.queues.clone(), key: Some(key) };
+            let sent = self.sent.clone();
             runtime.spawn("cluster batches", async move {
                 while let Some((requests, waiting)) = sender.next_batch() {
                     sent.inc();
@@ -135,7 +135,8 @@ mod tests {
     #[test]
     fn requests_during_a_message_share_the_next_one() {
         let simulation = Simulation::new(1);
-        let (runtime, batches) = (simulation.runtime(), Batches::default());
+        let runtime = simulation.runtime();
+        let batches = Batches::default();
         simulation.block_on(async {
             let requests = [(0, 0), (0, 1), (0, 2), (1, 3), (0, 50)];
             let asking =

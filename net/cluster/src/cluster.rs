@@ -218,7 +218,8 @@ impl Cluster {
                 has_left: AtomicBool::new(false),
                 changing: tokio::sync::Mutex::default(),
             });
-            let (within, place) = (runtime.clone(), cluster.directory.clone());
+            let within = runtime.clone();
+            let place = cluster.directory.clone();
             let read = move || {
                 (
                     Identity::read(&within, &place),
@@ -252,8 +253,9 @@ impl Cluster {
 
     /// Starts a member from its files.
     pub(crate) async fn resume(self: &Arc<Self>, identity: &Identity) -> Result<Arc<Member>, ClusterError> {
-        let (runtime, place, tables) =
-            (self.runtime.clone(), self.ledger_directory.clone(), self.tables.clone());
+        let runtime = self.runtime.clone();
+        let place = self.ledger_directory.clone();
+        let tables = self.tables.clone();
         let open = move || Replica::open(runtime, place, tables);
         let replica = self.runtime.blocking("open the tables", open).await.map_err(io::Error::other)??;
         let member = self
@@ -425,8 +427,10 @@ impl Cluster {
                 Err(ClusterError::Waiting(_)) => {}
                 joined => return joined,
             }
-            let (member, clock) = (self.member().ok_or(ClusterError::Alone)?, &self.runtime.clock);
-            let (mut advanced, mut applied) = (clock.monotonic().saturating_sub(JOINED_WITHIN), 0);
+            let member = self.member().ok_or(ClusterError::Alone)?;
+            let clock = &self.runtime.clock;
+            let mut advanced = clock.monotonic().saturating_sub(JOINED_WITHIN);
+            let mut applied = 0;
             while !member.wait_until(ASK_EVERY, || has_joined(&member)).await {
                 let jobs = self.runtime.jobs.list();
                 let is_arriving =
@@ -501,7 +505,8 @@ impl Cluster {
         let Some(member) = self.member().filter(|member| self.may_go_alone(member)) else { return Ok(()) };
         member.roster.save().await?;
         self.has_left.store(true, Ordering::SeqCst);
-        let (disk, file) = (self.runtime.disk.clone(), self.directory.with_file_name(REMOVED_FILE));
+        let disk = self.runtime.disk.clone();
+        let file = self.directory.with_file_name(REMOVED_FILE);
         let note = move || write_file_durable(&*disk, &file, b"", false);
         self.runtime.blocking("note the removal", note).await.map_err(io::Error::other)??;
         let ledger = self.ledger();
@@ -513,7 +518,8 @@ impl Cluster {
         {
             tracing::error!(%error, "volumes cannot be used here until the node restarts");
         }
-        let (runtime, directory) = (self.runtime.clone(), self.directory.clone());
+        let runtime = self.runtime.clone();
+        let directory = self.directory.clone();
         let tables = self.ledger_directory.clone();
         let forget = move || {
             // They end where the node joined the cluster. The tables have all of it.
@@ -558,7 +564,8 @@ impl Cluster {
 
     /// Makes sure that this node and a member reach each other before anything is changed here.
     async fn reach(&self, identity: &Identity) -> Result<(), ClusterError> {
-        let (peers, inviting) = (self.peers_for(identity)?, Node::at(identity.token.addresses.clone()));
+        let peers = self.peers_for(identity)?;
+        let inviting = Node::at(identity.token.addresses.clone());
         let look = Request::Look { from: identity.id, announcement: None };
         let seen = match peers.ask(&inviting, &look, &[], ANSWER_MAX).await {
             Ok(Answer::Seen(seen)) => seen,
@@ -595,7 +602,8 @@ impl Cluster {
                 Ok(())
             }
             Err(error) => {
-                let (disk, directory) = (self.runtime.disk.clone(), self.directory.clone());
+                let disk = self.runtime.disk.clone();
+                let directory = self.directory.clone();
                 let forget = move || remove_tree(&*disk, &directory);
                 self.runtime.blocking("forget a cluster", forget).await.map_err(io::Error::other)??;
                 switch.leave(self.open_alone().await?);
@@ -614,10 +622,13 @@ impl Cluster {
         forget_group(alone).await?;
         dockless_store::forget_cluster(alone).await?;
         let tables = alone.hand_over().await?;
-        let (runtime, place) = (self.runtime.clone(), self.ledger_directory.clone());
+        let runtime = self.runtime.clone();
+        let place = self.ledger_directory.clone();
         let replica = Arc::new(Replica::take_over(runtime.clone(), place, self.tables.clone(), tables)?);
-        let (replica_here, node) = (replica.clone(), self.node(identity));
-        let (directory, kept) = (self.directory.clone(), identity.clone());
+        let replica_here = replica.clone();
+        let node = self.node(identity);
+        let directory = self.directory.clone();
+        let kept = identity.clone();
         let prepare = move || -> Result<(), ClusterError> {
             match begin {
                 Begin::Joiner => replica_here.clear()?,
@@ -626,7 +637,8 @@ impl Cluster {
                     // As if this node had led from the beginning.
                     let position = Position { term: 1, leader: kept.id, index };
                     let members = Members::only(kept.id, node);
-                    let (applied, members_since) = (Some(position), Some(position));
+                    let applied = Some(position);
+                    let members_since = Some(position);
                     let progress = Progress { applied, members_since, members };
                     replica_here.apply(&[], index, &to_json(&progress))?;
                     replica_here.checkpoint()?;
@@ -671,8 +683,10 @@ impl Cluster {
     ) -> Result<Arc<Member>, ClusterError> {
         let (secret, seeds) =
             self.settings.token.clone().map(|token| (token.secret, token.addresses)).unzip();
-        let (runtime, directory) = (self.runtime.clone(), self.directory.clone());
-        let (on_login_key, guests) = (self.on_login_key.clone(), self.guests.clone());
+        let runtime = self.runtime.clone();
+        let directory = self.directory.clone();
+        let on_login_key = self.on_login_key.clone();
+        let guests = self.guests.clone();
         let keyring = Keyring::new(runtime, directory, identity.clone(), secret, on_login_key, guests)?;
         let policy = self.policy.read().clone();
         let parts = Parts {
@@ -695,7 +709,8 @@ impl Cluster {
         member.keyring.publish_login_key();
         self.runtime.spawn("cluster membership", member.changes.clone().keep_membership());
         *self.member.write() = Some(member.clone());
-        let (cluster, removed) = (self.clone(), member.clone());
+        let cluster = self.clone();
+        let removed = member.clone();
         self.runtime.spawn("cluster removal", async move {
             let mut roster = removed.roster.current.subscribe();
             tokio::select! {
@@ -734,7 +749,8 @@ impl Cluster {
             if member.exclusion() == Some(Exclusion::Removed) {
                 return ClusterStatus { problems, ..ClusterStatus::default() };
             }
-            let (members, applied) = (member.members(), member.applied());
+            let members = member.members();
+            let applied = member.applied();
             let leader = member.leader().map(|leader| leader.node_id);
             let of_volumes = member.volumes.applied();
             let running = member.look_at_all(&members).await;

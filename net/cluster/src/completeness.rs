@@ -33,7 +33,8 @@ const SLOW_CHECK_VALID: Duration = Duration::from_secs(600);
 impl BlobCopies {
     /// Refuses unless a quorum of `members` confirms that it holds every blob.
     pub(crate) async fn check_complete(&self, members: &Members) -> Result<(), MemberError> {
-        let (applied, mut asking) = (self.member.applied(), FuturesUnordered::new());
+        let applied = self.member.applied();
+        let mut asking = FuturesUnordered::new();
         for (id, node) in &members.nodes {
             asking.push(async move { (*id, node, self.confirm_complete(*id, node, applied).await) }.boxed());
         }
@@ -77,7 +78,8 @@ impl BlobCopies {
         job.begin_step("blobs checked", None);
         let silent = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no report within {SILENCE_MAX:?}"));
         let answer = async {
-            let (clock, mut stream) = (&*self.member.runtime.clock, self.member.peers.connect(node).await?);
+            let clock = &*self.member.runtime.clock;
+            let mut stream = self.member.peers.connect(node).await?;
             timeout(clock, SILENCE_MAX, message::send(&mut stream, request, &[])).await.map_err(silent)??;
             loop {
                 match timeout(clock, SILENCE_MAX, message::receive(&mut stream)).await.map_err(silent)??.0 {
@@ -115,11 +117,14 @@ impl BlobCopies {
 
     /// Checks that the file of every blob and every chunk of volumes is here, and copies those that are not.
     pub(crate) async fn hold_all(&self) -> Result<(), MemberError> {
-        if let Some(engine) = self.member.volumes.engine().filter(|_| self.volume_raft.has_volume_group()) {
+        if let Some(engine) = self.member.volumes.engine()
+            && self.volume_raft.has_volume_group()
+        {
             engine.hold_all().boxed().await?;
         }
         let mut slow_check = self.slow_check.lock().await;
-        let (clock, job) = (&*self.member.runtime.clock, self.member.runtime.job(REMOVAL_JOB));
+        let clock = &*self.member.runtime.clock;
+        let job = self.member.runtime.job(REMOVAL_JOB);
         let began = clock.monotonic();
         let recent = slow_check.filter(|(at, _)| began.saturating_sub(*at) < SLOW_CHECK_VALID);
         let mut holding = self.hold_blobs(recent.map(|(_, index)| index), &job).boxed();
@@ -147,7 +152,8 @@ impl BlobCopies {
         if has_no_blobs(&view) {
             return Ok(index);
         }
-        let (linked, mut missing) = (checked.and_then(|checked| linked_since(&view, checked)), 0);
+        let linked = checked.and_then(|checked| linked_since(&view, checked));
+        let mut missing = 0;
         job.begin_step("blobs checked", view.totals().ok().map(|totals| totals.blobs));
         drop(view);
         // The layers of an unfinished push may have gone with the member that is being removed.

@@ -41,9 +41,13 @@ impl BlobCopies {
         if digests.len() > BLOBS_MAX || !is_understood {
             return false;
         }
-        let (content, peers, node) = (self.member.content.clone(), self.member.peers.clone(), node.clone());
+        let content = self.member.content.clone();
+        let peers = self.member.peers.clone();
+        let node = node.clone();
         let send = move |batch: Vec<(Vec<Digest>, u64)>| {
-            let (content, peers, node) = (content.clone(), peers.clone(), node.clone());
+            let content = content.clone();
+            let peers = peers.clone();
+            let node = node.clone();
             async move {
                 let all: HashSet<Digest> = batch.iter().flat_map(|(digests, _)| digests).cloned().collect();
                 let digests = Vec::from_iter(all);

@@ -58,7 +58,9 @@ pub(crate) async fn run(member: Arc<Member>) {
         }
     }
     let mut applied = member.replica.applied();
-    let (mut missing, mut after, mut check) = (BTreeSet::new(), None, None);
+    let mut missing = BTreeSet::new();
+    let mut after = None;
+    let mut check = None;
     while !member.stopping.is_requested() {
         let view = member.replica.view();
         let until = view.index();
@@ -169,7 +171,8 @@ impl BlobCopies {
     /// Copies blobs that this node lacks; returns those that no node could give. Each shows that `job` is at work.
     pub(crate) async fn copy_all(&self, wanted: BTreeSet<Digest>, job: Option<&Job>) -> BTreeSet<Digest> {
         let copying: Vec<_> = wanted.into_iter().map(|digest| self.try_copy(digest).boxed()).collect();
-        let (mut copying, mut left) = (stream::iter(copying).buffer_unordered(AT_ONCE), BTreeSet::new());
+        let mut copying = stream::iter(copying).buffer_unordered(AT_ONCE);
+        let mut left = BTreeSet::new();
         while let Some(failed) = copying.next().await {
             left.extend(failed);
             if let Some(job) = job {
@@ -236,7 +239,8 @@ impl BlobCopies {
             references.filter(|reference| reference.kind == ReferenceKind::Blob && !reference.foreign);
         let blobs: HashSet<&Digest> = blobs.map(|reference| &reference.digest).collect();
         let linked = || -> Result<Vec<Digest>, LedgerError> {
-            let (view, mut linked) = (self.member.replica.view(), Vec::new());
+            let view = self.member.replica.view();
+            let mut linked = Vec::new();
             for digest in &blobs {
                 linked.extend(view.blob(&put.repository, digest)?.map(|_| (*digest).clone()));
             }
@@ -298,7 +302,8 @@ impl BlobCopies {
         repository: &RepositoryName,
         digests: &[Digest],
     ) -> Result<bool, LedgerError> {
-        let (applied, until) = (self.member.applied(), self.member.runtime.clock.monotonic() + SPREAD_MAX);
+        let applied = self.member.applied();
+        let until = self.member.runtime.clock.monotonic() + SPREAD_MAX;
         let mut holding = FuturesUnordered::new();
         for (id, node) in &members.nodes {
             if members.voters.iter().any(|voters| voters.contains(id)) {
@@ -312,7 +317,8 @@ impl BlobCopies {
                 holding.push(holds.map(move |held| (*id, node, held)).boxed());
             }
         }
-        let (mut holders, mut full) = (BTreeSet::new(), Vec::new());
+        let mut holders = BTreeSet::new();
+        let mut full = Vec::new();
         while let Some((id, node, held)) = holding.next().await {
             match held {
                 Held::Yes => drop(holders.insert(id)),

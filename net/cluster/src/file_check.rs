@@ -54,9 +54,13 @@ async fn check_all(member: &Member) -> BTreeSet<Digest> {
     let job = member.runtime.job("copies of the cluster's blobs");
     loop {
         job.begin_step("blobs checked", member.replica.view().totals().ok().map(|totals| totals.blobs));
-        let (start, clock) = (read_cursor(member).await, &member.runtime.clock);
-        let (mut left, mut after, mut saved) = (BTreeSet::new(), start.clone(), clock.monotonic());
-        let (mut has_more_left, mut has_wrapped) = (false, false);
+        let start = read_cursor(member).await;
+        let clock = &member.runtime.clock;
+        let mut left = BTreeSet::new();
+        let mut after = start.clone();
+        let mut saved = clock.monotonic();
+        let mut has_more_left = false;
+        let mut has_wrapped = false;
         loop {
             let Some(page) = member.copies.check_page(after.as_ref()).await else {
                 member.pause(REPEAT_AFTER).await;
@@ -64,7 +68,9 @@ async fn check_all(member: &Member) -> BTreeSet<Digest> {
             };
             let failed = member.copies.copy_all(page.missing.into_iter().collect(), Some(&job)).await;
             has_more_left |= left.len() + failed.len() > LEFT_MAX;
-            left.extend(failed.into_iter().filter(|_| !has_more_left));
+            if !has_more_left {
+                left.extend(failed);
+            }
             job.advance(page.checked);
             after = page.last;
             match (&after, &start) {
@@ -92,13 +98,15 @@ async fn check_all(member: &Member) -> BTreeSet<Digest> {
 }
 
 async fn read_cursor(member: &Member) -> Option<Digest> {
-    let (disk, path) = (member.runtime.disk.clone(), member.check_cursor.clone());
+    let disk = member.runtime.disk.clone();
+    let path = member.check_cursor.clone();
     let bytes = member.runtime.blocking("read a cursor", move || read_file(&*disk, &path, 1024)).await;
     Digest::parse(&String::from_utf8_lossy(&bytes.ok()?.ok()?)).ok()
 }
 
 async fn save_cursor(member: &Member, cursor: Option<Digest>) {
-    let (disk, path) = (member.runtime.disk.clone(), member.check_cursor.clone());
+    let disk = member.runtime.disk.clone();
+    let path = member.check_cursor.clone();
     let save = move || match cursor {
         Some(cursor) => write_file_durable(&*disk, &path, cursor.as_str().as_bytes(), false),
         None => remove_durable(&*disk, &path),
@@ -122,7 +130,8 @@ impl BlobCopies {
         let blobs = &self.member.content.get()?.blobs;
         // A view for each page, because an old one keeps the tables from reusing their space.
         let page = self.member.replica.view().blobs(after, PAGE).ok()?;
-        let (checked, last) = (page.len(), page.last().map(|(digest, _)| digest.clone()));
+        let checked = page.len();
+        let last = page.last().map(|(digest, _)| digest.clone());
         // With a shared bucket nothing below waits.
         tokio::task::yield_now().await;
         let mut opening = Vec::new();

@@ -44,7 +44,10 @@ impl RaftMember {
         }
         let Goal { entries, lacked_by_all } = *self.filling.goal.lock();
         let entries = entries.or_else(|| self.others().is_empty().then_some((self.applied(), 0)));
-        let Some((ledger, volumes)) = entries.filter(|_| self.is_admitted()) else { return true };
+        let Some((ledger, volumes)) = entries else { return true };
+        if !self.is_admitted() {
+            return true;
+        }
         // In this order, so that the files are counted for all entries up to the goal.
         let engine = self.volumes.engine();
         let has_entries = self.compared.load(Ordering::Relaxed) >= ledger

@@ -102,7 +102,8 @@ impl Cluster {
         channel: &SecureChannel,
         work: impl Future<Output = T>,
     ) -> Result<T, ClusterError> {
-        let (clock, listeners) = (&*self.runtime.clock, bind(&*self.runtime.network, &self.settings.listen)?);
+        let clock = &*self.runtime.clock;
+        let listeners = bind(&*self.runtime.network, &self.settings.listen)?;
         let greeting =
             Greeting { joined: false, has_images: !is_empty(&self.ledger().view()?)? || self.has_volumes() };
         let answering: Vec<_> =

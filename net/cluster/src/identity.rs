@@ -50,7 +50,8 @@ const VERSION: u32 = 1;
 impl Identity {
     /// A new member of the cluster of `token`.
     pub(crate) fn new(runtime: &Runtime, token: Token) -> Self {
-        let (mut id, mut seed) = ([0; 8], [0; 32]);
+        let mut id = [0; 8];
+        let mut seed = [0; 32];
         runtime.entropy.fill(&mut id);
         runtime.entropy.fill(&mut seed);
         // JSON readers of other languages lose digits above 2^53.

@@ -111,7 +111,8 @@ impl Responder {
         transfer: Option<Transfer>,
     ) -> io::Result<()> {
         let mut offset = transfer.map_or(0, |transfer| transfer.offset);
-        let (job, mut saved) = (self.member.runtime.job(Replica::INSTALL_JOB), offset);
+        let job = self.member.runtime.job(Replica::INSTALL_JOB);
+        let mut saved = offset;
         job.begin_step("bytes received", Some(bytes));
         job.advance(usize::try_from(offset).unwrap_or(usize::MAX));
         while offset < bytes {
@@ -129,7 +130,8 @@ impl Responder {
             if let Some(Transfer { id, .. }) = transfer
                 && (read.is_err() || offset == bytes || offset - saved >= SAVED_EVERY)
             {
-                let (file, record) = (file.clone(), to_json(&Transfer { id, offset }));
+                let file = file.clone();
+                let record = to_json(&Transfer { id, offset });
                 let save = move |disk: &dyn Disk, directory: &Path| {
                     file.sync_data()?;
                     write_file_durable(disk, &directory.join(RECEIVED), &record, false)
@@ -147,7 +149,8 @@ impl Responder {
         &self,
         work: impl FnOnce(&dyn Disk, &Path) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let (disk, directory) = (self.member.runtime.disk.clone(), self.snapshots.clone());
+        let disk = self.member.runtime.disk.clone();
+        let directory = self.snapshots.clone();
         self.member
             .runtime
             .blocking("raft-install", move || work(&*disk, &directory))

@@ -61,9 +61,9 @@ pub(crate) async fn answer_query(
 impl JobPeers for Cluster {
     async fn query(&self, id: &str, kind: &str, body: Value) -> Result<Value, JobError> {
         let member = self.member().ok_or_else(|| JobError::failed("this node is in no cluster"))?;
-        let (id, request) =
-            (id.parse().map_err(JobError::failed)?, Request::Query { kind: kind.to_owned(), body });
-        let node = member.others().get(&id).cloned().filter(|_| member.understands(id, &request));
+        let id = id.parse().map_err(JobError::failed)?;
+        let request = Request::Query { kind: kind.to_owned(), body };
+        let node = if member.understands(id, &request) { member.others().get(&id).cloned() } else { None };
         match member.peers.ask(&node.ok_or(JobError::Refused)?, &request, &[], ANSWER_MAX).await {
             Ok(Answer::Query(answer)) => answer.ok_or(JobError::Refused),
             _ => Err(JobError::failed("the member has not answered")),

@@ -85,7 +85,8 @@ impl Keyring {
         socket: PeerStream,
         from: SocketAddr,
     ) -> io::Result<Option<(String, Secret, PeerStream)>> {
-        let (keys, address) = (self.keys(), Some(from.ip()));
+        let keys = self.keys();
+        let address = Some(from.ip());
         let (number, key, stream) = match SecureChannel::accept_any(&keys.channels, socket, address).await? {
             Accepted::Member(number, key, stream) => (number, key, stream),
             Accepted::Guest(guest) => {
@@ -104,7 +105,8 @@ impl Keyring {
         let mut identity = self.identity();
         change(&mut identity);
         let keys = Keys::new(identity.clone())?;
-        let (runtime, directory) = (self.runtime.clone(), self.directory.clone());
+        let runtime = self.runtime.clone();
+        let directory = self.directory.clone();
         let write = move || identity.write(&runtime, &directory);
         self.runtime.blocking("write the identity", write).await.map_err(io::Error::other)??;
         self.keys.send_replace(keys);
@@ -121,7 +123,8 @@ impl Keyring {
 
     /// What the operator should correct, as sentences.
     pub(crate) fn problems(&self) -> Vec<String> {
-        let (identity, mut problems) = (self.identity(), Vec::new());
+        let identity = self.identity();
+        let mut problems = Vec::new();
         if self.configured.as_ref().is_some_and(|configured| *configured != identity.token.secret) {
             problems.push(
                 "the secret in `cluster.token` is not the one in use: only `dockless cluster rotate` replaces a secret; \

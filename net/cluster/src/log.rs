@@ -269,7 +269,9 @@ struct Writer {
 impl Writer {
     async fn run(self, mut writes: mpsc::Receiver<Write>) {
         while let Some(first) = writes.recv().await {
-            let (mut records, mut waiting, mut complete_from) = (Vec::new(), Vec::new(), None);
+            let mut records = Vec::new();
+            let mut waiting = Vec::new();
+            let mut complete_from = None;
             let mut next = Some(first);
             while let Some(write) = next {
                 if write.complete {
@@ -291,7 +293,8 @@ impl Writer {
         let first = self.journal.lock().newest() + 1;
         self.append(records).await?;
         if let Some(complete_from) = complete_from {
-            let (journal, checkpoint) = (self.journal.clone(), self.checkpoint.clone());
+            let journal = self.journal.clone();
+            let checkpoint = self.checkpoint.clone();
             let shorten = move || {
                 // The tables may lack what the records of this node's own files say.
                 if let Err(error) = checkpoint() {
@@ -314,7 +317,8 @@ impl Writer {
         let mut frames = frames(records);
         let mut reporter = None;
         while !frames.is_empty() {
-            let (journal, budget) = (self.journal.clone(), self.runtime.budget.clone());
+            let journal = self.journal.clone();
+            let budget = self.runtime.budget.clone();
             let work = move || {
                 let mut journal = journal.lock();
                 while let Some(frame) = frames.first() {
@@ -344,7 +348,9 @@ impl Writer {
 
 /// Divides records into frames of the journal.
 fn frames(records: Vec<Vec<u8>>) -> Vec<Vec<Vec<u8>>> {
-    let (mut frames, mut frame, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut frames = Vec::new();
+    let mut frame = Vec::new();
+    let mut bytes = 0;
     for record in records {
         bytes += record.len();
         frame.push(record);
@@ -372,7 +378,8 @@ impl RaftLogReader<Types> for RaftLog {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for entry in self.state.lock().entries.range(start..end).map(|(_, entry)| entry) {
             bytes += size(entry);
             if !entries.is_empty() && bytes > SENT_BYTES_MAX {

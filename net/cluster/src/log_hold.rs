@@ -92,7 +92,8 @@ impl SnapshotHold<'_> {
 
     /// The member has the snapshot, and needs the entries since.
     pub(crate) fn installed(mut self, now: Duration) {
-        let (sent, mut state) = (self.sending.take().map(|sent| sent.id), self.hold.0.lock());
+        let sent = self.sending.take().map(|sent| sent.id);
+        let mut state = self.hold.0.lock();
         state.interrupted.take_if(|(snapshot, _)| Some(snapshot.id) == sent);
         state.until = now + HELD_FOR;
     }
@@ -115,7 +116,8 @@ mod tests {
 
     #[test]
     fn the_log_is_held_while_a_member_makes_progress() {
-        let (hold, at) = (LogHold::default(), Duration::from_secs);
+        let hold = LogHold::default();
+        let at = Duration::from_secs;
         let review = |matched, bytes, now| hold.review(BTreeMap::from([(2, matched)]), 100, bytes, at(now));
         drop(hold.for_snapshot());
         assert!(!hold.is_held(at(0)), "the transfer has failed");

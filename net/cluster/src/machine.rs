@@ -126,7 +126,8 @@ impl Machine {
         let progress = replica.progress().map_err(failed)?;
         let progress: Progress =
             progress.map(|row| from_json(&row, "progress in the tables")).transpose()?.unwrap_or_default();
-        let (applied, members) = (progress.applied.map(LogId::from), progress.membership()?);
+        let applied = progress.applied.map(LogId::from);
+        let members = progress.membership()?;
         let term = watch::Sender::new(applied.map_or(0, |id| id.leader_id.term));
         Ok(Self { runtime, replica, snapshots, tickets, log_hold: Arc::default(), applied, members, term })
     }
@@ -159,8 +160,10 @@ impl Machine {
     /// Applies a batch in one transaction.
     async fn apply_batch(&mut self, batch: Vec<EntryResponder<Types>>) -> io::Result<()> {
         let Some((last, _)) = batch.last() else { return Ok(()) };
-        let (last, mut members) = (last.log_id, self.members.clone());
-        let (mut commands, mut tickets) = (Vec::new(), Vec::new());
+        let last = last.log_id;
+        let mut members = self.members.clone();
+        let mut commands = Vec::new();
+        let mut tickets = Vec::new();
         for (Entry { log_id, payload }, _) in &batch {
             match payload {
                 EntryPayload::Blank => {}
@@ -173,7 +176,8 @@ impl Machine {
                 }
             }
         }
-        let (replica, progress) = (self.replica.clone(), to_json(&Progress::new(Some(last), &members)));
+        let replica = self.replica.clone();
+        let progress = to_json(&Progress::new(Some(last), &members));
         let apply = move || replica.apply(&commands, last.index, &progress);
         let applied = until_room(&self.runtime, "raft-apply", is_full, apply).await?;
         for (ticket, applied) in tickets.into_iter().zip(applied) {
@@ -220,12 +224,14 @@ impl RaftStateMachine<Types> for Machine {
         meta: &SnapshotMetaOf<Types>,
         state: State,
     ) -> Result<(), io::Error> {
-        let (replica, snapshots) = (self.replica.clone(), self.snapshots.clone());
+        let replica = self.replica.clone();
+        let snapshots = self.snapshots.clone();
         let progress = to_json(&Progress::new(meta.last_log_id, &meta.last_membership));
         let index = match state {
             State::File(index) => index,
             State::View(view) => {
-                let (replica, snapshots) = (replica.clone(), snapshots.clone());
+                let replica = replica.clone();
+                let snapshots = snapshots.clone();
                 let write = move || replica.write_snapshot(&view, &snapshots);
                 until_room(&self.runtime, "raft-install", SnapshotError::is_disk_full, write).await?
             }

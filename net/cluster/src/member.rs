@@ -88,7 +88,9 @@ impl Member {
         } = parts;
         let roster = RosterFile::open(&runtime, &directory).await?;
         let election_floor = Arc::new(ElectionFloor::unknown());
-        let (within, tables, place) = (runtime.clone(), replica.clone(), directory.join("log"));
+        let within = runtime.clone();
+        let tables = replica.clone();
+        let place = directory.join("log");
         let open = move || {
             let durable = tables.clone();
             let checkpoint = move || durable.checkpoint().map_err(io::Error::other);
@@ -101,9 +103,11 @@ impl Member {
         };
         let log = runtime.blocking("raft-open", open).await.map_err(io::Error::other)?;
         let log = log.map_err(io::Error::other)?;
-        let (tickets, snapshots) = (Arc::new(Tickets::default()), directory.join("snapshots"));
+        let tickets = Arc::new(Tickets::default());
+        let snapshots = directory.join("snapshots");
         let machine = Machine::new(runtime.clone(), replica.clone(), snapshots.clone(), tickets.clone())?;
-        let (term, log_hold) = (machine.term(), machine.log_hold.clone());
+        let term = machine.term();
+        let log_hold = machine.log_hold.clone();
         let network = Network {
             runtime: runtime.clone(),
             peers: peers.clone(),

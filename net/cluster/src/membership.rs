@@ -44,7 +44,8 @@ impl MemberChanges {
     /// Keeps this node a voter with its current addresses. As the leader, completes a change that its predecessor began.
     pub(crate) async fn keep_membership(self: Arc<Self>) {
         let inviting = Node::at(self.member.keyring.identity().token.addresses);
-        let (mut attempt, mut reported) = (0, false);
+        let mut attempt = 0;
+        let mut reported = false;
         while !self.member.stopping.is_requested() {
             let members = self.member.members();
             let is_known = members.is_voter(self.member.id)

@@ -61,7 +61,8 @@ impl Collector for ClusterCollector {
 }
 
 fn figures(member: &Member) -> [(&'static str, &'static str, u64); 8] {
-    let (seen, problems) = (member.look(), member.survey.problems().len());
+    let seen = member.look();
+    let problems = member.survey.problems().len();
     let metrics = member.raft.metrics();
     let raft = metrics.borrow_watched();
     [

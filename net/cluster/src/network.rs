@@ -149,7 +149,9 @@ impl Link {
         let (replica, outgoing, _) = self.network.ledger.clone().ok_or_else(not_own)?;
         let mut id = [0; 8];
         runtime.entropy.fill(&mut id);
-        let (id, disk, view) = (u64::from_le_bytes(id), runtime.disk.clone(), view.for_job(job));
+        let id = u64::from_le_bytes(id);
+        let disk = runtime.disk.clone();
+        let view = view.for_job(job);
         let write = move || -> io::Result<_> {
             // Two nodes may get the same state at the same time.
             let place = outgoing.join(id.to_string());
@@ -166,7 +168,8 @@ impl Link {
 
     /// The bytes of the snapshot `id` that the node has. Earlier releases keep none.
     async fn received(&self, vote: Vote, id: u64) -> io::Result<u64> {
-        let (peers, request) = (&self.network.peers, Request::Received { id });
+        let peers = &self.network.peers;
+        let request = Request::Received { id };
         let look = Request::Look { from: vote.leader_id.node_id, announcement: None };
         let understands = match peers.ask(&self.node, &look, &[], APPEND_MAX).await? {
             Answer::Seen(seen) => seen.versions().messages >= request.version(),
@@ -188,14 +191,17 @@ impl Link {
         let (_, _, log_hold) = self.network.ledger.as_ref().ok_or_else(not_own)?;
         // Otherwise the state would be written again and again for a member that is down.
         drop(self.network.peers.connect(&self.node).await?);
-        let (mut hold, job) = (log_hold.for_snapshot(), runtime.job("sending the state of the cluster"));
+        let mut hold = log_hold.for_snapshot();
+        let job = runtime.job("sending the state of the cluster");
         let (state, is_resumed) = match snapshot.snapshot {
             State::View(view) => (Arc::new(self.write_state(snapshot.meta, view, &job).await?), false),
             State::Written(state) => (state, true),
             State::File(_) | State::Volumes(_) => return Err(not_own()),
         };
         hold.sending(state.clone());
-        let (id, file, bytes) = (state.id, &state.file, state.bytes);
+        let id = state.id;
+        let file = &state.file;
+        let bytes = state.bytes;
         let mut sent = if is_resumed { self.received(vote, id).await? } else { 0 };
         let progress = Progress::new(state.meta.last_log_id, &state.meta.last_membership);
         let clock = &*runtime.clock;

@@ -100,9 +100,9 @@ impl From<&dockless_registry::StorageSettings> for Policy {
         });
         let quotas = settings.quotas.iter().map(|quota| json!([quota.name(), quota.bytes, quota.each]));
         let has_untagged = settings.retention.iter().any(|rule| rule.keep.untagged_for.is_some());
-        let untagged_rules = settings.retention.iter().filter(|_| has_untagged);
+        let untagged_rules = if has_untagged { &settings.retention[..] } else { &[] };
         let untagged_rules =
-            untagged_rules.map(|rule| (rule.repositories.to_string(), rule.keep.untagged_for));
+            untagged_rules.iter().map(|rule| (rule.repositories.to_string(), rule.keep.untagged_for));
         Self {
             immutable,
             grace: settings.gc_grace,

@@ -130,7 +130,8 @@ impl Proposer<'_> {
         }
         let peers = member.peers.clone();
         let send_all = move |proposals: Vec<Proposal>| {
-            let (peers, node) = (peers.clone(), node.clone());
+            let peers = peers.clone();
+            let node = node.clone();
             let (tickets, records): (Vec<u64>, Vec<Bytes>) =
                 proposals.into_iter().map(|proposal| (proposal.ticket, proposal.record)).unzip();
             async move { send(&peers, &node, &Request::ProposeAll { term, leader, tickets }, &records).await }

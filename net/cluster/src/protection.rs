@@ -29,7 +29,8 @@ pub(crate) struct Protection {
 impl Protection {
     /// The policies of other members that are not this node's; `None` for one that is unknown.
     fn other_policies(&self) -> Vec<Option<Policy>> {
-        let (others, roster) = (self.member.others(), self.member.roster.get());
+        let others = self.member.others();
+        let roster = self.member.roster.get();
         let own = self.member.profile();
         let policies = others.keys().map(|id| roster.profiles.get(id).map(|profile| &profile.policy));
         policies
@@ -45,7 +46,8 @@ impl Protection {
             return Ok(None);
         }
         let profile = self.member.profile();
-        let (view, own) = (self.member.replica.view(), &profile.policy);
+        let view = self.member.replica.view();
+        let own = &profile.policy;
         let immutable_in = |repository: &RepositoryName| ImmutableTags::new(own, &policies, repository);
         match command {
             Command::SetTag { repository, tag, immutable, .. } => {

@@ -456,7 +456,8 @@ impl RaftMember {
 
     /// Makes changes durable in the tables, and cuts the log when it takes much memory.
     pub(crate) async fn keep_tables(self: Arc<Self>) {
-        let (mut applied, mut has_failed) = (self.replica.applied(), false);
+        let mut applied = self.replica.applied();
+        let mut has_failed = false;
         while !self.stopping.is_requested() {
             self.pause(CHECKPOINT_EVERY).await;
             self.review_log_hold();
@@ -554,7 +555,8 @@ mod tests {
 
     #[test]
     fn a_proposal_is_taken_once_in_each_term() {
-        let (mut tickets, at) = (ProposedTickets::default(), Duration::from_secs);
+        let mut tickets = ProposedTickets::default();
+        let at = Duration::from_secs;
         assert!(tickets.note(1, 7, at(0)) && !tickets.note(1, 7, at(1)));
         // It was lost with the first term.
         assert!(tickets.note(3, 7, at(2)) && !tickets.note(3, 7, at(3)));

@@ -23,7 +23,8 @@ impl BlobCopies {
         is_right: &(dyn Fn(&Bytes) -> bool + Sync),
     ) -> Result<Option<Bytes>, SourceError> {
         let limit = if part.part.is_index() { INDEX_WITHIN } else { SPAN_WITHIN };
-        let (request, mut failure) = (Request::LayerPart(part.clone()), None);
+        let request = Request::LayerPart(part.clone());
+        let mut failure = None;
         // A mirrored image is linked only after a download, and until then no node has more of it than this one.
         if !self.member.replica.view().blob(&part.repository, &part.digest).is_ok_and(|size| size.is_some()) {
             return Ok(None);

@@ -25,7 +25,8 @@ impl Cluster {
     pub fn recover(self: &Arc<Self>) -> BoxFuture<'_, Result<(), ClusterError>> {
         Box::pin(async move {
             // In a task of its own: a caller that disconnects must not leave the raft stopped.
-            let (cluster, (done, result)) = (self.clone(), oneshot::channel());
+            let cluster = self.clone();
+            let (done, result) = oneshot::channel();
             self.runtime.spawn("cluster recovery", async move {
                 drop(done.send(cluster.become_only_member().await))
             });

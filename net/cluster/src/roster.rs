@@ -72,7 +72,8 @@ pub(crate) struct RosterFile {
 impl RosterFile {
     pub(crate) async fn open(runtime: &Runtime, directory: &Path) -> io::Result<Self> {
         let path = directory.join(FILE);
-        let (disk, place) = (runtime.disk.clone(), path.clone());
+        let disk = runtime.disk.clone();
+        let place = path.clone();
         let read = runtime.blocking("read the roster", move || read_file(&*disk, &place, FILE_BYTES_MAX));
         let roster = match read.await.map_err(io::Error::other)? {
             Err(error) if error.kind() == ErrorKind::NotFound => Roster::default(),
@@ -96,7 +97,9 @@ impl RosterFile {
         let mut saved = self.saved.lock().await;
         let roster = self.get().clone();
         if roster != *saved {
-            let (disk, path, bytes) = (self.runtime.disk.clone(), self.path.clone(), to_json(&roster));
+            let disk = self.runtime.disk.clone();
+            let path = self.path.clone();
+            let bytes = to_json(&roster);
             let write = move || write_file_durable(&*disk, &path, &bytes, true);
             self.runtime.blocking("write the roster", write).await.map_err(io::Error::other)??;
             *saved = roster;

@@ -36,7 +36,8 @@ impl Cluster {
     #[must_use]
     pub fn members_with_other_rules(&self) -> Vec<String> {
         let Some(member) = self.member() else { return Vec::new() };
-        let (own, roster) = (member.profile().policy.rules, member.roster.get());
+        let own = member.profile().policy.rules;
+        let roster = member.roster.get();
         let differs = |id: &u64| {
             let other = roster.profiles.get(id).and_then(|profile| profile.policy.rules);
             own.zip(other).is_some_and(|(own, other)| own != other)

@@ -237,7 +237,8 @@ impl Responder {
                 if tickets.len() != parts.len() {
                     return Err(MemberError::Protocol("the proposals and their commands differ in number"));
                 }
-                let (leader, mut proposing) = (LeaderId { term, node_id: leader }, Vec::new());
+                let leader = LeaderId { term, node_id: leader };
+                let mut proposing = Vec::new();
                 for (ticket, record) in tickets.into_iter().zip(parts) {
                     proposing.push(self.member.propose(leader, Proposal { ticket, record }));
                 }

@@ -146,7 +146,9 @@ struct Download {
 impl Download {
     /// The first of `nodes` that has the blob.
     async fn find(&self, nodes: Vec<(u64, Node)>) -> Result<Option<Sending>, SourceError> {
-        let (mut waiting, mut asking, mut problem) = (nodes.into_iter(), FuturesUnordered::new(), None);
+        let mut waiting = nodes.into_iter();
+        let mut asking = FuturesUnordered::new();
+        let mut problem = None;
         loop {
             if let Some((id, node)) = waiting.next() {
                 asking.push(async move { (self.ask(&node).await, id, node) });
@@ -186,7 +188,8 @@ impl Download {
             return Ok(None);
         }
         let left = usize::try_from(size - self.offset).unwrap_or(usize::MAX).min(PIECE_BYTES);
-        let (mut piece, mut limited) = (BytesMut::with_capacity(left), stream.take(left as u64));
+        let mut piece = BytesMut::with_capacity(left);
+        let mut limited = stream.take(left as u64);
         match timeout(&*self.member.runtime.clock, STALL_MAX, limited.read_buf(&mut piece)).await {
             Ok(Ok(1..)) => {
                 self.offset += piece.len() as u64;

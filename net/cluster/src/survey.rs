@@ -59,7 +59,8 @@ impl Survey {
     /// Exchanges announcements with all other members.
     pub(crate) async fn survey(&self) {
         // In this order, so that `applied` includes the admission.
-        let (was_admitted, applied) = (self.member.is_admitted(), self.member.applied());
+        let was_admitted = self.member.is_admitted();
+        let applied = self.member.applied();
         let others = self.member.others();
         let asking: Vec<_> = others.values().map(|node| self.announce_to(node).boxed()).collect();
         let answers = join_all(asking).await;
@@ -76,7 +77,10 @@ impl Survey {
         self.member.filling.on_survey(&answers);
         // Records the end of the filling.
         self.member.is_filling();
-        let (mut committed, mut of_volumes, mut is_duplicate, mut silent) = (0, 0, false, Vec::new());
+        let mut committed = 0;
+        let mut of_volumes = 0;
+        let mut is_duplicate = false;
+        let mut silent = Vec::new();
         for ((id, node), seen) in others.iter().zip(answers) {
             let Some(seen) = seen else {
                 silent.push(Node::at(node.addresses.clone()));

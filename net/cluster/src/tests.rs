@@ -34,7 +34,8 @@ async fn open(directory: &TempDir, address: SocketAddr) -> Arc<Cluster> {
         ..Settings::default()
     };
     let tables = dockless_meta::Settings { cache_bytes: 4 << 20, ..dockless_meta::Settings::default() };
-    let (ledger, raft) = (directory.path().join("ledger"), directory.path().join("raft"));
+    let ledger = directory.path().join("ledger");
+    let raft = directory.path().join("raft");
     Cluster::open(Runtime::real(), settings, ledger, tables, raft).await.unwrap()
 }
 
@@ -68,7 +69,8 @@ impl Node {
 
     /// Waits until this node shows a tag with this value.
     async fn has(&self, tag: &str, bytes: &str) {
-        let (ledger, runtime) = (self.cluster.ledger(), Runtime::real());
+        let ledger = self.cluster.ledger();
+        let runtime = Runtime::real();
         let seen = async {
             loop {
                 let found = ledger.view().unwrap().tag(&sample::repository("r"), &sample::tag(tag)).unwrap();
@@ -98,7 +100,8 @@ async fn three() -> [Node; 3] {
     let first = Node::start().await;
     first.set("before", "one").await;
     let token = first.cluster.create().await.unwrap();
-    let (second, third) = (Node::start().await, Node::start().await);
+    let second = Node::start().await;
+    let third = Node::start().await;
     for node in [&second, &third] {
         node.cluster.join(token.clone()).await.unwrap();
         node.has("before", "one").await;
@@ -192,7 +195,8 @@ async fn without_a_majority_writes_are_refused_and_reads_go_on() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_cannot_join_goes_on_alone() {
-    let (first, other) = (Node::start().await, Node::start().await);
+    let first = Node::start().await;
+    let other = Node::start().await;
     let token = first.cluster.create().await.unwrap();
     assert_eq!(first.cluster.create().await.unwrap(), token);
     other.set("own", "image").await;
@@ -244,7 +248,8 @@ async fn every_acknowledged_write_survives_while_leaders_come_and_go() {
 async fn a_removed_node_goes_on_alone_also_when_it_was_away() {
     let [first, second, third] = three().await;
     let id = |node: &Node| node.cluster.member().unwrap().id.to_string();
-    let (second_id, third_id) = (id(&second), id(&third));
+    let second_id = id(&second);
+    let third_id = id(&third);
     third.cluster.ledger().stop().await.unwrap();
     second.cluster.remove(&third_id, true).await.unwrap();
     first.set("without", "third").await;
@@ -278,7 +283,8 @@ async fn the_leader_can_be_removed() {
     let id = nodes[leader].cluster.member().unwrap().id.to_string();
     nodes[leader].cluster.remove(&id, true).await.unwrap();
     assert!(!nodes[leader].cluster.is_joined());
-    let (one, other) = (&nodes[(leader + 1) % 3], &nodes[(leader + 2) % 3]);
+    let one = &nodes[(leader + 1) % 3];
+    let other = &nodes[(leader + 2) % 3];
     one.set("after", "two").await;
     other.has("after", "two").await;
     assert_eq!(one.cluster.status().await.members.len(), 2);
@@ -288,7 +294,8 @@ async fn the_leader_can_be_removed() {
 async fn a_node_with_an_empty_disk_takes_the_place_of_the_old_one() {
     let [first, second, third] = three().await;
     third.cluster.ledger().stop().await.unwrap();
-    let (address, old) = (third.address, third.cluster.member().unwrap().id);
+    let address = third.address;
+    let old = third.cluster.member().unwrap().id;
     drop(third);
     first.set("meanwhile", "two").await;
     let directory = tempfile::tempdir().unwrap();

@@ -60,7 +60,8 @@ impl RaftMember {
                 changed = wanted.changed() => if changed.is_err() { return },
             }
             let index = *wanted.borrow_and_update();
-            let (members, skipped) = (self.members(), self.visible.skipped.lock().clone());
+            let members = self.members();
+            let skipped = self.visible.skipped.lock().clone();
             let voters =
                 members.voters.iter().flatten().filter(|id| **id != self.id && !skipped.contains(*id));
             let asking = voters.filter_map(|id| Some((*id, members.nodes.get(id)?)));

@@ -120,7 +120,8 @@ impl VolumeRaft {
             return Ok(());
         }
         engine.join(replicas::of(self)).await.map_err(io::Error::other)?;
-        let (disk, directory) = (self.member.runtime.disk.clone(), self.member.volumes.directory.clone());
+        let disk = self.member.runtime.disk.clone();
+        let directory = self.member.volumes.directory.clone();
         // The tables may not show the founding yet after a crash.
         let has_log = self.member.runtime.blocking("volumes-look", move || disk.stat(&directory).is_ok());
         if has_log.await.map_err(io::Error::other)? {
@@ -135,8 +136,10 @@ impl VolumeRaft {
         let (engine, member) =
             self.member.volumes.attached.get().ok_or_else(|| io::Error::other("the node is starting"))?;
         let start = async || {
-            let (runtime, directory) = (self.member.runtime.clone(), self.member.volumes.directory.clone());
-            let (engine, tickets) = (engine.clone(), Arc::new(Tickets::default()));
+            let runtime = self.member.runtime.clone();
+            let directory = self.member.volumes.directory.clone();
+            let engine = engine.clone();
+            let tickets = Arc::new(Tickets::default());
             let waiting = tickets.clone();
             let open = move || {
                 let log = RaftLog::open(&runtime, &directory.join("log"), &mut |_| {}, || Ok(()))
@@ -158,7 +161,8 @@ impl VolumeRaft {
                 broadcast_submitted_on_append: Some(true),
                 ..Config::clone(&*config().map_err(io::Error::other)?)
             };
-            let (applied, begun) = (machine.applied(), machine.begun.clone());
+            let applied = machine.applied();
+            let begun = machine.begun.clone();
             let raft = openraft::Raft::new(self.member.id, Arc::new(config), network, log.clone(), machine);
             let raft = Box::pin(raft).await.map_err(io::Error::other)?;
             if let Some(member) = member.upgrade() {
@@ -177,7 +181,9 @@ impl VolumeRaft {
             let group = self.member.volumes.group.get();
             let bytes = group.map_or(0, |group| group.log.bytes());
             let cut = if bytes >= CUT_AT_BYTES / 2 { *half.get_or_insert(index) } else { 0 };
-            if let Some(group) = group.filter(|_| bytes >= CUT_AT_BYTES) {
+            if let Some(group) = group
+                && bytes >= CUT_AT_BYTES
+            {
                 self.save_volumes(group, cut).await;
                 // An error means that the raft has ended, which the next command reports.
                 let _ = group.raft.trigger().purge_log(cut).await;

@@ -24,13 +24,15 @@ impl Protection {
         content: Vec<Content>,
         absent: &mut HashSet<u64>,
     ) -> HashSet<Content> {
-        let (request, mut others) = (Request::Wanted { content }, self.member.others());
+        let request = Request::Wanted { content };
+        let mut others = self.member.others();
         others.retain(|id, _| self.member.understands(*id, &request) && !absent.contains(id));
         let asking: Vec<_> = others
             .values()
             .map(|node| self.member.peers.ask(node, &request, &[], ANSWER_MAX).boxed())
             .collect();
-        let (answers, mut wanted) = (join_all(asking).await, HashSet::new());
+        let answers = join_all(asking).await;
+        let mut wanted = HashSet::new();
         for ((id, node), answer) in others.iter().zip(answers) {
             if let Ok(Answer::Wanted(content)) = answer {
                 wanted.extend(content);

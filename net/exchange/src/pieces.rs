@@ -109,7 +109,8 @@ impl Pieces {
 
     /// Deletes the files of interrupted downloads that did not go on.
     pub async fn clear(&self) {
-        let (disk, directory) = (self.peers.runtime.disk.clone(), self.directory.clone());
+        let disk = self.peers.runtime.disk.clone();
+        let directory = self.directory.clone();
         let now_ns = i128::from(self.peers.runtime.clock.unix_ms()) * 1_000_000;
         let clear = move || -> io::Result<()> {
             for file in disk.list(&directory)? {

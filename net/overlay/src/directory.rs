@@ -269,7 +269,8 @@ impl<K: Ord + Clone> Directory<K> {
     /// The entries in the neighbourhood of this member. It has others only because lookups passed it.
     fn near(&self, neighbours: &[Neighbour]) -> impl Iterator<Item = (&(u64, K), &Entry)> {
         let distances = neighbours.iter().map(|(_, position, _)| self.own.distance(*position));
-        let radius = distances.max().filter(|_| neighbours.len() > NEIGHBOURS).unwrap_or(u64::MAX);
+        let radius =
+            if neighbours.len() > NEIGHBOURS { distances.max().unwrap_or(u64::MAX) } else { u64::MAX };
         self.entries.iter().take_while(move |((distance, _), _)| *distance <= radius)
     }
 

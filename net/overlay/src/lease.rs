@@ -76,7 +76,8 @@ mod tests {
 
     #[test]
     fn a_slow_renewal_is_not_repeated_and_is_followed_by_a_pause() {
-        let (mut lease, late) = (Lease::default(), 3 * LEASE);
+        let mut lease = Lease::default();
+        let late = 3 * LEASE;
         assert!(lease.begin_renewal(Leasing::Takes, 5, Duration::ZERO));
         assert!(!lease.begin_renewal(Leasing::Takes, 5, late));
         lease.extend(Duration::ZERO, Some(LEASE));

@@ -328,8 +328,12 @@ impl Lookup {
     /// The closest members that must still be asked so that enough answers count. In a large swarm, these include all
     /// within a distance of the key and one beyond it, so that members which gather there do not displace the others.
     fn next_steps(&mut self) -> Vec<NodeId> {
-        let (mut due, mut counted, mut passed, mut hedges) = (Vec::new(), 0, 0, 0);
-        let (radius, mut reached) = (self.spacing.map_or(0, |spacing| spacing.of(REGION)), 0);
+        let mut due = Vec::new();
+        let mut counted = 0;
+        let mut passed = 0;
+        let mut hedges = 0;
+        let radius = self.spacing.map_or(0, |spacing| spacing.of(REGION));
+        let mut reached = 0;
         for (distance, node) in &self.ranked {
             // The entry may have been lost with its members, until the holders have noticed that.
             let is_blind = passed >= DIRECTORY_MEMBERS && self.found.holders.is_empty();
@@ -616,7 +620,8 @@ mod tests {
         for (change, is_asked) in cases {
             let mut lookup = read();
             for node in lookup.due() {
-                let (claim, announcement) = (Some(Claim::Replica), stamp(50, 60_000));
+                let claim = Some(Claim::Replica);
+                let announcement = stamp(50, 60_000);
                 lookup.on_reply(node, Reply { claim, change, announcement, ..counting() });
             }
             assert_eq!(lookup.due(), Vec::from_iter(is_asked.then_some(id(50))), "{change:?}");

@@ -38,7 +38,8 @@ pub fn rank(key: Position, writer: Option<NodeId>, mut candidates: Vec<Candidate
     candidates.sort_unstable_by_key(|one| (one.is_crowded, key.distance(one.position), one.node));
     let roomy = candidates.iter().take(WINDOW).take_while(|one| !one.is_crowded).count();
     let horizon = if roomy == WINDOW { key.distance(candidates[WINDOW - 1].position) } else { u64::MAX };
-    let (mut ranked, mut window) = (0, roomy);
+    let mut ranked = 0;
+    let mut window = roomy;
     if let Some(at) = candidates.iter().position(|one| Some(one.node) == writer) {
         candidates[..=at].rotate_right(1);
         (ranked, window) = (1, window + usize::from(at >= window));
@@ -81,7 +82,8 @@ pub struct Plan {
 
 /// Takes members in the order of a ranking until `copies` of them have a copy or are expected to make one.
 pub fn plan(ranking: &[NodeId], copies: usize, mut state: impl FnMut(&NodeId) -> CopyState) -> Plan {
-    let (mut plan, mut replica_holders) = (Plan::default(), 0);
+    let mut plan = Plan::default();
+    let mut replica_holders = 0;
     for node in ranking {
         if replica_holders == copies {
             break;

@@ -121,7 +121,8 @@ mod tests {
 
     #[test]
     fn a_member_that_leaves_moves_only_its_own_parts() {
-        let (before, after) = (replica_holders(0..9, |_| ""), replica_holders(1..9, |_| ""));
+        let before = replica_holders(0..9, |_| "");
+        let after = replica_holders(1..9, |_| "");
         for (before, after) in before.iter().zip(&after) {
             assert!(before.difference(after).all(|member| *member == 0));
         }

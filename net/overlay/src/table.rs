@@ -77,7 +77,8 @@ mod tests {
     use super::*;
 
     fn known(number: u8, position: u64) -> Known {
-        let (node, position) = (NodeId([number; 32]), Position(position));
+        let node = NodeId([number; 32]);
+        let position = Position(position);
         Known { node, position, is_cache: false, is_in_use: false, seen_ms: number.into() }
     }
 

@@ -72,7 +72,8 @@ impl Network {
         let mut sum = 0;
         for _ in 0..SAMPLES {
             self.now += ANSWERS_REUSED_FOR * 2;
-            let (node, repository) = (self.any(), self.random.usize(..self.latest.len()));
+            let node = self.any();
+            let repository = self.random.usize(..self.latest.len());
             sum += operation(self, node, repository);
         }
         sum.div_ceil(SAMPLES)
@@ -92,8 +93,9 @@ impl Network {
     /// Pushes and reads some repositories.
     fn work(&mut self) {
         for _ in 0..self.latest.len() / 20 {
-            let (writer, reader, repository) =
-                (self.any(), self.any(), self.random.usize(..self.latest.len()));
+            let writer = self.any();
+            let reader = self.any();
+            let repository = self.random.usize(..self.latest.len());
             self.assert_current(reader, repository);
             self.push(writer, repository);
             self.assert_current(reader, repository);
@@ -108,7 +110,8 @@ impl Network {
     /// Replaces 6 % of the nodes in an hour, and restarts as many.
     fn churn(&mut self) -> (usize, usize) {
         let mut short_for = vec![0; self.latest.len()];
-        let (count, mut victims) = (self.nodes.len(), 0);
+        let count = self.nodes.len();
+        let mut victims = 0;
         self.nodes.iter_mut().for_each(|node| node.load = 0);
         self.run(120, |network| {
             let copies = network.copies();
@@ -119,7 +122,8 @@ impl Network {
             }
             victims += count;
             for _ in 0..victims / 2_000 {
-                let (gone, restarted) = (network.any(), network.any());
+                let gone = network.any();
+                let restarted = network.any();
                 // No design survives the loss of all replica holders before the first is replaced.
                 if network.copies_without(gone) {
                     network.nodes[gone].is_up = false;
@@ -140,7 +144,8 @@ impl Network {
         }
         self.run(40, |network| {
             for _ in 0..network.latest.len() / 20 {
-                let (node, repository) = (network.any(), network.random.usize(..network.latest.len()));
+                let node = network.any();
+                let repository = network.random.usize(..network.latest.len());
                 assert_ne!(network.read(node, repository), Read::Absent, "{repository} at {:?}", network.now);
                 let writer = network.any();
                 network.push(writer, repository);

@@ -118,7 +118,8 @@ impl Witnesses {
             return Verdict::Refused;
         }
         let mut used: BTreeSet<NodeId> = starts.iter().copied().collect();
-        let (mut awaited, mut shortest) = (Vec::new(), LEASE);
+        let mut awaited = Vec::new();
+        let mut shortest = LEASE;
         for mut node in starts {
             while let Some(Answer::Hints(hints)) = self.answers.get(&node) {
                 let Some(next) = hints.iter().find(|hint| may_answer(hint) && used.insert(**hint)) else {

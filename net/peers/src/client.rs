@@ -175,7 +175,8 @@ impl MemberClient {
 
     /// Closes the connections that have been idle for too long.
     pub fn close_unused(&self) {
-        let (now, mut idle) = (self.runtime.clock.monotonic(), self.idle.lock());
+        let now = self.runtime.clock.monotonic();
+        let mut idle = self.idle.lock();
         let mut uses: Vec<Duration> = idle.values().flatten().map(|(used, _)| *used).collect();
         uses.sort_unstable();
         let displaced = uses.iter().rev().nth(KEPT_MAX).copied();
@@ -197,7 +198,8 @@ impl MemberClient {
 
     /// Keeps a connection after its answer was read completely.
     fn keep(&self, node: NodeId, mut sender: SendRequest<Full<Bytes>>) {
-        let (idle, clock) = (self.idle.clone(), self.runtime.clock.clone());
+        let idle = self.idle.clone();
+        let clock = self.runtime.clock.clone();
         self.runtime.spawn("connection to keep", async move {
             if sender.ready().await.is_err() {
                 return;

@@ -90,7 +90,8 @@ impl Generation {
     }
 
     fn merge(&self, other: &Self) -> Self {
-        let (mut excluded, mut sources) = (self.excluded.clone(), self.sources.clone());
+        let mut excluded = self.excluded.clone();
+        let mut sources = self.sources.clone();
         sources.extend(
             other.beyond(self).filter_map(|(id, _)| Some((id.clone(), other.sources.get(id)?.clone()))),
         );
@@ -118,8 +119,8 @@ impl Generation {
     /// `None` if there is nothing to do, or the other member must follow this one. `was_replaced`: whether this node
     /// has had the other secret, which then never returns.
     pub fn step(&self, other: &Self, relation: Relation, was_replaced: bool) -> Option<Step> {
-        let (is_stricter, is_laxer) =
-            (other.beyond(self).next().is_some(), self.beyond(other).next().is_some());
+        let is_stricter = other.beyond(self).next().is_some();
+        let is_laxer = self.beyond(other).next().is_some();
         let merged = self.merge(other);
         let renew = Step::Renew(Self { number: merged.number.saturating_add(1), ..merged.clone() });
         match relation {
@@ -176,7 +177,8 @@ mod tests {
             sources: [("a".to_owned(), ["x".to_owned()].into())].into(),
             ..generation(1, &["a"])
         };
-        let (own, teller) = (generation(1, &["x"]), NodeId([1; 32]));
+        let own = generation(1, &["x"]);
+        let teller = NodeId([1; 32]);
         assert_eq!(own.vetted(revenge.clone(), &teller).excluded, revenge.excluded);
         let witness = Generation { witnessed: ["x".to_owned()].into(), ..own };
         assert!(witness.vetted(revenge, &teller).excluded.is_empty());
@@ -184,7 +186,8 @@ mod tests {
 
     #[test]
     fn a_successor_inherits_the_exclusions_and_a_replaced_secret_never_returns() {
-        let (own, told) = (generation(4, &["x"]), Generation::default());
+        let own = generation(4, &["x"]);
+        let told = Generation::default();
         assert_eq!(own.step(&told, Relation::Successor, false), Some(Step::Follow(generation(5, &["x"]))));
         assert_eq!(own.step(&told, Relation::Successor, true), Some(Step::Renew(generation(5, &["x"]))));
         assert_eq!(own.step(&told, Relation::Same, false), None);

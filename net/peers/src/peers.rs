@@ -101,7 +101,8 @@ impl Peers {
 
     /// Starts a task that is cancelled when the node leaves the swarm or reconnects.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let (stopping, task) = (self.stopping.clone(), Box::pin(task));
+        let stopping = self.stopping.clone();
+        let task = Box::pin(task);
         self.runtime.spawn(name, async move {
             tokio::select! {
                 () = stopping.requested() => {}

@@ -115,7 +115,8 @@ impl Sharing {
         is_wanted: impl Fn(&RepositoryName) -> bool,
     ) -> Result<Vec<RepositoryName>, Error> {
         let view = self.registry.stored().view()?;
-        let (mut found, mut after) = (Vec::new(), None);
+        let mut found = Vec::new();
+        let mut after = None;
         loop {
             let page = view.repositories(after.as_deref(), PAGE)?;
             let Some(last) = page.last() else { return Ok(found) };

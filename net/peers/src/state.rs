@@ -215,7 +215,8 @@ impl State {
 
     /// Deletes a file durably, if it exists.
     pub async fn remove(&self, name: &str) -> io::Result<()> {
-        let (disk, path) = (self.runtime.disk.clone(), self.directory.join(name));
+        let disk = self.runtime.disk.clone();
+        let path = self.directory.join(name);
         let writing = self.writing.clone();
         let remove = move || {
             let _alone = writing.lock();
@@ -265,7 +266,8 @@ impl State {
     }
 
     async fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
-        let (disk, path) = (self.runtime.disk.clone(), self.directory.join(name));
+        let disk = self.runtime.disk.clone();
+        let path = self.directory.join(name);
         let read = self
             .runtime
             .blocking("read the state of a swarm", move || read_file(&*disk, &path, FILE_BYTES_MAX));
@@ -276,8 +278,9 @@ impl State {
     }
 
     async fn write(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
-        let (disk, directory, path) =
-            (self.runtime.disk.clone(), self.directory.clone(), self.directory.join(name));
+        let disk = self.runtime.disk.clone();
+        let directory = self.directory.clone();
+        let path = self.directory.join(name);
         let writing = self.writing.clone();
         let write = move || {
             let _alone = writing.lock();

@@ -360,7 +360,8 @@ mod tests {
 
     #[test]
     fn only_changes_signed_by_their_node_are_accepted() {
-        let (writer, other) = (NodeKey::from_seed([1; 32]), NodeKey::from_seed([2; 32]));
+        let writer = NodeKey::from_seed([1; 32]);
+        let other = NodeKey::from_seed([2; 32]);
         let change = NameChange {
             repository: RepositoryName::parse("a/b").unwrap(),
             name: Reference::parse("v1").unwrap(),

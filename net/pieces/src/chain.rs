@@ -5,6 +5,9 @@
 //! all its neighbours, and then takes the last place: fast nodes come first, and slow or late ones last. A node that lags
 //! is skipped by the next one, and steps aside.
 //!
+//! Example: A and B have fast links, and C a slow one. The order is holder, A, B, C, so C delays nobody. If A's link
+//! becomes slow, B skips A and reads from the holder.
+//!
 //! If the chain still delivers much less than the trial did, the node leaves it for a longer trial. If one of its nodes
 //! lags then, all give up the chain for the rest of the pull: those that stayed would take the senders from those that left.
 
@@ -166,7 +169,8 @@ struct Reading {
 impl Reading {
     /// The bytes per second since an earlier reading, if so many bytes and so much time have passed.
     fn rate_since(self, earlier: Self, bytes: u64, time: Duration) -> Option<f64> {
-        let (arrived, passed) = (self.bytes - earlier.bytes, self.at.saturating_sub(earlier.at));
+        let arrived = self.bytes - earlier.bytes;
+        let passed = self.at.saturating_sub(earlier.at);
         (arrived >= bytes && passed >= time).then(|| arrived as f64 / passed.as_secs_f64())
     }
 }
@@ -218,7 +222,8 @@ impl<P: Copy + Ord> Chain<P> {
     /// `seed` should differ between nodes.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        let (last, random) = (Reading { at: Duration::ZERO, bytes: 0 }, Rng::with_seed(seed));
+        let last = Reading { at: Duration::ZERO, bytes: 0 };
+        let random = Rng::with_seed(seed);
         Self {
             phase: Phase::Trial(None),
             trial_factor: 1,
@@ -346,7 +351,9 @@ impl<P: Copy + Ord> Chain<P> {
                 if *shortfall > RATE_PART * pause {
                     self.phase = if survey.has_laggard { Phase::NoChain } else { Phase::Trial(None) };
                     self.trial_factor = (self.trial_factor * TRIAL_GROWTH).min(TRIAL_FACTOR_MAX);
-                } else if let Some((later, _)) = passing.filter(|_| self.moves < MOVES_MAX) {
+                } else if let Some((later, _)) = passing
+                    && self.moves < MOVES_MAX
+                {
                     let lot = later.lot.saturating_add(self.random.u32(1..1 << 16));
                     *place = Place { number: later.number, lot, speed: place.speed };
                     self.moves += 1;
@@ -366,13 +373,17 @@ impl<P: Copy + Ord> Chain<P> {
     /// little less than the last one has reached.
     fn rate_of_running_chain(&self, survey: &Survey<P>) -> Option<f64> {
         let is_late = survey.later.values().any(|(_, lead)| *lead >= AHEAD_BY);
-        let (last, _) = survey.later.values().max().filter(|_| self.is_beginning() && is_late)?;
+        if !self.is_beginning() || !is_late {
+            return None;
+        }
+        let (last, _) = survey.later.values().max()?;
         (last.speed.saturating_add(FASTER_BY) > survey.best_speed)
             .then(|| (f64::from(last.speed) / 2.0 - 0.25).exp2())
     }
 
     fn take_last_place(&mut self, rate: f64, survey: &Survey<P>) {
-        let (number, lot) = (survey.last_number.saturating_add(1), self.random.u32(..1 << 31));
+        let number = survey.last_number.saturating_add(1);
+        let lot = self.random.u32(..1 << 31);
         let place = Place { number, lot, speed: speed(rate.max(self.link_rate)) };
         self.phase = Phase::Placed {
             place,

@@ -295,8 +295,11 @@ impl<P: Copy + Ord> Exchange<P> {
             None => {
                 let is_source =
                     status.lacks.is_empty() && status.inbound == 0 && !self.relays.contains(&from);
-                let (sent, unconfirmed, declined) = (0, 0, 0);
-                let (asks, on_way) = (None, BTreeSet::new());
+                let sent = 0;
+                let unconfirmed = 0;
+                let declined = 0;
+                let asks = None;
+                let on_way = BTreeSet::new();
                 let neighbour = Neighbour {
                     status,
                     asks,

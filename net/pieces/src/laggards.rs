@@ -50,7 +50,10 @@ impl<P: Copy + Ord> Laggards<P> {
     pub fn patience(&self, piece_bytes: u64) -> Option<Duration> {
         let mut samples: Vec<u128> = self.samples.iter().copied().collect();
         samples.sort_unstable();
-        let usual = samples.get(samples.len() * 3 / 4).filter(|_| samples.len() >= SAMPLES_MIN)?;
+        if samples.len() < SAMPLES_MIN {
+            return None;
+        }
+        let usual = samples.get(samples.len() * 3 / 4)?;
         let usual = usual * u128::from(piece_bytes.max(PIECE_BYTES_MIN)) / u128::from(PIECE_BYTES_MIN);
         Some((Duration::from_nanos(u64::try_from(usual).ok()?) * OVERDUE_FACTOR).max(OVERDUE_MIN))
     }

@@ -225,8 +225,8 @@ mod tests {
 
     #[test]
     fn a_place_has_one_form_on_the_wire() {
-        let (place, bytes) =
-            (Place { number: 2, lot: 258, speed: 45 }, [13, 0, 0, 0, 10, 1, 0, 0, 0, 2, 0, 0, 1, 2, 45]);
+        let place = Place { number: 2, lot: 258, speed: 45 };
+        let bytes = [13, 0, 0, 0, 10, 1, 0, 0, 0, 2, 0, 0, 1, 2, 45];
         assert_eq!(Message::Role(Role::Placed(place)).encode()[..], bytes);
         assert_eq!(decode(&Bytes::copy_from_slice(&bytes), 10), Ok(Message::Role(Role::Placed(place))));
     }

@@ -219,9 +219,11 @@ impl Network {
     }
 
     fn with_layers(nodes: usize, layers: Vec<f64>) -> Self {
-        let (leaves, joins) = (Vec::new(), Vec::new());
+        let leaves = Vec::new();
+        let joins = Vec::new();
         // A piece at 13 Mbit/s.
-        let (queue, piece_time) = ((0.0, 0.0), Duration::from_millis(160));
+        let queue = (0.0, 0.0);
+        let piece_time = Duration::from_millis(160);
         Self {
             rates: vec![1.0; nodes],
             layers,
@@ -259,7 +261,8 @@ impl Network {
 
     /// The minimum time: that of the slowest link and of all uploads together, and for the last piece to spread.
     fn minimum(&self) -> f64 {
-        let (nodes, pieces) = (self.rates.len() as f64, self.size());
+        let nodes = self.rates.len() as f64;
+        let pieces = self.size();
         let slowest = self.rates.iter().copied().fold(1.0, f64::min);
         let uploads = 1.0 + self.rates.iter().sum::<f64>();
         (pieces / slowest).max(nodes * pieces / uploads) + nodes.log2().floor()
@@ -355,7 +358,8 @@ impl Run {
     }
 
     fn update_chain(&mut self, node: usize) {
-        let (now, mut survey) = (self.clock(), Survey::default());
+        let now = self.clock();
+        let mut survey = Survey::default();
         let partly = self.nodes[node].receiving.iter().map(|one| self.transfers[*one].progress(self.now));
         let arrived = ((self.nodes[node].arrived + partly.sum::<f64>()) * PIECE_MB * 1e6) as u64;
         let Node { exchanges, chain, wanted, .. } = &mut self.nodes[node];
@@ -497,7 +501,8 @@ impl Run {
                 if !self.nodes[to].present || refused {
                     return;
                 }
-                let (now, (bytes, took)) = (self.clock(), self.measure(transfer));
+                let now = self.clock();
+                let (bytes, took) = self.measure(transfer);
                 self.nodes[to].laggards.received(now, from, bytes, took);
                 self.nodes[to].exchanges[layer].arrived(piece);
                 if self.nodes[to].chain.role() == Role::Unplaced {
@@ -510,7 +515,8 @@ impl Run {
             }
             Event::Confirmed(transfer) => {
                 let Transfer { layer, from, to, piece, .. } = self.transfers[transfer];
-                let (now, (bytes, took)) = (self.clock(), self.measure(transfer));
+                let now = self.clock();
+                let (bytes, took) = self.measure(transfer);
                 self.nodes[from].laggards.transferred(bytes, took);
                 self.nodes[from].slots.confirmed(now.saturating_sub(took), now, bytes);
                 self.nodes[from].chain.sent(bytes, took);
@@ -522,7 +528,8 @@ impl Run {
 
     /// Lets a node find the neighbours that lag or are silent.
     fn review(&mut self, node: usize) {
-        let (now, mut awaited) = (self.clock(), BTreeSet::new());
+        let now = self.clock();
+        let mut awaited = BTreeSet::new();
         let Node { exchanges, laggards, open, .. } = &mut self.nodes[node];
         // The search for laggards would take most of the time of a thousand nodes.
         if self.network.rates.len() > NEIGHBOURS {
@@ -556,7 +563,8 @@ impl Run {
     }
 
     fn on_skip(&mut self, layer: usize, to: usize, from: usize, place: Place) {
-        let (now, Node { chain, laggards, exchanges, .. }) = (self.clock(), &mut self.nodes[to]);
+        let now = self.clock();
+        let Node { chain, laggards, exchanges, .. } = &mut self.nodes[to];
         if !laggards.was_skipped(now, from) {
             chain.on_skip(place);
             exchanges[layer].node_at(place).into_iter().for_each(|node| laggards.skipped(now, node));
@@ -585,7 +593,8 @@ impl Run {
 
     /// Begins the layers that the client of a node asks for by now, and those that the node fetches ahead.
     fn pull(&mut self, node: usize) {
-        let (exchanges, sizes) = (&self.nodes[node].exchanges, &self.network.layers);
+        let exchanges = &self.nodes[node].exchanges;
+        let sizes = &self.network.layers;
         let lacking = (0..sizes.len()).filter(|layer| !exchanges[*layer].is_complete());
         let requested: Vec<usize> = lacking.take(DOWNLOADS).collect();
         let Some(last) = requested.last() else {
@@ -664,7 +673,8 @@ impl Run {
     fn send(&mut self, from: usize) {
         self.nodes[from].will_send = false;
         while self.nodes[from].present && self.nodes[from].slots.has_room() {
-            let (now, mut traffic) = (self.clock(), Traffic::default());
+            let now = self.clock();
+            let mut traffic = Traffic::default();
             let exchanges = &mut self.nodes[from].exchanges;
             exchanges.iter().for_each(|exchange| exchange.add_to(&mut traffic));
             let ranked = exchanges.iter_mut().enumerate();
@@ -680,8 +690,11 @@ impl Run {
             let length = (self.network.layers[layer] - piece as f64).min(1.0);
             let pause = self.network.pauses > 0 && self.random.u32(0..self.network.pauses) == 0;
             let left = if pause { length + 1.0 } else { length };
-            let (rate, since, version) = (1.0, self.now, 0);
-            let (active, refused) = (true, false);
+            let rate = 1.0;
+            let since = self.now;
+            let version = 0;
+            let active = true;
+            let refused = false;
             self.transfers.push(Transfer {
                 layer,
                 from,
@@ -735,7 +748,8 @@ impl Run {
             current.since = self.now;
             current.rate = rate;
             current.version += 1;
-            let (end, version) = (self.now + current.left.max(0.0) / current.rate, current.version);
+            let end = self.now + current.left.max(0.0) / current.rate;
+            let version = current.version;
             self.at(end, Event::Ended { transfer, version });
         }
     }
@@ -751,7 +765,8 @@ impl Run {
         };
         let mut limits: Vec<(f64, usize)> = transfers.iter().map(|one| (limit(one), *one)).collect();
         limits.sort_by(|one, other| one.0.total_cmp(&other.0));
-        let (mut left, mut count) = (self.nodes[node].rate(sends), limits.len() as f64);
+        let mut left = self.nodes[node].rate(sends);
+        let mut count = limits.len() as f64;
         for (limit, one) in limits {
             let part = (left / count).min(limit);
             if one == transfer {

@@ -118,14 +118,16 @@ mod tests {
 
     #[test]
     fn transfers_that_share_a_full_uplink_stay_few() {
-        let (mut slots, mut now) = (Slots::default(), Duration::from_millis(200));
+        let mut slots = Slots::default();
+        let mut now = Duration::from_millis(200);
         slots.confirmed(Duration::ZERO, now, PIECE);
         assert_eq!(send(&mut slots, &mut now, 10, |count| Duration::from_millis(200) * count), 3);
     }
 
     #[test]
     fn slow_receivers_get_more_transfers_once_a_fast_one_is_forgotten() {
-        let (mut slots, mut now) = (Slots::default(), Duration::from_millis(10));
+        let mut slots = Slots::default();
+        let mut now = Duration::from_millis(10);
         slots.confirmed(Duration::ZERO, now, PIECE);
         assert_eq!(send(&mut slots, &mut now, 15, |_| Duration::from_secs(1)), 3);
         assert_eq!(send(&mut slots, &mut now, 15, |_| Duration::from_secs(1)), 8);

@@ -35,7 +35,8 @@ pub(crate) struct AccountUpkeep {
 impl AccountUpkeep {
     /// Starts the tasks that keep the shared rows current.
     pub(crate) fn start(connection: Arc<Connection>, rotator: Arc<Rotator>) {
-        let (accounts, runtime) = (connection.accounts.clone(), connection.runtime.clone());
+        let accounts = connection.accounts.clone();
+        let runtime = connection.runtime.clone();
         let clock = runtime.clock.clone();
         runtime.spawn("pauses of the process", async move {
             loop {
@@ -47,7 +48,8 @@ impl AccountUpkeep {
     }
 
     async fn keep_accounts_current(self) {
-        let (clock, greeted) = (&*self.connection.runtime.clock, Lru::new(GREETED_MAX));
+        let clock = &*self.connection.runtime.clock;
+        let greeted = Lru::new(GREETED_MAX);
         loop {
             if self.connection.is_misannounced() {
                 // The response to the member that caused it may use the old connection.
@@ -80,7 +82,8 @@ impl AccountUpkeep {
         if !exchange.peers.client.confirmed().await {
             return None;
         }
-        let (store, freshness) = (&self.connection.accounts.store, &self.connection.accounts.freshness);
+        let store = &self.connection.accounts.store;
+        let freshness = &self.connection.accounts.freshness;
         if self.connection.accounts.is_unconfirmed.load(SeqCst) {
             exchange.confirm_swarm(&self.connection.running()?.token.clone()).await;
         }

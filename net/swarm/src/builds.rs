@@ -101,7 +101,8 @@ impl Builds {
         let own = self.peers.member(&self.peers.discovery.id());
         let members = self.members_to_ask(repository).await?;
         let ask = |member: &Member| {
-            let (node, asking) = (member.node, self.ask(member, repository, tag, Wanted::Description));
+            let node = member.node;
+            let asking = self.ask(member, repository, tag, Wanted::Description);
             async move { Some((node, asking.await?)) }
         };
         let (own, others) = join(ask(&own), join_all(members.iter().map(ask))).await;
@@ -149,9 +150,13 @@ impl Builds {
         tag: &Tag,
         wanted: Wanted,
     ) -> BoxFuture<'static, Option<BuildAnswer>> {
-        let (this, member, repository, tag) = (self.clone(), member.clone(), repository.clone(), tag.clone());
+        let this = self.clone();
+        let member = member.clone();
+        let repository = repository.clone();
+        let tag = tag.clone();
         Box::pin(async move {
-            let (peers, node) = (&this.peers, member.node);
+            let peers = &this.peers;
+            let node = member.node;
             if node == peers.discovery.id() {
                 return this.answer(&repository, &tag, wanted).await.ok();
             }
@@ -212,7 +217,8 @@ impl Builds {
         tag: &Tag,
         wanted: Wanted,
     ) -> Option<Build> {
-        let (builder, seen_ms) = (self.peers.discovery.id().to_string(), self.peers.runtime.clock.unix_ms());
+        let builder = self.peers.discovery.id().to_string();
+        let seen_ms = self.peers.runtime.clock.unix_ms();
         let digest = image.manifest.digest.clone();
         let found =
             Build { builder, image: digest.clone(), built_ms: image.built_ms, seen_ms, manifest: None };
@@ -230,7 +236,8 @@ impl Builds {
         }
         // A client that gives up and tries again must not begin the compression anew.
         let (done, stored) = oneshot::channel();
-        let (compressor, earlier) = (self.compressor.clone(), build.manifest.clone());
+        let compressor = self.compressor.clone();
+        let earlier = build.manifest.clone();
         self.peers.runtime.spawn("compress the image of an engine", async move {
             let _ = done.send(compressor.store(&image, earlier.as_ref()).await);
         });

@@ -149,8 +149,11 @@ impl Connection {
         connections: mpsc::Sender<IncomingStream>,
         metrics: &MetricRegistry,
     ) -> Arc<Self> {
-        let (received, sent, offered) = (Received::default(), Sent::default(), Counter::default());
-        let (lookups, under_replicated) = (LookupCounters::default(), Gauge::default());
+        let received = Received::default();
+        let sent = Sent::default();
+        let offered = Counter::default();
+        let lookups = LookupCounters::default();
+        let under_replicated = Gauge::default();
         let help = "Bytes of blobs that came from other members";
         metrics.register("swarm_received_bytes", help, received.clone());
         metrics.register("swarm_requests", "HTTP requests to other members", sent.clone());
@@ -162,8 +165,8 @@ impl Connection {
         let help = "Repositories of this node that lack replicas on members that answer";
         metrics.register("swarm_under_replicated_repositories", help, under_replicated.clone());
         let state = State::new(runtime.clone(), directory);
-        let (accounts, settings) =
-            (SharedAccounts::new(runtime.clone(), access.clone(), &settings), Arc::new(settings));
+        let accounts = SharedAccounts::new(runtime.clone(), access.clone(), &settings);
+        let settings = Arc::new(settings);
         Arc::new(Self {
             joining: Joining::new(runtime.clone(), settings.clone(), state.clone(), accounts.clone()),
             under_replicated,
@@ -218,7 +221,8 @@ impl Connection {
             })?;
         let guest = self.guest.get().cloned();
         let key = if let Some(guest) = &guest { guest.key.clone() } else { self.state.key().await? };
-        let (position, is_cache) = (position_of_node(&key.id()), self.settings.role == Role::Cache);
+        let position = position_of_node(&key.id());
+        let is_cache = self.settings.role == Role::Cache;
         let is_pure_cache = self.state.is_pure_cache(is_cache).await?;
         let mut remembered = self.state.members().await;
         let was_member = !remembered.is_empty() || registry.stored().view()?.member()?.is_some();
@@ -300,12 +304,15 @@ impl Connection {
             recent_senders: dockless_peers::RecentSenders::default(),
             lookups: self.lookups.clone(),
         });
-        let (state, excluded_by) = (self.state.clone(), Mutex::default());
+        let state = self.state.clone();
+        let excluded_by = Mutex::default();
         let secrets = SecretWatch { peers, state, token, generation, is_confirmed, excluded_by };
         let running = Arc::new(self.start_parts(secrets, is_pure_cache).await);
         self.pass_on_guests(&mut incoming);
-        let (connections, runtime) = (self.connections.clone(), self.runtime.clone());
-        let (uploads, rotations) = (self.uploads.clone(), self.rotations.clone());
+        let connections = self.connections.clone();
+        let runtime = self.runtime.clone();
+        let uploads = self.uploads.clone();
+        let rotations = self.rotations.clone();
         let opened_at = rotations.load(Ordering::SeqCst);
         // Weak, so that this task keeps no parts alive.
         let accepting = Arc::downgrade(&running);
@@ -316,7 +323,8 @@ impl Connection {
                 stream.stream =
                     Box::new(ExpiringStream { unread: Bytes::new(), stream: stream.stream, has_expired });
                 let Some(running) = accepting.upgrade() else { return };
-                let (connections, uploads) = (connections.clone(), uploads.clone());
+                let connections = connections.clone();
+                let uploads = uploads.clone();
                 runtime.spawn("connection of a member", async move {
                     let Some((stream, first)) = running.pieces.accept(stream).await else { return };
                     if first == *uploads::INTRODUCTION {
@@ -343,7 +351,9 @@ impl Connection {
 
     /// Builds the parts of a member on each other, and starts their background tasks.
     async fn start_parts(&self, secrets: SecretWatch, is_pure_cache: bool) -> Running {
-        let (token, peers, secrets) = (secrets.token.clone(), secrets.peers.clone(), Arc::new(secrets));
+        let token = secrets.token.clone();
+        let peers = secrets.peers.clone();
+        let secrets = Arc::new(secrets);
         let replicas = ReplicaState::load(&self.state).await;
         let locator = Locator::new(peers.clone(), replicas.clone());
         let names = NameResolver::new(peers.clone(), locator.clone());
@@ -451,7 +461,8 @@ impl Connection {
         let _changing = self.changing.lock().await;
         let running = self.running().ok_or(SwarmError::Alone)?;
         running.save_members(&self.state).await?;
-        let (old, new) = (running.peers.key.id(), self.state.replace_key().await?.id());
+        let old = running.peers.key.id();
+        let new = self.state.replace_key().await?.id();
         tracing::warn!(?old, ?new, "{why}: this node has a new id now");
         let token = running.token.clone();
         drop(running);
@@ -490,7 +501,10 @@ impl Connection {
     /// Connects again if the members have an outdated description of this node.
     pub(crate) async fn announce_anew(&self) -> Result<(), SwarmError> {
         let _changing = self.changing.lock().await;
-        let Some(running) = self.running().filter(|_| self.is_misannounced()) else { return Ok(()) };
+        let Some(running) = self.running() else { return Ok(()) };
+        if !self.is_misannounced() {
+            return Ok(());
+        }
         if let Err(error) = running.save_members(&self.state).await {
             tracing::warn!(%error, "saving the list of members failed; reconnecting to those that were saved earlier");
         }

@@ -93,9 +93,11 @@ impl Heartbeats {
 
     /// Tells the connected members who has left, so that it does not depend on this node's next heartbeats.
     pub(crate) async fn spread_departures(&self) {
-        let (members, departed) = (self.heartbeat_receivers(), self.peers.departures.departed());
+        let members = self.heartbeat_receivers();
+        let departed = self.peers.departures.departed();
         let tell = |member: &Member| {
-            let (node, request) = (member.node, post("/peer/v1/departures", &departed));
+            let node = member.node;
+            let request = post("/peer/v1/departures", &departed);
             async move { self.peers.client.ask(&node, request, HEARTBEAT_EVERY).await }
         };
         // Those that do not answer, or are of an earlier release, learn it from a heartbeat.
@@ -190,7 +192,8 @@ impl Heartbeats {
     }
 
     fn request(&self, echo: u64) -> Request<Full<Bytes>> {
-        let (instance, departed) = (self.peers.discovery.instance(), self.peers.departures.checksum());
+        let instance = self.peers.discovery.instance();
+        let departed = self.peers.departures.checksum();
         post(
             "/peer/v1/heartbeat",
             &Heartbeat { instance, echo, departed, rows: self.accounts.store.checksum() },
@@ -199,9 +202,10 @@ impl Heartbeats {
 
     /// `is_direct`: whether it is worth a connection of its own.
     async fn send(&self, member: &Member, is_direct: bool) -> Option<HeartbeatReply> {
-        let (Peers { client, statuses, .. }, node) = (&*self.peers, member.node);
-        let (heartbeat, was_silent) =
-            (self.request(self.echoes.get(&member.instance).unwrap_or(0)), !self.peers.answers(member));
+        let Peers { client, statuses, .. } = &*self.peers;
+        let node = member.node;
+        let heartbeat = self.request(self.echoes.get(&member.instance).unwrap_or(0));
+        let was_silent = !self.peers.answers(member);
         let answer = if is_direct || was_silent {
             client.ask(&node, heartbeat, HEARTBEAT_EVERY).await
         } else {

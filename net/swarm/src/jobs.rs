@@ -70,7 +70,8 @@ impl JobOffers {
 
     /// Sends the offers of this node to each member that connects, and to all when they change.
     async fn keep_announcing(self: Arc<Self>) {
-        let (mut announced, mut version) = (Announcement::default(), 0);
+        let mut announced = Announcement::default();
+        let mut version = 0;
         loop {
             let mut changes = self.peers.discovery.changes();
             let current = self.announcement();
@@ -151,7 +152,8 @@ impl JobOffers {
         let (Some(kind), Ok(body)) = (request.get("kind"), serde_json::from_slice(&request.body)) else {
             return Response::unknown();
         };
-        let (jobs, id) = (self.peers.registry.jobs(), member.node.to_string());
+        let jobs = self.peers.registry.jobs();
+        let id = member.node.to_string();
         let shares_state = self.peers.sharing.shares_accounts && member.shares_accounts;
         let answer = match (request.path.as_str(), readable) {
             ("job", Some(repository)) => {
@@ -169,7 +171,8 @@ impl JobOffers {
 
     pub(crate) fn workers(&self) -> Workers {
         let rank = |is_cache| if is_cache { Rank::Cache } else { Rank::Storage };
-        let (shares_state, silent) = (self.peers.sharing.shares_accounts, self.peers.statuses.silent());
+        let shares_state = self.peers.sharing.shares_accounts;
+        let silent = self.peers.statuses.silent();
         let members = self.peers.discovery.select(|one| {
             Some((
                 (one.node, one.name.clone()),
@@ -186,7 +189,8 @@ impl JobOffers {
         let known = self.known.lock();
         let mut others = Vec::with_capacity(members.len());
         for ((node, name), is_cache, is_reachable, is_connected, shares_accounts) in members {
-            let (known, is_silent) = (known.get(&node), silent.contains(&node));
+            let known = known.get(&node);
+            let is_silent = silent.contains(&node);
             is_settled &=
                 !has_offers || !is_connected || is_silent || known.is_some_and(|known| known.was_asked);
             // A member with offers announces them when it connects.
@@ -200,7 +204,8 @@ impl JobOffers {
                 offers: known.and_then(|known| known.offers.clone()).or_else(none),
             });
         }
-        let (id, rank) = (self.peers.discovery.id().to_string(), rank(self.peers.is_cache()));
+        let id = self.peers.discovery.id().to_string();
+        let rank = rank(self.peers.is_cache());
         let name = label(&self.peers.sharing.settings.name, &id);
         let own = Worker { id, name, rank, is_reachable: true, shares_state, offers: None };
         Workers { topology: Topology::Swarm, own, others, is_settled }

@@ -39,7 +39,8 @@ impl Joining {
         state: State,
         accounts: Arc<SharedAccounts>,
     ) -> Self {
-        let (join, share) = (Arc::new(JoinState::new(state.clone())), Mutex::new(Share::Unknown));
+        let join = Arc::new(JoinState::new(state.clone()));
+        let share = Mutex::new(Share::Unknown);
         Self { runtime, settings, state, accounts, join, configured: Mutex::default(), share }
     }
 
@@ -54,7 +55,8 @@ impl Joining {
         if self.settings.is_agent {
             return Ok(());
         }
-        let (before, secret) = (self.join.record().clone(), fingerprint(token));
+        let before = self.join.record().clone();
+        let secret = fingerprint(token);
         let is_member = registry.stored().view()?.member()?.is_some();
         let is_same = self.has_changes_of(token, &before.secret, is_member).await?;
         if is_member && is_same {

@@ -59,8 +59,8 @@ impl Merges {
         if self.connection.settings.is_agent {
             return Err(MergeError::Agent.into());
         }
-        let (store, exchange) =
-            (&self.connection.accounts.store, self.connection.accounts.exchange().ok_or(SwarmError::Alone)?);
+        let store = &self.connection.accounts.store;
+        let exchange = self.connection.accounts.exchange().ok_or(SwarmError::Alone)?;
         let Survey { sharers, mut offers, left_out } = survey(&exchange).await;
         let own_id = exchange.peers.discovery.id();
         let (sharer, shared) = match store.read(Table::clone).await {
@@ -70,13 +70,15 @@ impl Merges {
                 shared_table(&exchange, &sharers).await?
             }
         };
-        let (mut plan, mut merged) = (MergePlan { left_out, ..MergePlan::default() }, shared.clone());
+        let mut plan = MergePlan { left_out, ..MergePlan::default() };
+        let mut merged = shared.clone();
         for (node, own) in &offers {
             let name =
                 if *node == own_id { "this node".to_owned() } else { label(&exchange.peers.member(node)) };
             let findings = merged.adopt(own, store.now(store.new_writer()));
             let findings = findings.map_err(|error| MergeError::Unreadable(name.clone(), error))?;
-            let (conflicts, additions) = (findings.conflicts, findings.additions);
+            let conflicts = findings.conflicts;
+            let additions = findings.additions;
             plan.members.push(MergedMember {
                 id: node.to_string(),
                 name,
@@ -102,7 +104,9 @@ impl Merges {
         let mut shared = Some(shared);
         for ((node, own), member) in offers.iter().zip(&mut plan.members) {
             let expected = checksum(&own.rows);
-            if let Some(table) = shared.take().filter(|_| *node == own_id) {
+            if let Some(table) = shared.take()
+                && *node == own_id
+            {
                 self.begin_sharing(table, expected).await?;
                 self.connection.announce_anew().await?;
             } else {
@@ -142,11 +146,12 @@ impl Merges {
 
     /// Answers a member's request below `/peer/v1/accounts/`.
     pub(crate) async fn answer_accounts(&self, node: &NodeId, path: &str, request: &Request) -> Response {
-        let Some(exchange) =
-            self.connection.accounts.exchange().filter(|_| !self.connection.settings.is_agent)
-        else {
+        let Some(exchange) = self.connection.accounts.exchange() else {
             return Response::unknown();
         };
+        if self.connection.settings.is_agent {
+            return Response::unknown();
+        }
         let answered = match path {
             "notice" => return exchange.on_notice(node, &request.body).await,
             "page" => return exchange.on_page_request(&request.body).await,
@@ -211,8 +216,8 @@ async fn survey(exchange: &Exchange) -> Survey {
             (member, answer)
         });
     }
-    let (mut answers, mut survey) =
-        (futures_util::stream::iter(asking).buffered(ASKED_AT_ONCE), Survey::default());
+    let mut answers = futures_util::stream::iter(asking).buffered(ASKED_AT_ONCE);
+    let mut survey = Survey::default();
     while let Some((member, answer)) = answers.next().await {
         let why = match answer {
             Ok(Standpoint::Offers(own)) => {

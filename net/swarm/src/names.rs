@@ -298,13 +298,15 @@ impl NameResolver {
         {
             return Some(Freshness::Current);
         }
-        self.asked.fresh(repository, names, now).filter(|_| self.locator.writers(repository).is_empty())
+        let fresh = self.asked.fresh(repository, names, now)?;
+        self.locator.writers(repository).is_empty().then_some(fresh)
     }
 
     /// Asks for the changes that this node may have missed, until it leaves the swarm.
     pub(crate) async fn keep_names_current(self: Arc<Self>) {
         let clock = &self.peers.runtime.clock;
-        let (mut asked, mut refreshed_at) = (BTreeSet::new(), clock.monotonic());
+        let mut asked = BTreeSet::new();
+        let mut refreshed_at = clock.monotonic();
         loop {
             self.peers.tags.observe_rules().await;
             let connected =

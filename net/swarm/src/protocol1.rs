@@ -62,7 +62,8 @@ pub(crate) async fn copy_from(
 ) -> Result<(), ReplicationError> {
     let query = ChangesQuery::default();
     peers.merge(repository, peers.changes_of(sender, repository, query, ANSWER_MAX).await?.changes).await?;
-    let (mut outcome, mut after) = (Ok(()), String::new());
+    let mut outcome = Ok(());
+    let mut after = String::new();
     loop {
         let path = format!("/peer/v1/manifests?repository={repository}{after}");
         let page = peers.client.json(&sender.node, &path, ANSWER_MAX).await?;
@@ -110,7 +111,7 @@ pub(crate) fn list_manifests(
 ) -> Result<Response, Error> {
     let after = request.get("after").and_then(|after| Digest::parse(after).ok());
     let digests = view.manifests(repository, after.as_ref(), PAGE_MAX)?;
-    let next = digests.last().filter(|_| digests.len() == PAGE_MAX).map(ToString::to_string);
+    let next = if digests.len() == PAGE_MAX { digests.last().map(ToString::to_string) } else { None };
     let mut names = Vec::with_capacity(digests.len());
     for digest in digests {
         if is_offered(&digest)? {

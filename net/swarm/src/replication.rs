@@ -101,7 +101,8 @@ impl Replication {
     pub(crate) async fn start(parts: ReplicationParts) -> Arc<Self> {
         let ReplicationParts { peers, locator, names, leftovers, state, files, is_pure_cache, offered } =
             parts;
-        let (expiries, state_changed) = (Mutex::new(files.load("expiries").await), Notify::new());
+        let expiries = Mutex::new(files.load("expiries").await);
+        let state_changed = Notify::new();
         let replication = Arc::new(Self {
             completing: Mutex::default(),
             peers,
@@ -158,12 +159,14 @@ impl Replication {
     /// Ensures that there are enough replicas, until the node leaves the swarm.
     async fn maintain_replicas(self: Arc<Self>) {
         let clock = &*self.peers.runtime.clock;
-        let (mut progress, mut membership) =
-            (self.state.progress.subscribe(), self.peers.discovery.changes());
-        let (mut sessions, mut listed_at) = (Sessions::default(), clock.monotonic());
+        let mut progress = self.state.progress.subscribe();
+        let mut membership = self.peers.discovery.changes();
+        let mut sessions = Sessions::default();
+        let mut listed_at = clock.monotonic();
         loop {
             self.peers.forget_departed();
-            let (members, now) = (self.locator.present(), clock.monotonic());
+            let members = self.locator.present();
+            let now = clock.monotonic();
             let moved = sessions.changed(members.values());
             if !moved.is_empty() {
                 // Members often arrive together, and the first of them would get replicas that they need not keep.
@@ -312,9 +315,12 @@ impl Replication {
 
     /// Whether a cache has nothing of a repository that it must hand over. If so, notes that.
     fn exempt(&self, repository: &RepositoryName) -> bool {
-        let Some(view) = self.peers.registry.stored().view().ok().filter(|_| self.is_pure_cache) else {
+        let Some(view) = self.peers.registry.stored().view().ok() else {
             return false;
         };
+        if !self.is_pure_cache {
+            return false;
+        }
         if self.locator.has_own_changes(repository).unwrap_or(true) {
             return false;
         }
@@ -337,7 +343,8 @@ impl Replication {
             return;
         }
         tracker.active += 1;
-        let (replication, repository) = (self.clone(), repository.clone());
+        let replication = self.clone();
+        let repository = repository.clone();
         self.peers.spawn("find the replica holders", async move {
             replication.locator.look_up(LookupRequest::new(&repository, Some(&[]), Purpose::Register)).await;
             {
@@ -389,7 +396,8 @@ impl Replication {
         }
         // Other members may remove their replicas as surplus.
         tracked.replicas.retain(|node, replica| replica.is_active || wanted.contains_key(node));
-        let (mut offers, mut next) = (Vec::new(), now + CONFIRMED_EVERY);
+        let mut offers = Vec::new();
+        let mut next = now + CONFIRMED_EVERY;
         for (member, parts) in wanted.iter().filter_map(|(node, parts)| Some((members.get(node)?, *parts))) {
             let replica = tracked.replicas.entry(member.node).or_default();
             if (member.idle || member.connected && member.protocol > 0) && !replica.is_active {

@@ -50,7 +50,8 @@ impl Reports {
         node: NodeId,
         layers: &BTreeSet<Digest>,
     ) -> Option<NodeProgress> {
-        let (mut request, clock) = (self.request(node, layers), &*self.peers.runtime.clock);
+        let mut request = self.request(node, layers);
+        let clock = &*self.peers.runtime.clock;
         let _ = timeout(clock, AWAITED_FOR, request.changed()).await;
         let (at, progress) = self.latest.get(&node)?;
         (clock.monotonic() < at + REPORT_MAX).then_some(progress)
@@ -61,7 +62,8 @@ impl Reports {
         let mut requests = self.requests.lock();
         requests.retain(|_, request| request.has_changed().is_ok());
         let begin = || {
-            let (this, (running, request)) = (self.clone(), watch::channel(()));
+            let this = self.clone();
+            let (running, request) = watch::channel(());
             let layers = Vec::from_iter(layers.iter().map(Digest::as_str)).join(",");
             self.peers.spawn("report on a rollout", async move {
                 let path = format!("/peer/v1/progress?layers={layers}");

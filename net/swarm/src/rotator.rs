@@ -35,8 +35,9 @@ impl Rotator {
     pub(crate) async fn rotate(&self, without: &[String]) -> Result<Rotated, SwarmError> {
         let _changing = self.connection.changing.lock().await;
         let running = self.connection.running().ok_or(SwarmError::Alone)?;
-        let (known, own, mut excluded) =
-            (running.peers.discovery.members(), running.peers.discovery.id(), Vec::new());
+        let known = running.peers.discovery.members();
+        let own = running.peers.discovery.id();
+        let mut excluded = Vec::new();
         for text in without {
             // In a large swarm this node may not know the member.
             let member = match text.parse::<NodeId>().ok().filter(|node| *node != own) {
@@ -204,8 +205,9 @@ impl Rotator {
         else {
             return Ok(());
         };
-        let (peers, own, now_ms) =
-            (&running.peers, running.secrets.generation(), self.connection.runtime.clock.unix_ms());
+        let peers = &running.peers;
+        let own = running.secrets.generation();
+        let now_ms = self.connection.runtime.clock.unix_ms();
         let (Step::Learn(generation) | Step::Follow(generation) | Step::Renew(generation)) = &news.step;
         // A new member has never met those that were excluded before.
         let has_met = |id: &str| id.parse().is_ok_and(|node| peers.discovery.member(&node).is_some());
@@ -221,9 +223,11 @@ impl Rotator {
         let members: Vec<_> = members.map(|node| node.to_string()).collect();
         let connected_for =
             peers.joined_at.map(|at| self.connection.runtime.clock.monotonic().saturating_sub(at));
-        let safe_since_ms = connected_for
-            .filter(|_| is_known_secret)
-            .map(|time| now_ms.saturating_sub(time.as_millis() as u64));
+        let safe_since_ms = if is_known_secret {
+            connected_for.map(|time| now_ms.saturating_sub(time.as_millis() as u64))
+        } else {
+            None
+        };
         for (id, at_ms, here_ms) in missed {
             let trusted = members.iter().cloned().collect();
             late.insert(id.clone(), LateExclusion { at_ms, here_ms, safe_since_ms, trusted });

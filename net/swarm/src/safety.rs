@@ -85,7 +85,8 @@ impl Census {
 impl Safety {
     /// Counts after the members have answered a heartbeat, so that the result may decide about a machine.
     pub(crate) async fn measure(&self) -> Result<Census, Error> {
-        let (own, wanted) = (usize::from(!self.peers.is_cache()), self.wanted());
+        let own = usize::from(!self.peers.is_cache());
+        let wanted = self.wanted();
         let is_sharer =
             |one: &Member| self.peers.sharing.shares_accounts && one.shares_accounts && !one.is_cache;
         let mut called = self.partners();
@@ -176,8 +177,8 @@ impl Safety {
     /// Waits while members copy what only this node has. Returns the repositories that no other member has confirmed.
     pub(crate) async fn hand_over(&self) -> Result<Vec<RepositoryName>, Error> {
         let clock = &self.peers.runtime.clock;
-        let (until, mut log_at) =
-            (clock.monotonic() + HANDED_OVER_WITHIN, clock.monotonic() + LOGGED_EVERY / 5);
+        let until = clock.monotonic() + HANDED_OVER_WITHIN;
+        let mut log_at = clock.monotonic() + LOGGED_EVERY / 5;
         loop {
             let mut left = self.replication.under_replicated(None)?;
             left.retain(|one| one.replicas.others == 0);
@@ -191,8 +192,9 @@ impl Safety {
             self.replication.hurry(left.iter().map(|one| &one.repository));
             if now > log_at {
                 log_at = now + LOGGED_EVERY;
-                let (repositories, first, seconds_left) =
-                    (left.len(), &left[0].repository, until.saturating_sub(now).as_secs());
+                let repositories = left.len();
+                let first = &left[0].repository;
+                let seconds_left = until.saturating_sub(now).as_secs();
                 tracing::info!(repositories, %first, seconds_left, "stopping: other members are copying what only this node has");
             }
             clock.sleep(POLL_EVERY).await;

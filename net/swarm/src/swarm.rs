@@ -65,10 +65,8 @@ impl Swarm {
         metrics: &MetricRegistry,
     ) -> Arc<Self> {
         let connection = Connection::new(runtime, settings, directory, access, connections, metrics);
-        let (rotator, merges) = (
-            Arc::new(Rotator { connection: connection.clone() }),
-            Merges { connection: connection.clone(), forecast: OnceLock::new() },
-        );
+        let rotator = Arc::new(Rotator { connection: connection.clone() });
+        let merges = Merges { connection: connection.clone(), forecast: OnceLock::new() };
         Arc::new(Self { connection, rotator, merges, use_reports: UseReports::default() })
     }
 

@@ -102,13 +102,14 @@ impl Uploads {
 
     /// Answers a connection that begins with [`INTRODUCTION`].
     pub(crate) async fn accept(&self, peers: &Peers, incoming: IncomingStream) {
-        let (IncomingStream { node, mut stream, .. }, clock) = (incoming, &*peers.runtime.clock);
+        let IncomingStream { node, mut stream, .. } = incoming;
+        let clock = &*peers.runtime.clock;
         let served = async {
             stream.read_exact(&mut [0; INTRODUCTION.len()]).await?;
             let request = timeout(clock, ANSWER_MAX, UploadRequest::receive(&mut stream)).await;
             let request = request.map_err(|_| io::ErrorKind::TimedOut)??;
             let is_permitted = self.status_for(peers, &node, request.id()).await.is_some();
-            let own = self.own.get().filter(|_| is_permitted).map(|own| &**own);
+            let own = if is_permitted { self.own.get().map(|own| &**own) } else { None };
             shared_uploads::serve(own, clock, &mut stream, request).await
         };
         if let Some(Err(error)) = peers.until_stopped(served).await {

@@ -543,7 +543,7 @@ impl Actor {
         });
         let is_relayed = links.iter().all(|link| link.is_relayed);
         let now_ms = self.runtime.clock.unix_ms();
-        let dialled = address.filter(|_| is_plain_dial);
+        let dialled = if is_plain_dial { address } else { None };
         if self.with_member(peer, |member| member.on_connection(dialled, is_relayed, now_ms)) == Some(true) {
             self.acquaintance = Retry::at_once();
             let address = address.map(field::display);
@@ -727,7 +727,8 @@ impl Actor {
             let first = self.ticks as usize % candidates.len();
             candidates.rotate_left(first);
             for peer in candidates.into_iter().take(ASKED_AT_ONCE) {
-                let (clock, streams) = (self.runtime.clock.clone(), self.streams.clone());
+                let clock = self.runtime.clock.clone();
+                let streams = self.streams.clone();
                 let asking = async move { (peer, dial_back::ask(&*clock, streams, peer).await) };
                 self.dialled_back.push(Box::pin(asking));
             }

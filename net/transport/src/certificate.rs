@@ -108,7 +108,8 @@ impl Certificates {
             client.alpn_protocols = vec![protocol.to_vec()];
             Ok(Arc::new(client))
         };
-        let (discovery, http) = (client(DISCOVERY_PROTOCOL)?, client(HTTP_PROTOCOL)?);
+        let discovery = client(DISCOVERY_PROTOCOL)?;
+        let http = client(HTTP_PROTOCOL)?;
         let mut successor = (*client(SUCCESSOR_PROTOCOL)?).clone();
         successor.alpn_protocols.insert(0, NOTE_PROTOCOL.to_vec());
         Ok(Self {

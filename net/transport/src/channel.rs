@@ -132,9 +132,11 @@ mod tests {
     #[tokio::test]
     async fn nodes_with_the_same_secret_learn_each_others_keys() {
         let (a, b) = tokio::io::duplex(64 << 10);
-        let (client, server) = (channel(1, 2, b"test/1"), channel(1, 3, b"test/1"));
+        let client = channel(1, 2, b"test/1");
+        let server = channel(1, 3, b"test/1");
         let (connected, accepted) = tokio::join!(client.connect(a), server.accept(b));
-        let ((seen, mut a), (from, mut b)) = (connected.unwrap(), accepted.unwrap());
+        let (seen, mut a) = connected.unwrap();
+        let (from, mut b) = accepted.unwrap();
         assert_eq!(seen, NodeKey::from_seed([3; 32]).id());
         assert_eq!(from, NodeKey::from_seed([2; 32]).id());
         a.write_all(b"hello").await.unwrap();

@@ -45,7 +45,9 @@ pub(crate) async fn answer(
 ) {
     let answer_one = |(peer, stream): (PeerId, libp2p::Stream)| {
         let member = node_of(&peer).and_then(|node| shared.members().get(&node).cloned());
-        let (clock, certificates, congestion) = (&*clock, &certificates, &shared.congestion);
+        let clock = &*clock;
+        let certificates = &certificates;
+        let congestion = &shared.congestion;
         async move {
             let Some(member) = member.filter(|member| !member.addresses.is_empty()) else { return };
             let dialled = dial::direct(clock, certificates, congestion, member.node, &member.addresses).await;

@@ -157,7 +157,8 @@ impl Discovery {
         let instance = u64::from_le_bytes(random);
         let agent = agent(&settings.name, settings.accounts, &settings.zone, settings.is_cache, instance);
         let agent = if settings.shares_accounts { agent + " shares=accounts" } else { agent };
-        let (description, runtime) = (with_upstreams(agent, &settings.upstreams), runtime.clone());
+        let description = with_upstreams(agent, &settings.upstreams);
+        let runtime = runtime.clone();
         let table = MemberTable {
             description,
             incoming: http,
@@ -358,7 +359,8 @@ impl Discovery {
                     if !text.is_empty() && former.is_none_or(|one| one.members.contains(&node)) =>
                 {
                     let (note, successor) = text.split_once('\n').unwrap_or(("", &text));
-                    let (note, successor) = (note.to_owned(), successor.to_owned());
+                    let note = note.to_owned();
+                    let successor = successor.to_owned();
                     return Some(SecretReport { node, is_about_current: former.is_none(), note, successor });
                 }
                 Err(error)
@@ -470,11 +472,11 @@ fn usable(listen: &[SocketAddr], own: &[IpAddr]) -> Result<Vec<SocketAddr>, Star
         !address.ip().is_unspecified() || own.iter().any(|own| own.is_ipv6() == address.is_ipv6())
     };
     let usable: Vec<_> = listen.iter().copied().filter(is_usable).collect();
-    match listen.first().filter(|_| usable.is_empty()) {
-        Some(&address) => {
+    match listen.first() {
+        Some(&address) if usable.is_empty() => {
             let why = "this machine has no address of that IP version; change `swarm.listen`";
             Err(StartError::Listen { address, error: io::Error::new(io::ErrorKind::AddrNotAvailable, why) })
         }
-        None => Ok(usable),
+        _ => Ok(usable),
     }
 }

@@ -74,7 +74,8 @@ impl GuestToken {
 impl fmt::Display for GuestToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let keys = [self.secret.0, self.issuer.0].concat();
-        let (digits, check) = (hex::encode(&keys), hex::encode(&checksum(&keys)));
+        let digits = hex::encode(&keys);
+        let check = hex::encode(&checksum(&keys));
         write!(f, "{}{digits}{check}@{}", Self::PREFIX, self.addresses.join(","))
     }
 }

@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn a_signature_is_valid_for_one_node_and_message() {
-        let (key, other) = (NodeKey::from_seed([5; 32]), NodeKey::from_seed([6; 32]));
+        let key = NodeKey::from_seed([5; 32]);
+        let other = NodeKey::from_seed([6; 32]);
         let signature = key.sign(b"a");
         assert!(verify(&key.id(), b"a", &signature));
         assert!(!verify(&key.id(), b"b", &signature) && !verify(&other.id(), b"a", &signature));

@@ -95,7 +95,8 @@ impl MemberTable {
 
     /// A member has connected, and described itself.
     pub fn on_connection(&self, node: NodeId, address: SocketAddr, description: &str) {
-        let (now_ms, mut members) = (self.clock.unix_ms(), self.shared.members());
+        let now_ms = self.clock.unix_ms();
+        let mut members = self.shared.members();
         let member = members.entry(node).or_insert_with(|| Member { met_ms: now_ms, ..Member::new(node) });
         let was_lost = member.on_connection(Some(address), false, now_ms);
         if member.on_description(description, &[address], now_ms) || was_lost {

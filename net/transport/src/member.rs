@@ -140,7 +140,8 @@ impl Member {
     /// How to connect to it.
     #[must_use]
     pub fn contact(&self) -> Contact {
-        let (addresses, zone) = (self.addresses.clone(), self.zone.clone());
+        let addresses = self.addresses.clone();
+        let zone = self.zone.clone();
         Contact { node: self.node, addresses, uses_relay: self.uses_relay, zone }
     }
 
@@ -183,7 +184,8 @@ impl Member {
 
     /// Records what the member says about itself. Returns whether it is new, has restarted or has moved.
     pub(crate) fn on_description(&mut self, agent: &str, addresses: &[SocketAddr], now_ms: u64) -> bool {
-        let (before, was_unknown) = (self.instance, self.protocol == 0);
+        let before = self.instance;
+        let was_unknown = self.protocol == 0;
         self.describe(agent);
         // It restarted before its old connection timed out, or while it was idle.
         if before != 0 && before != self.instance {

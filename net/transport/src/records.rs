@@ -52,7 +52,7 @@ impl Records {
         let Some((greediest, keys)) = self.keys_of.iter().max_by_key(|(_, keys)| keys.len()) else {
             return false;
         };
-        let key = keys.first().filter(|_| keys.len() > own_share + 1).cloned();
+        let key = if keys.len() > own_share + 1 { keys.first().cloned() } else { None };
         let greediest = *greediest;
         if let Some(key) = &key {
             self.remove_provider(&RecordKey::new(key), &greediest);
@@ -62,7 +62,8 @@ impl Records {
 
     /// Deletes expired records. The library only does so for keys that are requested.
     pub(crate) fn sweep(&mut self, now: Instant) {
-        let (keys_of, count) = (&mut self.keys_of, &mut self.count);
+        let keys_of = &mut self.keys_of;
+        let count = &mut self.count;
         self.foreign.retain(|key, records| {
             records.retain(|record| {
                 let expired = record.is_expired(now);
@@ -137,7 +138,8 @@ impl RecordStore for Records {
         let foreign = self.foreign.get(key).map(Vec::as_slice).unwrap_or_default();
         let begin = self.answers.get().checked_rem(foreign.len()).unwrap_or_default();
         self.answers.set(self.answers.get().wrapping_add(NAMED_MAX));
-        let (after, before) = (&foreign[begin..], &foreign[..begin]);
+        let after = &foreign[begin..];
+        let before = &foreign[..begin];
         self.own.get(key).into_iter().chain(after.iter().chain(before).take(NAMED_MAX)).cloned().collect()
     }
 
@@ -193,7 +195,8 @@ mod tests {
     #[test]
     fn many_providers_of_a_key_do_not_hide_a_later_one() {
         let own = PeerId::random();
-        let (mut records, honest) = (Records::new(own), PeerId::random());
+        let mut records = Records::new(own);
+        let honest = PeerId::random();
         for _ in 0..200 {
             records.add_provider(record(1, PeerId::random())).unwrap();
         }

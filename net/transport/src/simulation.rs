@@ -92,7 +92,8 @@ impl Transport for InMemory {
                 TransportEvent::NewAddress { listener_id, listen_addr: from_memory(&listen_addr) }
             }
             TransportEvent::Incoming { listener_id, upgrade, local_addr, send_back_addr } => {
-                let (local_addr, send_back_addr) = (from_memory(&local_addr), from_memory(&send_back_addr));
+                let local_addr = from_memory(&local_addr);
+                let send_back_addr = from_memory(&send_back_addr);
                 TransportEvent::Incoming { listener_id, upgrade, local_addr, send_back_addr }
             }
             other => other,
@@ -150,7 +151,8 @@ async fn honest(
         upstreams: Vec::new(),
         lookups: lookups.clone(),
     };
-    let (own, listen) = (settings.key.id(), vec![multiaddr(address(network, number))]);
+    let own = settings.key.id();
+    let listen = vec![multiaddr(address(network, number))];
     let runtime = Runtime::real();
     let started = Discovery::start_over(&runtime, settings, listen, None, |_| transport(own));
     Box::pin(started).await.unwrap().0
@@ -188,7 +190,8 @@ async fn return_malicious_nodes(
     is_silent: bool,
 ) -> io::Result<()> {
     loop {
-        let (mut size, mut shift) = (0_usize, 0);
+        let mut size = 0_usize;
+        let mut shift = 0;
         loop {
             let mut byte = [0];
             stream.read_exact(&mut byte).await?;
@@ -359,7 +362,9 @@ async fn simulate(network: u8, count: usize, keys: usize, lookups_of_each: usize
     let pairs = (0..keys).flat_map(|number| (0..lookups_of_each).map(move |lookup| (number, lookup)));
     let searches = pairs.map(|(number, lookup)| {
         let asking = &nodes[(number * 13 + 1 + lookup * 17) % honest_count];
-        let (clock, malicious, provider) = (&clock, &malicious, provider(number).id());
+        let clock = &clock;
+        let malicious = &malicious;
+        let provider = provider(number).id();
         async move {
             let search = async {
                 let mut answers = asking.find(&key(number)).await;

@@ -83,7 +83,9 @@ async fn providers_of_a_key_are_found() {
     let first = settings(1, 7, &[]);
     let second = settings(2, 7, &first.listen);
     let third = settings(3, 7, &first.listen);
-    let (a, b, c) = (start(&first).await.0, start(&second).await.0, start(&third).await.0);
+    let a = start(&first).await.0;
+    let b = start(&second).await.0;
+    let c = start(&third).await.0;
     for node in [&a, &b, &c] {
         wait_for(node, "all are connected", |node| connected(node) == 2).await;
     }
@@ -132,7 +134,8 @@ async fn http_streams_that_arrive_at_once_are_all_accepted() {
     let clock = Runtime::real().clock;
     for _ in 0..10 {
         let open = (0..32_u8).map(|number| {
-            let (b, node) = (&b, a.id());
+            let b = &b;
+            let node = a.id();
             async move {
                 let mut stream = b.open_stream(&node).await.unwrap();
                 stream.write_u8(number).await.unwrap();

@@ -205,7 +205,8 @@ mod tests {
 
     #[test]
     fn the_text_of_tokens_is_stable() {
-        let (digits, addresses) = ("ab".repeat(32) + "9a2db2e2", vec!["a:5001".to_owned(), "b:1".to_owned()]);
+        let digits = "ab".repeat(32) + "9a2db2e2";
+        let addresses = vec!["a:5001".to_owned(), "b:1".to_owned()];
         assert_eq!(token(&[]).to_string(), format!("dls1-{digits}"));
         assert_eq!(token(&["a:5001", "b:1"]).to_string(), format!("dls1-{digits}@a,b:1"));
         assert_eq!(

@@ -67,8 +67,8 @@ impl Incoming {
 }
 
 pub(crate) fn incoming() -> (mpsc::Sender<IncomingStream>, mpsc::Sender<GuestStream>, Incoming) {
-    let ((of_members, members), (of_guests, guests)) =
-        (mpsc::channel(WAITING_MAX), mpsc::channel(WAITING_MAX));
+    let (of_members, members) = mpsc::channel(WAITING_MAX);
+    let (of_guests, guests) = mpsc::channel(WAITING_MAX);
     (of_members, of_guests, Incoming { members, guests: Some(guests) })
 }
 
@@ -181,9 +181,11 @@ where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let node = node_behind(stream.get_ref().1.peer_certificates());
-    let text = match former.filter(|_| stream.get_ref().1.alpn_protocol() != Some(NOTE_PROTOCOL)) {
-        Some(former) => node.filter(|node| former.members.contains(node)).map(|_| former.successor.clone()),
-        None => node.and_then(|node| note.response(&node, former)),
+    let text = match former {
+        Some(former) if stream.get_ref().1.alpn_protocol() != Some(NOTE_PROTOCOL) => {
+            node.filter(|node| former.members.contains(node)).map(|_| former.successor.clone())
+        }
+        _ => node.and_then(|node| note.response(&node, former)),
     };
     if let Some(text) = text {
         let told = async {

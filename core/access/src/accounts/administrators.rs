@@ -27,7 +27,8 @@ async fn has_administrator(guard: &Guard, rules: Arc<AccessRules>) -> Result<boo
     if let Some(store) = guard.accounts.store.get() {
         accounts.connect(store.clone());
     }
-    let (file, directory) = (guard.file().await, accounts.try_current().await?);
+    let file = guard.file().await;
+    let directory = accounts.try_current().await?;
     let in_file = rules.settings.administrators.iter().filter(|name| file.hash(name).is_some());
     Ok(accounts.has_administrator(&directory, &Vec::from_iter(in_file.cloned()), None))
 }
@@ -45,7 +46,8 @@ impl Accounts {
 
     /// Whether no administrator could log in without this user.
     pub async fn is_last_administrator(&self, name: &str) -> bool {
-        let (directory, in_file) = (self.current().await, self.administrators_in_file().await);
+        let directory = self.current().await;
+        let in_file = self.administrators_in_file().await;
         let disabled = directory.users.get(name).map(|user| User { disabled: true, ..user.clone() });
         self.loses_last_administrator(&directory, &in_file, (name, disabled.as_ref()))
     }

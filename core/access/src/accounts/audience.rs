@@ -55,7 +55,8 @@ impl Access {
         let Some(guard) = self.guard() else {
             return Audience { visibility: Visibility::Public, by_configuration: true, readers: None };
         };
-        let (directory, name) = (guard.accounts.current().await, repository.as_str());
+        let directory = guard.accounts.current().await;
+        let name = repository.as_str();
         let rules = self.rules.load();
         let by_configuration = rules.policy.allows(None, name, Action::Pull);
         let for_users = if guard.passwords.is_some() { &rules.policy } else { &rules.account_policy };
@@ -72,8 +73,9 @@ impl Access {
 }
 
 fn readers(guard: &Guard, directory: &Directory, repository: &str) -> Vec<Reader> {
-    let (namespace, now_ms) = (namespace_of(repository), guard.accounts.now_ms());
-    let owner = directory.user(namespace).filter(|_| directory.owns(namespace, namespace));
+    let namespace = namespace_of(repository);
+    let now_ms = guard.accounts.now_ms();
+    let owner = if directory.owns(namespace, namespace) { directory.user(namespace) } else { None };
     let mut found = Vec::from_iter(owner.map(|_| (namespace.to_owned(), "owner")));
     if let Some(organisation) = directory.organisations.get(namespace) {
         let is_enabled = |name: &str| directory.account(name).is_none_or(|user| !user.disabled);

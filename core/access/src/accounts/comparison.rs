@@ -123,9 +123,11 @@ fn compare(before: &Side, after: &Side, file: &Htpasswd, repositories: &[String]
     let mut comparison = Comparison::default();
     let names: BTreeSet<_> =
         before.names().chain(after.names()).chain(file.users().map(str::to_owned)).collect();
-    let (mut told, mut pairs) = (BTreeSet::new(), 0);
+    let mut told = BTreeSet::new();
+    let mut pairs = 0;
     for name in [ANONYMOUS, AUTHENTICATED].into_iter().chain(names.iter().map(String::as_str)) {
-        let (old, new) = (before.caller(file, name), after.caller(file, name));
+        let old = before.caller(file, name);
+        let new = after.caller(file, name);
         let change = |is_gain, difference| AccessChange { who: name.to_owned(), is_gain, difference };
         if old.is_administrator() != new.is_administrator() {
             comparison.changes.push(change(new.is_administrator(), Difference::Administrator));
@@ -163,7 +165,8 @@ fn compare(before: &Side, after: &Side, file: &Htpasswd, repositories: &[String]
             found.map(|((is_gain, actions), all)| change(is_gain, Difference::Actions(actions, all))),
         );
     }
-    let (old, new) = (before.owners(), after.owners());
+    let old = before.owners();
+    let new = after.owners();
     comparison.changes.extend(old.symmetric_difference(&new).map(|owner| AccessChange {
         who: owner.0.clone(),
         is_gain: new.contains(owner),

@@ -115,7 +115,7 @@ impl Directory {
                 })
         };
         let reaches_root = self.lineage(id).take_while(is_valid).any(|token| token.parent.is_none());
-        self.tokens.get(id).filter(|_| reaches_root).cloned()
+        if reaches_root { self.tokens.get(id).cloned() } else { None }
     }
 
     /// A token, the one with which it was made, and so on, as far as they exist.

@@ -49,7 +49,8 @@ impl Directory {
 impl Accounts {
     /// The problem of the robots that [expire soon](Token::expires_soon), if there are any.
     pub async fn expiring_robots(&self) -> Option<Problem> {
-        let (directory, now_ms) = (self.current().await, self.now_ms());
+        let directory = self.current().await;
+        let now_ms = self.now_ms();
         let robots = directory
             .tokens
             .values()

@@ -177,7 +177,7 @@ impl Access {
             let file_user = (account.file_user || links_file_user) && !is_of_ldap;
             let (groups, groups_ms) = Default::default();
             let account = User {
-                password: account.password.clone().filter(|_| !is_of_ldap),
+                password: if is_of_ldap { None } else { account.password.clone() },
                 identity: identity.clone(),
                 link_id: link_id.clone(),
                 file_user,
@@ -231,7 +231,8 @@ impl Access {
         if user.proof == NameProof::ForeignDomain {
             return Err(denied("you have no verified address in one of `openid.domains`"));
         }
-        let (name, rules) = (user.account_name(), self.rules.load());
+        let name = user.account_name();
+        let rules = self.rules.load();
         if let Some(account) = directory.account(&name) {
             user.claim(
                 &name,
@@ -253,7 +254,7 @@ impl Access {
     }
 
     fn guard_with_accounts(&self) -> Result<&Guard> {
-        let guard = self.guard().filter(|_| self.rules.load().settings.accounts);
+        let guard = if self.rules.load().settings.accounts { self.guard() } else { None };
         guard.ok_or_else(|| AccountError::Unavailable("this node has no accounts".to_owned()))
     }
 }

@@ -124,7 +124,11 @@ impl User {
             identity: Some(identity_of(person, self.ldap_subject().unwrap_or(&person.subject))),
             link_id: person.password_time.as_ref().map(with_password).or_else(|| self.link_id.clone()),
             groups: person.groups.clone(),
-            groups_ms: self.groups_ms.filter(|_| self.groups == person.groups).or(Some(now_ms)),
+            groups_ms: if self.groups == person.groups {
+                self.groups_ms.or(Some(now_ms))
+            } else {
+                Some(now_ms)
+            },
             ..self.clone()
         }
     }
@@ -180,10 +184,14 @@ impl Access {
         if password.starts_with(HUB_TOKEN_PREFIX) {
             return PasswordHistory::Refused;
         }
-        let Some(guard) = self.guard().filter(|_| secret::id(password).is_none()) else {
+        let Some(guard) = self.guard() else {
             return PasswordHistory::Harmless;
         };
-        let (file, directory) = (guard.file().await, guard.accounts.current().await);
+        if secret::id(password).is_some() {
+            return PasswordHistory::Harmless;
+        }
+        let file = guard.file().await;
+        let directory = guard.accounts.current().await;
         let Some(ldap) = guard.ldap_for(&file, &directory, user) else { return PasswordHistory::Harmless };
         match ldap.cache.passwords.get(&ldap.cache.key_of(user, password)) {
             Some((Some(_), _)) => PasswordHistory::Harmless,
@@ -211,7 +219,8 @@ impl Guard {
         password: &'a str,
     ) -> BoxFuture<'a, Result<Caller, Refusal>> {
         Box::pin(async move {
-            let (cache, now) = (&ldap.cache, self.runtime.clock.monotonic());
+            let cache = &ldap.cache;
+            let now = self.runtime.clock.monotonic();
             if password.starts_with(HUB_TOKEN_PREFIX) {
                 return Err(Refusal::Invalid);
             }
@@ -370,7 +379,8 @@ impl Guard {
             Found::Person(person) => Some(person),
             Found::Nobody | Found::WrongPassword => None,
         };
-        let (now_ms, link_id) = (self.accounts.now_ms(), hex_id(&*self.runtime.entropy, 8));
+        let now_ms = self.accounts.now_ms();
+        let link_id = hex_id(&*self.runtime.entropy, 8);
         let decide = |directory: &Directory| -> Result<_, AccountError> {
             let account = directory.account(name).filter(|account| account.ldap_subject() == Some(subject));
             let account =

@@ -9,7 +9,9 @@ const NAMED_MAX: usize = 5;
 impl Accounts {
     /// Sentences for the administrator who adds or removes the account `name`.
     pub async fn leftovers(&self, name: &str) -> Vec<String> {
-        let (directory, rules, below) = (self.current().await, self.rules.load(), format!("{name}/"));
+        let directory = self.current().await;
+        let rules = self.rules.load();
+        let below = format!("{name}/");
         let patterns = directory.rows.rows.keys().filter_map(|key| key.strip_prefix(PUBLIC));
         let public: Vec<_> = patterns.filter(|pattern| pattern.starts_with(&below)).take(NAMED_MAX).collect();
         let mut notes = Vec::new();

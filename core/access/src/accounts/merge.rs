@@ -3,6 +3,13 @@
 //! Each shared row has a [`Record`], with the versions of its fields. Records are merged, and rows are derived from
 //! them by a [`Table`]. Members with the same records have the same rows, in whatever order they got them.
 //!
+//! That holds because a record also knows which writes it has seen. In a merge, a version goes only if the other record
+//! has seen it and replaced it. Writes that did not know of each other both stay, and one fixed rule for each field
+//! chooses among them when the row is derived.
+//!
+//! Example: while two members are apart, one changes the password of `alice`, and the other makes her an administrator.
+//! These are two fields of the record `account/alice`, so she ends up with both changes on both members.
+//!
 //! | record | rows | fields |
 //! | --- | --- | --- |
 //! | `account/NAME` | `user/NAME`, `organisation/NAME`, `withheld/NAME` | `id/ID` for each account that had the name, and `ID/FIELD` |

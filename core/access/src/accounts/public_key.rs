@@ -55,7 +55,8 @@ impl Access {
     /// The caller with the token of this key, whose signature was checked. Two members of a swarm can each accept the
     /// key for another token; then it counts for neither.
     pub async fn holder_of_key(&self, key: &PublicKey) -> Result<Caller, Refusal> {
-        let (guard, stored) = (self.guard().ok_or(Refusal::Invalid)?, key.stored());
+        let guard = self.guard().ok_or(Refusal::Invalid)?;
+        let stored = key.stored();
         let postpone = guard.accounts.postpone_if_unreadable();
         let directory = guard.accounts.current().await;
         let tokens = directory.tokens.iter().filter(|(_, token)| token.record.hash == stored);

@@ -115,7 +115,8 @@ const READ: [Action; 2] = [Action::Pull, Action::Catalog];
 #[test]
 fn users_have_their_own_repositories_and_those_of_organisations() {
     let fixture = Fixture::new();
-    let (alice, bob) = (fixture.user("alice"), fixture.user("bob"));
+    let alice = fixture.user("alice");
+    let bob = fixture.user("bob");
     assert_eq!(rights(&alice, "alice/app"), Action::ALL);
     assert_eq!(rights(&alice, "acme/app"), Action::ALL);
     assert_eq!(rights(&bob, "acme/app"), READ);
@@ -157,7 +158,8 @@ fn teams_add_permissions_in_some_repositories() {
 #[test]
 fn public_repositories_are_for_everybody() {
     let fixture = Fixture::new();
-    let (alice, bob) = (fixture.user("alice"), fixture.user("bob"));
+    let alice = fixture.user("alice");
+    let bob = fixture.user("bob");
     let set = |caller: &Caller, text: &str, public: bool| {
         fixture.run(|accounts, _| async move { accounts.set_public(caller, &pattern(text), public).await })
     };
@@ -325,7 +327,8 @@ fn rules_of_the_configuration_count_for_accounts_too() {
     };
     let fixture =
         Fixture::with_rules(vec![rule("*", "shared/**"), rule("bob", "extra"), rule("anonymous", "open")]);
-    let (alice, bob) = (fixture.user("alice"), fixture.user("bob"));
+    let alice = fixture.user("alice");
+    let bob = fixture.user("bob");
     let may = |caller: &Caller| ["shared/a", "extra", "open"].map(|name| !rights(caller, name).is_empty());
     assert_eq!(
         (may(&alice), may(&bob), may(&fixture.nobody())),
@@ -389,7 +392,8 @@ fn a_stored_user_called_volumes_owns_no_volume_and_is_reported() {
     let robot = fixture.run(|accounts, operator| accounts.add_token(operator, &request)).unwrap();
     // The rows of alice and her robot, as an earlier release could have stored them under the other name.
     let copy = |directory: &Directory| {
-        let (rows, token) = (&directory.rows.rows, format!("{TOKEN}{}", robot.id));
+        let rows = &directory.rows.rows;
+        let token = format!("{TOKEN}{}", robot.id);
         let user = (format!("{USER}volumes"), Some(rows["user/alice"].clone()));
         Ok((vec![user, (token.clone(), Some(rows[&token].replace("alice", "volumes")))], ()))
     };

@@ -19,7 +19,8 @@ impl Accounts {
 
     /// For a public pattern that is the bare name of a user or organisation.
     pub async fn bare_namespace(&self, pattern: &Pattern) -> Option<String> {
-        let (directory, name) = (self.current().await, pattern.as_str());
+        let directory = self.current().await;
+        let name = pattern.as_str();
         (directory.user(name).is_some() || directory.organisations.contains_key(name)).then(|| {
             format!("this concerns only a repository called {name}; for all below it, write '{name}/**'")
         })

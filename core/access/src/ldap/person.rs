@@ -73,8 +73,10 @@ pub(crate) enum Continuity {
 
 impl Person {
     pub(super) fn new(entry: &SearchEntry, name: String, groups: BTreeSet<String>) -> Self {
-        let (subject, by_name) = (subject(entry), format!("{DN}={}", entry.dn));
-        let (created, password_time) = (text(entry, CREATED), password_time(entry));
+        let subject = subject(entry);
+        let by_name = format!("{DN}={}", entry.dn);
+        let created = text(entry, CREATED);
+        let password_time = password_time(entry);
         let id = Some(subject.clone()).filter(|subject| *subject != by_name);
         let of_password = password_time.as_ref().map(|time| format!("{PASSWORD_MARK}{time}"));
         let marks = [id, created.map(|time| format!("{CREATED}={time}")), of_password].into_iter().flatten();
@@ -89,7 +91,7 @@ impl Person {
 
     /// The mark that an account with `subject` must keep; `None` for an id, or if the directory shows none.
     pub(crate) fn mark_for(&self, subject: &str) -> Option<String> {
-        self.marks.first().filter(|_| is_name(subject)).cloned()
+        if is_name(subject) { self.marks.first().cloned() } else { None }
     }
 
     /// Compares with an account that has a subject of this person and `mark`. The directory last confirmed it at
@@ -233,7 +235,8 @@ mod tests {
         use Continuity::{Other, Same, Unproven};
         // 2020-09-13
         const THEN: u64 = 1_600_000_000_000;
-        let (old, new) = ((CREATED, "20200101000000Z"), (CREATED, "20250101000000Z"));
+        let old = (CREATED, "20200101000000Z");
+        let new = (CREATED, "20250101000000Z");
         for (attribute, mark, confirmed_ms, expected) in [
             (("ipaUniqueID", "1"), Some("ipaUniqueID=1"), None, Same),
             (("ipaUniqueID", "2"), Some("ipaUniqueID=1"), Some(THEN), Other),

@@ -6,7 +6,8 @@ use crate::openid::claims::Claims;
 
 /// The name in `claim`, or else in the address or the full name. `domains` are those that the operator admits, if any.
 pub(crate) fn name_of(claims: &Claims, claim: &str, domains: &[String]) -> (String, NameProof) {
-    let (chosen, email) = (claims.text(claim), claims.text("email"));
+    let chosen = claims.text(claim);
+    let email = claims.text("email");
     let text = chosen.or(email).or(claims.text("name")).unwrap_or_default();
     let is_admitted = |address: &str| {
         address
@@ -14,7 +15,7 @@ pub(crate) fn name_of(claims: &Claims, claim: &str, domains: &[String]) -> (Stri
             .is_some_and(|(_, domain)| domains.iter().any(|one| one.eq_ignore_ascii_case(domain)))
     };
     let is_email = email.is_some_and(|email| email.eq_ignore_ascii_case(text));
-    let verified = claims.email_verified().filter(|_| is_email);
+    let verified = if is_email { claims.email_verified() } else { None };
     // Entra ID has user names in the form of addresses, and no `email_verified`.
     let is_user_name = chosen.is_some() && claim != "email";
     let has_admitted_email = claims.email_verified() == Some(true) && email.is_some_and(is_admitted);

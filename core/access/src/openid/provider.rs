@@ -103,7 +103,8 @@ impl OpenIdProvider {
                 let request = self.http.get(format!("{issuer}/.well-known/openid-configuration"));
                 let endpoints: Endpoints = answer(request).await?;
                 if endpoints.issuer.trim_end_matches('/') != issuer {
-                    let (configured, announced) = (issuer.to_owned(), endpoints.issuer);
+                    let configured = issuer.to_owned();
+                    let announced = endpoints.issuer;
                     return Err(ProviderError::OtherIssuer { configured, announced });
                 }
                 check_encrypted(&endpoints.token_endpoint)?;
@@ -236,7 +237,9 @@ impl IdentityProvider for OpenIdProvider {
     async fn begin(&self, callback: &str) -> Result<BegunLogin, ProviderError> {
         let endpoints = self.endpoints().await?;
         let random = |bytes| hex_id(&*self.runtime.entropy, bytes);
-        let (state, nonce, verifier) = (random(RANDOM_BYTES), random(RANDOM_BYTES), random(VERIFIER_BYTES));
+        let state = random(RANDOM_BYTES);
+        let nonce = random(RANDOM_BYTES);
+        let verifier = random(VERIFIER_BYTES);
         let challenge = URL_SAFE_NO_PAD.encode(Sha256::digest(verifier.as_bytes()));
         let scope =
             self.settings.scopes.iter().fold("openid profile email".to_owned(), |all, one| all + " " + one);

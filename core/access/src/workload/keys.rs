@@ -150,7 +150,8 @@ impl KeyCache {
             |url: &str| bearer.iter().fold(self.http.get(url), |request, token| request.bearer_auth(token));
         let url = match &settings.keys {
             IssuerKeys::File(path) => {
-                let (runtime, path) = (self.runtime.clone(), path.clone());
+                let runtime = self.runtime.clone();
+                let path = path.clone();
                 let keys = self.runtime.blocking("keys of an issuer", move || read(&runtime, &path)).await;
                 return keys?;
             }

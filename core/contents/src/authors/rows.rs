@@ -33,8 +33,8 @@ pub(super) struct Key(String);
 
 impl Key {
     pub(super) fn of(ImageChange { deleted, repository, tag, digest }: &ImageChange) -> Self {
-        let (tag, digest) =
-            (tag.as_ref().map_or("-", Tag::as_str), digest.as_ref().map_or("-", Digest::as_str));
+        let tag = tag.as_ref().map_or("-", Tag::as_str);
+        let digest = digest.as_ref().map_or("-", Digest::as_str);
         Self(format!("{repository} {tag} {digest}{}", if *deleted { " deleted" } else { "" }))
     }
 
@@ -155,12 +155,14 @@ pub(super) async fn write(local: &LocalStorage, new: BTreeMap<Key, Entries>) -> 
 
 /// Deletes the old rows of deletions, and of images that are gone.
 pub(super) async fn sweep(local: &LocalStorage) -> Result<(), Error> {
-    let (before_ms, mut after) = (local.runtime.clock.unix_ms().saturating_sub(KEPT_MS), None::<String>);
+    let before_ms = local.runtime.clock.unix_ms().saturating_sub(KEPT_MS);
+    let mut after = None::<String>;
     loop {
         let view = local.view()?;
         let page = move || -> Result<_, Error> {
             let rows = view.accounts(PREFIX, after.as_deref(), ROWS_AT_ONCE)?;
-            let (last, mut changes) = (rows.last().map(|(key, _)| key.clone()), Vec::new());
+            let last = rows.last().map(|(key, _)| key.clone());
+            let mut changes = Vec::new();
             for (key, row) in rows {
                 let is_old = decode(Some(&row)).first().is_none_or(|(at_ms, _)| *at_ms < before_ms);
                 if is_old && !Key(key[PREFIX.len()..].to_owned()).is_current(&view)? {

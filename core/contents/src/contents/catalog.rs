@@ -26,8 +26,10 @@ impl Contents {
     /// All repositories, for the owner of the node.
     pub fn repositories(&self) -> BoxFuture<'_, Result<Checked<Vec<RepositoryName>>, Error>> {
         let read = async move {
-            let (owner, terms) = (Caller::administrator(), SearchTerms::default());
-            let (mut all, mut last) = (Vec::new(), None::<String>);
+            let owner = Caller::administrator();
+            let terms = SearchTerms::default();
+            let mut all = Vec::new();
+            let mut last = None::<String>;
             loop {
                 let page = self.stored.search_with(|_| true, &owner, &terms, None, last.as_deref()).await?;
                 all.extend(page.items);
@@ -40,7 +42,8 @@ impl Contents {
 
     /// Whether a namespace has repositories: those of members that answer, of engines, or mirrored ones.
     pub async fn has_namespace(&self, name: &str) -> Result<bool, Error> {
-        let (owner, terms) = (Caller::administrator(), SearchTerms::default());
+        let owner = Caller::administrator();
+        let terms = SearchTerms::default();
         let mirrored =
             self.fetcher.sources.upstream_names().into_iter().map(|upstream| format!("{upstream}/{name}/"));
         let prefixes: Vec<_> = mirrored.chain([format!("{name}/")]).collect();

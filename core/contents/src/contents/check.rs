@@ -76,16 +76,18 @@ impl Contents {
             ListOf::Repositories => false,
         };
         // Acknowledgements do not wait for a member that is slow or has just returned.
-        let is_behind = match self.local.membership().filter(|_| !is_mirrored) {
-            Some(cluster) => cluster.catch_up().await.is_err() || self.local.follows_cluster().is_err(),
-            None => false,
+        let is_behind = match self.local.membership() {
+            Some(cluster) if !is_mirrored => {
+                cluster.catch_up().await.is_err() || self.local.follows_cluster().is_err()
+            }
+            _ => false,
         };
         let begun = self.local.runtime.clock.monotonic();
         let found = read.await;
-        let completeness = match self.fetcher.names.0.as_ref().filter(|_| !is_mirrored) {
+        let completeness = match &self.fetcher.names.0 {
             _ if is_behind => Ok(Freshness::Unconfirmed),
-            Some(names) => names.confirm_list(&list, begun).map_err(Error::from),
-            None => Ok(Freshness::Current),
+            Some(names) if !is_mirrored => names.confirm_list(&list, begun).map_err(Error::from),
+            _ => Ok(Freshness::Current),
         };
         (Checked { found, completeness }, is_behind)
     }

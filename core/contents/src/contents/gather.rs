@@ -70,7 +70,8 @@ impl Contents {
             }
             drop(view);
             repositories.retain(|name| !self.fetcher.sources.is_mirrored(name));
-            let (mut elsewhere, mut waiting) = (Elsewhere::default(), Vec::from_iter(&repositories));
+            let mut elsewhere = Elsewhere::default();
+            let mut waiting = Vec::from_iter(&repositories);
             let mut view = self.local.view()?;
             for _ in 0..ROUNDS_MAX {
                 job.begin_step("repositories of the swarm listed", Some(waiting.len() as u64));

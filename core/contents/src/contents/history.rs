@@ -77,7 +77,9 @@ impl JobHandler for TagHistory {
         // The history gets its entry when this node learns that the tag has changed elsewhere.
         let is_here =
             self.local.view().is_ok_and(|view| matches!(view.tag(&request.repository, &tag), Ok(Some(_))));
-        if let Some(fetcher) = self.fetcher.upgrade().filter(|_| is_here) {
+        if let Some(fetcher) = self.fetcher.upgrade()
+            && is_here
+        {
             fetcher.names.refresh(&request.repository, Some(&[Reference::Tag(tag.clone())])).await;
         }
         Ok(json!(self.earlier(&request.repository, &tag).map_err(JobError::failed)?))
@@ -180,8 +182,8 @@ impl Contents {
                 // An earlier release keeps no history.
                 (member, answer.ok().map(Option::unwrap_or_default))
             };
-            let (mut answers, mut failed) =
-                (stream::iter(members).map(ask).buffer_unordered(MEMBERS_AT_ONCE), Vec::new());
+            let mut answers = stream::iter(members).map(ask).buffer_unordered(MEMBERS_AT_ONCE);
+            let mut failed = Vec::new();
             while let Some((member, answer)) = answers.next().await {
                 match answer {
                     Some(earlier) => images.extend(earlier),

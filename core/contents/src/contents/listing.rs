@@ -123,7 +123,8 @@ struct Request {
 impl Request {
     /// The repositories, and the place up to which the list was read if it goes on.
     fn read(&self, index: &Index, view: &View) -> Result<(Vec<Listed>, Option<Place>), Error> {
-        let (caller, search) = (&self.caller, Search::new(&self.query.text, view)?);
+        let caller = &self.caller;
+        let search = Search::new(&self.query.text, view)?;
         let places = index.places(self.query.order, &prefixes(caller), &self.pulls, self.after.as_ref());
         let mut items: Vec<Listed> = Vec::new();
         // Only visible repositories count, so that a page never ends with the name of another one.
@@ -209,7 +210,8 @@ impl Contents {
             if !caller.may_list() {
                 return Err(Error::Denied(format!("{} may not list repositories", caller.subject())));
             }
-            let (limit, after) = (limit.max(1), last.and_then(parse_cursor));
+            let limit = limit.max(1);
+            let after = last.and_then(parse_cursor);
             if self.local.view()?.totals()?.repositories > INDEXED_MAX {
                 return Ok((self.list_without_index(caller, query, limit, after).await?, Ok(())));
             }
@@ -244,18 +246,21 @@ impl Contents {
                 let last = after.filter(is_unranked).map(|(_, name)| name.to_string());
                 let asked = if query.text.is_empty() { NAMES_ASKED } else { PAGE_ITEMS_MAX };
                 let (names, continues) = self.names_elsewhere(caller, last, asked).await;
-                let read_until = names.last().filter(|_| continues).map(|name| (Reverse(0), name.clone()));
+                let read_until =
+                    if continues { names.last().map(|name| (Reverse(0), name.clone())) } else { None };
                 end = end.into_iter().chain(read_until).min();
-                let (search, mut elsewhere) = (Search::of_names(&query.text), HashMap::new());
+                let search = Search::of_names(&query.text);
+                let mut elsewhere = HashMap::new();
                 if !query.text.trim().is_empty() {
                     (elsewhere, searched) = self.search_elsewhere(&query.text, &names).await;
                 }
-                let (view, enough) = (self.local.view()?, items.len() + limit + 1);
+                let view = self.local.view()?;
+                let enough = items.len() + limit + 1;
                 for name in names {
-                    let found = elsewhere
-                        .remove(&name)
-                        .filter(|_| caller.may(&name, Action::Pull))
-                        .unwrap_or_default();
+                    let found = match elsewhere.remove(&name) {
+                        Some(found) if caller.may(&name, Action::Pull) => found,
+                        _ => Default::default(),
+                    };
                     let is_missing = match search.is_in_name(&name) {
                         true => view.usage(&name)?.manifests == 0,
                         false => !found.is_empty() && items.iter().all(|one| one.name != name),
@@ -310,7 +315,8 @@ impl Contents {
                 "more than {INDEXED_MAX} repositories are listed only by name"
             )));
         }
-        let (terms, last) = (SearchTerms::new(&query.text), after.as_ref().map(|(_, name)| name.as_str()));
+        let terms = SearchTerms::new(&query.text);
+        let last = after.as_ref().map(|(_, name)| name.as_str());
         let Page { items, next } =
             self.stored.search_with(|_| true, caller, &terms, Some(limit), last).await?;
         Ok(Page {

@@ -54,7 +54,8 @@ impl Contents {
     ) -> BoxFuture<'a, Result<Vec<Descriptor>, Error>> {
         Box::pin(async move {
             self.reader.gather_referrers(repository, subject).await?;
-            let (mut all, mut after) = (Vec::new(), None);
+            let mut all = Vec::new();
+            let mut after = None;
             loop {
                 let page = self.reader.referrers(repository, subject, &[], after.as_ref())?;
                 all.extend(page.descriptors.into_iter().map(|one| Descriptor { annotations: None, ..one }));

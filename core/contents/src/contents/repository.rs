@@ -134,7 +134,8 @@ pub(super) fn image_size(
     if view.manifest_head(repository, image)?.is_none() {
         return Ok(None);
     }
-    let (mut counted, mut bytes) = (BTreeSet::new(), 0_u64);
+    let mut counted = BTreeSet::new();
+    let mut bytes = 0_u64;
     let walked = view.walk_image(repository, image, ImageParts::Entries, |digest, facts| {
         bytes = bytes.saturating_add(view.manifest_head(repository, &digest)?.map_or(0, |head| head.size));
         for blob in facts.unwrap_or_default().references {

@@ -95,7 +95,8 @@ impl Contents {
             }
             None => self.local.view()?.tag(repository, tag)?,
         };
-        let (repository, tag) = (repository.clone(), tag.clone());
+        let repository = repository.clone();
+        let tag = tag.clone();
         Ok(previous.map(|previous| Superseded { repository, tag, holder, previous, is_overdue }))
     }
 
@@ -117,8 +118,8 @@ impl Contents {
         if matches!(own, Candidate::Newest) {
             return Ok(None);
         }
-        let (holders, question) =
-            (self.holders.others(repository).await, json!(Question::StandIn(tag.clone(), newest.clone())));
+        let holders = self.holders.others(repository).await;
+        let question = json!(Question::StandIn(tag.clone(), newest.clone()));
         let ask = |holder| self.holders.ask(holder, (KIND, question.clone()), repository, ANSWER_WITHIN);
         let answers: Vec<Result<Option<Candidate>, Error>> =
             join_all(holders.iter().map(String::as_str).map(ask)).await;
@@ -164,7 +165,8 @@ impl Contents {
 
 /// Whether this node has all that was pushed of an image. An index may name platforms that never were.
 fn is_whole(view: &View, repository: &RepositoryName, image: &Digest) -> Result<bool, LedgerError> {
-    let (mut has_blobs, mut lacks_part) = (false, false);
+    let mut has_blobs = false;
+    let mut lacks_part = false;
     let walked = view.walk_image(repository, image, ImageParts::Entries, |digest, facts| {
         let Some(facts) = facts else {
             lacks_part |= view.change(repository, &Reference::Digest(digest))?.is_some();

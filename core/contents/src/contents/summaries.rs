@@ -77,7 +77,7 @@ impl Contents {
                 |holder| self.holders.ask(holder, (KIND, json!(Question::Size)), repository, ANSWER_WITHIN);
             let answers: Vec<Result<Option<RepositorySize>, Error>> =
                 join_all(holders.iter().map(String::as_str).map(ask)).await;
-            let failure = answers.first().filter(|_| answers.iter().all(Result::is_err));
+            let failure = if answers.iter().all(Result::is_err) { answers.first() } else { None };
             let completeness = failure.cloned().transpose().map(|_| Freshness::Current);
             let found = answers.into_iter().flatten().flatten().fold(self.size_here(repository)?, Ord::max);
             Ok(Checked { found, completeness })
@@ -120,7 +120,8 @@ impl Contents {
         repository: &RepositoryName,
         images: Vec<Digest>,
     ) -> Result<BTreeMap<Digest, ImageSummary>, Error> {
-        let (view, name) = (self.local.view()?, repository.clone());
+        let view = self.local.view()?;
+        let name = repository.clone();
         let measure = move || {
             let mut sizes = Vec::new();
             for image in images {
@@ -130,7 +131,8 @@ impl Contents {
             }
             Ok::<_, Error>(sizes)
         };
-        let (context, mut summaries) = (RequestContext::by_owner(repository), BTreeMap::new());
+        let context = RequestContext::by_owner(repository);
+        let mut summaries = BTreeMap::new();
         for (size, image) in self.local.runtime.blocking("sizes of images", measure).await?? {
             let scans = match self.scans.scan_summary(&context, &image).await {
                 // It was deleted meanwhile.

@@ -80,7 +80,8 @@ impl Contents {
             let last = last.and_then(|last| last.split_once(':'));
             let last: Option<Dated> =
                 last.and_then(|(ms, tag)| Some((ms.parse().ok()?, Tag::parse(tag).ok()?)));
-            let (orders, filter) = (self.tag_orders.clone(), filter.trim().to_ascii_lowercase());
+            let orders = self.tag_orders.clone();
+            let filter = filter.trim().to_ascii_lowercase();
             let read = move || {
                 let (sorted, changed) = orders.get(&view, &repository)?;
                 let mut lower = String::new();
@@ -110,7 +111,11 @@ impl Contents {
                     }
                 }
                 let page: Vec<_> = found.iter().rev().take(limit).collect();
-                let next = page.last().filter(|_| found.len() > limit).map(|(ms, tag)| format!("{ms}:{tag}"));
+                let next = if found.len() > limit {
+                    page.last().map(|(ms, tag)| format!("{ms}:{tag}"))
+                } else {
+                    None
+                };
                 Ok(Page { items: page.into_iter().map(|(_, tag)| tag.clone()).collect(), next })
             };
             self.local.runtime.blocking("newest tags", read).await?

@@ -90,8 +90,10 @@ impl Contents {
             return Ok(Page::default());
         }
         let items: Vec<Tag> = view.tags(repository, last, limit)?.into_iter().map(|(tag, _)| tag).collect();
-        let next = match items.last().filter(|_| items.len() == limit) {
-            Some(last) if !view.tags(repository, Some(last.as_str()), 1)?.is_empty() => {
+        let next = match items.last() {
+            Some(last)
+                if items.len() == limit && !view.tags(repository, Some(last.as_str()), 1)?.is_empty() =>
+            {
                 Some(last.to_string())
             }
             _ => None,

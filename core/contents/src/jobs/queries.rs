@@ -62,7 +62,10 @@ impl Queries<'_> {
         if !member.is_reachable {
             return Err(Unanswered::Silent);
         }
-        let peers = self.0.joined().filter(|_| member.shares_state).ok_or(Unanswered::Unsupported)?;
+        if !member.shares_state {
+            return Err(Unanswered::Unsupported);
+        }
+        let peers = self.0.joined().ok_or(Unanswered::Unsupported)?;
         match timeout(clock, limit, peers.query(&member.id, kind, body)).await {
             Ok(Ok(answer)) => serde_json::from_value(answer).map_err(|_| Unanswered::Unsupported),
             Ok(Err(JobError::Refused)) => Err(Unanswered::Unsupported),

@@ -20,8 +20,9 @@ impl Reader {
         if self.fetcher.sources.is_empty() {
             return Ok(());
         }
-        let (repository, mut walk, mut names) =
-            (&context.repository, ImageWalk::new(image.clone()), HashMap::new());
+        let repository = &context.repository;
+        let mut walk = ImageWalk::new(image.clone());
+        let mut names = HashMap::new();
         while let Some(digest) = walk.next() {
             let name = names.remove(&digest).unwrap_or_else(|| digest.to_string());
             match self.fetch_manifest_and_blobs(context, digest.clone()).await {
@@ -54,7 +55,8 @@ impl Reader {
             .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
         for (blob, kind) in self.local.missing_references(&context.repository, &parsed.facts).await? {
             if kind == ReferenceKind::Blob {
-                let (copied, name) = (self.fetcher.copy(context, &blob).await, Reference::Digest(blob));
+                let copied = self.fetcher.copy(context, &blob).await;
+                let name = Reference::Digest(blob);
                 match self.fetcher.unless_unreachable(&context.repository, Some(&name), copied).await {
                     Err(Error::BlobUnknown) if self.fetcher.sources.is_mirrored(&context.repository) => {
                         return Err(Error::Unavailable(format!(
@@ -83,11 +85,12 @@ impl Reader {
         repository: &RepositoryName,
         image: &Digest,
     ) -> Result<Vec<Holder>, Error> {
-        let Some(names) =
-            self.fetcher.names.0.as_ref().filter(|_| !self.fetcher.sources.is_mirrored(repository))
-        else {
+        let Some(names) = self.fetcher.names.0.as_ref() else {
             return Ok(Vec::new());
         };
+        if self.fetcher.sources.is_mirrored(repository) {
+            return Ok(Vec::new());
+        }
         let begun = self.local.runtime.clock.monotonic();
         names.gather_referrers(repository, image).await?;
         names.confirm_list(&ListOf::Referrers(repository.clone(), image.clone()), begun)?;

@@ -70,7 +70,9 @@ impl Reader {
             let of_type = |wanted: &String| descriptor.artifact_type.as_ref() == Some(wanted);
             artifact_types.is_empty() || artifact_types.iter().any(of_type)
         };
-        let (mut bytes, mut skipped_bytes, mut looked_at) = (0, 0, 0);
+        let mut bytes = 0;
+        let mut skipped_bytes = 0;
+        let mut looked_at = 0;
         let mut after = after.cloned();
         loop {
             let descriptors = self.fetcher.lists.referrers(

@@ -83,7 +83,10 @@ impl ScanResults {
         image: &'a Digest,
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            let Some(names) = self.fetcher.names.0.as_ref().filter(|_| self.shares_scans()) else { return };
+            let Some(names) = self.fetcher.names.0.as_ref() else { return };
+            if !self.shares_scans() {
+                return;
+            }
             if let Err(error) = names.gather_referrers(repository, image).await {
                 tracing::debug!(%repository, %image, %error, "cannot fetch the scan results of other members");
             }

@@ -183,7 +183,8 @@ fn sealed(
 ) -> Option<ScanResult> {
     let annotations = referrer.annotations.as_ref()?;
     let record = annotations.get(RECORD)?;
-    let (parts, seal) = ([repository.as_str(), image.as_str(), record], annotations.get(SEAL)?);
+    let parts = [repository.as_str(), image.as_str(), record];
+    let seal = annotations.get(SEAL)?;
     let is_own = keys.iter().any(|key| seal::is_valid(key, &parts, seal));
     is_own.then(|| serde_json::from_str(record).ok())?
 }
@@ -259,9 +260,9 @@ impl ScanResults {
         Box::pin(async move {
             let key = key(&self.local.view()?)?;
             let is_replaced = replacement_key_id(&self.local.view()?)?.is_some();
-            match key.filter(|_| !is_replaced) {
-                Some(key) => self.local.shared_keys().add(KEY_PURPOSE, &key).await,
-                None => Ok(()),
+            match key {
+                Some(key) if !is_replaced => self.local.shared_keys().add(KEY_PURPOSE, &key).await,
+                _ => Ok(()),
             }
         })
     }

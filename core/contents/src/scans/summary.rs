@@ -84,7 +84,8 @@ impl ScanResults {
                     names.extend(scans.results.iter().map(|(_, result)| result.name.clone()));
                 }
                 for name in names {
-                    let (latest, result) = (scans.latest(&name), scans.completed(&name).cloned());
+                    let latest = scans.latest(&name);
+                    let result = scans.completed(&name).cloned();
                     let state = latest.map_or(ScanState::Unscanned, |latest| latest.outcome);
                     summary.state =
                         summary.state.max(Some(state)).max(result.as_ref().map(|one| one.outcome));
@@ -103,7 +104,7 @@ impl ScanResults {
                             && self.local.view()?.manifest_head(repository, &digest)?.is_some(),
                         requested: scans.is_requested(&name),
                         result,
-                        error: latest.filter(|_| state == ScanState::Error).cloned(),
+                        error: if state == ScanState::Error { latest.cloned() } else { None },
                         name,
                     });
                 }
@@ -149,9 +150,12 @@ impl ScanResults {
 
     /// The images in a manifest. Sources are not asked for the entries of an index.
     async fn runnables(&self, context: &RequestContext, root: &Digest) -> Result<Vec<Runnable>, Error> {
-        let (mut found, mut walk, mut platforms) = (Vec::new(), ImageWalk::new(root.clone()), HashMap::new());
+        let mut found = Vec::new();
+        let mut walk = ImageWalk::new(root.clone());
+        let mut platforms = HashMap::new();
         while let Some(digest) = walk.next() {
-            let (reference, platform) = (Reference::Digest(digest.clone()), platforms.remove(&digest));
+            let reference = Reference::Digest(digest.clone());
+            let platform = platforms.remove(&digest);
             let manifest = if digest == *root {
                 self.reader.find_manifest(context, &reference).await
             } else {

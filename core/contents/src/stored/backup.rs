@@ -108,7 +108,9 @@ impl Stored {
     async fn check_bucket(&self, view: &View, job: &Job) -> Result<NotInBucket, Error> {
         job.begin_step("blobs looked up in the bucket", Some(view.totals()?.blobs));
         let blobs = &self.local.blobs;
-        let (mut missing, mut listed, mut folder) = (NotInBucket::default(), None, HashMap::new());
+        let mut missing = NotInBucket::default();
+        let mut listed = None;
+        let mut folder = HashMap::new();
         let mut page = view.blobs(None, PAGE)?;
         while let Some((last, _)) = page.last().cloned() {
             let mut unlisted = Vec::new();

@@ -54,7 +54,9 @@ impl Stored {
             let here = if !terms.0.is_empty()
                 && name_cache::REPOSITORIES.contains(&view.totals()?.repositories)
             {
-                let (cache, caller, terms) = (self.name_cache.clone(), caller.clone(), terms.clone());
+                let cache = self.name_cache.clone();
+                let caller = caller.clone();
+                let terms = terms.clone();
                 let last = last.unwrap_or_default().to_owned();
                 let wanted = move |name: &RepositoryName| terms.are_in(name.as_str()) && caller.sees(name);
                 self.local
@@ -92,7 +94,9 @@ impl Stored {
             let last = last.and_then(|last| last.split_once(':'));
             let last =
                 last.and_then(|(bytes, name)| Some((Reverse(bytes.parse::<u64>().ok()?), name.to_owned())));
-            let (view, caller, terms) = (self.local.view()?, caller.clone(), terms.clone());
+            let view = self.local.view()?;
+            let caller = caller.clone();
+            let terms = terms.clone();
             let read = move || {
                 // The worst of the best is at the top.
                 let mut best: BinaryHeap<(Reverse<u64>, String)> = BinaryHeap::with_capacity(limit + 2);
@@ -115,8 +119,11 @@ impl Stored {
                 let mut best = best.into_sorted_vec();
                 let more = best.len() > limit;
                 best.truncate(limit);
-                let next =
-                    best.last().filter(|_| more).map(|(Reverse(bytes), name)| format!("{bytes}:{name}"));
+                let next = if more {
+                    best.last().map(|(Reverse(bytes), name)| format!("{bytes}:{name}"))
+                } else {
+                    None
+                };
                 let names = best.iter().map(|(_, name)| RepositoryName::parse(name));
                 let items = names.collect::<Result<_, _>>().map_err(|_| Error::NameUnknown)?;
                 Ok(Page { items, next })
@@ -154,7 +161,7 @@ impl Stored {
         }
         let more = walk.items.len() > limit;
         walk.items.truncate(limit);
-        let next = walk.items.last().filter(|_| more).map(RepositoryName::to_string);
+        let next = if more { walk.items.last().map(RepositoryName::to_string) } else { None };
         Ok(Page { items: walk.items, next })
     }
 }

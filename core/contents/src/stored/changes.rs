@@ -48,9 +48,13 @@ impl Stored {
             if !caller.may_list() {
                 return Err(Error::Denied(format!("{} may not list repositories", caller.subject())));
             }
-            let (view, caller, n) = (self.local.view()?, caller.clone(), n.min(PAGE_MAX));
+            let view = self.local.view()?;
+            let caller = caller.clone();
+            let n = n.min(PAGE_MAX);
             let read = move || -> Result<(Vec<CommandChanges>, Option<u64>), Error> {
-                let (mut commands, mut next, mut count) = (Vec::new(), before, 0);
+                let mut commands = Vec::new();
+                let mut next = before;
+                let mut count = 0;
                 for _ in 0..COMMANDS_MAX / COMMANDS_AT_ONCE {
                     let past = view.past_commands(next, COMMANDS_AT_ONCE)?;
                     for mut command in past.commands {

@@ -31,8 +31,8 @@ impl NameCache {
         let (known, newer) = self.names(view)?;
         let mut found = BTreeSet::new();
         for names in [&known[..], &newer[..]] {
-            let (rest, enough) =
-                (&names[names.partition_point(|name| name.as_str() <= last)..], found.len() + limit + 1);
+            let rest = &names[names.partition_point(|name| name.as_str() <= last)..];
+            let enough = found.len() + limit + 1;
             for name in rest.iter().filter(|name| wanted(name)) {
                 if view.usage(name)?.manifests > 0 && found.insert(name) && found.len() == enough {
                     break;
@@ -40,7 +40,7 @@ impl NameCache {
             }
         }
         let items: Vec<RepositoryName> = found.iter().take(limit).map(|name| (*name).clone()).collect();
-        let next = items.last().filter(|_| found.len() > limit).map(RepositoryName::to_string);
+        let next = if found.len() > limit { items.last().map(RepositoryName::to_string) } else { None };
         Ok(Page { items, next })
     }
 

@@ -120,7 +120,8 @@ impl Stored {
             if let Some((_, usage)) = known.as_ref().filter(|(at, _)| clock.monotonic() < *at + AGE_MAX) {
                 return Ok(Some(usage.clone()));
             }
-            let (this, recent) = (self.clone(), self.usage.clone());
+            let this = self.clone();
+            let recent = self.usage.clone();
             let calculating = self.local.detached("disk usage", async move {
                 let Ok(_alone) = recent.calculating.try_lock() else { return Ok(None) };
                 let usage = this.disk_usage().await?;
@@ -135,9 +136,11 @@ impl Stored {
 
     /// Blocks.
     fn measure(&self) -> Result<DiskUsage, Error> {
-        let (disk, mut usage) = (&*self.local.runtime.disk, DiskUsage::new());
+        let disk = &*self.local.runtime.disk;
+        let mut usage = DiskUsage::new();
         let Some(data) = &self.local.settings.data_directory else { return Ok(usage) };
-        let (mounts, mut cached) = (mounts_below(disk, data), HashMap::new());
+        let mounts = mounts_below(disk, data);
+        let mut cached = HashMap::new();
         let failed =
             |error: io::Error| Error::Internal(format!("reading the data directory failed: {error}"));
         let job = self.local.runtime.job(USAGE_JOB);
@@ -207,7 +210,8 @@ fn unless_gone<T: Default>(result: io::Result<T>) -> io::Result<T> {
 /// The mounts of volumes and images below `data`, relative to it. The node serves them, and must not wait for itself. A
 /// disk that is mounted directly in `data` is not among them.
 fn mounts_below(disk: &dyn Disk, data: &Path) -> HashSet<PathBuf> {
-    let (table, data) = (MountTable::read(disk).unwrap_or_default(), resolve_links(data));
+    let table = MountTable::read(disk).unwrap_or_default();
+    let data = resolve_links(data);
     let below = table.points().filter_map(|point| Some(point.strip_prefix(&data).ok()?.to_owned()));
     below.filter(|point| point.iter().count() > 1).collect()
 }

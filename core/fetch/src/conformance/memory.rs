@@ -219,10 +219,11 @@ impl Source for MemorySource {
         let Some(bytes) = self.find(context, |offer| offer.blobs.get(digest).cloned()) else {
             return Ok(None);
         };
-        let size = Some(bytes.len() as u64).filter(|_| self.bring != Bring::ForeignWithoutSize);
+        let size = if self.bring == Bring::ForeignWithoutSize { None } else { Some(bytes.len() as u64) };
         Ok(Some(match self.bring {
             Bring::InPlace => {
-                let (blob, wrap) = (in_place(bytes), self.state.lock().wrap_blob.clone());
+                let blob = in_place(bytes);
+                let wrap = self.state.lock().wrap_blob.clone();
                 SourceBlob::InPlace(match wrap {
                     Some(wrap) => wrap(blob),
                     None => blob,

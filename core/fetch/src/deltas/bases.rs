@@ -87,7 +87,9 @@ impl Deltas {
         layer: &Digest,
         limit: usize,
     ) -> Result<Vec<Digest>, Error> {
-        let (this, repository, layer) = (self.clone(), repository.clone(), layer.clone());
+        let this = self.clone();
+        let repository = repository.clone();
+        let layer = layer.clone();
         self.local
             .runtime
             .blocking("similar layers", move || this.find_bases(&repository, &layer, limit))
@@ -114,13 +116,17 @@ impl Deltas {
 
     /// The size of a layer if the repository has it on this node, and its manifests allow deltas.
     pub fn patchable_size(&self, repository: &RepositoryName, layer: &Digest) -> Result<Option<u64>, Error> {
-        let (view, mut descriptors) = (self.local.view()?, Vec::new());
+        let view = self.local.view()?;
+        let mut descriptors = Vec::new();
         for parent in view.referencing(repository, layer, PARENTS_MAX)? {
             let layers = image(&view, repository, &parent)?.into_iter().flat_map(|image| image.layers);
             descriptors.extend(layers.filter(|one| one.digest == *layer));
         }
         let is_allowed = !descriptors.is_empty() && descriptors.iter().all(is_patchable);
-        Ok(self.local.blob_size(repository, layer).ok().filter(|_| is_allowed))
+        if !is_allowed {
+            return Ok(None);
+        }
+        Ok(self.local.blob_size(repository, layer).ok())
     }
 }
 
@@ -138,7 +144,8 @@ fn earlier_images(view: &View, repository: &RepositoryName) -> Result<Vec<(u64, 
         manifests.truncate(MANIFESTS_MAX);
     }
     manifests.extend(view.manifests(repository, None, MANIFESTS_MAX)?.into_iter().map(|digest| (0, digest)));
-    let (mut seen, mut images) = (HashSet::new(), Vec::new());
+    let mut seen = HashSet::new();
+    let mut images = Vec::new();
     for (time, digest) in manifests.into_iter().filter(|(_, digest)| seen.insert(digest.clone())) {
         images.extend(image(view, repository, &digest)?.map(|image| (time, image)));
     }
@@ -169,9 +176,11 @@ mod tests {
 
     #[test]
     fn the_newest_layer_of_the_same_place_and_size_comes_first() {
-        let (system, app) = (layer("system", 1_000), layer("app 4", 1_000));
+        let system = layer("system", 1_000);
+        let app = layer("app 4", 1_000);
         let [first, second, shrunk] = [layer("app 1", 1_000), layer("app 2", 900), layer("app 3", 500)];
-        let (other, tiny) = (layer("other system", 1_000), layer("tiny", 10));
+        let other = layer("other system", 1_000);
+        let tiny = layer("tiny", 10);
         let earlier = [
             (1, image(&[&system, &first])),
             (2, image(&[&system, &tiny, &second])),

@@ -111,7 +111,8 @@ impl DeltaCache {
 
     /// The pushed layers of the repository for which `owner` stands, with their sizes, the newest first.
     pub(super) async fn pushed(&self, owner: &Digest) -> Vec<(Digest, u64)> {
-        let (mut files, suffix) = (self.list().await, format!("-{}{PUSHED}", owner.hex()));
+        let mut files = self.list().await;
+        let suffix = format!("-{}{PUSHED}", owner.hex());
         files.retain(|file| file.has_suffix(&suffix));
         files.sort_by_key(|file| std::cmp::Reverse(file.written_ms));
         files.into_iter().filter_map(|file| Some((file.target()?, file.bytes))).collect()
@@ -190,7 +191,9 @@ impl Listed {
 
 /// Reads and verifies the complete windows from the one that covers `offset` on, for one response.
 fn read_windows(file: &dyn DiskFile, size: u64, offset: u64) -> io::Result<Vec<u8>> {
-    let (length, mut at, mut windows) = (file.stat()?.size, 0, Vec::new());
+    let length = file.stat()?.size;
+    let mut at = 0;
+    let mut windows = Vec::new();
     let mut count = 0;
     while windows.len() < RESPONSE_BYTES && count < DELTA_WINDOWS_MAX && at + HEAD_BYTES as u64 <= length {
         let mut head = [0; HEAD_BYTES];
@@ -215,7 +218,8 @@ impl DeltaWriter {
     /// Appends a window. `StorageFull` if caches have no room.
     pub(crate) async fn append(&mut self, window: Vec<u8>) -> io::Result<()> {
         let allocation = self.cache.runtime.budget.allocate(Priority::Cache, window.len() as u64).await?;
-        let (file, offset) = (self.file.clone(), self.length);
+        let file = self.file.clone();
+        let offset = self.length;
         self.length += window.len() as u64;
         self.cache.on_disk(move |_| write_all_at(&*file, &window, offset).map(|()| drop(allocation))).await
     }
@@ -231,7 +235,8 @@ impl DeltaWriter {
     }
 
     pub(super) async fn finish_as(mut self, pair: &Pair, stage: Stage) -> io::Result<()> {
-        let (from, to) = (self.path.clone(), self.cache.path(pair, stage));
+        let from = self.path.clone();
+        let to = self.cache.path(pair, stage);
         self.cache.on_disk(move |disk| disk.rename(&from, &to)).await?;
         self.is_finished = true;
         Ok(())
@@ -241,7 +246,8 @@ impl DeltaWriter {
 impl Drop for DeltaWriter {
     fn drop(&mut self) {
         if !self.is_finished {
-            let (cache, path) = (self.cache.clone(), self.path.clone());
+            let cache = self.cache.clone();
+            let path = self.path.clone();
             self.cache.runtime.spawn("remove a delta", async move { _ = cache.remove(path).await });
         }
     }
@@ -264,7 +270,9 @@ impl Evictable for DeltaCache {
 pub(crate) async fn trim(local: Weak<LocalStorage>, cache: Arc<DeltaCache>, stopping: Shutdown) {
     cache.remove_if(|file| !file.is_complete()).await;
     let clock = &cache.runtime.clock;
-    while let Some(local) = local.upgrade().filter(|_| !stopping.is_requested()) {
+    while let Some(local) = local.upgrade()
+        && !stopping.is_requested()
+    {
         let is_gone = |target: Digest| {
             local
                 .view()

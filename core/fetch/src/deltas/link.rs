@@ -182,7 +182,8 @@ mod tests {
 
     /// The number of the first sample after which the link counts as slow, for rates in Mbit/s.
     fn first_slow(mbit: &[u64], held_up: Duration) -> Option<usize> {
-        let (mut samples, mut total) = (LinkSamples::default(), 0);
+        let mut samples = LinkSamples::default();
+        let mut total = 0;
         samples.record(Duration::ZERO, 0);
         (1..).zip(mbit).position(|(number, mbit)| {
             total += mbit * 25_000;
@@ -212,7 +213,9 @@ mod tests {
 
     #[test]
     fn a_slow_link_is_remembered_until_it_is_measured_again() {
-        let (memory, now, second) = (LinkMemory::default(), Duration::ZERO, Duration::from_secs(1));
+        let memory = LinkMemory::default();
+        let now = Duration::ZERO;
+        let second = Duration::from_secs(1);
         assert_eq!(memory.rate_for_delta(now, 1 << 30), None);
         memory.note_transfer(2_000_000, 2 * second);
         assert_eq!(memory.rate_for_delta(now, 100_000), None, "asking takes longer");
@@ -224,7 +227,9 @@ mod tests {
 
     #[test]
     fn a_delta_that_takes_longer_than_its_layer_pauses_deltas() {
-        let (memory, now, second) = (LinkMemory::default(), Duration::ZERO, Duration::from_secs(1));
+        let memory = LinkMemory::default();
+        let now = Duration::ZERO;
+        let second = Duration::from_secs(1);
         memory.note_transfer(2_000_000, 2 * second);
         memory.note_wait(now, 4 * second, 5_000_000);
         assert!(memory.allows_deltas(now));

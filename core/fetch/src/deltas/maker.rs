@@ -78,7 +78,8 @@ impl Maker {
 impl Deltas {
     /// Answers a request whose caller may read the layer and all bases.
     pub async fn answer(self: &Arc<Self>, request: &DeltaRequest) -> Result<DeltaAnswer<Bytes>, Error> {
-        let (DeltaRequest { repository, digest, offset, .. }, maker) = (request, &self.maker);
+        let DeltaRequest { repository, digest, offset, .. } = request;
+        let maker = &self.maker;
         let Some(cache) = self.cache.as_ref() else {
             return Ok(DeltaAnswer::Declined);
         };
@@ -157,9 +158,12 @@ impl Deltas {
             return DeltaAnswer::Declined;
         }
         making.insert(pair.clone(), false);
-        let (this, cache, repository) = (self.clone(), cache.clone(), repository.clone());
+        let this = self.clone();
+        let cache = cache.clone();
+        let repository = repository.clone();
         self.local.runtime.spawn("make a delta", async move {
-            let (maker, Pair { base, target }) = (&this.maker, &pair);
+            let maker = &this.maker;
+let Pair { base, target } = &pair;
             let _permit = maker.permits.acquire().await;
             match this.make_delta(&cache, &repository, &pair).await {
                 Ok(bytes) => {
@@ -188,11 +192,13 @@ impl Deltas {
         let open = async |digest: &Digest| {
             self.local.blob(repository, digest).await.map(|(blob, _)| blob.into_blob())
         };
-        let (base, target) = (open(&pair.base).await?, open(&pair.target).await?);
+        let base = open(&pair.base).await?;
+        let target = open(&pair.target).await?;
         let needed = (target.size / 100 * SAVED_PERCENT_MIN).min(SAVED_BYTES_MIN);
         let mut writer = cache.create(pair, Stage::Making).await?;
         let mut encoder = Encoder::new(pair.base.as_str(), base.size, target.size);
-        let (mut written, mut is_offered) = (0, false);
+        let mut written = 0;
+        let mut is_offered = false;
         while let Some(Wanted { input, ranges }) = encoder.wanted() {
             if self.local.stopping().is_requested() {
                 return Err(MakeError::Stopping);
@@ -205,7 +211,8 @@ impl Deltas {
                 .blocking("make a delta", move || (encoder.advance(&bytes), encoder))
                 .await?;
             let Some(window) = window? else { continue };
-            let (bytes, covered) = (window.to_bytes(), window.target.end);
+            let bytes = window.to_bytes();
+            let covered = window.target.end;
             written += bytes.len() as u64;
             is_offered |= written + needed <= covered;
             if !is_offered && (written + needed > target.size || covered > TRIED_BYTES_MAX) {

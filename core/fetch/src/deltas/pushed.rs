@@ -182,12 +182,16 @@ impl LayerDelta {
     #[must_use]
     pub fn needs(&self) -> Option<u64> {
         let Wanted { input, ranges } = self.encoder.as_ref()?.wanted()?;
-        Some(ranges.last().filter(|_| input == Input::Target).map_or(0, |range| range.end))
+        match ranges.last() {
+            Some(range) if input == Input::Target => Some(range.end),
+            _ => Some(0),
+        }
     }
 
     /// Takes the next step, which may give a window and the offset up to which that rebuilds the layer.
     pub async fn advance(&mut self, layer: &IncomingLayer) -> Option<(Vec<u8>, u64)> {
-        let (mut encoder, layers) = (self.encoder.take()?, &self.layers);
+        let mut encoder = self.encoder.take()?;
+        let layers = &self.layers;
         let Wanted { input, ranges } = encoder.wanted()?;
         let bytes = match (input, &self.base) {
             (Input::Target, _) => layers.read(layer.writer.file(), ranges, window_buffer()).await.ok()?,

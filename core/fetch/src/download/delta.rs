@@ -82,7 +82,8 @@ enum State {
 
 impl DeltaSwitch {
     pub(crate) fn new(deltas: Arc<Deltas>, arrived: Arc<AtomicU64>) -> Self {
-        let (link, state) = (LinkSamples::default(), State::Measuring(Duration::ZERO));
+        let link = LinkSamples::default();
+        let state = State::Measuring(Duration::ZERO);
         Self {
             deltas,
             arrived,
@@ -118,9 +119,12 @@ impl DeltaSwitch {
         let link_rate = if is_fast { 0 } else { measured.or(remembered).unwrap_or(self.link_rate) };
         self.link_rate = link_rate;
         let is_due = link_rate > 0 && due <= status.now && memory.allows_deltas(status.now);
-        let Some(own_rate) = remembered.or(status.rate).filter(|_| is_due) else { return };
-        let (is_long, memory) =
-            (remembered.is_some() || rest / link_rate >= REST_MIN.as_secs(), memory.clone());
+        let Some(own_rate) = remembered.or(status.rate) else { return };
+        if !is_due {
+            return;
+        }
+        let is_long = remembered.is_some() || rest / link_rate >= REST_MIN.as_secs();
+        let memory = memory.clone();
         // An exchange falls silent while the member that fetches for all waits for a delta. A node without a base then
         // asks too, only to wait with it instead of turning to the far sender itself.
         let has_reason = !self.lacks_base || status.file.is_some() && self.link.is_silent();
@@ -129,7 +133,8 @@ impl DeltaSwitch {
         if !is_long || !has_reason || is_unsupported() {
             return;
         }
-        let (repository, digest) = (failover.context.repository.clone(), failover.digest.clone());
+        let repository = failover.context.repository.clone();
+        let digest = failover.digest.clone();
         let download = DeltaDownload {
             deltas: self.deltas.clone(),
             source: failover.sources[status.source].source.clone(),
@@ -212,8 +217,8 @@ async fn ask(mut download: DeltaDownload, file: Option<Weak<dyn ArrivingFile>>, 
     download.expected = Some(download.deltas.expect(&download.request.repository, &download.request.digest));
     let Some(file) = file else { return download.ask().await.map(|()| (download, Batch::default())) };
     let is_shared = || file.upgrade().is_some_and(|file| file.received_by_neighbours() > 0);
-    let (pause, clock) =
-        ((!is_shared()).then(|| Pause::begin(&file)), download.deltas.local.runtime.clock.clone());
+    let pause = (!is_shared()).then(|| Pause::begin(&file));
+    let clock = download.deltas.local.runtime.clock.clone();
     let batch = {
         let mut waiting = Box::pin(download.next_batch());
         match timeout(&*clock, PAUSE_MAX, &mut waiting).await {

@@ -55,8 +55,10 @@ impl Failover {
         if offset >= self.size {
             return None;
         }
-        let (key, mut is_first) = (LookupKey::blob(&self.context, &self.digest), true);
-        let (mut asks_again, mut retries) = (may_pass, self.attempts.retries(self.clock.monotonic()));
+        let key = LookupKey::blob(&self.context, &self.digest);
+        let mut is_first = true;
+        let mut asks_again = may_pass;
+        let mut retries = self.attempts.retries(self.clock.monotonic());
         loop {
             if asks_again {
                 match self.ask(failed, offset, tried).await {
@@ -94,7 +96,8 @@ impl Failover {
         offset: u64,
         tried: &[Arc<str>],
     ) -> Result<Option<BlobSender>, SourceError> {
-        let (tracked, began) = (&self.sources[source], self.clock.monotonic());
+        let tracked = &self.sources[source];
+        let began = self.clock.monotonic();
         let found = tracked
             .source
             .sender(&self.context, &self.digest, offset..self.size, tried, &self.attempts)
@@ -103,7 +106,8 @@ impl Failover {
             Ok(Some(_)) => tracked.delivered(),
             Ok(None) => {}
             Err(error) => {
-                let (key, now) = (LookupKey::blob(&self.context, &self.digest), self.clock.monotonic());
+                let key = LookupKey::blob(&self.context, &self.digest);
+                let now = self.clock.monotonic();
                 tracked.failed(&key, now, now.saturating_sub(began), error);
             }
         }

@@ -103,7 +103,8 @@ pub(super) enum Outcome {
 
 impl Progress {
     pub(super) fn new(now: Duration, sender: Arc<str>, is_exchange: bool) -> Self {
-        let (served, judged_from) = ((now, 0), now + WINDOW);
+        let served = (now, 0);
+        let judged_from = now + WINDOW;
         Self { sender, is_exchange, began: now, bytes: 0, served, judged_from, was_tried: false }
     }
 
@@ -144,7 +145,8 @@ impl Pace {
 
     /// Whether a download should try other senders now.
     pub(super) fn begin(&mut self, now: Duration, download: &Progress) -> Option<Trial> {
-        let (all, (since, before)) = (self.rate(now), download.served);
+        let all = self.rate(now);
+        let (since, before) = download.served;
         let turn = if download.is_exchange { TURN_IN_EXCHANGE } else { TURN };
         let has_lost =
             |(at, loser): &(Duration, Arc<str>)| *loser == download.sender && now < *at + LOSS_HOLDS;

@@ -178,7 +178,8 @@ impl Race {
 
     /// Continues at another sender after the current one has failed.
     async fn fail_over(&mut self, error: SourceError) -> Result<(), SourceError> {
-        let (failover, offset) = (self.trials.failover.clone(), self.offset);
+        let failover = self.trials.failover.clone();
+        let offset = self.offset;
         let Feed { source: failed, sender: BlobSender { name, .. }, is_delta, .. } = &self.current;
         let on_trial = self.trials.end(Outcome::Void).filter(|feed| feed.offset <= offset && !is_delta);
         if *is_delta {
@@ -192,7 +193,9 @@ impl Race {
             SourceKind::Upstream if offset > 0 && matches!(error, SourceError::Unavailable(_)) => true,
             _ => *is_delta,
         };
-        let (name, failed, is_delta) = (name.clone(), *failed, *is_delta);
+        let name = name.clone();
+        let failed = *failed;
+        let is_delta = *is_delta;
         let next = match on_trial {
             Some(feed) => feed,
             None => {
@@ -201,7 +204,8 @@ impl Race {
                 Feed { source, sender, offset, is_delta: false }
             }
         };
-        let (repository, digest) = (&failover.context.repository, &failover.digest);
+        let repository = &failover.context.repository;
+        let digest = &failover.digest;
         if is_delta {
             tracing::info!(%repository, %digest, offset, %error, "a delta cannot be used; downloading the rest of the layer");
         } else {
@@ -259,7 +263,8 @@ impl Trials {
             self.arrived.as_ref().map_or(own + streamed, |bytes| bytes.load(Ordering::Relaxed)),
             file.map_or(0, |file| file.received_by_neighbours()).max(of_neighbours),
         );
-        let (own, of_neighbours) = (self.recorded.0.saturating_sub(own), self.recorded.1 - of_neighbours);
+        let own = self.recorded.0.saturating_sub(own);
+        let of_neighbours = self.recorded.1 - of_neighbours;
         self.downloads.pace.lock().record(self.active_at, &mut self.progress, own, of_neighbours);
     }
 

@@ -93,7 +93,8 @@ impl Upload {
 impl Drop for Upload {
     fn drop(&mut self) {
         let Some(id) = self.id.take() else { return };
-        let (interrupted, is_kept) = (self.local.interrupted.clone(), self.is_kept);
+        let interrupted = self.local.interrupted.clone();
+        let is_kept = self.is_kept;
         self.local.runtime.spawn("end an unfinished download", async move {
             if is_kept { interrupted.keep(&id).await } else { interrupted.delete(&id).await }
         });
@@ -106,7 +107,9 @@ impl Transfer {
     /// [`Error::DiskFull`] if it does not fit. Its readers can then [continue](super::pass_through) without it.
     pub(crate) async fn run(mut self) -> Result<Blob, TransferError> {
         let stored = self.store().await;
-        if let Some(download) = self.download.as_ref().filter(|_| stored.as_ref().is_err_and(is_disk_full)) {
+        if let Some(download) = self.download.as_ref()
+            && stored.as_ref().is_err_and(is_disk_full)
+        {
             download.hash_served(self.digest.algorithm()).await;
         }
         stored
@@ -150,7 +153,7 @@ impl Transfer {
         {
             download.verified();
         }
-        let link = Some(&self.repository).filter(|_| self.link);
+        let link = self.link.then_some(&self.repository);
         let size = match self.local.store_upload(&id, &self.digest, link).await {
             Ok(size) => size,
             Err(Error::DigestInvalid(_)) => {
@@ -163,7 +166,9 @@ impl Transfer {
     }
 
     fn allocate(&self) -> BoxFuture<'static, Result<Allocation, Error>> {
-        let (budget, priority, size) = (self.local.runtime.budget.clone(), self.priority, self.size);
+        let budget = self.local.runtime.budget.clone();
+        let priority = self.priority;
+        let size = self.size;
         Box::pin(
             async move { budget.allocate(priority, size.unwrap_or(0)).await.map_err(|_| Error::DiskFull) },
         )
@@ -195,7 +200,8 @@ impl Transfer {
         let Some(size) = self.size.filter(|size| self.local.blobs.takes_verified(*size)) else {
             return Ok(None);
         };
-        let (mut held, mut stall) = (0, StallTimer::new(self));
+        let mut held = 0;
+        let mut stall = StallTimer::new(self);
         while held < size {
             let Some(more) = stall.wait(held, file.grown(held)).await? else { return Ok(None) };
             held = more;
@@ -209,7 +215,7 @@ impl Transfer {
         if let Some(download) = &self.download {
             download.verified();
         }
-        let link = Some(&self.repository).filter(|_| self.link);
+        let link = self.link.then_some(&self.repository);
         if !self.local.store_file(&self.digest, whole, link).await? {
             return Ok(None);
         }
@@ -257,7 +263,8 @@ impl Transfer {
         upload: &Upload,
         mut allocation: Allocation,
     ) -> Result<(), TransferError> {
-        let (offset, clock) = (upload.offset, self.local.runtime.clock.clone());
+        let offset = upload.offset;
+        let clock = self.local.runtime.clock.clone();
         let mut recorded_at = clock.monotonic();
         let mut writer = self.local.blobs.append(id, Some(offset)).await?;
         if let Some(download) = &self.download {
@@ -267,7 +274,8 @@ impl Transfer {
             }
             download.began(id, offset);
         }
-        let (mut received, mut stall) = (offset, StallTimer::new(self));
+        let mut received = offset;
+        let mut stall = StallTimer::new(self);
         while let Some(part) = stall.wait(received, self.bytes.next()).await? {
             let part = part.map_err(TransferError::Source)?;
             received += part.len() as u64;
@@ -323,9 +331,11 @@ struct StallTimer {
 
 impl StallTimer {
     fn new(transfer: &Transfer) -> Self {
-        let (clock, within) = (transfer.local.runtime.clock.clone(), transfer.progress_within);
+        let clock = transfer.local.runtime.clock.clone();
+        let within = transfer.progress_within;
         let until = clock.monotonic() + within;
-        let (digest, arrived) = (transfer.digest.clone(), transfer.arrived.clone());
+        let digest = transfer.digest.clone();
+        let arrived = transfer.arrived.clone();
         Self { clock, digest, arrived, within, progress: 0, until }
     }
 

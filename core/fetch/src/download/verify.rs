@@ -83,7 +83,8 @@ mod tests {
 
     #[test]
     fn a_manifest_with_another_digest_is_rejected() {
-        let (true_digest, other) = (Digest::sha256(BODY), Digest::sha256(b"other"));
+        let true_digest = Digest::sha256(BODY);
+        let other = Digest::sha256(b"other");
         let sha512 = Digest::of(Algorithm::Sha512, BODY);
         let by = |digest: &Digest| Reference::Digest(digest.clone());
         let tag = Reference::parse("v1").unwrap();

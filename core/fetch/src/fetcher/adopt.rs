@@ -98,7 +98,8 @@ impl Fetcher {
         async move {
             let missing = this.local.missing_references(&context.repository, &facts).await?;
             let adopting = missing.into_iter().take(ADOPTED_MAX).map(|(digest, kind)| {
-                let (this, context) = (this.clone(), context.clone());
+                let this = this.clone();
+                let context = context.clone();
                 async move {
                     let adopted = match kind {
                         ReferenceKind::Blob => this.copy(&context, &digest).await.map(drop),

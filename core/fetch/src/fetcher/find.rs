@@ -171,7 +171,8 @@ impl Fetch for Fetcher {
     }
 
     async fn lacks_manifest(&self, repository: &RepositoryName, digest: &Digest) -> bool {
-        let (context, name) = (RequestContext::by_owner(repository), Reference::Digest(digest.clone()));
+        let context = RequestContext::by_owner(repository);
+        let name = Reference::Digest(digest.clone());
         matches!(self.manifest(&context, &name).await, Err(Error::ManifestUnknown))
     }
 

@@ -28,7 +28,8 @@ impl Fetcher {
 
     /// Requests share this until the manifest is stored. Otherwise, one that arrives during the write would download it again.
     async fn copy_mirrored(self: Arc<Self>, key: LookupKey) -> Result<(Manifest, Origin), LookupError> {
-        let (repository, ours) = (&key.context.repository, |error| LookupError { error, denied: None });
+        let repository = &key.context.repository;
+        let ours = |error| LookupError { error, denied: None };
         // An earlier copy may have ended since the caller looked.
         match self.local.manifest(repository, &key.reference).await {
             Err(Error::ManifestUnknown) => {}

@@ -92,11 +92,15 @@ impl Fetcher {
     }
 
     fn opener(&self, context: &RequestContext, digest: &Digest) -> Open {
-        let (local, downloads, sources) = (self.local.clone(), self.downloads.clone(), self.sources.all());
-        let (context, digest) = (context.clone(), digest.clone());
+        let local = self.local.clone();
+        let downloads = self.downloads.clone();
+        let sources = self.sources.all();
+        let context = context.clone();
+        let digest = digest.clone();
         Box::new(move |offset| {
             tracing::info!(repository = %context.repository, %digest, "the disk has no room for a blob; passing it through to the client");
-            let (key, digest) = (LookupKey::blob(&context, &digest), digest.clone());
+            let key = LookupKey::blob(&context, &digest);
+            let digest = digest.clone();
             let ask: Ask<SourceStream> =
                 Arc::new(move |request: SourceRequest| request.stream(digest.clone(), offset).boxed());
             let lookup = RunningLookup::run(local.clone(), downloads.clone(), sources.clone(), key, ask);
@@ -176,7 +180,8 @@ impl Cursor {
     /// Replaces `latest` with the next bytes that may be served, which may be none.
     async fn advance(&mut self, digest: &Digest, served: Option<&Served>) -> Result<(), SourceError> {
         let part = self.stream.bytes.next().await.ok_or_else(|| damaged(digest))??;
-        let (before, size) = (self.stream.offset, self.stream.size);
+        let before = self.stream.offset;
+        let size = self.stream.size;
         let until = |offset: u64| {
             usize::try_from(offset.saturating_sub(before)).unwrap_or(usize::MAX).min(part.len())
         };

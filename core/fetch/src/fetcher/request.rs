@@ -105,7 +105,8 @@ impl SourceRequest {
     /// begin after those of the returned upload.
     fn request_blob<'a>(&'a self, digest: &'a Digest) -> BoxFuture<'a, (BlobAnswer, Option<Upload>)> {
         Box::pin(async move {
-            let (source, repository) = (&self.tracked.source, &self.context.repository);
+            let source = &self.tracked.source;
+            let repository = &self.context.repository;
             if source.upstream().is_some() {
                 // Without the size from a manifest, the upload is deleted.
                 let stated = self.local.stated_size(repository, digest).ok().flatten();
@@ -156,7 +157,9 @@ impl SourceRequest {
         resumed: Option<Upload>,
     ) -> Result<Arriving, TransferError> {
         let StreamedBlob { size, from, bytes, arrived, ahead, file, verdict, attempts } = blob;
-        let (local, repository, source) = (self.local.clone(), self.context.repository.clone(), self.source);
+        let local = self.local.clone();
+        let repository = self.context.repository.clone();
+        let source = self.source;
         let stated = local.stated_size(&repository, &digest)?;
         if stated.is_some_and(|stated| stated != size) {
             verdict(false);
@@ -167,7 +170,8 @@ impl SourceRequest {
         if let Some(download) = self.join_download(&digest) {
             return Ok(Arriving::Readable(download));
         }
-        let (clock, downloads) = (local.runtime.clock.clone(), self.downloads.clone());
+        let clock = local.runtime.clock.clone();
+        let downloads = self.downloads.clone();
         let failover = Failover {
             clock: clock.clone(),
             sources: self.sources.clone(),
@@ -217,7 +221,8 @@ impl SourceRequest {
             Download::new(size, source, from, ahead, transfer.file.as_ref(), local.blobs.clone(), clock);
         downloads.add(&repository, &digest, &download);
         transfer.download = Some(download.clone());
-        let (runtime, followed) = (local.runtime.clone(), download.clone());
+        let runtime = local.runtime.clone();
+        let followed = download.clone();
         runtime.spawn("blob from another node", async move {
             let mut taken = transfer.run().await;
             if taken.is_ok()
@@ -275,7 +280,8 @@ impl SourceRequest {
             Ok(None) => return Response::No,
             Err(error) => return Response::Failed(error),
             Ok(Some(SourceBlob::InPlace(blob))) => {
-                let (size, bytes) = (Some(blob.size), bytes_of(blob, digest.clone()));
+                let size = Some(blob.size);
+                let bytes = bytes_of(blob, digest.clone());
                 Transfer { progress_within: IN_PLACE_WITHIN, ..self.transfer(digest, true, size, bytes) }
             }
             Ok(Some(SourceBlob::Foreign { size, bytes })) => self.transfer(digest, true, size, bytes),
@@ -292,7 +298,8 @@ impl SourceRequest {
 
     /// Requests the bytes of a blob from `offset` on, or from its beginning. They are not stored.
     pub(super) async fn stream(self, digest: Digest, offset: u64) -> Response<SourceStream> {
-        let (source, context) = (&self.tracked.source, &self.context);
+        let source = &self.tracked.source;
+        let context = &self.context;
         let stated = self.local.stated_size(&context.repository, &digest).unwrap_or(None);
         let name: Arc<str> = self.tracked.traits.label.as_str().into();
         let blob = match source.blob(context, &digest).await {
@@ -317,7 +324,8 @@ impl SourceRequest {
         {
             first = (sender, offset);
         }
-        let (clock, offset) = (self.local.runtime.clock.clone(), first.1);
+        let clock = self.local.runtime.clock.clone();
+        let offset = first.1;
         let failover =
             Failover { clock, sources: self.sources, context: self.context, digest, size, attempts };
         let (bytes, _) = Race::begin(failover, self.downloads, self.source, first, None, None, None);
@@ -340,7 +348,8 @@ impl SourceRequest {
 
     fn transfer(self, digest: Digest, link: bool, size: Option<u64>, bytes: BlobStream) -> Transfer {
         let repository = self.context.repository;
-        let (local, tracked) = (self.local, self.tracked);
+        let local = self.local;
+        let tracked = self.tracked;
         let progress_within = match tracked.traits.kind {
             _ if tracked.source.upstream().is_some() || tracked.is_moved_in() => UPSTREAM_WITHIN,
             SourceKind::Member | SourceKind::Cluster => MEMBERS_WITHIN,
@@ -372,7 +381,8 @@ impl SourceRequest {
     /// The registry must confirm that the repository has the blob. Otherwise anybody who can publish a manifest there
     /// could read the private layers of other repositories through this node.
     async fn reuse(&self, digest: &Digest) -> Option<Reused> {
-        let (upstream, repository) = (self.tracked.source.upstream()?, &self.context.repository);
+        let upstream = self.tracked.source.upstream()?;
+        let repository = &self.context.repository;
         let holder = || {
             let holders = self.local.view().ok()?.blob_holders(digest, None, HOLDERS_MAX).ok()?;
             holders.into_iter().find(|holder| upstream.owns(holder) && !self.local.is_missing(digest))

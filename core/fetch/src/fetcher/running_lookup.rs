@@ -107,7 +107,9 @@ impl<T: Send + 'static> RunningLookup<T> {
     }
 
     fn start(&mut self, source: usize) {
-        if let Some(upstream) = self.relied_on.filter(|_| self.hurried == Some(source)) {
+        if let Some(upstream) = self.relied_on
+            && self.hurried == Some(source)
+        {
             self.sources[upstream].health.lock().was_late(self.now());
         }
         let tracked = self.sources[source].clone();
@@ -120,7 +122,8 @@ impl<T: Send + 'static> RunningLookup<T> {
             source = %tracked.traits.label,
             answer = Empty,
         );
-        let (local, downloads) = (self.local.clone(), self.downloads.clone());
+        let local = self.local.clone();
+        let downloads = self.downloads.clone();
         let response = (self.ask)(SourceRequest {
             local,
             downloads,

@@ -33,7 +33,8 @@ impl SourceLists {
         let sources = self.sources.all();
         let is_asked = |one: &&Arc<TrackedSource>| one.traits.kind == SourceKind::Beside || one.is_moved_in();
         let asked: Vec<_> = sources.iter().filter(is_asked).collect();
-        let (key, mut all) = ((repository.clone(), subject.clone()), Vec::new());
+        let key = (repository.clone(), subject.clone());
+        let mut all = Vec::new();
         if asked.is_empty() {
             self.referrer_lists.remove(&key);
             return Ok(());
@@ -74,7 +75,8 @@ impl SourceLists {
                     return Ok(Some(listed));
                 }
                 Err(error) => {
-                    let (now, what) = (clock.monotonic(), format!("the referrers of {repository}@{subject}"));
+                    let now = clock.monotonic();
+                    let what = format!("the referrers of {repository}@{subject}");
                     tracked.failed_at(now, now.saturating_sub(began), &error, &what);
                     (tracked.traits.label.clone(), error)
                 }

@@ -83,7 +83,9 @@ impl Mirror {
             }
             handover.is_retry = true;
         }
-        let (this, is_offered, handover) = (self.clone(), handover.is_offered(), Arc::new(handover));
+        let this = self.clone();
+        let is_offered = handover.is_offered();
+        let handover = Arc::new(handover);
         successors.handovers.insert((handover.repository.clone(), handover.tag.clone()), handover.clone());
         self.fetcher.local.runtime.spawn("successor of a tag", async move {
             if let Err(error) = this.hand_over(&handover).await {

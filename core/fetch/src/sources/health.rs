@@ -147,7 +147,7 @@ impl Health {
         };
         self.failures = self.failures.saturating_add(1);
         self.problem = Some(shortened(&error.to_string()));
-        let pause_max = self.pause_max.filter(|_| unreachable && self.failures >= FAILURES_MAX);
+        let pause_max = if unreachable && self.failures >= FAILURES_MAX { self.pause_max } else { None };
         self.paused_until =
             pause_max.map(|max| now + took.saturating_mul(PAUSE_FACTOR).clamp(PAUSE_MIN, max));
     }

@@ -45,7 +45,9 @@ impl Selection {
                     (availability, probe) => {
                         // A registry may spool a blob for minutes, and a probe would lock out all other requests.
                         let may_spool = key.kind == Kind::Blob && tracked.traits.kind == SourceKind::Upstream;
-                        selection.probes.extend(probe.filter(|_| !may_spool));
+                        if !may_spool {
+                            selection.probes.extend(probe);
+                        }
                         let unreadable = tracked.is_known_to_be_unreadable(key, now);
                         let availability =
                             if unreadable { availability.max(Availability::Doubtful) } else { availability };

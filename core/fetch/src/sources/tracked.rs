@@ -124,7 +124,8 @@ impl TrackedSource {
         // This does not change the health of the source.
         self.unreadable.lock().note(self.cache_key(key), now, DAMAGE_HOLDS);
         self.count("unreadable");
-        let (label, repository) = (&self.traits.label, &key.context.repository);
+        let label = &self.traits.label;
+        let repository = &key.context.repository;
         tracing::warn!(source = %label, %repository, digest = %key.reference, %error, "reading a blob from a source failed; other sources are tried first for it");
     }
 

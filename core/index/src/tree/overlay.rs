@@ -71,7 +71,8 @@ impl OverlayLayer {
     /// # Errors
     /// A limit is exceeded.
     pub fn inherit(&mut self, lower: &Self) -> Result<(), IndexError> {
-        let (lower, mut linked) = (&lower.tree, 0);
+        let lower = &lower.tree;
+        let mut linked = 0;
         for (id, path) in std::mem::take(&mut self.implied) {
             let found = match find_without_links(lower, &path) {
                 Some(link) if matches!(lower.0[link].content, Content::Symlink(_)) => {
@@ -114,7 +115,8 @@ impl OverlayLayers {
     /// # Errors
     /// The layers have too many files together.
     pub fn push(&mut self, layer: OverlayLayer) -> Result<(), IndexError> {
-        let (position, first) = (self.0[Tree::ROOT].children().len(), self.0.len());
+        let position = self.0[Tree::ROOT].children().len();
+        let first = self.0.len();
         if first + layer.tree.0.len() > INODES_MAX + 1 {
             return Err(refused(format!("gives the image more than {INODES_MAX} files")));
         }
@@ -191,9 +193,10 @@ impl TreeBuilder {
         if directory.is_none() && !self.add(&entry, offset)? {
             return Err(fails("as a hard link to a file that is not before it in the same layer"));
         }
-        let linked = existing(self, name).filter(|_| entry.kind == Kind::HardLink);
+        let linked = if entry.kind == Kind::HardLink { existing(self, name) } else { None };
         let Some(id) = directory.or(linked) else { return Ok(()) };
-        let (new, old) = (self.inode(&entry, offset), &mut self.inodes[id]);
+        let new = self.inode(&entry, offset);
+        let old = &mut self.inodes[id];
         if !old.is_directory() {
             // Linux removes it with the change of owner.
             old.attributes.retain(|(name, _)| name != "security.capability");
@@ -233,7 +236,9 @@ fn find_without_links(tree: &Tree, path: &[u8]) -> Option<InodeId> {
 
 /// The directories without an entry, with their paths. Each comes after the one above it.
 fn implied_directories(tree: &Tree) -> Result<Vec<(InodeId, Vec<u8>)>, IndexError> {
-    let (mut found, mut bytes, mut path) = (Vec::new(), 0, Vec::new());
+    let mut found = Vec::new();
+    let mut bytes = 0;
+    let mut path = Vec::new();
     let mut open = vec![(0, tree.0[Tree::ROOT].children().iter())];
     while let Some((length, children)) = open.last_mut() {
         path.truncate(*length);

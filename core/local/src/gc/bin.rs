@@ -130,7 +130,8 @@ impl Run<'_> {
         digests: &BTreeSet<Digest>,
         if_used: IfUsed,
     ) -> Result<bool, Error> {
-        let (view, mut due) = (self.local.view()?, Vec::new());
+        let view = self.local.view()?;
+        let mut due = Vec::new();
         let is_forced = if_used != IfUsed::Keep;
         for digest in digests {
             if let Some(manifest) = view.unused_since(ReferenceKind::Manifest, repository, digest)?
@@ -203,7 +204,8 @@ impl LocalBin {
     }
 
     async fn release_from(&self, repository: &RepositoryName) -> Result<bool, Error> {
-        let (mut run, mut has_released) = (self.begin_run().await?, false);
+        let mut run = self.begin_run().await?;
+        let mut has_released = false;
         // Each round adds entries for the platforms, referrers and layers of what it has removed.
         loop {
             let digests = self.entries_of(repository)?.into_iter().map(|entry| entry.digest).collect();
@@ -241,8 +243,10 @@ impl LocalBin {
                 Some(images) => images.clone(),
                 None => self.entries_of(repository)?.into_iter().map(|entry| entry.digest).collect(),
             };
-            let (view, name, roots, parts) =
-                (self.local.view()?, repository.clone(), images.clone(), parts.clone());
+            let view = self.local.view()?;
+            let name = repository.clone();
+            let roots = images.clone();
+            let parts = parts.clone();
             let select = move || content_to_purge(&view, &name, &roots, parts);
             let (content, needed) = self.local.runtime.blocking("read the bin", select).await??;
             let unneeded = &content - &needed;
@@ -275,7 +279,8 @@ impl LocalBin {
         for digest in blobs {
             let _staying = self.local.file_lock(digest).read().await;
             // From itself: that begins its grace period anew, and is refused if the repository lacks it.
-            let (from, to) = (repository.clone(), repository.clone());
+            let from = repository.clone();
+            let to = repository.clone();
             let mount = Command::MountBlob { from, repository: to, digest: digest.clone() };
             let is_listed = self.local.view()?.blob(repository, digest)?.is_some();
             let mut is_linked = is_listed && self.local.submit(mount).await?.is_ok();
@@ -296,7 +301,8 @@ impl LocalBin {
 
     /// For each repository, the time of its latest deletion and about how much its bin alone takes. Blocks.
     fn sizes(&self) -> Result<BTreeMap<RepositoryName, (u64, u64)>, Error> {
-        let (view, mut sizes) = (self.local.view()?, BTreeMap::<_, (u64, u64)>::new());
+        let view = self.local.view()?;
+        let mut sizes = BTreeMap::<_, (u64, u64)>::new();
         let mut counted = BTreeSet::new();
         for entry in entries(&view, &BinScope::All) {
             let BinEntry { repository, digest, content, time } = entry?;
@@ -357,7 +363,8 @@ fn content_to_purge(
 ) -> Result<(BTreeSet<Digest>, BTreeSet<Digest>), Error> {
     let scope = BinScope::Repository(repository.clone());
     let entries = entries(view, &scope).collect::<Result<Vec<_>, _>>()?;
-    let (roots, mut attached) = (images | &parts, BTreeMap::<Digest, Vec<Digest>>::new());
+    let roots = images | &parts;
+    let mut attached = BTreeMap::<Digest, Vec<Digest>>::new();
     for entry in &entries {
         let subject = match &entry.content {
             BinContent::Manifest { subject, .. } => subject.clone(),

@@ -54,7 +54,9 @@ impl CachedImage {
         repository: &RepositoryName,
         root: &Digest,
     ) -> Result<Self, Error> {
-        let (mut manifests, mut blobs, mut used_ms) = (BTreeSet::new(), BTreeMap::new(), 0);
+        let mut manifests = BTreeSet::new();
+        let mut blobs = BTreeMap::new();
+        let mut used_ms = 0;
         // Manifests beyond the limit of a walk become images of their own once these are gone.
         let _ = view.walk_image(repository, root, ImageParts::EntriesAndReferrers, |digest, facts| {
             let Some(facts) = facts else { return Ok(()) };

@@ -91,7 +91,8 @@ impl Evictor {
         self.gc.uses.synchronize().await?;
         let this = self.clone();
         let list = move || -> Result<_, Error> {
-            let (view, mut bytes) = (this.local.view()?, 0);
+            let view = this.local.view()?;
+            let mut bytes = 0;
             let repositories = repositories(&view, |repository| this.fetcher.is_mirrored(repository))?;
             for repository in &repositories {
                 bytes += view.usage(repository)?.bytes;
@@ -120,7 +121,8 @@ impl Evictor {
             let view = this.local.view()?;
             this.idle_images(&view, &repositories(&view, |repository| this.fetcher.is_mirrored(repository))?)
         };
-        let (images, mut freed) = (self.local.runtime.blocking("list cached images", list).await??, 0);
+        let images = self.local.runtime.blocking("list cached images", list).await??;
+        let mut freed = 0;
         for image in images.iter().rev() {
             if self.is_within(image.used_ms, unused_for.max(LIMITED_AFTER)) {
                 break;
@@ -208,7 +210,8 @@ impl Evictor {
 
     /// The cached images, and the blobs of mirrors that were pulled without a manifest. Blocks.
     fn cached(self: &Arc<Self>) -> Result<Vec<CacheEntry>, Error> {
-        let (view, mut entries) = (self.local.view()?, Vec::new());
+        let view = self.local.view()?;
+        let mut entries = Vec::new();
         let repositories = repositories(&view, |repository| self.is_cached(repository))?;
         for image in self.idle_images(&view, &repositories)? {
             let this = self.clone();
@@ -220,11 +223,13 @@ impl Evictor {
         }
         for repository in repositories.iter().filter(|repository| self.fetcher.is_mirrored(repository)) {
             for unused in view.unused_in(ReferenceKind::Blob, repository, PAGE)? {
-                let (repository, digest) = (unused.repository, unused.digest);
+                let repository = unused.repository;
+                let digest = unused.digest;
                 if view.referenced_by(&repository, &digest)?.is_none()
                     && !self.is_in_use(&repository, &digest)
                 {
-                    let (this, bytes) = (self.clone(), view.blob(&repository, &digest)?.unwrap_or(0));
+                    let this = self.clone();
+                    let bytes = view.blob(&repository, &digest)?.unwrap_or(0);
                     let evict =
                         async move { Box::pin(this.remove_blobs(&repository, [digest].into())).await };
                     entries.push(entry(unused.since_ms, bytes, evict));
@@ -298,7 +303,9 @@ impl Evictor {
 
     /// The blobs of an image that nobody uses, and that belong to no image which is to stay longer.
     fn blobs_only_of(&self, image: &CachedImage) -> Result<Vec<Digest>, Error> {
-        let (view, repository, mut blobs) = (self.local.view()?, &image.repository, Vec::new());
+        let view = self.local.view()?;
+        let repository = &image.repository;
+        let mut blobs = Vec::new();
         for blob in image.blobs.keys().filter(|blob| !self.is_in_use(repository, blob)) {
             let users = view.referencing(repository, blob, PAGE)?;
             let mut stays = users.len() == PAGE || self.has_own_push(&view, repository, &users)?;
@@ -317,10 +324,13 @@ impl Evictor {
         kind: ReferenceKind,
         digests: &BTreeSet<Digest>,
     ) -> Result<bool, Error> {
-        let (view, mut removing) = (self.local.view()?, Vec::new());
+        let view = self.local.view()?;
+        let mut removing = Vec::new();
         for digest in digests {
             if let Some(unused) = view.unused_since(kind, repository, digest)? {
-                let (repository, digest, since_ms) = (unused.repository, unused.digest, unused.since_ms);
+                let repository = unused.repository;
+                let digest = unused.digest;
+                let since_ms = unused.since_ms;
                 removing.push(self.local.submit(Command::RemoveUnused {
                     repository,
                     digest,

@@ -66,7 +66,8 @@ impl Run<'_> {
 
     /// Deletes files of one group that are still orphans; returns their number and their bytes.
     async fn remove_group(&self, group: &[Digest], permits: &Semaphore) -> Result<(u64, u64), Error> {
-        let (mut files, mut bytes) = (0, 0);
+        let mut files = 0;
+        let mut bytes = 0;
         for digests in group.chunks(FILES_AT_ONCE) {
             // Never closed.
             let _permits = permits.acquire_many(digests.len() as u32).await;

@@ -142,13 +142,17 @@ impl<'a> Forecast<'a> {
     /// When the file of a blob is removed, and its size.
     fn file(&mut self, digest: &Digest) -> Result<Option<(End, u64)>, Error> {
         let holders = self.view.blob_holders(digest, None, USERS_MAX)?;
-        let (mut last, mut size) = (None::<End>, 0);
+        let mut last = None::<End>;
+        let mut size = 0;
         for holder in &holders {
             let Some(end) = self.blob(holder, digest)? else { return Ok(None) };
             last = Some(last.map_or(end, |last| last.later(end)));
             size = self.view.blob(holder, digest)?.unwrap_or(0);
         }
-        Ok(last.filter(|_| holders.len() < USERS_MAX).map(|last| (last, size)))
+        if holders.len() >= USERS_MAX {
+            return Ok(None);
+        }
+        Ok(last.map(|last| (last, size)))
     }
 
     /// When a blob is removed from a repository.

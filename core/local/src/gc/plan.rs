@@ -38,7 +38,9 @@ pub(super) fn plan(
     limit: usize,
 ) -> Result<Vec<Planned>, Error> {
     let Pruner { local, uses, fetcher, .. } = pruner;
-    let (view, settings, now_ms) = (&local.view()?, &*local.settings(), local.runtime.clock.unix_ms());
+    let view = &local.view()?;
+    let settings = &*local.settings();
+    let now_ms = local.runtime.clock.unix_ms();
     let mut expired = HashMap::<Digest, Vec<Tag>>::new();
     for one in evaluated.iter().filter(|one| one.kept.is_none()) {
         expired.entry(one.digest.clone()).or_default().push(one.tag.clone());

@@ -1,4 +1,14 @@
 //! Retention rules: which tags of a repository are kept.
+//!
+//! A tag is removed only if no reason to keep it is left, and missing knowledge is such a reason. Three things ensure it:
+//!
+//! 1. The rule is first evaluated with what this node knows. If that would remove a tag, the other members are asked
+//!    for their pushes and pulls, and it is evaluated again.
+//! 2. If a member has been away since some time, the rule is applied as it stood at that time.
+//! 3. A removal names the push that was evaluated, so it does nothing to a tag that has been pushed again.
+//!
+//! Example: a rule keeps what was pulled within 7 days. A tag was last pulled on the 1st, and a member has been away
+//! since the 5th. On the 10th the tag stays: on the 5th its pull was four days old, and the member may know a later one.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -95,7 +105,8 @@ impl Pruner {
             pruned.removed = going.into_iter().map(|evaluated| evaluated.tag).collect();
             return Ok(pruned);
         }
-        let (this, repository) = (self.clone(), repository.clone());
+        let this = self.clone();
+        let repository = repository.clone();
         let removing = async move { this.remove_tags(&repository, going, Actor::note_deleted).await };
         pruned.removed = self.local.detached("prune", removing).await?;
         Ok(pruned)
@@ -109,7 +120,8 @@ impl Pruner {
         other: Arc<StorageSettings>,
     ) -> Result<Vec<Tag>, Error> {
         self.uses.synchronize().await?;
-        let (this, repository) = (self.clone(), repository.clone());
+        let this = self.clone();
+        let repository = repository.clone();
         let work = move || {
             let expiring = |settings: &StorageSettings| -> Result<BTreeSet<Tag>, Error> {
                 let rule = settings.retention_of(&repository, this.fetcher.is_mirrored(&repository));
@@ -193,7 +205,8 @@ impl Pruner {
         let mut going = self.evaluate_rule(repository, collected, inquiry).await?;
         going.retain(|evaluated| evaluated.kept.is_none());
         // What a mirror drops is only a copy.
-        let observer = self.local.expiry_observer.get().filter(|_| !self.fetcher.is_mirrored(repository));
+        let observer =
+            if self.fetcher.is_mirrored(repository) { None } else { self.local.expiry_observer.get() };
         let report = |tags: &[Tag]| observer.into_iter().for_each(|observer| observer(repository, tags));
         Ok(self.remove_tags(repository, going, report).await?.len() as u64)
     }
@@ -297,7 +310,8 @@ impl Pruner {
         until_ms: u64,
     ) -> Result<Vec<EvaluatedTag>, Error> {
         self.uses.synchronize().await?;
-        let (this, repository) = (self.clone(), repository.clone());
+        let this = self.clone();
+        let repository = repository.clone();
         let work = move || evaluate(&this, &this.local.settings(), &repository, &keep, &collected, until_ms);
         self.local.runtime.blocking("retention", work).await?
     }
@@ -311,8 +325,9 @@ impl Pruner {
         report: impl Fn(&[Tag]),
     ) -> Result<Vec<Tag>, Error> {
         let is_mirrored = self.fetcher.is_mirrored(repository);
-        let member = self.local.view()?.member()?.filter(|_| !is_mirrored);
-        let (mut removed, deletion) = (Vec::new(), Actor::deleting_at(self.local.runtime.clock.unix_ms()));
+        let member = if is_mirrored { None } else { self.local.view()?.member()? };
+        let mut removed = Vec::new();
+        let deletion = Actor::deleting_at(self.local.runtime.clock.unix_ms());
         for batch in going.chunks(AT_ONCE) {
             // In a swarm the later change wins, and a mirror gets no pushes.
             let _expiring =
@@ -327,7 +342,8 @@ impl Pruner {
                     None => self.expire(repository, expired, is_mirrored).await,
                 }
             });
-            let (before, mut failure) = (removed.len(), None);
+            let before = removed.len();
+            let mut failure = None;
             for (expired, result) in batch.iter().zip(deletion.clone().run(join_all(removing)).await) {
                 match result {
                     Ok(()) => {
@@ -406,8 +422,10 @@ fn evaluate(
     collected: &HashSet<Digest>,
     until_ms: u64,
 ) -> Result<Vec<EvaluatedTag>, Error> {
-    let (local, uses) = (&*pruner.local, &pruner.uses.log);
-    let (view, now_ms) = (local.view()?.for_job(&pruner.job), local.runtime.clock.unix_ms().min(until_ms));
+    let local = &*pruner.local;
+    let uses = &pruner.uses.log;
+    let view = local.view()?.for_job(&pruner.job);
+    let now_ms = local.runtime.clock.unix_ms().min(until_ms);
     let tags = dated_tags(&view, repository)?;
     // Signatures count among the newest tags only in a repository of their own (`COSIGN_REPOSITORY`).
     let has_images = !collected.is_empty() || tags.iter().any(|one| one.subject.is_none());

@@ -30,7 +30,7 @@ impl GarbageCollector {
         if !self.local.view()?.repository_exists(repository)? {
             return Err(Error::NameUnknown);
         }
-        let member = self.local.view()?.member()?.filter(|_| !fetcher.is_mirrored(repository));
+        let member = if fetcher.is_mirrored(repository) { None } else { self.local.view()?.member()? };
         let _alone = self.running.lock().await;
         let mut run =
             Run::new(self, &**fetcher, Wait::None, None, self.local.runtime.job(COLLECTION_JOB)).await?;
@@ -46,7 +46,7 @@ impl GarbageCollector {
             let why = "a member of the swarm does not answer, so it is unknown which manifests have a tag: try again";
             return Err(Error::Unavailable(why.to_owned()));
         }
-        let mut others = fetcher.names().0.as_deref().filter(|_| member.is_some());
+        let mut others = if member.is_some() { fetcher.names().0.as_deref() } else { None };
         if let Some(names) = others
             && names.replica_holders(repository).await.is_empty()
         {
@@ -124,7 +124,8 @@ impl Run<'_> {
         unused_for: Duration,
         others: Option<&dyn Names>,
     ) -> Result<Vec<Unused>, Error> {
-        let (view, mut due) = (self.local.view()?.for_job(&self.job), Vec::new());
+        let view = self.local.view()?.for_job(&self.job);
+        let mut due = Vec::new();
         let pushed_ms = self.now_ms.saturating_sub(millis(push_pause(&self.local.settings)));
         let is_uploading = self.uploads.began_ms.contains_key(repository);
         for digest in scan(|after, limit| view.manifests(repository, after, limit)) {
@@ -148,9 +149,11 @@ impl Run<'_> {
             }
             // Signatures may be kept in a repository of their own.
             let subject = view.facts(repository, &digest)?.and_then(|facts| facts.subject);
-            let is_for_other = match subject.filter(|_| unused.cause == UnusedCause::Pushed) {
-                Some(subject) => !view.manifest_holders(&subject, 1)?.is_empty(),
-                None => false,
+            let is_for_other = match subject {
+                Some(subject) if unused.cause == UnusedCause::Pushed => {
+                    !view.manifest_holders(&subject, 1)?.is_empty()
+                }
+                _ => false,
             };
             due.extend((!is_for_other).then_some(unused));
         }
@@ -166,7 +169,8 @@ impl Run<'_> {
         due: Vec<Unused>,
         blobs: &mut BTreeSet<Digest>,
     ) -> Result<bool, Error> {
-        let (view, mut deletions) = (self.local.view()?, Vec::new());
+        let view = self.local.view()?;
+        let mut deletions = Vec::new();
         for Unused { digest, since_ms, .. } in &due {
             let references = view.facts(repository, digest)?.unwrap_or_default().references;
             blobs.extend(references.into_iter().map(|reference| reference.digest));

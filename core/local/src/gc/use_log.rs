@@ -178,7 +178,10 @@ impl UseLog {
             self.load(disk, now_ms);
         }
         let (text, appends) = self.table.lock().take_text();
-        let Some(path) = self.path.as_ref().filter(|_| !text.is_empty()) else { return Ok(()) };
+        let Some(path) = self.path.as_ref() else { return Ok(()) };
+        if text.is_empty() {
+            return Ok(());
+        }
         let append = || {
             let file = disk.open(path, OpenMode::ReadWrite)?;
             write_all_at(&*file, text.as_bytes(), file.stat()?.size)?;
@@ -315,7 +318,8 @@ mod tests {
 
     #[test]
     fn a_full_table_forgets_no_use() {
-        let (mut table, repository) = (Table::default(), RepositoryName::parse("a").unwrap());
+        let mut table = Table::default();
+        let repository = RepositoryName::parse("a").unwrap();
         let digest = |at_ms: u64| Digest::sha256(&at_ms.to_le_bytes());
         let times = 1..=ENTRIES_MAX as u64 + 1;
         times.clone().for_each(|at_ms| table.insert(&repository, digest(at_ms), at_ms));

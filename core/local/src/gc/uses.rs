@@ -138,7 +138,9 @@ impl Inquiry {
     /// Keeps the outcome for [`UseTracker::problem`].
     pub(super) fn report(self, uses: &UseTracker) {
         let mut paused = uses.paused.lock();
-        if let Some(problem) = self.problem.as_ref().filter(|_| *paused != self.problem) {
+        if let Some(problem) = self.problem.as_ref()
+            && *paused != self.problem
+        {
             tracing::warn!("{problem}");
         }
         *paused = self.problem;
@@ -147,7 +149,8 @@ impl Inquiry {
 
 impl UseTracker {
     pub(super) fn new(local: Arc<LocalStorage>) -> Self {
-        let (log, recent_pulls) = (UseLog::new(&local.settings), RecentPulls::default());
+        let log = UseLog::new(&local.settings);
+        let recent_pulls = RecentPulls::default();
         Self {
             local,
             log,
@@ -175,7 +178,8 @@ impl UseTracker {
     /// The uses of a repository's manifests, for another member.
     pub async fn list(self: &Arc<Self>, repository: &RepositoryName) -> Result<Uses, Error> {
         self.synchronize().await?;
-        let (this, repository) = (self.clone(), repository.clone());
+        let this = self.clone();
+        let repository = repository.clone();
         self.local.runtime.blocking("list uses", move || this.list_uses(&repository)).await?
     }
 
@@ -262,7 +266,8 @@ impl UseTracker {
                 let compacts = this.log.needs_compaction() && this.note_pulls().await.is_ok();
                 let tracker = this.clone();
                 let write = move || {
-                    let (local, log) = (&tracker.local, &tracker.log);
+                    let local = &tracker.local;
+let log = &tracker.log;
                     if compacts {
                         log.compact(&local.view()?)?;
                     }

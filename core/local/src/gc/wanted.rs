@@ -50,7 +50,8 @@ fn keys_of(repository: &RepositoryName) -> RangeInclusive<Key> {
 impl Wanted {
     /// Notes that a push relies on this; false if it is being removed.
     pub(super) fn want(&self, repository: &RepositoryName, digest: &Digest, now_ms: u64) -> bool {
-        let (key, mut state) = (key(repository, digest), self.0.lock());
+        let key = key(repository, digest);
+        let mut state = self.0.lock();
         if state.removing.contains(&key) {
             return false;
         }
@@ -73,7 +74,8 @@ impl Wanted {
         if self.0.lock().at.range(keys.clone()).next().is_none() {
             return;
         }
-        let (repository, used) = (keys.start().0, used.iter().chain([manifest]).map(hash));
+        let repository = keys.start().0;
+        let used = used.iter().chain([manifest]).map(hash);
         let used: HashSet<Key> = used.map(|digest| (repository, digest)).collect();
         let mut state = self.0.lock();
         if state.at.range(keys).all(|(key, _)| used.contains(key)) {
@@ -116,7 +118,8 @@ impl Wanted {
         until_ms: u64,
         paused_ms: u64,
     ) -> bool {
-        let (key, mut state) = (key(repository, digest), self.0.lock());
+        let key = key(repository, digest);
+        let mut state = self.0.lock();
         let is_free =
             state.at.get(&key).is_none_or(|at_ms| *at_ms <= until_ms) && state.dropped(key.0) <= paused_ms;
         if is_free {
@@ -132,7 +135,8 @@ impl Wanted {
         content: &mut Vec<(RepositoryName, Digest)>,
         is_wanted: impl Fn(&RepositoryName, u64) -> bool,
     ) {
-        let (mut state, mut released) = (self.0.lock(), HashSet::new());
+        let mut state = self.0.lock();
+        let mut released = HashSet::new();
         content.retain(|(repository, digest)| {
             let key = key(repository, digest);
             let is_kept = is_wanted(repository, state.last(key));
@@ -184,7 +188,8 @@ mod tests {
 
     #[test]
     fn a_push_ends_when_a_manifest_uses_all_its_blobs() {
-        let (wanted, a) = (Wanted::default(), name("a"));
+        let wanted = Wanted::default();
+        let a = name("a");
         let [x, y, m] = [b"x", b"y", b"m"].map(|bytes| Digest::sha256(bytes));
         assert!(wanted.want(&a, &x, 10) && wanted.want(&a, &y, 20));
         wanted.used(&a, std::slice::from_ref(&x), &m);
@@ -195,7 +200,9 @@ mod tests {
 
     #[test]
     fn content_is_either_promised_to_a_push_or_removed() {
-        let (wanted, a, x) = (Wanted::default(), name("a"), Digest::sha256(b"x"));
+        let wanted = Wanted::default();
+        let a = name("a");
+        let x = Digest::sha256(b"x");
         assert!(wanted.want(&a, &x, 10));
         assert!(!wanted.begin_removal(&a, &x, 9, 10));
         assert!(wanted.begin_removal(&a, &x, 10, 10));
@@ -209,7 +216,8 @@ mod tests {
 
     #[test]
     fn content_is_either_reported_to_another_member_or_released() {
-        let (wanted, a) = (Wanted::default(), name("a"));
+        let wanted = Wanted::default();
+        let a = name("a");
         let [x, y] = [b"x", b"y"].map(|bytes| Digest::sha256(bytes));
         assert!(wanted.want(&a, &x, 10));
         let mut content = vec![(a.clone(), x.clone()), (a.clone(), y.clone())];
@@ -220,7 +228,9 @@ mod tests {
 
     #[test]
     fn an_overflow_protects_other_content_only_while_a_push_may_pause() {
-        let (wanted, a, b) = (Wanted::default(), name("a"), name("b"));
+        let wanted = Wanted::default();
+        let a = name("a");
+        let b = name("b");
         let [old, new, other] = [b"o", b"n", b"x"].map(|bytes| Digest::sha256(bytes));
         assert!(wanted.want(&a, &old, 10));
         wanted.0.lock().at.extend((1..WANTED_MAX as u64).map(|number| ((0, number), 20 + number % 3)));

@@ -94,9 +94,11 @@ impl LocalStorage {
         tags: &[Tag],
     ) -> Result<Vec<Tag>, Error> {
         let mut repeated = Vec::new();
-        for tag in tags.iter().filter(|_| self.ledger.is_replicated()) {
-            if self.view()?.tag(repository, tag)?.as_ref() == Some(digest) {
-                repeated.push(tag.clone());
+        if self.ledger.is_replicated() {
+            for tag in tags.iter() {
+                if self.view()?.tag(repository, tag)?.as_ref() == Some(digest) {
+                    repeated.push(tag.clone());
+                }
             }
         }
         Ok(repeated)

@@ -84,7 +84,10 @@ impl InterruptedDownloads {
             let mut kept = self.kept().await;
             let replaced = kept.insert((upload.repository.clone(), digest), upload);
             let smallest = kept.iter().min_by_key(|(_, upload)| upload.offset).map(|(key, _)| key.clone());
-            replaced.or_else(|| smallest.filter(|_| kept.len() > KEPT_MAX).and_then(|key| kept.remove(&key)))
+            match smallest {
+                Some(key) if replaced.is_none() && kept.len() > KEPT_MAX => kept.remove(&key),
+                _ => replaced,
+            }
         };
         if let Some(upload) = surplus {
             self.delete(&upload.id).await;
@@ -105,8 +108,10 @@ impl Evictable for InterruptedDownloads {
     fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>> {
         Box::pin(async move {
             let entry = |((repository, digest), upload): (&Key, &UploadStatus)| {
-                let (this, repository, digest, bytes) =
-                    (self.clone(), repository.clone(), digest.clone(), upload.offset);
+                let this = self.clone();
+                let repository = repository.clone();
+                let digest = digest.clone();
+                let bytes = upload.offset;
                 let evict = Box::pin(async move {
                     let Some(id) = this.take(&repository, &digest).await else { return 0 };
                     this.delete(&id).await;

@@ -69,7 +69,9 @@ impl OpenUploads {
 
     /// Keeps the caller's uploads of all that the store lists, and counts both.
     pub(crate) fn keep_own(&self, uploads: &mut Vec<UploadStatus>, caller: &Caller) -> InUse {
-        let (mut consumers, all, own) = (self.consumers.lock(), uploads.len(), caller.consumer());
+        let mut consumers = self.consumers.lock();
+        let all = uploads.len();
+        let own = caller.consumer();
         if consumers.len() > 2 * all + 64 {
             consumers.retain(|id, _| uploads.binary_search_by(|upload| upload.id.cmp(id)).is_ok());
         }
@@ -81,7 +83,8 @@ impl OpenUploads {
 
     /// Those of some uploads that clients have abandoned, the longest idle first.
     pub(crate) fn abandoned(&self, mut uploads: Vec<UploadStatus>) -> Vec<UploadStatus> {
-        let (requests, now_ms) = (self.requests.lock(), self.clock.unix_ms());
+        let requests = self.requests.lock();
+        let now_ms = self.clock.unix_ms();
         uploads.retain(|one| {
             one.touched_ms + ABANDONED_AFTER_MS <= now_ms
                 && !requests.contains_key(&one.id)

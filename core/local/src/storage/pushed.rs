@@ -59,7 +59,8 @@ impl PushedFiles {
     }
 
     pub fn close_expired(&self) {
-        let (now, mut files) = (self.clock.monotonic(), self.files.lock());
+        let now = self.clock.monotonic();
+        let mut files = self.files.lock();
         let count = files.iter().take_while(|file| now.saturating_sub(file.at) > KEPT_FOR).count();
         let expired: Vec<_> = files.drain(..count).collect();
         drop(files);
@@ -70,7 +71,8 @@ impl PushedFiles {
 impl Evictable for PushedFiles {
     fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>> {
         let entry = |file: &PushedFile| {
-            let (this, digest) = (self.clone(), file.digest.clone());
+            let this = self.clone();
+            let digest = file.digest.clone();
             // Before all other caches: it saves only one download.
             CacheEntry {
                 used_ms: 0,

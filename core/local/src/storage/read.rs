@@ -132,7 +132,8 @@ impl LocalStorage {
         let verified = if bytes.len() <= ITEM_BYTES_MAX {
             Digest::of(digest.algorithm(), &bytes) == *digest
         } else {
-            let (digest, bytes) = (digest.clone(), bytes.clone());
+            let digest = digest.clone();
+            let bytes = bytes.clone();
             self.runtime
                 .blocking("manifest check", move || Digest::of(digest.algorithm(), &bytes) == digest)
                 .await?
@@ -179,7 +180,8 @@ impl LocalStorage {
         if facts.references.len() <= INLINE_MAX {
             return missing(&view, repository, facts);
         }
-        let (repository, facts) = (repository.clone(), facts.clone());
+        let repository = repository.clone();
+        let facts = facts.clone();
         let work = move || missing(&view, &repository, &facts);
         self.runtime.blocking("references check", work).await?
     }

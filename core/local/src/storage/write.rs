@@ -26,8 +26,11 @@ pub fn with_its_indexes(
     repository: &RepositoryName,
     digest: &Digest,
 ) -> Result<BTreeSet<Digest>, Error> {
-    let (mut found, mut next) = (BTreeSet::from([digest.clone()]), vec![digest.clone()]);
-    while let Some(child) = next.pop().filter(|_| found.len() < TAGS_CHECKED_MAX) {
+    let mut found = BTreeSet::from([digest.clone()]);
+    let mut next = vec![digest.clone()];
+    while let Some(child) = next.pop()
+        && found.len() < TAGS_CHECKED_MAX
+    {
         let indexes = view.referencing(repository, &child, TAGS_CHECKED_MAX)?;
         next.extend(indexes.into_iter().filter(|index| found.insert(index.clone())));
     }
@@ -45,7 +48,10 @@ impl LocalStorage {
         digest: &Digest,
         repository: Option<&RepositoryName>,
     ) -> Result<u64, Error> {
-        let (this, id, digest, repository) = (self.clone(), id.clone(), digest.clone(), repository.cloned());
+        let this = self.clone();
+        let id = id.clone();
+        let digest = digest.clone();
+        let repository = repository.cloned();
         let work = async move {
             let _bringing = this.file_lock(&digest).read().await;
             let expect = this.submit(Command::ExpectBlob { digest: digest.clone() });
@@ -78,7 +84,9 @@ impl LocalStorage {
         file: VerifiedFile,
         repository: Option<&RepositoryName>,
     ) -> Result<bool, Error> {
-        let (this, digest, repository) = (self.clone(), digest.clone(), repository.cloned());
+        let this = self.clone();
+        let digest = digest.clone();
+        let repository = repository.cloned();
         let work = async move {
             let _bringing = this.file_lock(&digest).read().await;
             this.submit(Command::ExpectBlob { digest: digest.clone() }).await??;
@@ -123,7 +131,9 @@ impl LocalStorage {
     /// A command cannot express that only some of its tags are immutable. They are checked first, under the lock of the
     /// repository.
     async fn commit_immutable(self: &Arc<Self>, put: PutManifest, is_mirrored: bool) -> Result<(), Error> {
-        let (repository, digest, tags) = (put.repository.clone(), put.digest.clone(), put.tags.clone());
+        let repository = put.repository.clone();
+        let digest = put.digest.clone();
+        let tags = put.tags.clone();
         let media_type = put.media_type.clone();
         let check = move |this: &Self, view: &View| {
             let held = view.manifest_head(&repository, &digest)?;

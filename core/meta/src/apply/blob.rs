@@ -63,7 +63,8 @@ pub(super) fn link(
     insert(tables, &mut counts, repository, digest, size)?;
     unused::list(tables, ReferenceKind::Blob, repository, digest, time_ms, UnusedCause::Pushed)?;
     counts.settle(tables, Some(repository))?;
-    let (repository, digest) = (repository.clone(), digest.clone());
+    let repository = repository.clone();
+    let digest = digest.clone();
     Ok(Ok(vec![Event::BlobLinked { repository, digest, size, mounted_from: mounted_from.cloned() }]))
 }
 

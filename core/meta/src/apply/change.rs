@@ -165,9 +165,11 @@ pub(super) fn forget(tables: &mut dyn TableWrite, before_ms: u64) -> Result<Outc
             tables.delete(Table::Changes, &row.key)?;
         }
     }
-    match page.last().filter(|_| page.len() == LOOKED_AT_MAX) {
-        Some(last) => tables.put(Table::Meta, meta::FORGET_FROM, &key::successor(&last.key))?,
-        None => drop(tables.delete(Table::Meta, meta::FORGET_FROM)?),
+    match page.last() {
+        Some(last) if page.len() == LOOKED_AT_MAX => {
+            tables.put(Table::Meta, meta::FORGET_FROM, &key::successor(&last.key))?
+        }
+        _ => drop(tables.delete(Table::Meta, meta::FORGET_FROM)?),
     }
     Ok(Ok(Vec::new()))
 }
@@ -217,7 +219,10 @@ fn newest(
         }
     };
     let member = member(tables)?;
-    Ok(member.filter(|_| held).map(|member| Stamp { time_ms: 0, node: member.node }))
+    if !held {
+        return Ok(None);
+    }
+    Ok(member.map(|member| Stamp { time_ms: 0, node: member.node }))
 }
 
 /// The stored change of a name.

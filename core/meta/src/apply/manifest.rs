@@ -123,7 +123,8 @@ fn refusal_of_references(tables: &dyn TableRead, put: &PutManifest) -> Result<Op
     for reference in &put.facts.references {
         match size_held(tables, &put.repository, reference)? {
             Some(stored) if stored != reference.size => {
-                let (digest, stated) = (reference.digest.clone(), reference.size);
+                let digest = reference.digest.clone();
+                let stated = reference.size;
                 return Ok(Some(Rejection::SizeConflict { digest, stored, stated }));
             }
             None if put.require_references && !reference.foreign => missing.push(reference.digest.clone()),
@@ -181,7 +182,8 @@ pub(super) fn delete(
     erase(tables, &mut counts, repository, digest, &row, &facts)?;
     unused::list_released(tables, repository, digest, &facts, time_ms)?;
     counts.settle(tables, Some(repository))?;
-    let (repository, digest) = (repository.clone(), digest.clone());
+    let repository = repository.clone();
+    let digest = digest.clone();
     events.push(Event::ManifestDeleted { repository, digest, subject: facts.subject });
     Ok(Ok(events))
 }
@@ -210,7 +212,8 @@ pub(super) fn erase_held(
     let Some((row, facts)) = find(tables, repository, digest)? else { return Ok(None) };
     erase(tables, counts, repository, digest, &row, &facts)?;
     unused::list_released(tables, repository, digest, &facts, since_ms)?;
-    let (repository, digest) = (repository.clone(), digest.clone());
+    let repository = repository.clone();
+    let digest = digest.clone();
     Ok(Some(Event::ManifestDeleted { repository, digest, subject: facts.subject }))
 }
 

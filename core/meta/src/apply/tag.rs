@@ -44,7 +44,9 @@ pub(super) fn point(
     match &previous {
         Some(previous) if previous == digest => {
             let known_ms = rows::tagged_since(tables, repository, digest, tag)?;
-            if let Some(since_ms) = since_ms.filter(|_| since_ms > known_ms) {
+            if let Some(since_ms) = since_ms
+                && Some(since_ms) > known_ms
+            {
                 let key = key::of_tagged(repository, digest, tag);
                 tables.put(Table::Tagged, &key, &rows::encode_integer(since_ms))?;
             }

@@ -167,7 +167,8 @@ fn dump_of_truth(tables: &dyn Tables) -> Vec<(Table, Vec<Row>)> {
 #[test]
 fn a_tag_contains_the_time_of_its_last_change() {
     let tables = MemoryTables::new();
-    let (name, tag) = (repository("a"), "v1".parse().unwrap());
+    let name = repository("a");
+    let tag = "v1".parse().unwrap();
     let since = |bytes: &str| view(&tables).tagged_since(&name, &tag, &digest(bytes)).unwrap();
     let pushes = [sample::put("a", "one", &["v1"]), sample::put("a", "one", &["v1"])];
     run(&tables, &entries(pushes.into()));

@@ -195,7 +195,8 @@ fn look_up(
     digest: &Digest,
     wanted: Option<&Digest>,
 ) -> Result<TagSearch, TableError> {
-    let (mut order, mut seen) = (vec![digest.clone()], BTreeSet::from([digest.clone()]));
+    let mut order = vec![digest.clone()];
+    let mut seen = BTreeSet::from([digest.clone()]);
     let mut at = 0;
     while let Some(current) = order.get(at).cloned() {
         at += 1;

@@ -131,7 +131,8 @@ fn appended_records_are_read_again() {
 fn an_append_needs_one_sync() {
     let disk = SimDisk::new();
     let (mut journal, _, _) = open(&disk, LARGE);
-    let (syncs, operations) = (disk.sync_count(), disk.operations());
+    let syncs = disk.sync_count();
+    let operations = disk.operations();
     append(&mut journal, &[64]);
     assert_eq!((disk.sync_count() - syncs, disk.operations() - operations), (1, 2));
 }

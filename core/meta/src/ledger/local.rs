@@ -73,13 +73,16 @@ impl LocalLedger {
         settings: Settings,
     ) -> Result<Arc<Self>, OpenError> {
         let begun = runtime.clock.monotonic();
-        let (disk, place, chosen) = (runtime.disk.clone(), directory.clone(), settings.clone());
+        let disk = runtime.disk.clone();
+        let place = directory.clone();
+        let chosen = settings.clone();
         let now_ms = runtime.clock.unix_ms();
         let opened = runtime
             .blocking("ledger-open", move || open::open(&disk, &place, &chosen, now_ms))
             .await
             .map_err(|error| OpenError::Io(error.to_string()))??;
-        let (replayed, snapshot_due) = (opened.replayed, opened.snapshot_due);
+        let replayed = opened.replayed;
+        let snapshot_due = opened.snapshot_due;
         let mut shared = Shared::new(runtime.clone(), settings, directory, opened);
         let took = runtime.clock.monotonic().saturating_sub(begun);
         shared.counters.open_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX).into();

@@ -205,7 +205,8 @@ impl Replica {
     pub fn install(&self, directory: &Path, index: u64, progress: &[u8]) -> Result<(), SnapshotError> {
         let mut unsaved = self.recovered()?;
         let disk = &self.runtime.disk;
-        let (unfinished, place) = (self.directory.join(TABLES_UNFINISHED), self.directory.join(TABLES));
+        let unfinished = self.directory.join(TABLES_UNFINISHED);
+        let place = self.directory.join(TABLES);
         let io = |doing, path: &Path| {
             let path = path.to_owned();
             move |error| SnapshotError::Io { doing, path, error }
@@ -226,7 +227,8 @@ impl Replica {
 
     /// Lists the files of this node for removal that `fresh` does not link.
     fn keep_own_files(&self, fresh: &RedbTables, job: &Job) -> Result<(), TableError> {
-        let (old, now_ms) = (self.tables.read()?, self.runtime.clock.unix_ms());
+        let old = self.tables.read()?;
+        let now_ms = self.runtime.clock.unix_ms();
         for table in [Table::Orphans, Table::Blobs] {
             let mut from = Vec::new();
             loop {
@@ -297,7 +299,8 @@ impl Replica {
             self.runtime.budget.release_ballast();
             // Tables that still work would write into the file when they are dropped.
             if self.tables.write(&mut |_| Ok(())).is_err() {
-                let (disk, place) = (&*self.runtime.disk, self.directory.join(TABLES));
+                let disk = &*self.runtime.disk;
+                let place = self.directory.join(TABLES);
                 let fresh = self.tables.reopen(disk, &place, self.settings.cache_bytes)?;
                 unsaved.replay(&fresh)?;
                 self.tables.replace(&fresh);

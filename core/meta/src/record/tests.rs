@@ -56,8 +56,10 @@ fn hex(bytes: &[u8]) -> String {
 #[test]
 fn the_format_of_records_has_not_changed() {
     // The records contain the SHA-256 digests of these texts.
-    let (x, one) = (digest("x"), digest("one"));
-    let (x, one) = (x.hex(), one.hex());
+    let x = digest("x");
+    let one = digest("one");
+    let x = x.hex();
+    let one = one.hex();
     let golden = |command: Command, expected: String| {
         let written = encode(300, &command);
         assert_eq!(hex(&written), expected, "{command:?}");
@@ -205,7 +207,8 @@ fn the_format_of_swarm_records_has_not_changed() {
         change(Reference::Tag(tag("v1")), Some(x.clone()), Some([9; 64])),
         change(Reference::Digest(x.clone()), None, None),
     ];
-    let (x, signature) = (x.hex(), "09".repeat(64));
+    let x = x.hex();
+    let signature = "09".repeat(64);
     let expected =
         format!("0202ac02020161000276310102{x}ac02{node_hex}0001{signature}01610102{x}00ac02{node_hex}0000");
     golden(Command::MergeChanges { changes }, &expected);

@@ -36,7 +36,8 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(u64, Command), RecordError> {
         CHANGE_ACCOUNTS => Command::ChangeAccounts {
             changes: reader.list(|reader| {
                 let key = text(reader)?;
-                let (before, after) = (reader.optional(text)?, reader.optional(text)?);
+                let before = reader.optional(text)?;
+                let after = reader.optional(text)?;
                 Ok(AccountChange { key, before, after })
             })?,
         },

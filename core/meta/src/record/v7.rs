@@ -43,13 +43,15 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(u64, Command), RecordError> {
     if reader.byte()? != RESTAMP {
         return Err(RecordError::Invalid("kind"));
     }
-    let (time_ms, names) = (reader.integer()?, reader.list(read_restamp)?);
+    let time_ms = reader.integer()?;
+    let names = reader.list(read_restamp)?;
     reader.end()?;
     Ok((time_ms, Command::Restamp { names }))
 }
 
 fn read_restamp(reader: &mut FieldReader<'_>) -> Result<Restamp, RecordError> {
-    let (repository, name) = (reader.repository()?, read_name(reader)?);
+    let repository = reader.repository()?;
+    let name = read_name(reader)?;
     let from_ms = reader.optional(FieldReader::integer)?;
     let to = match (reader.byte()?, reader.integer()?) {
         (FORGOTTEN, 0) => NewStamp::Forgotten,

@@ -173,8 +173,11 @@ mod tests {
 
     #[test]
     fn events_are_parsed_as_they_were_written() {
-        let (repository, digest, tag) = (repository("a/b"), digest("x"), tag("v1"));
-        let (name, some) = (|| repository.clone(), || digest.clone());
+        let repository = repository("a/b");
+        let digest = digest("x");
+        let tag = tag("v1");
+        let name = || repository.clone();
+        let some = || digest.clone();
         let events = [
             Event::ManifestPut {
                 repository: name(),

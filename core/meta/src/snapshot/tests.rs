@@ -68,8 +68,10 @@ fn the_format_of_lines_has_not_changed() {
     let path = super::path_of(Path::new(DIRECTORY), 4);
     let compressed = read_file(&*disk, &path, 1 << 20).unwrap();
     let text = String::from_utf8(zstd::decode_all(&compressed[..]).unwrap()).unwrap();
-    let (x, y) = (sample::digest("x"), sample::digest("y"));
-    let (one, two) = (sample::digest("one"), sample::digest("two \"quoted\" \u{e9}"));
+    let x = sample::digest("x");
+    let y = sample::digest("y");
+    let one = sample::digest("one");
+    let two = sample::digest("two \"quoted\" \u{e9}");
     let media_type = "application/vnd.oci.image.manifest.v1+json";
     let contents = [(&one, "one"), (&two, "two \\\"quoted\\\" \u{e9}")];
     let mut contents = contents
@@ -227,7 +229,8 @@ fn a_tag_of_an_older_release_has_no_time() {
     let path = super::path_of(Path::new(DIRECTORY), 4);
     let since = |disk: &Arc<SimDisk>| {
         let view = View::new(load_from(disk, 4).unwrap().read().unwrap()).unwrap();
-        let (repository, tag) = ("a/b".parse().unwrap(), "v1".parse().unwrap());
+        let repository = "a/b".parse().unwrap();
+        let tag = "v1".parse().unwrap();
         let digest = view.tag(&repository, &tag).unwrap().unwrap();
         view.tagged_since(&repository, &tag, &digest).unwrap()
     };

@@ -32,7 +32,8 @@ impl View {
         while let Some(digest) = walk.next() {
             let facts = self.facts(repository, &digest)?;
             walk.add_entries(facts.iter().flat_map(|facts| &facts.references));
-            let (mut after, mut has_more) = (None, parts == ImageParts::EntriesAndReferrers);
+            let mut after = None;
+            let mut has_more = parts == ImageParts::EntriesAndReferrers;
             while has_more && walk.check().is_ok() {
                 let page = self.referrers(repository, &digest, after.as_ref(), REFERRERS_PAGE)?;
                 has_more = page.len() == REFERRERS_PAGE;

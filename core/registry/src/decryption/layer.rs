@@ -38,18 +38,22 @@ impl Layer {
         content: &BlobContent,
     ) -> Result<Result<Digest, Error>, Error> {
         let algorithm = self.expected.as_ref().map_or(Algorithm::Sha256, Digest::algorithm);
-        let (mut mac, mut hasher, mut offset) = (self.key.mac(), Hasher::new(algorithm), 0);
+        let mut mac = self.key.mac();
+        let mut hasher = Hasher::new(algorithm);
+        let mut offset = 0;
         if let BlobBody::File(blob) = &content.body {
             blob.will_read(0..content.size);
         }
         while offset < content.size {
-            let (start, mut pieces) = (offset, Vec::new());
+            let start = offset;
+            let mut pieces = Vec::new();
             while offset < content.size && offset - start < BATCH_BYTES as u64 {
                 let piece = content.read(offset).await?;
                 offset += piece.len() as u64;
                 pieces.push(piece);
             }
-            let (ciphertext, key) = (pieces.clone(), self.key.clone());
+            let ciphertext = pieces.clone();
+            let key = self.key.clone();
             let authenticate = move || {
                 ciphertext.iter().for_each(|piece| mac.update(piece));
                 mac

@@ -63,22 +63,22 @@ impl Deleter {
             let mut removal = Removal {
                 deleter: self,
                 repository,
-                member: self
+                member: if self.fetcher.sources.is_mirrored(repository) { None } else { self
                     .local
                     .view()?
-                    .member()?
-                    .filter(|_| !self.fetcher.sources.is_mirrored(repository)),
+                    .member()? },
                 until: self.local.runtime.clock.monotonic() + limit,
                 manifests: BTreeSet::new(),
                 blobs: BTreeSet::new(),
                 kept: None,
             };
-            let (mut exists, mut complete) = (is_here, false);
+            let mut exists = is_here;
+let mut complete = false;
             while !complete && !removal.is_late() {
                 complete = !removal.step().await?;
                 exists |= !complete;
             }
-            if let Some(kept) = removal.kept.filter(|_| !complete) {
+            if let Some(kept) = removal.kept && !complete {
                 return Err(Error::Unavailable(format!(
                     "another member keeps {repository}@{kept}: it may require logins that this node does not, be \
                      read-only, or have a disk that takes no writes; `dockless swarm lookup {kept}` names it"
@@ -172,10 +172,12 @@ impl Removal<'_> {
         kind: ReferenceKind,
         digests: &[Digest],
     ) -> Result<bool, Error> {
-        let (Deleter { local, fetcher, .. }, repository) = (self.deleter, self.repository);
+        let Deleter { local, fetcher, .. } = self.deleter;
+        let repository = self.repository;
         let names: Vec<_> = digests.iter().cloned().map(Reference::Digest).collect();
         fetcher.names.before_change(repository, names.clone(), None).await?;
-        let (mut changes, mut has_new) = (Vec::new(), false);
+        let mut changes = Vec::new();
+        let mut has_new = false;
         for name in names {
             let known = local.view()?.change(repository, &name)?;
             let is_new = known.as_ref().is_none_or(|known| known.target.is_some());

@@ -68,7 +68,8 @@ impl BinMembers {
             cluster.catch_up().await?;
         }
         let members = self.others_with_own_ledger(scope);
-        let (mut all, mut missing) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut missing = Vec::new();
         let reading = members.iter().map(Some).chain([None]).map(|one| self.entries_of(one, scope).boxed());
         let mut lists = stream::iter(Vec::from_iter(reading)).buffered(MEMBERS_AT_ONCE);
         while let Some(list) = lists.next().await {
@@ -89,7 +90,8 @@ impl BinMembers {
         member: Option<&Worker>,
         scope: &BinScope,
     ) -> Result<Result<Vec<BinEntry>, String>, Error> {
-        let (mut all, mut after) = (Vec::new(), None);
+        let mut all = Vec::new();
+        let mut after = None;
         loop {
             let page = match member {
                 None => self.page(scope, after.as_deref())?,
@@ -199,7 +201,8 @@ impl BinMembers {
         question: &Question,
     ) -> (Vec<T>, Vec<String>) {
         let asking = Vec::from_iter(members.iter().map(|member| self.ask(member, question).boxed()));
-        let (mut answers, mut missing) = (Vec::new(), Vec::new());
+        let mut answers = Vec::new();
+        let mut missing = Vec::new();
         for answer in stream::iter(asking).buffered(MEMBERS_AT_ONCE).collect::<Vec<_>>().await {
             match answer {
                 Ok(answer) => answers.push(answer),

@@ -178,9 +178,12 @@ impl Restore<'_> {
         if blobs.is_empty() {
             return Ok(());
         }
-        let (Bin { local, members, pusher, .. }, repository) = (self.bin, &self.context.repository);
+        let Bin { local, members, pusher, .. } = self.bin;
+        let repository = &self.context.repository;
         let digests = Vec::from_iter(blobs.iter().map(|blob| blob.digest.clone()));
-        let (view, mut linked, mut new_bytes) = (local.view()?, Vec::new(), 0);
+        let view = local.view()?;
+        let mut linked = Vec::new();
+        let mut new_bytes = 0;
         for blob in blobs {
             match view.blob(repository, &blob.digest)? {
                 Some(_) => linked.push(blob.digest.clone()),

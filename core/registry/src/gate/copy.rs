@@ -64,13 +64,16 @@ impl ImageCopy<'_> {
 
     fn copy(&self, digest: Digest, depth: usize) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            let (registry, from, repository) = (self.source.registry, &self.from.repository, self.repository);
+            let registry = self.source.registry;
+            let from = &self.from.repository;
+            let repository = self.repository;
             let record =
                 registry.local.view()?.manifest_record(from, &digest)?.ok_or(Error::ManifestUnknown)?;
             let reference = Reference::Digest(digest.clone());
             self.source.admit_manifest(self.from, &reference, &digest).await?;
             for rule in registry.policy.policy_rules(repository) {
-                let (media_type, bytes) = (record.media_type.clone(), record.bytes.clone());
+                let media_type = record.media_type.clone();
+                let bytes = record.bytes.clone();
                 let manifest = Manifest { digest: digest.clone(), media_type, bytes };
                 registry.policy.apply_to_push(&rule, self.from, &manifest, repository, &reference).await?;
             }
@@ -120,7 +123,8 @@ impl ImageCopy<'_> {
 
     async fn copy_blob(&self, digest: Digest) -> Result<(), Error> {
         self.source.admit_blob(self.from, &digest).await?;
-        let (from, repository) = (self.from.repository.clone(), self.repository.clone());
+        let from = self.from.repository.clone();
+        let repository = self.repository.clone();
         match self.source.registry.local.submit(Command::MountBlob { from, repository, digest }).await? {
             Ok(_) => Ok(()),
             Err(Rejection::SourceUnknown) => Err(Error::BlobUnknown),

@@ -58,7 +58,8 @@ impl<'a> Gate<'a> {
         tag_use: TagUse,
     ) -> BoxFuture<'a, Result<Currency, Error>> {
         Box::pin(async move {
-            let (registry, repository) = (self.registry, &context.repository);
+            let registry = self.registry;
+            let repository = &context.repository;
             let Reference::Tag(tag) = reference else { return Ok(Currency::Current) };
             let clock = &*registry.local.runtime.clock;
             let began = clock.monotonic();

@@ -89,14 +89,16 @@ impl<'a> Gate<'a> {
     /// As [`Registry::encrypted_repository`]. Nothing is decrypted for other members.
     #[must_use]
     pub fn encrypted_repository(self, name: &RepositoryName) -> Option<RepositoryName> {
-        self.registry.encrypted_repository(name).filter(|_| !self.is_for_member())
+        if self.is_for_member() { None } else { self.registry.encrypted_repository(name) }
     }
 
     /// The decrypted repository that a request names, if any.
     #[must_use]
     pub fn decrypted(self, context: &RequestContext) -> Option<Decrypted<'a>> {
-        let (repository, rule) =
-            self.registry.decryption_rule(&context.repository).filter(|_| !self.is_for_member())?;
+        if self.is_for_member() {
+            return None;
+        }
+        let (repository, rule) = self.registry.decryption_rule(&context.repository)?;
         let context = RequestContext { repository, namespace: None, ..context.clone() };
         Some(Decrypted { gate: self, registry: self.registry, context, keys: rule.keys.clone() })
     }
@@ -231,9 +233,12 @@ impl Decrypted<'_> {
         wanted: Wanted,
         rejected: &mut Rejected,
     ) -> Result<Option<Found>, Error> {
-        let (repository, clock) = (&self.context.repository, &self.registry.local.runtime.clock);
-        let (began, mut failure) = (clock.monotonic(), None);
-        let (mut last_tag, mut last_manifest) = (None::<String>, None);
+        let repository = &self.context.repository;
+        let clock = &self.registry.local.runtime.clock;
+        let began = clock.monotonic();
+        let mut failure = None;
+        let mut last_tag = None::<String>;
+        let mut last_manifest = None;
         loop {
             // A tag that another member set can point to a manifest that is not here yet.
             let page: Vec<Digest> = {
@@ -344,7 +349,8 @@ impl Decrypted<'_> {
                 self.registry.fetcher.read_blob(&self.context, &config.digest, CONFIG_BYTES_MAX).await?;
             ids = diff_ids(&bytes.unwrap_or_default());
         }
-        let (mut blobs, mut layers) = (BTreeMap::from([(config.digest.clone(), None)]), Vec::new());
+        let mut blobs = BTreeMap::from([(config.digest.clone(), None)]);
+        let mut layers = Vec::new();
         for descriptor in &image.children {
             let Some(encrypted) = EncryptedLayer::parse(descriptor)? else {
                 blobs.insert(descriptor.digest.clone(), None);
@@ -380,7 +386,8 @@ impl Decrypted<'_> {
             return known;
         }
         let content = self.registry.fetcher.open_blob(&self.context, layer.encrypted_digest()).await?;
-        let (runtime, cache) = (self.registry.local.runtime.clone(), self.registry.shared.decryption.clone());
+        let runtime = self.registry.local.runtime.clone();
+        let cache = self.registry.shared.decryption.clone();
         let layer = layer.clone();
         let verifying = self.cache().verifying.join(id.clone(), || {
             Box::pin(async move {

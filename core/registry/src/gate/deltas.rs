@@ -24,7 +24,8 @@ impl<'a> Gate<'a> {
     ) -> BoxFuture<'a, Result<DeltaAnswer<Bytes>, Error>> {
         Box::pin(async move {
             self.admit_blob(context, digest).await?;
-            let (repository, bases) = (context.repository.clone(), self.readable(context, bases).await?);
+            let repository = context.repository.clone();
+            let bases = self.readable(context, bases).await?;
             self.registry
                 .deltas()
                 .answer(&DeltaRequest { repository, digest: digest.clone(), bases, offset })
@@ -54,7 +55,8 @@ impl<'a> Gate<'a> {
         mut bytes: &'a [u8],
     ) -> BoxFuture<'a, Result<u64, Error>> {
         Box::pin(async move {
-            let (deltas, repository) = (self.registry.deltas(), &context.repository);
+            let deltas = self.registry.deltas();
+            let repository = &context.repository;
             let invalid = |why: &str| Error::BlobUploadInvalid(format!("{why}: upload the layer itself"));
             let mut windows = Vec::new();
             while !bytes.is_empty() && windows.len() < DELTA_WINDOWS_MAX {
@@ -63,7 +65,8 @@ impl<'a> Gate<'a> {
             }
             let follows =
                 |pair: &[Window]| pair[0].target.end == pair[1].target.start && pair[0].base == pair[1].base;
-            let first = windows.first().filter(|_| bytes.is_empty() && windows.windows(2).all(follows));
+            let first =
+                if bytes.is_empty() && windows.windows(2).all(follows) { windows.first() } else { None };
             let first = first.ok_or_else(|| {
                 invalid(&format!("a delta needs 1 to {DELTA_WINDOWS_MAX} windows in a row"))
             })?;
@@ -77,8 +80,8 @@ impl<'a> Gate<'a> {
             let mut known = (at - first.target.start) as usize;
             let mut writer =
                 self.registry.upkeep.uploads.append(self.caller, repository, upload, Some(at)).await?;
-            let (received, mut rebuilt) =
-                (windows.iter().map(|window| window.to_bytes().len() as u64).sum(), 0);
+            let received = windows.iter().map(|window| window.to_bytes().len() as u64).sum();
+            let mut rebuilt = 0;
             for window in windows {
                 let bytes =
                     deltas.apply_window(&base, window).await?.map_err(|error| invalid(&error.to_string()))?;

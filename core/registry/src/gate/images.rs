@@ -59,7 +59,8 @@ impl<'a> Gate<'a> {
             let config = parsed.config.filter(is_image_config).ok_or_else(no_image)?;
             let config =
                 self.blob_bytes(context, &config.digest, CONFIG_BYTES_MAX).await?.unwrap_or_default();
-            let (layers, diff_ids) = (parsed.children, encryption::diff_ids(&config));
+            let layers = parsed.children;
+            let diff_ids = encryption::diff_ids(&config);
             if layers.len() != diff_ids.len() {
                 return Err(Error::ManifestInvalid(
                     "the configuration of the image does not list its layers".to_owned(),

@@ -181,7 +181,8 @@ impl<'a> Gate<'a> {
                 if self.registry.local.view()?.blob(&upstream.repository, &digest)?.is_none() {
                     self.registry.fetcher.copy(&upstream, &digest).await?;
                 }
-                let (from, repository) = (upstream.repository.clone(), context.repository.clone());
+                let from = upstream.repository.clone();
+                let repository = context.repository.clone();
                 self.registry.local.submit(Command::MountBlob { from, repository, digest }).await??;
             }
             Ok(())

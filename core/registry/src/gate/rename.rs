@@ -80,7 +80,8 @@ impl<'a> Gate<'a> {
                 return Err(Error::Denied(format!("{name} is reserved for a volume or a bucket")));
             }
         }
-        let (tags, existing) = (tags_of(registry, from).await?, tags_of(registry, to).await?);
+        let tags = tags_of(registry, from).await?;
+        let existing = tags_of(registry, to).await?;
         registry.contents().gather_manifests(from).await?;
         let usage = registry.local.view()?.usage(from)?;
         if usage.manifests == 0 && tags.is_empty() {
@@ -108,9 +109,11 @@ impl<'a> Gate<'a> {
         tags: &Tags,
         copied: &Tags,
     ) -> Result<(), Error> {
-        let (registry, local) = (self.registry, &self.registry.local);
+        let registry = self.registry;
+        let local = &self.registry.local;
         registry.contents().gather_manifests(&from.repository).await?;
-        let (view, mut images) = (local.view()?, Vec::new());
+        let view = local.view()?;
+        let mut images = Vec::new();
         for digest in scan(|after, limit| view.manifests(&from.repository, after, limit)) {
             let digest = digest?;
             let lifetime = registry.replicas.lifetime(&view, &from.repository, &digest)?;
@@ -146,7 +149,8 @@ async fn tags_of(registry: &Registry, repository: &RepositoryName) -> Result<Tag
         let why = format!("a member that does not answer may have newer tags of {repository}: try again");
         return Err(Error::Unavailable(why));
     }
-    let (view, mut tags) = (registry.local.view()?, Tags::new());
+    let view = registry.local.view()?;
+    let mut tags = Tags::new();
     let page = |after: Option<&(Tag, Digest)>, limit| {
         view.tags(repository, after.map(|(tag, _)| tag.as_str()), limit)
     };

@@ -69,7 +69,8 @@ impl TagConflict {
 
 /// The conflicts whose keys begin with `prefix`, and that were noted after a time.
 fn conflicts(view: &View, prefix: &str, after_ms: u64) -> Result<Vec<TagConflict>, Error> {
-    let (mut found, mut after) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut after = None;
     loop {
         let mut page = view.accounts(prefix, after.as_deref(), PAGE)?;
         let read = page.iter().filter_map(|(_, text)| decode::<TagConflict>(text));
@@ -84,10 +85,12 @@ fn conflicts(view: &View, prefix: &str, after_ms: u64) -> Result<Vec<TagConflict
 impl Replicas {
     /// The recent conflicts of immutable tags, the latest first. Deleting the rejected images ends a conflict.
     pub fn tag_conflicts(&self) -> Result<Vec<TagConflict>, Error> {
-        let (view, mut open) = (self.local.view()?, Vec::new());
+        let view = self.local.view()?;
+        let mut open = Vec::new();
         let after_ms = self.local.runtime.clock.unix_ms().saturating_sub(REPORTED_FOR_MS);
         for mut conflict in conflicts(&view, PREFIX, after_ms)? {
-            let (was_deletion, repository) = (conflict.rejected.is_empty(), &conflict.repository);
+            let was_deletion = conflict.rejected.is_empty();
+            let repository = &conflict.repository;
             conflict.rejected.retain(|image| {
                 let change = view.change(repository, &Reference::Digest(image.clone()));
                 !change.is_ok_and(|change| change.is_some_and(|change| change.target.is_none()))

@@ -151,7 +151,8 @@ mod tests {
         };
         let attests = from.rule_since_ms.is_some() && !from.is_cache;
         let attestation = attests.then_some(Attestation { pushed_ms, rejected: None });
-        let (own, taken) = (NodeId([to.id; 32]), Held { target, stamp, pushed_ms: stamp.time_ms });
+        let own = NodeId([to.id; 32]);
+        let taken = Held { target, stamp, pushed_ms: stamp.time_ms };
         let decision = match to.rule_since_ms {
             Some(rule_since_ms) => {
                 let situation = Situation { own, is_cache: to.is_cache, rule_since_ms };

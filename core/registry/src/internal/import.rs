@@ -22,7 +22,8 @@ impl InternalRegistry {
         pushed_ms: u64,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let (local, Manifest { digest, media_type, bytes }) = (&self.local, manifest);
+            let local = &self.local;
+            let Manifest { digest, media_type, bytes } = manifest;
             local.writable()?;
             let (tags, only_if): (Vec<Tag>, Vec<TagCondition>) = tag.into_iter().unzip();
             let names = tags.iter().cloned().map(Reference::Tag).collect();

@@ -35,8 +35,9 @@ impl JoinPreparation<'_> {
     pub fn run(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.registry.set_member(None).await?;
-            let (runtime, registry, is_return) =
-                (&self.registry.local.runtime, self.registry.clone(), self.is_return);
+            let runtime = &self.registry.local.runtime;
+            let registry = self.registry.clone();
+            let is_return = self.is_return;
             let names = runtime.blocking("stamps of the tags", move || plan(&registry, is_return)).await??;
             self.registry.restamp(names).await
         })
@@ -44,7 +45,8 @@ impl JoinPreparation<'_> {
 }
 
 fn plan(registry: &InternalRegistry, is_return: bool) -> Result<Vec<Restamp>, Error> {
-    let (view, now_ms) = (&registry.local.view()?, registry.local.runtime.clock.unix_ms());
+    let view = &registry.local.view()?;
+    let now_ms = registry.local.runtime.clock.unix_ms();
     let mut changes = BTreeMap::<_, BTreeMap<_, _>>::new();
     for change in view.find_changes(|_, _| true)? {
         changes.entry(change.repository.clone()).or_default().insert(change.name.clone(), change);
@@ -90,7 +92,8 @@ impl Plan<'_> {
     }
 
     fn date_tags(&mut self) -> Result<(), LedgerError> {
-        let (view, repository) = (self.view, self.repository);
+        let view = self.view;
+        let repository = self.repository;
         for (since_ms, tag) in view.tag_times(repository)? {
             let Some(image) = view.tag(repository, &tag)? else { continue };
             let name = Reference::Tag(tag);

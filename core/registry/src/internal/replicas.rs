@@ -92,8 +92,8 @@ impl InternalRegistry {
                 view.change(repository, &Reference::Tag(tag.clone()))?.filter(|known| known.target.is_none());
             let unused = view.unused_since(ReferenceKind::Manifest, repository, image)?;
             drop(view);
-            if let Some(deletion) =
-                deletion.filter(|_| unused.is_some_and(|one| one.cause == UnusedCause::Pushed))
+            if let Some(deletion) = deletion
+                && unused.is_some_and(|one| one.cause == UnusedCause::Pushed)
             {
                 // The change that this node has missed. It loses against the deletion.
                 let stamp = Stamp { time_ms: 0, ..deletion.stamp };
@@ -155,7 +155,8 @@ impl InternalRegistry {
         digest: &'a Digest,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let (repository, name) = (&context.repository, Reference::Digest(digest.clone()));
+            let repository = &context.repository;
+            let name = Reference::Digest(digest.clone());
             if self.local.view()?.referenced_by(repository, digest)?.is_none() {
                 return Err(Error::BlobUnknown);
             }

@@ -34,7 +34,8 @@ impl Withdrawal<'_> {
     /// would replace the real image of that name. It can be repeated after an interruption.
     pub fn run(&self) -> BoxFuture<'_, Result<u64, Error>> {
         Box::pin(async move {
-            let (view, mut count) = (self.registry.local.view()?, 0);
+            let view = self.registry.local.view()?;
+            let mut count = 0;
             let withdrawn = view.find_changes(self.applies_to)?.into_iter();
             let withdrawn: Names = withdrawn.map(|change| (change.repository, change.name)).collect();
             if withdrawn.is_empty() {
@@ -66,7 +67,8 @@ impl Withdrawal<'_> {
         withdrawn: &Names,
     ) -> Result<u64, Error> {
         let applies_to = |change: &NameChange| has(withdrawn, change);
-        let (mut tags, mut after) = (Vec::new(), None);
+        let mut tags = Vec::new();
+        let mut after = None;
         loop {
             let (changes, next) = view.changes(repository, after.as_ref(), usize::MAX)?;
             for change in changes.into_iter().filter(applies_to) {
@@ -110,7 +112,8 @@ impl Withdrawal<'_> {
         let count = manifests.len() as u64;
         // The platforms of an index can go only after it.
         loop {
-            let (before, mut refused) = (manifests.len(), Vec::new());
+            let before = manifests.len();
+            let mut refused = Vec::new();
             for digest in manifests {
                 let delete =
                     Command::DeleteManifest { repository: repository.clone(), digest: digest.clone() };

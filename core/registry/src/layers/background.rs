@@ -34,7 +34,8 @@ impl Indexer {
     /// Starts indexing and trimming. The mounts of the previous node must keep their directories before.
     pub fn start_indexing(&self) {
         self.layers.allow_trimming();
-        let (indexer, stopping) = (self.clone(), self.local.stopping());
+        let indexer = self.clone();
+        let stopping = self.local.stopping();
         let events = EventFollower::after(self.local.view().map_or(0, |view| view.index()));
         self.local.runtime.spawn("index layers", async move {
             let local = &*indexer.local;
@@ -54,7 +55,8 @@ impl Indexer {
         if let Err(error) = self.publish_all_soci_indexes().await {
             tracing::warn!(%error, "listing the images that need a SOCI index failed; older images get none until the next start");
         }
-        let (mut waiting, has_soci) = (VecDeque::new(), || !self.local.settings().index.soci.is_empty());
+        let mut waiting = VecDeque::new();
+        let has_soci = || !self.local.settings().index.soci.is_empty();
         while self.local.settings().index.background != Some(false) || has_soci() {
             self.local.runtime.clock.sleep(POLL).await;
             self.local.pushed.close_expired();
@@ -111,7 +113,8 @@ impl Indexer {
 
     /// Indexes the layers that are here, and leaves the others in the list. `done` has those of other images.
     async fn index_image(&self, image: &mut Waiting, done: &mut HashSet<(RepositoryName, Digest)>) {
-        let (repository, layers) = (&image.repository, std::mem::take(&mut image.layers));
+        let repository = &image.repository;
+        let layers = std::mem::take(&mut image.layers);
         let is_wanted =
             self.local.index_demand.is_met_in_background(&self.local) || self.has_soci_view(repository);
         if !is_wanted || self.reader.was_pulled_from_source(repository, &image.digest) {

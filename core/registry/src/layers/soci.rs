@@ -83,14 +83,15 @@ impl Indexer {
         }
         let context = RequestContext::by_owner(repository);
         let source = self.layer_sources.of(&context);
-        let (caller, mut ztocs) = (Caller::administrator(), Vec::new());
+        let caller = Caller::administrator();
+        let mut ztocs = Vec::new();
         let is_gzip = |layer: &&Descriptor| {
             matches!(layer.media_type.as_str(), media_type::OCI_LAYER_GZIP | media_type::DOCKER_LAYER)
         };
         for layer in layers.iter().filter(is_gzip).filter(|layer| layer.size >= LAYER_BYTES_MIN) {
             let Some(ztoc) = self.layers.ztoc(&source, &layer.digest).await? else { continue };
-            let (size, digest) =
-                (ztoc.len() as u64, self.uploads.store_blob(&caller, repository, ztoc.into()).await?);
+            let size = ztoc.len() as u64;
+            let digest = self.uploads.store_blob(&caller, repository, ztoc.into()).await?;
             let annotations = [
                 ("com.amazon.soci.image-layer-digest".to_owned(), layer.digest.to_string()),
                 ("com.amazon.soci.image-layer-mediaType".to_owned(), layer.media_type.clone()),

@@ -36,7 +36,8 @@ impl TrustPolicy {
         context: &RequestContext,
         blob: &Digest,
     ) -> Result<Option<PolicyViolation>, Error> {
-        let (repository, clock) = (&context.repository, &self.local.runtime.clock);
+        let repository = &context.repository;
+        let clock = &self.local.runtime.clock;
         let key = (repository.clone(), blob.clone());
         let mut search = Search { policy: self, rule, context, blob, reason: None, failure: None };
         if search.any_is_served(self.caches.parents.get(&key).as_slice(), Reach::Ledger).await {
@@ -90,7 +91,8 @@ impl TrustPolicy {
 impl Search<'_> {
     /// Whether any user is served: first by what the ledger has, then with the manifests and signatures of sources.
     async fn run(&mut self) -> Result<bool, Error> {
-        let (policy, repository) = (self.policy, &self.context.repository);
+        let policy = self.policy;
+        let repository = &self.context.repository;
         if self.any_is_served(&policy.parents_of(repository, self.blob)?, Reach::Ledger).await {
             return Ok(true);
         }
@@ -143,7 +145,8 @@ impl Search<'_> {
     }
 
     async fn is_served_with(&mut self, user: &Digest, reach: Reach) -> Result<bool, Error> {
-        let (policy, context) = (self.policy, self.context);
+        let policy = self.policy;
+        let context = self.context;
         let decision = policy.evaluate(self.rule, context, user, Wanted::ForBlob, reach).await?;
         let is_image = match &decision.finding {
             Finding::Violation(reason) => {
@@ -170,7 +173,8 @@ impl Search<'_> {
     }
 
     async fn is_config_of_image(&self) -> Result<bool, Error> {
-        let (policy, context) = (self.policy, self.context);
+        let policy = self.policy;
+        let context = self.context;
         if is_empty_config(self.blob) || !self.may_be_json().await {
             return Ok(false);
         }

@@ -86,7 +86,8 @@ impl TrustPolicy {
             all.extend(entries.iter().take(CANDIDATES_MAX).cloned());
             Ok(all)
         };
-        let (places, mut search) = (signature_places(Some(rule), context), Search::default());
+        let places = signature_places(Some(rule), context);
+        let mut search = Search::default();
         for image in candidates()? {
             if let Some(proof) = self.held_proof(rule, &places, &image, &mut search).await {
                 self.watch_for_withdrawal(&proof);
@@ -171,8 +172,9 @@ impl TrustPolicy {
         }
         let name =
             proof.holder.1.clone().map_or_else(|| Reference::Digest(proof.holder.0.clone()), Reference::Tag);
-        let (reader, fetcher, repository) =
-            (self.reader.clone(), self.fetcher.clone(), proof.repository.clone());
+        let reader = self.reader.clone();
+        let fetcher = self.fetcher.clone();
+        let repository = proof.repository.clone();
         self.local.runtime.spawn("signature refresh", async move {
             // The next decision sees the result in the ledger.
             if matches!(name, Reference::Tag(_)) {
@@ -196,7 +198,8 @@ impl TrustPolicy {
             for holder in holders.map_err(|error| search.failure.get_or_insert(error).clone()).ok()? {
                 match self.verify_holder(Some(rule), place, image, &holder.0).await {
                     Ok((checked, holds_until)) if checked.iter().any(Checked::is_valid) => {
-                        let (image, repository) = (image.clone(), place.repository.clone());
+                        let image = image.clone();
+                        let repository = place.repository.clone();
                         return Some(Proof { image, repository, holder, holds_until });
                     }
                     Ok((checked, _)) if search.refused.len() < SIGNATURES_MAX => {
@@ -218,10 +221,9 @@ impl TrustPolicy {
         image: &Digest,
         holder: &Digest,
     ) -> Result<Verification, Error> {
-        let (runtime, key) = (
-            &self.local.runtime,
-            (context.repository.clone(), (image.clone(), holder.clone()), rule.map_or(0, |rule| rule.id)),
-        );
+        let runtime = &self.local.runtime;
+        let key =
+            (context.repository.clone(), (image.clone(), holder.clone()), rule.map_or(0, |rule| rule.id));
         if let Some(known) =
             self.caches.verifications.get(&key).filter(|known| runtime.clock.monotonic() < known.1)
         {
@@ -231,14 +233,15 @@ impl TrustPolicy {
             Err(Error::ManifestUnknown) => return Ok((Arc::new([]), Duration::ZERO)),
             found => signatures::layers(&found?.bytes),
         };
-        let (mut checked, mut holds_until) = (Vec::new(), runtime.clock.monotonic() + VALID_FOR);
+        let mut checked = Vec::new();
+        let mut holds_until = runtime.clock.monotonic() + VALID_FOR;
         let now = (runtime.clock.unix_ms() / 1000).cast_signed();
         for layer in layers {
             checked.push(
                 match self.fetcher.read_blob(context, &layer.descriptor.digest, SIGNATURE_BYTES_MAX).await {
                     Ok(Some(content)) => {
-                        let (trust, image) =
-                            (rule.map_or_else(Trust::default, |rule| rule.trust.clone()), image.clone());
+                        let trust = rule.map_or_else(Trust::default, |rule| rule.trust.clone());
+                        let image = image.clone();
                         runtime
                             .blocking("signature check", move || trust.check(&layer, &content, &image, now))
                             .await?
@@ -252,7 +255,8 @@ impl TrustPolicy {
                 },
             );
         }
-        let (cost, verification) = (checked.len().max(1) as u64, (checked.into(), holds_until));
+        let cost = checked.len().max(1) as u64;
+        let verification = (checked.into(), holds_until);
         self.caches.verifications.insert_with_cost(key, verification.clone(), cost);
         Ok(verification)
     }
@@ -270,8 +274,12 @@ impl TrustPolicy {
 
     /// `digest`, then the manifests that reference it directly or through others, each followed by its own.
     fn with_ancestors(&self, repository: &RepositoryName, digest: &Digest) -> Result<Vec<Digest>, Error> {
-        let (mut all, mut seen, mut open) = (Vec::new(), HashSet::new(), vec![digest.clone()]);
-        while let Some(next) = open.pop().filter(|_| all.len() < PARENTS_MAX) {
+        let mut all = Vec::new();
+        let mut seen = HashSet::new();
+        let mut open = vec![digest.clone()];
+        while let Some(next) = open.pop()
+            && all.len() < PARENTS_MAX
+        {
             if seen.insert(next.clone()) {
                 open.extend(self.parents_of(repository, &next)?.into_iter().rev());
                 all.push(next);
@@ -320,9 +328,12 @@ impl TrustPolicy {
                 .map(Reference::Tag)
                 .collect(),
         };
-        let (mut parents, mut fetched, mut read) = (Vec::new(), 0, 0);
-        while let Some(reference) =
-            open.pop().filter(|_| fetched < DISCOVERED_MAX && read < 2 * CANDIDATES_MAX)
+        let mut parents = Vec::new();
+        let mut fetched = 0;
+        let mut read = 0;
+        while let Some(reference) = open.pop()
+            && fetched < DISCOVERED_MAX
+            && read < 2 * CANDIDATES_MAX
         {
             read += 1;
             let held = self.local.manifest_head(repository, &reference);

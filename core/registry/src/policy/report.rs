@@ -88,7 +88,9 @@ impl TrustPolicy {
             let repository = &context.repository;
             let rules = self.policy_rules(repository);
             let mut images = vec![digest.clone()];
-            let (mut verdict, mut reason, mut rule) = (Verdict::Unchecked, None, None);
+            let mut verdict = Verdict::Unchecked;
+            let mut reason = None;
+            let mut rule = None;
             // The report is about the first rule that is not met, or else about one with signers.
             for next in &rules {
                 let next: &PolicyRule = next;
@@ -130,7 +132,7 @@ impl TrustPolicy {
                         format: one.format,
                         signer: one.signer.clone(),
                         trusted: one.is_valid(),
-                        problem: one.problem.clone().filter(|_| has_signers),
+                        problem: if has_signers { one.problem.clone() } else { None },
                     }));
                 }
             }

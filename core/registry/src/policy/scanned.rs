@@ -41,8 +41,8 @@ impl TrustPolicy {
         context: &RequestContext,
         digest: &Digest,
     ) -> Result<Option<Arc<str>>, Error> {
-        let (key, now) =
-            ((context.repository.clone(), digest.clone(), rule_id), self.local.runtime.clock.monotonic());
+        let key = (context.repository.clone(), digest.clone(), rule_id);
+        let now = self.local.runtime.clock.monotonic();
         let index = self.local.view()?.index();
         if let Some((reason, ..)) =
             self.caches.scanned.get(&key).filter(|known| known.1 == index && now < known.2)
@@ -114,7 +114,8 @@ impl TrustPolicy {
         let worst = result.vulnerabilities.iter().flat_map(|counts| counts.keys()).max();
         let lowest = policy.refuse_severity.filter(|lowest| worst >= Some(lowest));
         let Some((lowest, table)) = lowest.zip(result.table.clone()) else { return Ok(None) };
-        let (key, clock) = ((repository.clone(), table, rule_id), &self.local.runtime.clock);
+        let key = (repository.clone(), table, rule_id);
+        let clock = &self.local.runtime.clock;
         if let Some((reason, _)) = self.caches.tables.get(&key).filter(|known| clock.monotonic() < known.1) {
             return Ok(reason);
         }

@@ -75,7 +75,8 @@ impl Replicas {
     ) -> Result<BTreeSet<Digest>, Error> {
         let view = self.local.view()?;
         let before_ms = self.local.runtime.clock.unix_ms().saturating_sub(millis(idle));
-        let (mut idle, mut used) = (BTreeSet::new(), Vec::new());
+        let mut idle = BTreeSet::new();
+        let mut used = Vec::new();
         for digest in scan(|after, limit| view.manifests(repository, after, limit)) {
             let digest = digest?;
             if last_use(&view, &self.gc.uses, repository, &digest)? <= before_ms {

@@ -63,7 +63,8 @@ impl Machine {
 
     /// All that clients and retention can learn about a repository.
     fn answers(&self, repository: &str, manifests: &[Vec<u8>]) -> Vec<String> {
-        let (view, name) = (self.registry.stored().view().unwrap(), name(repository));
+        let view = self.registry.stored().view().unwrap();
+        let name = name(repository);
         let mut answers = Vec::new();
         for (tag, digest) in view.tags(&name, None, 100).unwrap() {
             answers.push(format!("{tag} {digest} {:?}", view.tagged_since(&name, &tag, &digest).unwrap()));
@@ -88,7 +89,8 @@ impl Machine {
         let mut images = vec![self.push_layers("app", Some("a"), &[b"base"])];
         let mut others = Vec::new();
         for number in 0..8 {
-            let (reference, earlier) = (Some(*random.pick(&TAGS)), random.pick(&images).clone());
+            let reference = Some(*random.pick(&TAGS));
+            let earlier = random.pick(&images).clone();
             let reference = if random.one_in(4) { None } else { reference };
             match random.below(5) {
                 0 => {
@@ -114,7 +116,8 @@ impl Machine {
 #[test]
 fn any_deletion_and_its_undo_give_the_same_answers() {
     for seed in 0..200 {
-        let (machine, mut random) = (Machine::memory(Settings::default()), Random::new(seed));
+        let machine = Machine::memory(Settings::default());
+        let mut random = Random::new(seed);
         let manifests = machine.push_at_random(&mut random);
         let before = (machine.answers("app", &manifests), machine.histories());
         match random.below(4) {
@@ -152,7 +155,8 @@ fn a_rename_keeps_all_answers_and_can_be_undone() {
                 _ => line,
             }))
         };
-        let (before, nothing) = (answers("app"), answers("new"));
+        let before = answers("app");
+        let nothing = answers("new");
         for (from, to) in [("app", "new"), ("new", "app")] {
             let renamed = machine.run(machine.registry.owner_gate().rename(&context(from), &context(to)));
             assert_eq!(renamed.unwrap().in_bin, Vec::<Tag>::new(), "seed {seed}");
@@ -240,7 +244,8 @@ fn deleted_images_make_room_in_a_quota_and_need_room_to_return() {
     let quotas =
         vec![Quota { repositories: vec![Pattern::parse("app").unwrap()], bytes: 15_000, each: false }];
     let machine = Machine::memory(Settings::from(StorageSettings { quotas, ..Default::default() }));
-    let (first, second) = ([1; 10_000], [2; 10_000]);
+    let first = [1; 10_000];
+    let second = [2; 10_000];
     machine.push_layers("app", Some("a"), &[&first]);
     machine.remove("a");
     machine.push_layers("app", Some("b"), &[&second]);
@@ -255,7 +260,8 @@ fn deleted_images_make_room_in_a_quota_and_need_room_to_return() {
 fn the_bin_gives_way_to_a_push_that_the_disk_has_no_room_for() {
     for deletes_repository in [false, true] {
         let machine = Machine::durable(Simulation::new(3), Settings::default());
-        let (first, second) = (vec![1; 4 << 20], vec![2; 4 << 20]);
+        let first = vec![1; 4 << 20];
+        let second = vec![2; 4 << 20];
         machine.push_layers("app", Some("a"), &[&first]);
         if deletes_repository {
             machine.remove_repository()

@@ -89,7 +89,8 @@ impl Client {
 
     async fn step(&mut self) {
         let spread = if self.crowded { 1 } else { 2 };
-        let (repository, tag) = (self.random.below(spread), self.random.below(spread));
+        let repository = self.random.below(spread);
+        let tag = self.random.below(spread);
         let number = self.random.below(MANIFESTS);
         let blob = self.random.below(BLOBS.len());
         let called = self.history.now();

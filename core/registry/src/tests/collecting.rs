@@ -145,7 +145,8 @@ fn blobs_of_an_unfinished_push_are_removed() {
 #[test]
 fn manifests_of_an_index_and_referrers_are_kept() {
     on_both(|machine| {
-        let (amd64, arm64) = (image(&[b"amd64"], json!({})), image(&[b"arm64"], json!({})));
+        let amd64 = image(&[b"amd64"], json!({}));
+        let arm64 = image(&[b"arm64"], json!({}));
         for layer in [&b"{}"[..], b"amd64", b"arm64"] {
             machine.push_blob("a", layer);
         }
@@ -271,7 +272,8 @@ fn a_push_never_loses_blobs_that_it_did_not_send() {
         let machine = Machine::slow(seed, Settings::default());
         let old = machine.push_image("a", "v1", b"layer");
         machine.delete_manifest("a", &old);
-        let (registry, digest) = (&machine.registry, Digest::sha256(b"layer"));
+        let registry = &machine.registry;
+        let digest = Digest::sha256(b"layer");
         let push = async {
             let here = match registry.collector().want(&name("a"), &digest) {
                 Ok(()) => registry.resolver().blob_size(&context("a"), &digest).await.is_ok(),
@@ -300,7 +302,8 @@ fn content_in_use_exists_while_the_collector_checks_it() {
         let machine = Machine::slow(seed, Settings::default());
         machine.push_image("a", "v1", b"layer");
         machine.simulation.run_for(Duration::from_secs(601));
-        let (registry, digest) = (&machine.registry, Digest::sha256(b"layer"));
+        let registry = &machine.registry;
+        let digest = Digest::sha256(b"layer");
         let clock = machine.simulation.runtime().clock.clone();
         let ask = async {
             clock.sleep(Duration::from_micros(100 * seed)).await;
@@ -329,7 +332,8 @@ fn runs_without_any_time_complete_a_collection_by_their_cursor() {
     }
     let image = machine.push_image("z", "v1", b"layer");
     machine.delete_manifest("z", &image);
-    let (mut cursor, mut runs) = (Cursor::default(), 0);
+    let mut cursor = Cursor::default();
+    let mut runs = 0;
     loop {
         let (done, next) = machine
             .run(machine.registry.collector().collect_from(cursor, Wait::None, Duration::ZERO))

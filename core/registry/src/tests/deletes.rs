@@ -26,7 +26,8 @@ fn deleting_a_tag_keeps_its_manifest() {
 #[test]
 fn deleting_a_manifest_deletes_its_tags_in_that_repository() {
     on_both(|machine| {
-        let (bytes, other) = (image_of("x"), image_of("y"));
+        let bytes = image_of("x");
+        let other = image_of("y");
         let digest = machine.put("a", "v1", &bytes).unwrap().digest;
         for (repository, reference, bytes) in
             [("a", "v2", &bytes), ("a", "kept", &other), ("b", "v1", &bytes)]

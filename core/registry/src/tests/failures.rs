@@ -10,7 +10,9 @@ use crate::*;
 
 /// The outcome of every operation that changes something.
 fn changes(machine: &Machine) -> Vec<Result<(), Error>> {
-    let (caller, repository, registry) = (Caller::anonymous(), name("a"), &machine.registry);
+    let caller = Caller::anonymous();
+    let repository = name("a");
+    let registry = &machine.registry;
     let digest = Digest::sha256(b"x");
     let id: UploadId = "0123456789abcdef0123456789abcdef".parse().unwrap();
     let request = PutRequest {

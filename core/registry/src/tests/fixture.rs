@@ -207,7 +207,8 @@ impl Machine {
         ));
         let manifest = self.run(self.registry.manifest(&context(repository), &reference));
         assert_eq!(head.is_ok(), manifest.is_ok(), "HEAD and GET agree");
-        let (head, manifest) = (head?, manifest?);
+        let head = head?;
+        let manifest = manifest?;
         assert_eq!((head.digest, head.media_type), (manifest.digest, manifest.media_type));
         assert_eq!(head.size, manifest.bytes.len() as u64);
         Ok(manifest.bytes)
@@ -290,7 +291,8 @@ pub(super) async fn push_blob(
     bytes: &[u8],
     digest: &Digest,
 ) -> Result<u64, Error> {
-    let (caller, repository) = (Caller::anonymous(), name(repository));
+    let caller = Caller::anonymous();
+    let repository = name(repository);
     let hint = Some(digest.algorithm()).filter(|algorithm| *algorithm != Algorithm::Sha256);
     let upload = registry.uploads().begin_upload(&caller, &repository, hint).await?;
     let mut writer = registry.uploads().append(&caller, &repository, &upload.id, None).await?;

@@ -69,7 +69,8 @@ fn a_page_is_limited_and_tells_whether_more_items_exist() {
 }
 
 fn catalog(machine: &Machine, caller: &Caller, n: usize) -> Vec<String> {
-    let (mut names, mut last) = (Vec::new(), None);
+    let mut names = Vec::new();
+    let mut last = None;
     loop {
         let page = machine
             .run(machine.registry.stored().search_with(
@@ -164,9 +165,11 @@ fn a_catalog_page_that_ends_early_skips_no_name() {
         machine.put(repository, "v1", &image_of("x")).unwrap();
     }
     for looked_at_max in 1..8 {
-        let (mut names, mut last) = (Vec::new(), None);
+        let mut names = Vec::new();
+        let mut last = None;
         loop {
-            let (caller, terms) = (Caller::anonymous(), SearchTerms::default());
+            let caller = Caller::anonymous();
+            let terms = SearchTerms::default();
             let page =
                 machine.registry.stored().catalog_page(&caller, &terms, 2, last.as_deref(), looked_at_max);
             let page = page.unwrap();
@@ -194,7 +197,8 @@ fn referrer(subject: &Digest, artifact_type: Option<&str>, annotation: &str) -> 
 
 fn referrers(machine: &Machine, subject: &Digest, artifact_type: Option<&str>) -> Vec<Descriptor> {
     let artifact_types: Vec<String> = artifact_type.into_iter().map(str::to_owned).collect();
-    let (mut all, mut after) = (Vec::new(), None);
+    let mut all = Vec::new();
+    let mut after = None;
     loop {
         let page = machine
             .registry

@@ -125,8 +125,10 @@ fn several_tags_are_set_at_once() {
 #[test]
 fn a_put_is_rejected_if_its_condition_on_the_tag_fails() {
     on_both(|machine| {
-        let (one, two) = (image_of("1"), image_of("2"));
-        let (first, second) = (Digest::sha256(&one), Digest::sha256(&two));
+        let one = image_of("1");
+        let two = image_of("2");
+        let first = Digest::sha256(&one);
+        let second = Digest::sha256(&two);
         let check = |bytes: &[u8], condition: TagCondition, happens: bool| {
             let done = machine.put_if("a", "v1", bytes, Some(condition.clone()));
             assert_eq!(done.is_ok(), happens, "{condition:?}");
@@ -149,7 +151,9 @@ fn a_put_is_rejected_if_its_condition_on_the_tag_fails() {
 #[test]
 fn a_condition_applies_to_all_tags_of_a_put() {
     let machine = Machine::memory(Settings::default());
-    let (one, two, three) = (image_of("1"), image_of("2"), image_of("3"));
+    let one = image_of("1");
+    let two = image_of("2");
+    let three = image_of("3");
     let first = machine.put("a", "v1", &one).unwrap().digest;
     let second = machine.put("a", "v2", &two).unwrap().digest;
     let put = |tags: &[&str], condition: TagCondition| {
@@ -217,7 +221,8 @@ fn a_concurrent_delete_never_makes_a_copy_incomplete() {
 
 #[test]
 fn a_push_is_refused_if_a_blob_that_it_skipped_has_gone() {
-    let (machine, repository) = (Machine::memory(Settings::default()), name("a"));
+    let machine = Machine::memory(Settings::default());
+    let repository = name("a");
     let config = machine.push_blob("a", b"{}");
     machine.registry.collector().want(&repository, &config).unwrap();
     machine.run(machine.registry.deleter().delete_blob(&repository, &config)).unwrap();
@@ -313,7 +318,8 @@ fn a_tag_can_only_point_to_a_manifest_of_its_repository() {
 }
 
 fn immutable() -> Settings {
-    let (repositories, tags) = (Pattern::parse("a").unwrap(), Pattern::parse("v*").unwrap());
+    let repositories = Pattern::parse("a").unwrap();
+    let tags = Pattern::parse("v*").unwrap();
     Settings::from(StorageSettings {
         immutable_tags: vec![ImmutableTags { repositories, tags }],
         ..Default::default()
@@ -323,7 +329,8 @@ fn immutable() -> Settings {
 #[test]
 fn immutable_tags_are_set_once() {
     let machine = Machine::memory(immutable());
-    let (one, two) = (image_of("1"), image_of("2"));
+    let one = image_of("1");
+    let two = image_of("2");
     let first = machine.put("a", "v1", &one).unwrap().digest;
     machine.put("a", "v1", &one).expect("setting the same digest is not a change");
     assert_eq!(machine.put("a", "v1", &two), Err(Error::TagImmutable));
@@ -362,7 +369,8 @@ fn an_immutable_tag_keeps_the_platforms_of_its_index() {
     let delete = |bytes: &[u8]| {
         machine.run(machine.registry.deleter().delete_manifest(&name("a"), &Digest::sha256(bytes)))
     };
-    let (released, free) = (image_of("1"), image_of("2"));
+    let released = image_of("1");
+    let free = image_of("2");
     let inner = put_index("inner", OCI_MANIFEST, &released);
     put_index("v1", OCI_INDEX, &inner);
     put_index("latest", OCI_MANIFEST, &free);

@@ -53,7 +53,8 @@ fn every_kind_of_use_survives_a_power_cut() {
         machine.put("a", "index", &index(&[&platform])).unwrap();
         let machine =
             machine.power_cycle(seed, Settings::from(StorageSettings { read_only, ..by_use().storage }));
-        let (members, caller) = (machine.registry.for_members(Vec::new()), crate::Caller::anonymous());
+        let members = machine.registry.for_members(Vec::new());
+        let caller = crate::Caller::anonymous();
         let shared = context("a").repository;
         for (gate, wanted) in
             [(members.gate(&caller, &shared), "replicated"), (machine.registry.gate(&caller), "get")]
@@ -153,7 +154,8 @@ fn only_what_had_expired_at_the_last_report_of_an_absent_member_is_removed() {
     let member = Arc::new(Unreachable::default());
     machine.registry.retention().share_uses_with(&[member.clone() as Arc<dyn UsePeers>]);
     let put = |text| machine.put("a", "v", &image_of(text)).unwrap().digest;
-    let (early, late) = (put("1"), put("2"));
+    let early = put("1");
+    let late = put("2");
     machine.simulation.run_for(2 * DAY);
     put("3");
     member.reported_ms.store(machine.registry.local.runtime.clock.unix_ms(), Ordering::Relaxed);
@@ -230,7 +232,8 @@ fn signature_tags_stay_and_go_with_their_image() {
 fn objects_are_immutable_only_by_rules_that_name_buckets() {
     let version = format!("version.{}.1", Digest::sha256(b"key").hex());
     for (pattern, expected) in [("**", Ok(())), ("s3/*", Err(Error::TagImmutable))] {
-        let (repositories, tags) = (Pattern::parse(pattern).unwrap(), Pattern::parse_tags("v*").unwrap());
+        let repositories = Pattern::parse(pattern).unwrap();
+        let tags = Pattern::parse_tags("v*").unwrap();
         let immutable_tags = vec![ImmutableTags { repositories, tags }];
         let machine =
             Machine::memory(Settings::from(StorageSettings { immutable_tags, ..Default::default() }));
@@ -305,14 +308,17 @@ fn pushing_the_same_image_again_renews_its_tag() {
 
 #[test]
 fn a_push_that_races_with_retention_keeps_its_tag() {
-    let (keep, repository) = (Keep { pushed_within: Some(DAY), ..Keep::default() }, name("a"));
-    let (image, reference) = (image_of("nightly"), tag("nightly"));
+    let keep = Keep { pushed_within: Some(DAY), ..Keep::default() };
+    let repository = name("a");
+    let image = image_of("nightly");
+    let reference = tag("nightly");
     let digest = Digest::sha256(&image);
     for seed in 0..20 {
         let machine = Machine::durable(Simulation::new(seed), Settings::default());
         machine.put("a", "nightly", &image).unwrap();
         machine.simulation.run_for(2 * DAY);
-        let (clock, registry) = (machine.simulation.runtime().clock, &machine.registry);
+        let clock = machine.simulation.runtime().clock;
+        let registry = &machine.registry;
         let pushing = async {
             clock.sleep(Duration::from_micros(100 * seed)).await;
             registry.pusher().set_tag(&repository, &reference, &digest).await.map(drop)

@@ -14,9 +14,11 @@ use crate::scan_writer::NewResult;
 
 #[test]
 fn results_that_were_sealed_before_a_replacement_of_the_keys_do_not_count() {
-    let (machine, manifest) = (Machine::memory(Settings::default()), image(&[b"layer"], json!({})));
+    let machine = Machine::memory(Settings::default());
+    let manifest = image(&[b"layer"], json!({}));
     machine.put("app", "1", &manifest).unwrap();
-    let (registry, repository) = (&machine.registry, name("app"));
+    let registry = &machine.registry;
+    let repository = name("app");
     let subject = Descriptor::new(OCI_MANIFEST, Digest::sha256(&manifest), manifest.len() as u64);
     let scan = || {
         let result = NewResult {

@@ -208,7 +208,8 @@ fn the_forecast_contains_all_manifests() {
 }
 
 fn damage(machine: &Machine, digest: &Digest) {
-    let (disk, path) = (machine.simulation.disk(), blob_file(digest));
+    let disk = machine.simulation.disk();
+    let path = blob_file(digest);
     disk.damage(&path, 3).unwrap();
     assert!(disk.open(&path, OpenMode::Read).is_ok());
 }

@@ -88,7 +88,8 @@ fn an_upload_is_only_visible_to_its_user_and_repository() {
         actions: Action::ALL.to_vec(),
     };
     let caller = |user: &str| Caller::with_rules(Some(user), vec![all.clone()]);
-    let (alice, bob) = (caller("alice"), caller("bob"));
+    let alice = caller("alice");
+    let bob = caller("bob");
     let upload = machine.begin(&alice, "a", b"x");
     let digest = Digest::sha256(b"x");
     for (caller, repository) in [(&bob, "a"), (&alice, "b"), (&anyone(), "a")] {
@@ -150,8 +151,11 @@ fn two_uploads_of_one_digest_finish_concurrently() {
         let machine = Machine::durable(Simulation::new(seed), Settings::default());
         let bytes = vec![7; 200_000];
         let digest = Digest::sha256(&bytes);
-        let (first, second) = (machine.begin(&anyone(), "a", &bytes), machine.begin(&anyone(), "b", &bytes));
-        let (caller, (a, b)) = (anyone(), (name("a"), name("b")));
+        let first = machine.begin(&anyone(), "a", &bytes);
+        let second = machine.begin(&anyone(), "b", &bytes);
+        let caller = anyone();
+        let a = name("a");
+        let b = name("b");
         let both = join(
             machine.registry.uploads().finish(&caller, &a, &first.id, &digest),
             machine.registry.uploads().finish(&caller, &b, &second.id, &digest),

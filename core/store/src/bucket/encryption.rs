@@ -126,8 +126,8 @@ mod tests {
     #[test]
     fn only_the_whole_unchanged_snapshot_is_decrypted_and_only_with_its_key() {
         let simulation = Simulation::new(1);
-        let (runtime, [key, other]) =
-            (simulation.runtime(), ["a", "b"].map(|letter| MetadataKey::new(letter.repeat(32)).unwrap()));
+        let runtime = simulation.runtime();
+        let [key, other] = ["a", "b"].map(|letter| MetadataKey::new(letter.repeat(32)).unwrap());
         let decrypt = |key: &MetadataKey, bytes: &[u8]| {
             let (salt, sealed) = bytes.split_at(SALT_BYTES as usize);
             key.cipher(salt, bytes.len() as u64).decrypt(SALT_BYTES, sealed)
@@ -135,8 +135,8 @@ mod tests {
         for size in [CHUNK_BYTES + 1, 2 * CHUNK_BYTES] {
             let plain = Bytes::from(vec![7; size as usize]);
             let encrypted = simulation.block_on(async {
-                let (store, digest) =
-                    (MemoryStore::new(runtime.clone(), crate::Settings::default()), Digest::sha256(&plain));
+                let store = MemoryStore::new(runtime.clone(), crate::Settings::default());
+                let digest = Digest::sha256(&plain);
                 store.store(&digest, plain.clone()).await.unwrap();
                 let blob = key.encrypt(&*runtime.entropy, store.open(&digest).await.unwrap().unwrap());
                 // The parts of an upload do not end with chunks.

@@ -32,7 +32,8 @@ pub(super) async fn list_folder(
     first: u8,
 ) -> Result<Folder, StoreError> {
     let folder = Path::from(format!("{prefix}/blobs/sha256/{first:02x}"));
-    let (mut listed, mut found) = (bucket.list(Some(&folder)), Folder::new());
+    let mut listed = bucket.list(Some(&folder));
+    let mut found = Folder::new();
     while let Some(object) = listed.try_next().await.map_err(failed)? {
         let plain = Digest::parse(&format!("sha256:{}", object.location.filename().unwrap_or_default()));
         let (digest, generation) = match (plain, parse_name(&object.location)) {
@@ -72,7 +73,8 @@ impl Inventory {
         let mut prefixes = Vec::new();
         for settings in buckets {
             let connector = Connector::new(settings)?;
-            let (probe, bucket) = (connector.connect(RETRIED_AT_START)?, connector.connect(RETRIED_MAX)?);
+            let probe = connector.connect(RETRIED_AT_START)?;
+            let bucket = connector.connect(RETRIED_MAX)?;
             let shared = settings.shared_prefix.iter().map(|path| (path, true));
             for (path, is_shared) in shared.chain([(&settings.prefix, false)]) {
                 let path = Path::from(path.as_str());
@@ -123,7 +125,7 @@ impl Inventory {
         digest: &Digest,
         generation: Option<u64>,
     ) -> Result<Option<u64>, StoreError> {
-        let first = digest.bytes().next().filter(|_| digest.algorithm() == Algorithm::Sha256);
+        let first = if digest.algorithm() == Algorithm::Sha256 { digest.bytes().next() } else { None };
         let Some(first) = first else { return Ok(None) };
         if self.listed != Some(first) {
             (self.listed, self.folder) = (None, Folder::new());

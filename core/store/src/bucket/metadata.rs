@@ -56,7 +56,9 @@ impl Saved {
     fn parse(place: Path, size: u64) -> Option<Self> {
         let name = place.filename()?.trim_end_matches(ENCRYPTED).strip_suffix(SUFFIX)?.to_owned();
         let [number, time_ms, writer, index] = name.split('-').collect::<Vec<_>>()[..] else { return None };
-        let (number, time_ms, index) = (number.parse().ok()?, time_ms.parse().ok()?, index.parse().ok()?);
+        let number = number.parse().ok()?;
+        let time_ms = time_ms.parse().ok()?;
+        let index = index.parse().ok()?;
         Some(Self { number, index, time_ms, writer: writer.to_owned(), size, place })
     }
 
@@ -77,7 +79,8 @@ pub(super) async fn list(bucket: &dyn ObjectStore, prefix: &Path) -> Result<Vec<
 
 /// Those of `saved` that are no longer kept.
 fn expired(saved: Vec<Saved>) -> Vec<Saved> {
-    let (mut days, mut expired) = (BTreeSet::new(), Vec::new());
+    let mut days = BTreeSet::new();
+    let mut expired = Vec::new();
     for (position, saved) in saved.into_iter().rev().enumerate() {
         let is_last_of_day = days.len() < DAYS_KEPT && days.insert(saved.time_ms / DAY_MS);
         if position >= NEWEST_KEPT && !is_last_of_day {
@@ -106,12 +109,14 @@ impl BucketStore {
             let inside = &self.inside;
             let saved = list(&*inside.bucket, &inside.prefix).await?;
             let view = ledger.view().map_err(of_ledger)?.for_job(job);
-            let (index, is_empty) = (view.index(), view.repositories(None, 1).map_err(of_ledger)?.is_empty());
+            let index = view.index();
+            let is_empty = view.repositories(None, 1).map_err(of_ledger)?.is_empty();
             // An empty node may be about to join a cluster, and must not claim the prefix.
             if self.leaving || (is_empty && saved.is_empty()) {
                 return Ok(index);
             }
-            let (writer, newest) = (self.writer().await?, saved.last().cloned());
+            let writer = self.writer().await?;
+            let newest = saved.last().cloned();
             let is_needless = match &newest {
                 Some(newest) if newest.writer == writer => newest.index >= index + u64::from(are_new),
                 // A node that was started on a new disk must not hide the snapshots of the lost one.
@@ -127,10 +132,13 @@ impl BucketStore {
                     inside.prefix
                 )));
             }
-            let (runtime, time_ms) = (&inside.runtime, inside.runtime.clock.unix_ms());
+            let runtime = &inside.runtime;
+            let time_ms = inside.runtime.clock.unix_ms();
             let room =
                 runtime.budget.allocate(Priority::Push, newest.as_ref().map_or(0, |last| last.size)).await?;
-            let (disk, scratch, rows) = (runtime.disk.clone(), scratch.to_owned(), options.rows.clone());
+            let disk = runtime.disk.clone();
+            let scratch = scratch.to_owned();
+            let rows = options.rows.clone();
             let write = move || -> Result<_, StoreError> {
                 let written = snapshot::write_edited(&disk, &scratch, time_ms, &view, &rows);
                 let file = disk.open(&snapshot::path_of(&scratch, index), OpenMode::Read);

@@ -50,7 +50,8 @@ impl Object {
             (Err(_), Some(copy)) if *copy != place => self.inside.range(copy, range.clone()).await,
             (fetched, _) => fetched,
         }?;
-        let (object, response) = (self.clone(), bytes.clone());
+        let object = self.clone();
+        let response = bytes.clone();
         let verify = move || object.verify(range.start, &response);
         Ok((bytes, self.inside.runtime.blocking("verify pieces", verify).await?))
     }

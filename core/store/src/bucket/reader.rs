@@ -81,7 +81,8 @@ impl Reader {
 
     /// Fills the window from `offset` on. Returns the first byte and the request of the span with that offset.
     fn request(&self, offset: u64) -> (u64, Fetch) {
-        let (size, piece) = (self.object.size, piece_bytes(self.object.size));
+        let size = self.object.size;
+        let piece = piece_bytes(self.object.size);
         let budget = &self.object.inside.read_ahead;
         let find = |spans: &[Span], at: u64| spans.iter().position(|span| span.range.contains(&at));
         let mut state = self.state.lock();
@@ -98,7 +99,8 @@ impl Reader {
             }
             _ => 0,
         };
-        let (first, end) = (offset - offset % piece, end.min(size).next_multiple_of(piece).min(size));
+        let first = offset - offset % piece;
+        let end = end.min(size).next_multiple_of(piece).min(size);
         let mut at = first;
         for position in 0..*window {
             if let Some(index) = find(spans, at) {

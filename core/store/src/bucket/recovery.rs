@@ -65,7 +65,8 @@ pub fn recover<'a>(
 ) -> BoxFuture<'a, Result<Recovered, StoreError>> {
     Box::pin(async move {
         let connector = Connector::new(settings)?;
-        let (probe, bucket) = (connector.connect(RETRIED_AT_START)?, connector.connect(RETRIED_MAX)?);
+        let probe = connector.connect(RETRIED_AT_START)?;
+        let bucket = connector.connect(RETRIED_MAX)?;
         let prefix = Path::from(settings.shared_prefix.as_deref().unwrap_or(&settings.prefix));
         newest_snapshot(&*probe, settings, &prefix, key, until_ms).await?;
         let running = Probe { bucket: &*bucket, prefix: &prefix };
@@ -137,7 +138,8 @@ pub fn release_unless_saved<'a>(
         if !metadata::list(&*bucket, &prefix).await.map_err(|error| settings.explain(error))?.is_empty() {
             return Ok(true);
         }
-        let (marker, blobs) = (marker_in(&prefix), Path::from(format!("{prefix}/blobs")));
+        let marker = marker_in(&prefix);
+        let blobs = Path::from(format!("{prefix}/blobs"));
         let is_owned = existing(bucket.get(&marker).await)?.is_some();
         if is_owned && bucket.list(Some(&blobs)).try_next().await.map_err(failed)?.is_none() {
             let running = Probe { bucket: &*bucket, prefix: &prefix };
@@ -160,7 +162,9 @@ async fn download(
     key: Option<&MetadataKey>,
     directory: &FilePath,
 ) -> Result<(), StoreError> {
-    let (disk, snapshots, index) = (runtime.disk.clone(), directory.join("snapshots"), saved.index);
+    let disk = runtime.disk.clone();
+    let snapshots = directory.join("snapshots");
+    let index = saved.index;
     let create = move || {
         create_dir_durable(&*disk, &snapshots)?;
         let file = disk.open(&snapshot::path_of(&snapshots, index), OpenMode::CreateNewPrivate)?;
@@ -172,8 +176,8 @@ async fn download(
         Some(key) => Some(key.cipher(&read(0..SALT_BYTES).await?, saved.size)),
         None => None,
     };
-    let (first, span) =
-        (if key.is_some() { SALT_BYTES } else { 0 }, SPAN_BYTES.next_multiple_of(SEALED_BYTES));
+    let first = if key.is_some() { SALT_BYTES } else { 0 };
+    let span = SPAN_BYTES.next_multiple_of(SEALED_BYTES);
     let wrong_key = || {
         StoreError::Io(format!(
             "`{}` was encrypted with another key than that in `storage.metadata_key_file`, or is damaged",
@@ -186,7 +190,8 @@ async fn download(
         if let Some(cipher) = &cipher {
             bytes = cipher.decrypt(at, &bytes).ok_or_else(wrong_key)?.into();
         }
-        let (file, offset) = (file.clone(), written);
+        let file = file.clone();
+        let offset = written;
         written += bytes.len() as u64;
         runtime.blocking("write a snapshot", move || write_all_at(&*file, &bytes, offset)).await??;
     }
@@ -248,12 +253,14 @@ async fn compare(
     let mut recovered = Recovered { saved_ms: saved.time_ms, ..Recovered::default() };
     let list = |first: u8| list_folder(bucket, prefix, first, is_shared).boxed();
     let mut folders = stream::iter((0..=u8::MAX).map(list).collect::<Vec<_>>()).buffered(FOLDERS_AT_ONCE);
-    let (mut first, mut folder) = (0, folders.try_next().await?.unwrap_or_default());
+    let mut first = 0;
+    let mut folder = folders.try_next().await?.unwrap_or_default();
     // The key of its swarm is lost.
     let mut corrections = vec![Command::SetMember { member: None }];
     // The blobs of later pushes. In a shared prefix, the sweep finds them.
     let unknown = |folder: Folder| {
-        folder.into_keys().filter(move |_| !is_shared).map(|digest| Command::ExpectBlob { digest })
+        let folder = if is_shared { Folder::new() } else { folder };
+        folder.into_keys().map(|digest| Command::ExpectBlob { digest })
     };
     let mut page = view.blobs(None, PAGE).map_err(of_ledger)?;
     while let Some((last, _)) = page.last().cloned() {

@@ -140,7 +140,8 @@ impl Shared {
         for _ in 0..TRIES_MAX {
             let mut random = [0; 8];
             self.inside.runtime.entropy.fill(&mut random);
-            let (size, generation) = (blob.size, u64::from_le_bytes(random));
+            let size = blob.size;
+            let generation = u64::from_le_bytes(random);
             self.change(SharedChange::Claim { digest: digest.clone(), size, generation, replaces }).await?;
             let Some(SharedBlob { generation, is_stored, .. }) = self.row(digest)? else { continue };
             let inside = self.at(generation);
@@ -182,11 +183,15 @@ impl Shared {
         if let Some(row) = self.row(digest)? {
             return Ok(vec![(digest.clone(), row)]);
         }
-        let (name, mut rows) = (self.inside.blob(digest), Vec::new());
+        let name = self.inside.blob(digest);
+        let mut rows = Vec::new();
         let mut listed = self.inside.bucket.list_with_offset(name.parent().as_ref(), &name);
         while let Some(object) = listed.try_next().await.map_err(failed)? {
             let is_its = object.location.as_ref().starts_with(name.as_ref());
-            let Some((_, generation)) = parse_name(&object.location).filter(|_| is_its) else { break };
+            let Some((_, generation)) = parse_name(&object.location) else { break };
+            if !is_its {
+                break;
+            }
             let row = SharedBlob { generation, size: object.size, is_stored: false, claimed_ms: 0 };
             rows.push((digest.clone(), row));
         }

@@ -177,7 +177,8 @@ async fn claiming(scene: &Scene, node: &str, leaving: bool) -> Result<BucketStor
 
 #[tokio::test]
 async fn a_prefix_belongs_to_one_node_until_its_blobs_have_left() {
-    let (scene, bytes) = (scene().await, content(7, 1000));
+    let scene = scene().await;
+    let bytes = content(7, 1000);
     let digest = Digest::sha256(&bytes);
     push(&*scene.store, &bytes, &digest).await.unwrap();
     check_blob(&claiming(&scene, "one", false).await.unwrap(), &digest, &bytes).await;
@@ -191,7 +192,8 @@ async fn a_prefix_belongs_to_one_node_until_its_blobs_have_left() {
 
 #[tokio::test]
 async fn a_node_stops_writing_and_deleting_when_its_copy_starts() {
-    let (scene, bytes) = (scene().await, content(8, 1000));
+    let scene = scene().await;
+    let bytes = content(8, 1000);
     let digest = Digest::sha256(&bytes);
     let original = claiming(&scene, "one", false).await.unwrap();
     let copy = claiming(&scene, "one", false).await.unwrap();
@@ -203,8 +205,10 @@ async fn a_node_stops_writing_and_deleting_when_its_copy_starts() {
 
 #[tokio::test]
 async fn read_ahead_follows_the_announced_range_and_the_budget() {
-    let (scene, bytes) = (scene().await, content(9, 9 << 20));
-    let (digest, inside) = (Digest::sha256(&bytes), &scene.store.inside);
+    let scene = scene().await;
+    let bytes = content(9, 9 << 20);
+    let digest = Digest::sha256(&bytes);
+    let inside = &scene.store.inside;
     inside.put(&inside.blob(&digest), bytes.clone()).await.unwrap();
     for (announced, spans) in [(None, 0), (Some(0..1 << 20), 1), (Some(0..9 << 20), 3)] {
         let blob = scene.store.open(&digest).await.unwrap().unwrap();

@@ -140,7 +140,8 @@ proptest! {
 fn the_list_so_far_is_the_beginning_of_the_whole_one() {
     // Its pieces are longer than those of its first half would be.
     let size = 256 * PIECE_BYTES_MIN;
-    let (mut progress, mut beginnings) = (Progress::new(None), Vec::new());
+    let mut progress = Progress::new(None);
+    let mut beginnings = Vec::new();
     for part in 0..=u8::MAX {
         progress.update(&vec![part; usize::try_from(PIECE_BYTES_MIN).unwrap()], |_| {});
         beginnings.push(progress.partial_chain(size).unwrap());

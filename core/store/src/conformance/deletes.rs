@@ -13,7 +13,8 @@ pub(super) fn cases() -> Vec<Case> {
 }
 
 async fn deleted(store: Store) {
-    let (large, small) = (content(30, 700_000), content(31, 10));
+    let large = content(30, 700_000);
+    let small = content(31, 10);
     let digests = [Digest::sha256(&large), Digest::sha256(&small)];
     push(&*store, &large, &digests[0]).await.unwrap();
     push(&*store, &small, &digests[1]).await.unwrap();

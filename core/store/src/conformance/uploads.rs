@@ -140,7 +140,8 @@ async fn borders(store: Store) {
 }
 
 async fn fences(store: Store) {
-    let (first, second) = (content(3, 2 << 20), Bytes::from_static(b"second"));
+    let first = content(3, 2 << 20);
+    let second = Bytes::from_static(b"second");
     let id = store.begin(new_upload(None)).await.unwrap();
     let mut old = store.append(&id, None).await.unwrap();
     old.write(first.clone()).await.unwrap();
@@ -206,7 +207,8 @@ async fn algorithms(store: Store) {
 
 async fn mismatch(store: Store) {
     let bytes = content(6, 5000);
-    let (wrong, computed) = (Digest::sha256(b"other"), Digest::sha256(&bytes));
+    let wrong = Digest::sha256(b"other");
+    let computed = Digest::sha256(&bytes);
     let id = store.begin(new_upload(None)).await.unwrap();
     append(&*store, &id, &bytes, 5000).await.unwrap();
     let refused = store.seal(&id, &wrong).await;

@@ -35,7 +35,8 @@ impl FilesystemStore {
     /// after a power failure the blob may be back, undamaged.
     pub async fn remove(&self, digest: &Digest) -> Result<u64, StoreError> {
         let alone = self.files.lock(digest).await;
-        let (files, digest) = (self.files.clone(), digest.clone());
+        let files = self.files.clone();
+        let digest = digest.clone();
         let job = move || {
             let _alone = alone;
             files.remove(&digest)
@@ -53,7 +54,8 @@ fn sync(context: &Context, directory: &Path) -> io::Result<()> {
 }
 
 fn list(context: &Context) -> io::Result<Vec<(Digest, Stat)>> {
-    let (disk, mut found) = (context.disk(), Vec::new());
+    let disk = context.disk();
+    let mut found = Vec::new();
     for algorithm in Algorithm::ALL {
         let shards = match disk.list(&context.layout.blobs_of(algorithm)) {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,

@@ -26,7 +26,9 @@ impl FilesystemStore {
     pub(super) async fn store_bytes(&self, digest: &Digest, bytes: Bytes) -> Result<(), StoreError> {
         let id = UploadId::random(&*self.context.runtime.entropy);
         let alone = self.files.lock(digest).await;
-        let (files, shards, digest) = (self.files.clone(), self.shards.clone(), digest.clone());
+        let files = self.files.clone();
+        let shards = self.shards.clone();
+        let digest = digest.clone();
         let job = move || {
             let _alone = alone;
             let mut progress = Progress::new(Some(digest.algorithm()));
@@ -38,7 +40,7 @@ impl FilesystemStore {
             let context = files.context();
             let _allocation = context.try_allocate(bytes.len() as u64)?;
             let path = context.layout.incoming_files().join(id.as_str());
-            let list = progress.chain().filter(|_| digest.algorithm() == Algorithm::Sha256);
+            let list = if digest.algorithm() == Algorithm::Sha256 { progress.chain() } else { None };
             let stored = write(context, &path, &bytes)
                 .map_err(StoreError::from)
                 .and_then(|()| publish(&files, &shards, &path, &digest, list));
@@ -53,16 +55,20 @@ impl FilesystemStore {
 
     /// As [`BlobStore::take_over`](crate::BlobStore::take_over).
     pub(super) async fn take_over_file(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {
-        let (context, expected) = (self.context.clone(), digest.clone());
+        let context = self.context.clone();
+        let expected = digest.clone();
         let hashed =
             self.context.runtime.blocking("hash a file", move || hash(&context, &expected)).await??;
         let Some((found, list)) = hashed else { return Ok(None) };
         let alone = self.files.lock(digest).await;
-        let (files, shards, digest) = (self.files.clone(), self.shards.clone(), digest.clone());
+        let files = self.files.clone();
+        let shards = self.shards.clone();
+        let digest = digest.clone();
         let job = move || {
             let _alone = alone;
             let context = files.context();
-            let (disk, path) = (context.disk(), context.layout.incoming(&digest));
+            let disk = context.disk();
+            let path = context.layout.incoming(&digest);
             if disk.stat(&path)? != found {
                 return Err(StoreError::Io("the file changed while it was imported".to_owned()));
             }
@@ -84,13 +90,16 @@ impl FilesystemStore {
         }
         let id = UploadId::random(&*self.context.runtime.entropy);
         let waiting = self.context.layout.incoming_files().join(id.as_str());
-        let (context, to) = (self.context.clone(), waiting.clone());
+        let context = self.context.clone();
+        let to = waiting.clone();
         let fetch = move || fetch(&context, &path, &to, identity);
         if !self.context.runtime.blocking("fetch a verified file", fetch).await?? {
             return Ok(false);
         }
         let alone = self.files.lock(digest).await;
-        let (files, shards, digest) = (self.files.clone(), self.shards.clone(), digest.clone());
+        let files = self.files.clone();
+        let shards = self.shards.clone();
+        let digest = digest.clone();
         let job = move || {
             let _alone = alone;
             let published = publish(&files, &shards, &waiting, &digest, Some(list));
@@ -145,7 +154,8 @@ fn publish(
     digest: &Digest,
     list: Option<ChainList>,
 ) -> Result<(), StoreError> {
-    let (context, disk) = (files.context(), files.context().disk());
+    let context = files.context();
+    let disk = files.context().disk();
     shards.ensure(context, digest)?;
     if files.has_verified(digest)? {
         disk.remove(path)?;
@@ -160,7 +170,8 @@ fn publish(
 
 /// Reads and syncs the file; `None` when there is none. One with other bytes is removed.
 fn hash(context: &Context, digest: &Digest) -> Result<Option<(Stat, Option<ChainList>)>, StoreError> {
-    let (disk, path) = (context.disk(), context.layout.incoming(digest));
+    let disk = context.disk();
+    let path = context.layout.incoming(digest);
     let file = match disk.open(&path, OpenMode::Read) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         file => file?,
@@ -177,6 +188,6 @@ fn hash(context: &Context, digest: &Digest) -> Result<Option<(Stat, Option<Chain
         return Err(StoreError::DigestMismatch { computed });
     }
     file.sync_data()?;
-    let list = progress.chain().filter(|_| digest.algorithm() == Algorithm::Sha256);
+    let list = if digest.algorithm() == Algorithm::Sha256 { progress.chain() } else { None };
     Ok(Some((found, list)))
 }

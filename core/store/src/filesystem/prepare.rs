@@ -17,7 +17,8 @@ pub(crate) struct Shards(Mutex<HashSet<PathBuf>>);
 ///
 /// Blocks.
 pub(crate) fn prepare(context: &Context) -> Result<Shards, StoreError> {
-    let (disk, layout) = (context.disk(), &context.layout);
+    let disk = context.disk();
+    let layout = &context.layout;
     for directory in [layout.blobs(), layout.uploads(), layout.quarantine()] {
         create_dir_durable(disk, &directory)?;
     }

@@ -20,14 +20,16 @@ const SEEK_BYTES: u64 = 64 << 10;
 impl FilesystemStore {
     /// As [`BlobStore::scrub`](crate::BlobStore::scrub).
     pub(super) async fn read_again(&self, digest: &Digest, rate: u64) -> Result<Option<u64>, StoreError> {
-        let (disk, path) = (self.context.runtime.disk.clone(), self.context.layout.blob(digest));
+        let disk = self.context.runtime.disk.clone();
+        let path = self.context.layout.blob(digest);
         let open = move || match disk.open(&path, OpenMode::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             file => file.and_then(|file| file.stat().map(|stat| Some((file, stat)))),
         };
         let opened = self.context.runtime.blocking("check a blob", open).await??;
         let Some((file, before)) = opened else { return Ok(None) };
-        let (mut hasher, mut offset) = (Hasher::new(digest.algorithm()), 0);
+        let mut hasher = Hasher::new(digest.algorithm());
+        let mut offset = 0;
         while offset < before.size {
             let length = (before.size - offset).min(STEP_BYTES);
             let step = read_step(file.clone(), hasher, offset, length);
@@ -52,7 +54,8 @@ impl FilesystemStore {
     async fn damaged(&self, digest: &Digest, found: Stat, why: &str) -> Result<Option<u64>, StoreError> {
         tracing::warn!(%digest, why, "a blob failed verification");
         let alone = self.files.lock(digest).await;
-        let (files, damaged) = (self.files.clone(), digest.clone());
+        let files = self.files.clone();
+        let damaged = digest.clone();
         let put_aside = move || {
             let _alone = alone;
             files.quarantine(&damaged, found)?;

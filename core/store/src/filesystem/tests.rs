@@ -97,7 +97,8 @@ fn a_small_push_needs_two_syncs() {
     let simulation = Simulation::new(3);
     let disk = simulation.disk();
     let store = simulation.block_on(open(simulation.runtime(), WIDE));
-    let (bytes, before) = (content(1, 4096), disk.operations());
+    let bytes = content(1, 4096);
+    let before = disk.operations();
     let digest = Digest::sha256(&bytes);
     simulation.block_on(push(&*store, &bytes, &digest)).unwrap();
     let log = disk.operation_log().split_off(usize::try_from(before).unwrap());

@@ -82,7 +82,8 @@ async fn send(
 ) -> io::Result<()> {
     let size = own.upload(id).await.ok().map(|status| status.offset);
     message::send(stream, &UploadResponse::Blob { size }).await?;
-    let (mut sent, size) = (0, size.unwrap_or(0));
+    let mut sent = 0;
+    let size = size.unwrap_or(0);
     while sent < size {
         let max = usize::try_from(size - sent).unwrap_or(usize::MAX).min(READ_BYTES_MAX);
         let piece = own.read_upload(id, sent, max).await.map_err(io::Error::other)?;

@@ -178,7 +178,8 @@ mod tests {
 
     #[tokio::test]
     async fn messages_have_the_bytes_of_earlier_releases() {
-        let (request, mut bytes) = (UploadRequest::Write { id: "a".to_owned(), at: Some(5) }, Vec::new());
+        let request = UploadRequest::Write { id: "a".to_owned(), at: Some(5) };
+        let mut bytes = Vec::new();
         send(&mut bytes, &request).await.unwrap();
         assert_eq!(bytes, b"\x26\0\0\0\x22\0\0\0{\"write_upload\":{\"id\":\"a\",\"at\":5}}");
         assert_eq!(UploadRequest::receive(&mut &bytes[..]).await.unwrap(), request);

@@ -44,7 +44,8 @@ impl LayerKey {
 
     /// The content of a key packet.
     pub(super) fn options(&self) -> Vec<u8> {
-        let (key, nonce) = (STANDARD.encode(self.key), STANDARD.encode(self.nonce));
+        let key = STANDARD.encode(self.key);
+        let nonce = STANDARD.encode(self.nonce);
         let digest = self.digest.as_ref().map_or("", Digest::as_str);
         format!(r#"{{"symkey":"{key}","digest":"{digest}","cipheroptions":{{"nonce":"{nonce}"}}}}"#)
             .into_bytes()
@@ -57,7 +58,8 @@ impl LayerKey {
 
     /// Encrypts or decrypts the bytes that begin at `offset` of the layer.
     pub fn apply(&self, offset: u64, bytes: &mut [u8]) {
-        let (mut block, skipped) = (offset / BLOCK_BYTES as u64, (offset % BLOCK_BYTES as u64) as usize);
+        let mut block = offset / BLOCK_BYTES as u64;
+        let skipped = (offset % BLOCK_BYTES as u64) as usize;
         let (head, rest) = bytes.split_at_mut(((BLOCK_BYTES - skipped) % BLOCK_BYTES).min(bytes.len()));
         if !head.is_empty() {
             let mut stream = [0; BLOCK_BYTES];

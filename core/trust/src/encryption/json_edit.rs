@@ -78,7 +78,8 @@ fn join<'a>(
     mut at: usize,
     items: impl IntoIterator<Item = (&'a RawValue, Option<String>)>,
 ) -> Option<String> {
-    let (mut joined, first) = (text[..at].to_owned(), at);
+    let mut joined = text[..at].to_owned();
+    let first = at;
     for (old, new) in items {
         let old = position(text, old);
         if let Some(new) = new {

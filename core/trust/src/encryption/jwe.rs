@@ -91,7 +91,8 @@ impl Recipient {
 
 /// A packet with `content` for all recipients.
 pub(super) fn seal(recipients: &[Recipient], content: &[u8]) -> Option<Vec<u8>> {
-    let (key, iv) = (random::<32>(), random::<12>());
+    let key = random::<32>();
+    let iv = random::<12>();
     let wrapped = recipients.iter().map(|recipient| recipient.wrap(&key)).collect::<Option<Vec<_>>>()?;
     let (mut protected, mut packet) = match &wrapped[..] {
         [(header, key)] => (header.clone(), json!({ "encrypted_key": encode(key) })),
@@ -134,7 +135,10 @@ pub(super) fn describe(packet: &[u8]) -> Option<Vec<String>> {
 
 /// Reads a packet. The limit leaves room for the largest keys, and bounds the copies of the shared header.
 fn parse(packet: &[u8]) -> Option<Value> {
-    serde_json::from_slice(packet).ok().filter(|_| packet.len() <= RECIPIENTS_MAX * 2048)
+    if packet.len() > RECIPIENTS_MAX * 2048 {
+        return None;
+    }
+    serde_json::from_slice(packet).ok()
 }
 
 /// The complete header and the encrypted content key of each recipient.
@@ -179,7 +183,8 @@ fn agree(own: &agreement::PrivateKey, other: &PublicKey, header: &Value, length:
         info.extend(field);
     }
     info.extend(u32::try_from(length * 8).ok()?.to_be_bytes());
-    let (kdf, mut key) = (get_sskdf_digest_algorithm(SskdfDigestAlgorithmId::Sha256)?, vec![0; length]);
+    let kdf = get_sskdf_digest_algorithm(SskdfDigestAlgorithmId::Sha256)?;
+    let mut key = vec![0; length];
     let other = agreement::UnparsedPublicKey::new(own.algorithm(), other.raw());
     agreement::agree(own, other, (), |secret| sskdf_digest(kdf, secret, &info, &mut key).map_err(drop))
         .ok()?;
@@ -190,8 +195,9 @@ fn open_content(packet: &Value, header: &Value, key: &[u8]) -> Option<Vec<u8>> {
     if !header["zip"].is_null() || !header["crit"].is_null() {
         return None;
     }
-    let (iv, ciphertext, tag) =
-        (decode(&packet["iv"])?, decode(&packet["ciphertext"])?, decode(&packet["tag"])?);
+    let iv = decode(&packet["iv"])?;
+    let ciphertext = decode(&packet["ciphertext"])?;
+    let tag = decode(&packet["tag"])?;
     let mut additional = packet["protected"].as_str().unwrap_or_default().to_owned();
     if let Some(more) = packet["aad"].as_str() {
         additional = format!("{additional}.{more}");

@@ -108,13 +108,10 @@ fn replace(text: &str, old: &Descriptor, new: &Descriptor) -> Option<String> {
         // They hold the former content, or point to it.
         text = remove(&text, |name| name == "data" || name == "urls")?;
     }
-    let Some(annotations) = new.annotations.as_ref().filter(|_| new.annotations != old.annotations) else {
-        return if new.annotations == old.annotations {
-            Some(text)
-        } else {
-            remove(&text, |name| name == "annotations")
-        };
-    };
+    if new.annotations == old.annotations {
+        return Some(text);
+    }
+    let Some(annotations) = &new.annotations else { return remove(&text, |name| name == "annotations") };
     let object = get(&text, "annotations").filter(|object| *object != "null").unwrap_or("{}");
     let mut object = remove(object, |name| !annotations.contains_key(name))?;
     for (name, value) in annotations {

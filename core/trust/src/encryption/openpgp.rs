@@ -104,7 +104,8 @@ impl SecretKey {
     /// The keys of a file that can decrypt.
     pub(super) fn parse_all(file: &[u8], password: Option<&[u8]>) -> Result<Vec<Self>, KeyError> {
         let given = Password::from(password.unwrap_or_default());
-        let (mut keys, mut is_locked) = (Vec::new(), false);
+        let mut keys = Vec::new();
+        let mut is_locked = false;
         for SignedSecretKey { mut primary_key, secret_subkeys, .. } in
             read_keys(file, "secret", "--export-secret-keys")?
         {

@@ -26,7 +26,8 @@ const DIALECT_NONCE: u8 = 0x84;
 
 /// A packet with `content` for the RSA keys of the certificates.
 pub(super) fn seal(recipients: &[Certificate], content: &[u8]) -> Option<Vec<u8>> {
-    let (key, nonce) = (random::<16>(), random::<12>());
+    let key = random::<16>();
+    let nonce = random::<12>();
     let version = encode(INTEGER, &[&[0]]);
     let info = |certificate: &Certificate| {
         let public = PublicEncryptingKey::from_der(certificate.public_key().spki_der()).ok()?;
@@ -104,11 +105,15 @@ impl<'a> Envelope<'a> {
         outer.take(OID).filter(|oid| *oid == ENVELOPED_DATA)?;
         let mut envelope = outer.enter(EXPLICIT)?.enter(SEQUENCE)?;
         envelope.integer()?;
-        let (mut infos, mut recipients) = (envelope.enter(SET)?, Vec::new());
-        while let Some(mut info) = infos.enter(SEQUENCE).filter(|_| recipients.len() < RECIPIENTS_MAX) {
+        let mut infos = envelope.enter(SET)?;
+        let mut recipients = Vec::new();
+        while let Some(mut info) = infos.enter(SEQUENCE)
+            && recipients.len() < RECIPIENTS_MAX
+        {
             info.integer()?;
             let mut name = info.enter(SEQUENCE)?;
-            let (issuer, serial) = (name.element(SEQUENCE)?.encoded, name.take(INTEGER)?);
+            let issuer = name.element(SEQUENCE)?.encoded;
+            let serial = name.take(INTEGER)?;
             info.enter(SEQUENCE)?;
             recipients.push(RecipientInfo { issuer, serial, wrapped: info.take(OCTET_STRING)? });
         }

@@ -41,7 +41,8 @@ fn mac_of(key: &LayerKey, ciphertext: &[u8]) -> Mac {
 
 /// [`PLAIN`] encrypted as the layer `plain`, with the ciphertext.
 fn encrypt(plain: &Descriptor, recipients: &Recipients) -> (EncryptedLayer, Vec<u8>) {
-    let (key, mut bytes) = (vector_key(), PLAIN.to_vec());
+    let key = vector_key();
+    let mut bytes = PLAIN.to_vec();
     key.apply(0, &mut bytes);
     let media_type = encrypted_type(&plain.media_type).unwrap();
     let mut layer = EncryptedLayer::new(plain, media_type, Digest::sha256(&bytes), mac_of(&key, &bytes));
@@ -88,7 +89,9 @@ fn any_range_decrypts_by_itself_even_if_the_counter_wraps() {
 #[test]
 fn a_changed_byte_or_another_digest_is_refused() {
     let (layer, mut ciphertext) = encrypt(&plain(), &Recipients::default());
-    let (key, right, other) = (vector_key(), Digest::sha256(PLAIN), Digest::sha256(b"other"));
+    let key = vector_key();
+    let right = Digest::sha256(PLAIN);
+    let other = Digest::sha256(b"other");
     assert_eq!(layer.verify(mac_of(&key, &ciphertext), &right, Some(&right)), Ok(()));
     let refused = layer.verify(mac_of(&key, &ciphertext), &other, Some(&right));
     assert!(matches!(refused, Err(EncryptionError::OtherDigest { .. })));
@@ -101,7 +104,8 @@ fn a_changed_byte_or_another_digest_is_refused() {
 
 #[test]
 fn the_digest_of_a_layer_that_was_compressed_on_its_way_is_unknown() {
-    let (key, stated) = (vector_key(), [Digest::sha256(PLAIN)]);
+    let key = vector_key();
+    let stated = [Digest::sha256(PLAIN)];
     let (compressed, _) = encrypt(&plain(), &Recipients::default());
     assert_eq!(compressed.plain_digest(&key, &[]).as_ref(), stated.first());
     assert_eq!(compressed.plain_digest(&key, &stated), None);
@@ -179,7 +183,8 @@ fn each_kind_of_recipient_opens_its_packet_alone_and_among_others() {
     let for_all = read_again(&encrypt(&plain(), &all).0);
     assert_eq!(for_all.recipients().len(), table.len());
     for (add, public, private) in table {
-        let (mut one, keys) = (Recipients::default(), keys(private));
+        let mut one = Recipients::default();
+        let keys = keys(private);
         add(&mut one, public, NOW).unwrap();
         assert_eq!(keys.unwrap(&read_again(&encrypt(&plain(), &one).0)), Ok(vector_key()));
         assert_eq!(keys.unwrap(&for_all), Ok(vector_key()));
@@ -194,7 +199,8 @@ fn damaged_packets_give_no_other_key_and_no_panic() {
     let right = keys.unwrap(&layer).unwrap();
     for packet in &layer.packets {
         for at in (0..40).chain((40..packet.bytes.len()).step_by(41)) {
-            let (mut flipped, mut cut) = (packet.clone(), packet.clone());
+            let mut flipped = packet.clone();
+            let mut cut = packet.clone();
             flipped.bytes[at] ^= 4;
             cut.bytes.truncate(at);
             for damaged in [flipped, cut] {
@@ -254,7 +260,8 @@ fn malformed_annotations_are_refused_with_the_cause() {
         ("keys.jwe", Some("?"), "not base64"),
         ("keys.jwe", Some(many.as_str()), "more than 64 key packets"),
     ] {
-        let (mut layer, name) = (of_skopeo(), format!("org.opencontainers.image.enc.{name}"));
+        let mut layer = of_skopeo();
+        let name = format!("org.opencontainers.image.enc.{name}");
         let annotations = layer.annotations.as_mut().unwrap();
         annotations.remove(&name);
         annotations.extend(value.map(|value| (name, value.to_owned())));
@@ -303,7 +310,8 @@ fn a_provider_that_fails_is_named_and_not_asked_if_a_key_fits() {
     let mut descriptor = of_skopeo();
     let name = "org.opencontainers.image.enc.keys.provider.kms".to_owned();
     descriptor.annotations.as_mut().unwrap().insert(name, "AA==".to_owned());
-    let (layer, mut keys) = (EncryptedLayer::parse(&descriptor).unwrap().unwrap(), DecryptionKeys::default());
+    let layer = EncryptedLayer::parse(&descriptor).unwrap().unwrap();
+    let mut keys = DecryptionKeys::default();
     keys.add_provider(Provider { name: "kms".to_owned(), parameters: None, transport: Arc::new(Down) });
     assert_eq!(keys.unwrap(&layer).unwrap_err().to_string(), "the key provider `kms` failed: no route");
     keys.add_file(file!("keys/rsa.key"), None).unwrap();

@@ -66,14 +66,16 @@ fn pkcs8(der: &[u8], password: &[u8]) -> Option<Vec<u8>> {
     let mut algorithm = info.enter(SEQUENCE)?;
     algorithm.take(OID).filter(|&oid| oid == PBES2)?;
     let mut parameters = algorithm.enter(SEQUENCE)?;
-    let (mut derivation, mut encryption) = (parameters.enter(SEQUENCE)?, parameters.enter(SEQUENCE)?);
+    let mut derivation = parameters.enter(SEQUENCE)?;
+    let mut encryption = parameters.enter(SEQUENCE)?;
     let mut key = match encryption.take(OID)? {
         b"\x60\x86\x48\x01\x65\x03\x04\x01\x02" => vec![0; 16],
         b"\x60\x86\x48\x01\x65\x03\x04\x01\x16" | b"\x2a\x86\x48\x86\xf7\x0d\x03\x07" => vec![0; 24],
         b"\x60\x86\x48\x01\x65\x03\x04\x01\x2a" => vec![0; 32],
         _ => return None,
     };
-    let (function, mut inputs) = (derivation.take(OID)?, derivation.enter(SEQUENCE)?);
+    let function = derivation.take(OID)?;
+    let mut inputs = derivation.enter(SEQUENCE)?;
     let salt = inputs.take(OCTET_STRING)?;
     match function {
         SCRYPT => {

@@ -24,7 +24,8 @@ pub(crate) fn key_pair(public: &RsaPublicParams, secret: &pgp::crypto::rsa::Secr
     let (d, q, p, inverse) = secret.to_bytes().ok()?;
     let exponent =
         |prime: &[u8]| (BigUint::from_bytes_be(&d) % (BigUint::from_bytes_be(prime) - 1u8)).to_bytes_be();
-    let (dp, dq) = (exponent(&p), exponent(&q));
+    let dp = exponent(&p);
+    let dq = exponent(&q);
     KeyPair::from_components(&KeyPairComponents { public_key, d, p, q, dP: dp, dQ: dq, qInv: inverse }).ok()
 }
 

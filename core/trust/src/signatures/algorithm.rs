@@ -103,7 +103,8 @@ pub(super) fn verify_any_hash(key: &PublicKey, message: &[u8], signature: &[u8])
 /// `None` if the key cannot be used this way.
 pub(super) fn sign(key: &PrivateKey, scheme: Scheme, hash: Hash, message: &[u8]) -> Option<Vec<u8>> {
     use {Hash::*, KeyKind::*, Scheme::*};
-    let (der, random) = (key.pkcs8_der(), SystemRandom::new());
+    let der = key.pkcs8_der();
+    let random = SystemRandom::new();
     let rsa = |encoding: &'static dyn lc::RsaEncoding| {
         let key = RsaKeyPair::from_pkcs8(der).ok()?;
         let mut signature = vec![0; key.public_modulus_len()];

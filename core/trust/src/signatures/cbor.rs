@@ -16,11 +16,13 @@ pub(super) enum Item<'a> {
 
 impl<'a> Item<'a> {
     pub(super) fn parse(mut bytes: &'a [u8]) -> Option<Self> {
-        Self::read(&mut bytes, DEPTH_MAX).filter(|_| bytes.is_empty())
+        let value = Self::read(&mut bytes, DEPTH_MAX)?;
+        bytes.is_empty().then_some(value)
     }
 
     fn read(input: &mut &'a [u8], depth: usize) -> Option<Self> {
-        let (first, depth) = (*input.split_off_first()?, depth.checked_sub(1)?);
+        let first = *input.split_off_first()?;
+        let depth = depth.checked_sub(1)?;
         let argument = match first & 31 {
             small @ 0..24 => u64::from(small),
             size @ 24..28 => {

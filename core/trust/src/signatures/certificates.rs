@@ -29,13 +29,15 @@ pub(super) fn read_chain<T: AsRef<[u8]>>(chain: impl IntoIterator<Item = T>) -> 
 }
 
 pub(super) fn check_dates(certificate: &Certificate, time: i64) -> Verified {
-    let (validity, subject) = (parsed(certificate).validity().clone(), certificate.subject());
+    let validity = parsed(certificate).validity().clone();
+    let subject = certificate.subject();
     let name = if subject.is_empty() {
         "its certificate".to_owned()
     } else {
         format!("the certificate `{subject}`")
     };
-    let (first, last) = (validity.not_before.timestamp(), validity.not_after.timestamp());
+    let first = validity.not_before.timestamp();
+    let last = validity.not_after.timestamp();
     if time > last {
         Err(VerifyError::Expired { what: name, at: last })
     } else if time < first {
@@ -127,7 +129,8 @@ pub(super) fn check_code_signing(leaf: &Certificate) -> Verified {
 pub(super) fn parse_subject(subject: &str) -> Result<Vec<(String, String)>, TrustError> {
     let attribute = |part: &str| {
         let (name, value) = part.split_once('=')?;
-        let (name, value) = (name.trim().to_ascii_uppercase(), value.trim().replace('\0', ","));
+        let name = name.trim().to_ascii_uppercase();
+        let value = value.trim().replace('\0', ",");
         (ATTRIBUTES.iter().any(|(known, _)| *known == name) && !value.is_empty()).then_some((name, value))
     };
     let attributes: Option<Vec<_>> = subject.replace("\\,", "\0").split(',').map(attribute).collect();

@@ -122,7 +122,8 @@ fn check_signer(
     signed: &Signed<'_>,
     proofs: impl FnOnce() -> Verified<Proofs>,
 ) -> Verified {
-    let (trust, is_by) = (check.trust, |key| signed.message.is_signed_by(key, &signed.signature));
+    let trust = check.trust;
+    let is_by = |key| signed.message.is_signed_by(key, &signed.signature);
     if let Some(key) = trust.keys.iter().find(|key| is_by(&key.value)) {
         check.signer = Some(format!("{} ({})", key_name(&key.value), key.file));
         return Ok(());

@@ -143,7 +143,8 @@ impl TrustedRoot {
     /// Checks that an authority issued `leaf`, that the logs have what the signature claims, and that `leaf` was valid
     /// at each proven time. Proofs of logs and timestamp authorities that are not trusted prove nothing.
     pub(super) fn check(&self, leaf: &Certificate, signed: &Signed<'_>, proofs: &Proofs) -> Verified {
-        let (mut times, mut logs) = (Vec::new(), Vec::new());
+        let mut times = Vec::new();
+        let mut logs = Vec::new();
         let mut problem =
             VerifyError::Untrusted("neither a transparency log nor a timestamp proves when it was made");
         for token in proofs.timestamps.iter().take(PROOFS_MAX) {

@@ -64,7 +64,8 @@ impl LogEntry {
         if proof.is_none() && (needs_proof || promise.is_none()) {
             return Err(VerifyError::Malformed("its log entry has no inclusion proof with a checkpoint"));
         }
-        let (body, log_id) = (entry.canonicalized_body.0, entry.log_id.key_id.0);
+        let body = entry.canonicalized_body.0;
+        let log_id = entry.log_id.key_id.0;
         Ok(Self { body, time: entry.integrated_time.0, index: entry.log_index.0, log_id, promise, proof })
     }
 
@@ -102,13 +103,14 @@ impl InclusionProof {
     /// The root of a tree of `size` entries that has `body`; `None` if the path does not fit such a tree.
     fn root(&self, body: &[u8], size: u64) -> Option<Vec<u8>> {
         let mut last = size.checked_sub(1).filter(|last| self.position <= *last)?;
-        let (mut position, mut hash) = (self.position, Hash::Sha256.of(&[&[0], body].concat()));
+        let mut position = self.position;
+        let mut hash = Hash::Sha256.of(&[&[0], body].concat());
         for Base64(sibling) in &self.hashes {
             if last == 0 || sibling.len() != hash.len() {
                 return None;
             }
             // The last node of a level moves up until it has a sibling.
-            while position == last && position % 2 == 0 {
+            while position == last && position.is_multiple_of(2) {
                 (position, last) = (position / 2, last / 2);
             }
             let (left, right) = if position % 2 == 1 { (sibling, &hash) } else { (&hash, sibling) };
@@ -262,7 +264,8 @@ mod tests {
             return (Hash::Sha256.of(&[0, *leaf]), Vec::new());
         }
         let (first, second) = leaves.split_at(leaves.len().next_power_of_two() / 2);
-        let (left, right) = (tree(first, wanted), tree(second, wanted));
+        let left = tree(first, wanted);
+        let right = tree(second, wanted);
         let root = Hash::Sha256.of(&[&[1][..], &left.0, &right.0].concat());
         let (mut path, sibling) = if first.contains(&wanted) { (left.1, right.0) } else { (right.1, left.0) };
         path.push(Base64(sibling));
@@ -275,7 +278,8 @@ mod tests {
             for leaf in 0..size {
                 let (root, hashes) = tree(&Vec::from_iter(0..size), leaf);
                 for position in 0..=size {
-                    let (hashes, checkpoint) = (hashes.clone(), String::new());
+                    let hashes = hashes.clone();
+                    let checkpoint = String::new();
                     let proof = InclusionProof { position: position.into(), hashes, checkpoint };
                     let found = proof.root(&[leaf], size.into());
                     assert_eq!(found.as_ref() == Some(&root), position == leaf, "{leaf} of {size}");

@@ -216,12 +216,14 @@ fn self_signed(key: &PrivateKey) -> Option<Certificate> {
         &[&sequence(&[&oid(b"\x55\x04\x03"), &encode(0x0c, &[common_name.as_bytes()])])],
     )]);
     let validity = sequence(&[&encode(0x17, &[b"000101000000Z"]), &encode(0x18, &[b"29991231235959Z"])]);
-    let (critical, digital_signature) = ([1, 1, 0xff], encode(BIT_STRING, &[&[7, 0x80]]));
+    let critical = [1, 1, 0xff];
+    let digital_signature = encode(BIT_STRING, &[&[7, 0x80]]);
     let key_usage =
         sequence(&[&oid(b"\x55\x1d\x0f"), &critical, &encode(OCTET_STRING, &[&digital_signature])]);
     let purpose =
         sequence(&[&oid(b"\x55\x1d\x25"), &encode(OCTET_STRING, &[&sequence(&[&oid(CODE_SIGNING)])])]);
-    let (version_3, serial) = (encode(0xa0, &[&encode(INTEGER, &[&[2]])]), encode(INTEGER, &[&[1]]));
+    let version_3 = encode(0xa0, &[&encode(INTEGER, &[&[2]])]);
+    let serial = encode(INTEGER, &[&[1]]);
     let extensions = encode(0xa3, &[&sequence(&[&key_usage, &purpose])]);
     let spki = key.public_key().spki_der();
     let signed = sequence(&[&version_3, &serial, &algorithm, &name, &validity, &name, spki, &extensions]);
@@ -234,11 +236,13 @@ fn self_signed(key: &PrivateKey) -> Option<Certificate> {
 pub fn merge_cosign_manifests(current: &[u8], new: &[u8]) -> Option<Bytes> {
     let current: Value = serde_json::from_slice(current).ok()?;
     let mut merged: Value = serde_json::from_slice(new).ok()?;
-    let (old, layers) = (current["layers"].as_array()?, merged.get_mut("layers")?.as_array_mut()?);
+    let old = current["layers"].as_array()?;
+    let layers = merged.get_mut("layers")?.as_array_mut()?;
     let key =
         |layer: &Value| (layer["digest"].to_string(), layer["annotations"][cosign::SIGNATURE].to_string());
     let keys = |layers: &[Value]| layers.iter().map(key).collect::<std::collections::HashSet<_>>();
-    let (had, has) = (keys(old), keys(layers));
+    let had = keys(old);
+    let has = keys(layers);
     let is_cosign = old.iter().chain(layers.iter()).all(|layer| layer["mediaType"] == COSIGN_PAYLOAD);
     if !is_cosign || has.is_subset(&had) || had.is_subset(&has) {
         return None;

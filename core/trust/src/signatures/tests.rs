@@ -73,10 +73,12 @@ fn own_signatures_are_valid_only_for_their_key_and_image() {
         (file!("keys/p521.key"), file!("keys/p521.pub"), 2),
         (file!("keys/ed25519.key"), file!("keys/ed25519.pub"), 2),
     ] {
-        let (signer, trust) = (Signer::new(private(key), Vec::new(), NOW).unwrap(), trusting(public));
+        let signer = Signer::new(private(key), Vec::new(), NOW).unwrap();
+        let trust = trusting(public);
         for format in [Format::CosignTag, Format::CosignBundle, Format::Notation].into_iter().take(formats) {
             let artifact = signer.sign(format, "app", &image(), NOW).unwrap();
-            let (layer, content) = (&layers(&artifact.manifest)[0], &artifact.blobs[1]);
+            let layer = &layers(&artifact.manifest)[0];
+            let content = &artifact.blobs[1];
             assert_signed_by(&trust.check(layer, content, &image().digest, NOW), &signer.name());
             assert_refused(&other.check(layer, content, &image().digest, NOW), "trusted");
             assert_refused(&trust.check(layer, content, &Digest::sha256(b""), NOW), "for another digest");
@@ -96,8 +98,9 @@ fn the_derived_certificate_never_changes() {
 #[test]
 fn a_certificate_must_be_current_complete_and_for_the_key() {
     let chain = |files: &[&[u8]]| Certificate::parse_all(&files.concat()).unwrap();
-    let (key, leaf, root) =
-        (private(file!("keys/rsa.key")), file!("signatures/release.crt"), file!("signatures/ca.crt"));
+    let key = private(file!("keys/rsa.key"));
+    let leaf = file!("signatures/release.crt");
+    let root = file!("signatures/ca.crt");
     let sign = |key: &PrivateKey, files: &[&[u8]], now| {
         Signer::new(key.clone(), chain(files), now)?.sign(Format::Notation, "app", &image(), now)
     };
@@ -115,7 +118,8 @@ fn a_certificate_must_be_current_complete_and_for_the_key() {
 
 #[test]
 fn notation_needs_a_trusted_issuer_and_subject() {
-    let (mut trust, cose) = (trusting(file!("signatures/ca.crt")), file!("signatures/notation.cose"));
+    let mut trust = trusting(file!("signatures/ca.crt"));
+    let cose = file!("signatures/notation.cose");
     assert_signed_by(&check(&trust, COSE, cose, NOW), "O=Example, CN=release");
     assert_refused(&check(&trust, COSE, cose, NOW + 11 * DAY), "it expired");
     assert_refused(&check(&trusting(file!("keys/p256.crt")), COSE, cose, NOW), "no trusted authority");
@@ -128,8 +132,10 @@ fn notation_needs_a_trusted_issuer_and_subject() {
 
 #[test]
 fn a_trusted_timestamp_outlives_the_certificate() {
-    let (stamped, later) = (file!("signatures/notation-stamped.json"), NOW + 400 * DAY);
-    let (root, mut trust) = (file!("signatures/ca.crt"), trusting(file!("signatures/release.crt")));
+    let stamped = file!("signatures/notation-stamped.json");
+    let later = NOW + 400 * DAY;
+    let root = file!("signatures/ca.crt");
+    let mut trust = trusting(file!("signatures/release.crt"));
     assert_refused(&check(&trusting(root), JWS, stamped, later), "expired");
     trust.add_timestamp_authorities(root).unwrap();
     assert!(check(&trust, JWS, stamped, later).is_valid());
@@ -141,7 +147,8 @@ fn a_trusted_timestamp_outlives_the_certificate() {
 
 #[test]
 fn a_keyless_bundle_needs_identity_issuer_and_a_proven_time() {
-    let (bundle, later) = (file!("signatures/keyless.bundle.json"), NOW + 400 * DAY);
+    let bundle = file!("signatures/keyless.bundle.json");
+    let later = NOW + 400 * DAY;
     let trust = keyless(ISSUER, "alice@example.org");
     assert_signed_by(&check(&trust, BUNDLE, bundle, later), "alice@example.org (https://login.example.org)");
     assert!(check(&keyless(ISSUER, "alice@*"), BUNDLE, bundle, later).is_valid());
@@ -239,7 +246,8 @@ fn merging_adds_what_a_concurrent_signer_missed_and_allows_removal() {
         let signer = Signer::new(private(key), Vec::new(), NOW).unwrap();
         signer.sign(Format::CosignTag, "app", &image(), NOW).unwrap().manifest
     };
-    let (first, second) = (signed(file!("keys/p256.key")), signed(file!("keys/p384.key")));
+    let first = signed(file!("keys/p256.key"));
+    let second = signed(file!("keys/p384.key"));
     let both = merge_cosign_manifests(&first, &second).unwrap();
     assert_eq!(layers(&both).len(), 2);
     assert_eq!(merge_cosign_manifests(&both, &first), None);

@@ -43,7 +43,7 @@ pub(super) fn verify(
     let signer = certificates
         .iter()
         .find(|one| algorithm::verify_any_hash(one.public_key(), &signed, token.signature));
-    let signer = signer.filter(|_| token.info_digest.0.of(token.info) == token.info_digest.1);
+    let signer = if token.info_digest.0.of(token.info) == token.info_digest.1 { signer } else { None };
     let signer =
         signer.ok_or(VerifyError::Untrusted("its timestamp was changed, or is from an unknown authority"))?;
     let usage = super::certificates::parsed(signer)

@@ -76,7 +76,9 @@ pub(super) struct Draft {
 impl Draft {
     /// The page `number` with the changes that the log has for it.
     pub(super) fn new(number: u32, page: &Page, newer: &[Extent]) -> Self {
-        let (origin, chunks, packs) = (number * PAGE_BLOCKS, page.chunks.clone(), page.packs.clone());
+        let origin = number * PAGE_BLOCKS;
+        let chunks = page.chunks.clone();
+        let packs = page.packs.clone();
         let mut draft = Self { origin, chunks, packs, changed: BTreeMap::new() };
         for patch in &page.patches {
             for (slot, position) in draft.slots(&patch.blocks()).iter_mut().zip(patch.position..=u8::MAX) {
@@ -88,7 +90,8 @@ impl Draft {
             }
         }
         for extent in newer {
-            let (mut next, end) = (extent.blocks.start - origin, extent.blocks.end - origin);
+            let mut next = extent.blocks.start - origin;
+            let end = extent.blocks.end - origin;
             while next < end {
                 let position = Page::position(next / CHUNK_BLOCKS);
                 let part = next..end.min((next + 1).next_multiple_of(CHUNK_BLOCKS));
@@ -124,7 +127,9 @@ impl Draft {
     pub(super) fn chunks_to_rewrite(&self, policy: Policy, allowance: &mut Allowance) -> Vec<u32> {
         let mut chosen = Vec::new();
         for (position, slots) in &self.changed {
-            let (mut loose, mut packed, mut zeros) = (0, 0, 0);
+            let mut loose = 0;
+            let mut packed = 0;
+            let mut zeros = 0;
             for slot in slots {
                 match slot {
                     Slot::Unchanged => {}
@@ -133,7 +138,8 @@ impl Draft {
                     Slot::Loose => loose += 1,
                 }
             }
-            let (changed, stored) = (loose + packed + zeros, self.chunks.get(position).map_or(0, blocks_in));
+            let changed = loose + packed + zeros;
+            let stored = self.chunks.get(position).map_or(0, blocks_in);
             let copied = packed + stored.min(CHUNK_BLOCKS - changed);
             let pays = changed >= REWRITE_FROM
                 || stored > 0 && (2 * zeros >= stored || policy == Policy::SaveSpace)
@@ -167,7 +173,8 @@ impl Draft {
         packs.sort_unstable();
         let dead_in = |live: u32, file: &SizedFile| blocks_in(file).saturating_sub(live);
         let mut dead: u32 = packs.iter().map(|(live, (_, file))| dead_in(*live, file)).sum();
-        let (count, limit) = (packs.len(), (all_live / BLOCKS_PER_PACK + BLOCKS_PER_PACK) as usize);
+        let count = packs.len();
+        let limit = (all_live / BLOCKS_PER_PACK + BLOCKS_PER_PACK) as usize;
         // Half of the limit, so that the next small pack does not cause this again.
         let surplus = if count > limit { count - limit / 2 } else { 0 };
         let mut chosen = Vec::new();
@@ -207,7 +214,8 @@ impl Draft {
 
     /// The new page, without the packs that nothing refers to.
     pub(super) fn finish(self) -> Page {
-        let (mut packs, mut patches) = (Vec::new(), Vec::<Patch>::new());
+        let mut packs = Vec::new();
+        let mut patches = Vec::<Patch>::new();
         let mut numbers = vec![None; self.packs.len()];
         for (block, slot) in self.all_slots() {
             let (pack, position) = match slot {

@@ -98,8 +98,12 @@ impl OpenVolume {
     async fn keep_compacting(&self) -> Error {
         let clock = &*self.storage.runtime.clock;
         let mut progress = self.progress.subscribe();
-        let (mut seen, mut grew_at, mut zeroed_looks, mut frozen) = (0, clock.monotonic(), 0, None);
-        let (mut looked_at, mut unmerged) = (clock.monotonic(), BTreeSet::new());
+        let mut seen = 0;
+        let mut grew_at = clock.monotonic();
+        let mut zeroed_looks = 0;
+        let mut frozen = None;
+        let mut looked_at = clock.monotonic();
+        let mut unmerged = BTreeSet::new();
         loop {
             let (log, base) = match self.parts() {
                 Ok((log, base)) => (log, base.lease.base.sequence),
@@ -168,11 +172,12 @@ impl OpenVolume {
         frozen: &mut Option<(u64, Extents)>,
         unmerged: &mut BTreeSet<u32>,
     ) -> Result<(), Error> {
-        let (storage, (log, old)) = (&self.storage, self.parts()?);
+        let storage = &self.storage;
+        let (log, old) = self.parts()?;
         let earlier = frozen.take().filter(|(sequence, _)| *sequence > old.lease.base.sequence);
-        let (sequence, extents) = match earlier.filter(|_| log.segment_count() >= SEGMENTS_MAX) {
-            Some(earlier) => frozen.insert(earlier),
-            None => frozen.insert(storage.runtime.blocking("volumes-freeze", move || log.freeze()).await??),
+        let (sequence, extents) = match earlier {
+            Some(earlier) if log.segment_count() >= SEGMENTS_MAX => frozen.insert(earlier),
+            _ => frozen.insert(storage.runtime.blocking("volumes-freeze", move || log.freeze()).await??),
         };
         // The chunks of an attempt that cannot be staged would be written in vain.
         if self.progress.borrow().problem.is_some() {
@@ -199,9 +204,11 @@ impl OpenVolume {
         newer: &Extents,
         unmerged: BTreeSet<u32>,
     ) -> Result<BTreeSet<u32>, Error> {
-        let (storage, name) = (&self.storage, &self.fence.name);
+        let storage = &self.storage;
+        let name = &self.fence.name;
         let step = storage.next_step(&old.root, unmerged).await?;
-        let (is_merge, is_understood) = (sequence == old.sequence, step.policy != Policy::WholeChunks);
+        let is_merge = sequence == old.sequence;
+        let is_understood = step.policy != Policy::WholeChunks;
         if is_merge && !is_understood {
             return Ok(BTreeSet::new());
         }
@@ -219,7 +226,8 @@ impl OpenVolume {
 
     /// Takes a newer base or size from the catalog, and trims the log. Returns whether there was one.
     async fn adopt(&self) -> Result<bool, Error> {
-        let (storage, (log, old)) = (&self.storage, self.parts()?);
+        let storage = &self.storage;
+        let (log, old) = self.parts()?;
         let new = {
             let state = storage.state.borrow();
             let mut lease = old.lease.clone();
@@ -229,8 +237,11 @@ impl OpenVolume {
             }
             Arc::new(PinnedBase { _pin: storage.store.pin(lease.base.root.clone(), Vec::new()), lease })
         };
-        let (disk, directory) = (storage.runtime.disk.clone(), storage.logs().join(new.lease.directory()));
-        let (sequence, lease, locked) = (new.lease.base.sequence, new.lease.clone(), log.clone());
+        let disk = storage.runtime.disk.clone();
+        let directory = storage.logs().join(new.lease.directory());
+        let sequence = new.lease.base.sequence;
+        let lease = new.lease.clone();
+        let locked = log.clone();
         let write = move || lease.write(&*disk, &directory).map(|()| drop(locked));
         storage.runtime.blocking("volumes-adopt", write).await??;
         if let Some((_, base)) = &mut *self.parts.lock() {

@@ -43,7 +43,8 @@ pub(super) fn needed_for(blocks: &Range<u32>) -> u64 {
 impl OpenVolume {
     /// Allocates the space for a write that did not fit at once.
     pub(super) async fn allocate(&self, blocks: &Range<u32>) -> Result<Allocation, Error> {
-        let (budget, bytes) = (&self.storage.runtime.budget, needed_for(blocks));
+        let budget = &self.storage.runtime.budget;
+        let bytes = needed_for(blocks);
         let refusal = match budget.allocate(Priority::Volume, bytes).await {
             Ok(allocation) => return Ok(allocation),
             Err(refusal) => refusal,
@@ -66,7 +67,8 @@ impl OpenVolume {
 
     /// Whether scattered writes have changed so many chunks that their compaction must not wait for more.
     pub(super) async fn is_short_of_room(&self, log: &Arc<Log>) -> bool {
-        let (budget, log) = (self.storage.runtime.budget.clone(), log.clone());
+        let budget = self.storage.runtime.budget.clone();
+        let log = log.clone();
         let compare = move || {
             2 * log.chunk_count() * u64::from(CHUNK_BLOCKS) * BLOCK_BYTES
                 > budget.available(Priority::Compaction)

@@ -57,10 +57,12 @@ fn a_member_keeps_its_last_whole_root_until_it_has_the_next() {
     with_volume(async |world, engine, device| {
         world.found().await;
         // The third machine is the one that completes the quorum of the first.
-        let (member, root) = (world.engine(1), || engine.storage.entry(&name("v")).unwrap().base.root);
+        let member = world.engine(1);
+        let root = || engine.storage.entry(&name("v")).unwrap().base.root;
         fill(&*device, 0).await.unwrap();
         world.sleep_ms(60_000).await;
-        let (whole, old_files) = (root(), files(&member));
+        let whole = root();
+        let old_files = files(&member);
         world.machines[1].cannot_fetch.store(true, Ordering::Relaxed);
         device.write(0, vec![9; 1 << 20].into()).await.unwrap();
         world.sleep_ms(120_000).await;

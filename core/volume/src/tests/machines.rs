@@ -122,7 +122,7 @@ impl World {
     }
 
     fn reachable(&self, node: usize) -> Option<Arc<Running>> {
-        self.running(node).filter(|_| !self.machines[node].is_cut_off.load(Ordering::Relaxed))
+        if self.machines[node].is_cut_off.load(Ordering::Relaxed) { None } else { self.running(node) }
     }
 
     /// The state with which a machine would start.
@@ -170,7 +170,8 @@ impl World {
     }
 
     async fn join(self: &Arc<Self>, node: usize) {
-        let (world, running) = (self.clone(), self.running(node).unwrap());
+        let world = self.clone();
+        let running = self.running(node).unwrap();
         running.engine.join(Arc::new(Member { world: world.clone(), node })).await.unwrap();
         let (state, mut next) =
             self.machines[node].saved.lock().clone().map_or((None, 0), |(state, next)| (Some(state), next));
@@ -218,7 +219,8 @@ impl Member {
     }
 
     fn others(&self) -> Vec<Arc<Running>> {
-        let (count, first) = (self.world.machines.len(), self.world.below(2));
+        let count = self.world.machines.len();
+        let first = self.world.below(2);
         (0..count)
             .map(|node| (node + first) % count)
             .filter(|node| *node != self.node)
@@ -260,7 +262,8 @@ impl Replicas for Member {
         let fault = if world.is_faulty.load(Ordering::Relaxed) { world.below(25) } else { usize::MAX };
         self.attempt(async {
             if fault <= 1 {
-                let (late, command) = (world.clone(), command.clone());
+                let late = world.clone();
+                let command = command.clone();
                 world.runtime.spawn("late command", async move {
                     late.sleep_ms(10 + late.below(3_000)).await;
                     late.commit(command);
@@ -280,7 +283,8 @@ impl Replicas for Member {
 
     async fn spread(&self, files: &[ChunkId]) -> Result<(), Error> {
         self.attempt(async {
-            let (other, number) = (self.others().pop()?, self.world.commands.borrow().len() - 1);
+            let other = self.others().pop()?;
+            let number = self.world.commands.borrow().len() - 1;
             let is_reached = |applied: &BTreeMap<usize, Outcome>| applied.keys().next_back() >= Some(&number);
             drop(other.applied.subscribe().wait_for(is_reached).await.ok()?);
             other.engine.hold(files).await.ok()
@@ -291,9 +295,11 @@ impl Replicas for Member {
     async fn fetch(&self, file: ChunkId) -> Result<Bytes, Error> {
         self.attempt(async {
             let can_fetch = !self.world.machines[self.node].cannot_fetch.load(Ordering::Relaxed);
-            for other in self.others().into_iter().filter(|_| can_fetch) {
-                if let Some(bytes) = other.engine.file(file).await {
-                    return Some(bytes);
+            if can_fetch {
+                for other in self.others() {
+                    if let Some(bytes) = other.engine.file(file).await {
+                        return Some(bytes);
+                    }
                 }
             }
             None

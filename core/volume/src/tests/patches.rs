@@ -41,7 +41,8 @@ async fn compact(engine: &Engine) {
 fn one_block_in_each_chunk_costs_one_pack() {
     with_volume(async |world, engine, device| {
         fill_chunks(&world, &*device, 12).await;
-        let (before, chunks) = (compacted_bytes(&engine), page(&engine).chunks);
+        let before = compacted_bytes(&engine);
+        let chunks = page(&engine).chunks;
         for mib in 0..12 {
             write(&*device, mib * 256 + 7, 1, 99).await.unwrap();
         }
@@ -153,11 +154,13 @@ async fn scatter(world: &Arc<World>) {
     fill_chunks(world, &*device, MIBS as u8 - 1).await;
     let mut model = content(&*device, MIBS).await;
     for _ in 0..12 {
-        let (disk, mut next) = (&world.machines[0].disk, model.clone());
+        let disk = &world.machines[0].disk;
+        let mut next = model.clone();
         disk.fail_from(disk.operations() + world.below(900) as u64);
         for _ in 0..60 {
-            let (block, blocks, byte) =
-                (world.below(model.len() - 8), 1 + world.below(8), world.below(256) as u8);
+            let block = world.below(model.len() - 8);
+            let blocks = 1 + world.below(8);
+            let byte = world.below(256) as u8;
             next[block..block + blocks].fill(if byte < 32 { 0 } else { byte });
             let written = match byte {
                 ..32 => device.zero(block as u64 * BLOCK_BYTES, blocks as u64 * BLOCK_BYTES).await,

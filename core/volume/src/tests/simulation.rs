@@ -58,7 +58,8 @@ fn block_of(write: u64, block: u64) -> [u8; BLOCK] {
 
 /// Acquires the volume through faults of the cluster.
 async fn acquire(world: &World, node: usize) -> Result<Arc<dyn Device>, String> {
-    let (mut last, mut was_held) = (String::new(), false);
+    let mut last = String::new();
+    let mut was_held = false;
     for _ in 0..30 {
         match world.engine(node).acquire(&name("v")).await {
             Ok(device) => return Ok(device),
@@ -83,7 +84,8 @@ impl Run {
         let first = area.start + world.below(area.clone().count()) as u64;
         let longest = [1, 4, 160][world.below(3)];
         let blocks = first..area.end.min(first + 1 + world.below(longest) as u64);
-        let (mut next, offset) = (self.latest(), first * BLOCK_BYTES);
+        let mut next = self.latest();
+        let offset = first * BLOCK_BYTES;
         let written = match world.below(20) {
             0..=3 => {
                 self.device.sync().await?;
@@ -143,7 +145,8 @@ impl Run {
     }
 
     async fn fault(&mut self) -> Result<(), String> {
-        let (world, holder) = (self.world.clone(), self.holder);
+        let world = self.world.clone();
+        let holder = self.holder;
         let other = if world.is_cluster() { (holder + 1 + world.below(2)) % 3 } else { holder };
         match world.below(if world.is_cluster() { 7 } else { 3 }) {
             0 => {
@@ -214,7 +217,8 @@ fn run(seed: u64, prepare: impl Fn(&World)) -> Result<(), String> {
     prepare(&world);
     simulation.block_on(async {
         world.start(0).await.create(new_volume("v", 2 << 30)).await.unwrap();
-        let (device, history) = (acquire(&world, 0).await?, vec![Content::new()]);
+        let device = acquire(&world, 0).await?;
+        let history = vec![Content::new()];
         let mut run =
             Run { world: world.clone(), holder: 0, device, history, is_last_unsure: false, writes: 0 };
         for round in 0..10 {

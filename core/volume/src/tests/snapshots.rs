@@ -70,7 +70,8 @@ async fn node(registry: &InternalRegistry) -> (TempDir, Arc<Engine>, Arc<dyn Dev
 
 /// The first byte of each of the first five MiB.
 async fn sample(engine: &Engine, volume: &str) -> Vec<u8> {
-    let (device, mut bytes) = (engine.acquire(&name(volume)).await.unwrap(), Vec::new());
+    let device = engine.acquire(&name(volume)).await.unwrap();
+    let mut bytes = Vec::new();
     for mib in 0..5 {
         bytes.extend(device.read(mib * MIB, 1).await.unwrap());
     }
@@ -116,7 +117,8 @@ async fn only_unchanged_snapshots_of_trusted_nodes_are_accepted() {
     let registry = registry(dockless_registry::Settings::default());
     let (_directory, maker, _device) = node(&registry).await;
     let snapshot = maker.snapshot(&name("v"), &tag("one")).await.unwrap().name;
-    let (directory, key) = (tempfile::tempdir().unwrap(), maker.storage.key().public());
+    let directory = tempfile::tempdir().unwrap();
+    let key = maker.storage.key().public();
     let refused = engine(&registry, &directory, Vec::new()).await.create(clone_of(&snapshot)).await;
     assert!(matches!(refused, Err(Error::Untrusted(why)) if why.contains(&key)));
     let trusting = engine(&registry, &directory, vec![key]).await;
@@ -129,7 +131,8 @@ async fn only_unchanged_snapshots_of_trusted_nodes_are_accepted() {
             repository: name(repository).repository(),
             reference: Reference::Tag(tag("pushed")),
         };
-        let (reference, content_type) = (pushed.reference.clone(), Some(index.media_type.clone()));
+        let reference = pushed.reference.clone();
+        let content_type = Some(index.media_type.clone());
         let request =
             PutRequest { reference, tags: Vec::new(), content_type, bytes: text.into(), if_match: None };
         registry.pusher().put_manifest(&RequestContext::by_owner(&pushed.repository), request).await.unwrap();
@@ -171,7 +174,8 @@ async fn volumes_and_images_share_a_quota() {
 async fn a_backup_has_a_volume_that_is_in_use_and_keeps_its_last_complete_state() {
     let registry = registry(dockless_registry::Settings::default());
     let (_directory, live, device) = node(&registry).await;
-    let (disk, backup) = (Runtime::real().disk, tempfile::tempdir().unwrap());
+    let disk = Runtime::real().disk;
+    let backup = tempfile::tempdir().unwrap();
     let kept = [backup.path().join("kept")];
     let back_up = async |is_complete| {
         let directory = live.freeze_all().await.unwrap().directory.unwrap();
@@ -188,8 +192,8 @@ async fn a_backup_has_a_volume_that_is_in_use_and_keeps_its_last_complete_state(
     fill(&*device, 4).await.unwrap();
     assert_eq!(back_up(false).await, (1, 1, 0));
     let restore = async |state| {
-        let (restored, origin) =
-            (tempfile::tempdir().unwrap(), Origin { directory: backup.path().to_owned(), state });
+        let restored = tempfile::tempdir().unwrap();
+        let origin = Origin { directory: backup.path().to_owned(), state };
         backup::copy(&disk, Some(&origin), &restored.path().join("volumes"), false).unwrap();
         let restored_node = engine(&registry, &restored, Vec::new()).await;
         sample(&restored_node, "v").await
@@ -240,13 +244,14 @@ async fn snapshots_and_backups_have_the_patches() {
     device.write(MIB, vec![9; 4096].into()).await.unwrap();
     let snapshot = live.snapshot(&name("v"), &tag("two")).await.unwrap();
     registry.collector().collect(Wait::None, Duration::from_secs(60)).await.unwrap();
-    let (disk, directory) = (Runtime::real().disk, tempfile::tempdir().unwrap());
+    let disk = Runtime::real().disk;
+    let directory = tempfile::tempdir().unwrap();
     let other = engine(&registry, &directory, vec![live.storage.key().public()]).await;
     other.create(clone_of(&snapshot.name)).await.unwrap();
     assert_eq!(sample(&other, "clone").await, [1, 9, 3, 0, 0]);
 
-    let (restored, directory) =
-        (tempfile::tempdir().unwrap(), live.freeze_all().await.unwrap().directory.unwrap());
+    let restored = tempfile::tempdir().unwrap();
+    let directory = live.freeze_all().await.unwrap().directory.unwrap();
     let origin = Origin { directory, state: State::Newest };
     backup::copy(&disk, Some(&origin), &restored.path().join("volumes"), false).unwrap();
     assert_eq!(sample(&*engine(&registry, &restored, Vec::new()).await, "v").await, [1, 9, 3, 0, 0]);
@@ -256,8 +261,9 @@ async fn snapshots_and_backups_have_the_patches() {
 async fn a_backup_keeps_a_volume_with_a_lost_chunk_and_names_the_chunk() {
     let registry = registry(dockless_registry::Settings::default());
     let (_directory, live, _device) = node(&registry).await;
-    let (disk, earlier, empty) =
-        (Runtime::real().disk, tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let disk = Runtime::real().disk;
+    let earlier = tempfile::tempdir().unwrap();
+    let empty = tempfile::tempdir().unwrap();
     let back_up = async |to: &TempDir| {
         let frozen = live.freeze_all().await.unwrap();
         let origin = Origin { directory: frozen.directory.unwrap(), state: State::Newest };
@@ -283,7 +289,8 @@ async fn a_backup_keeps_a_volume_with_a_lost_chunk_and_names_the_chunk() {
 
 #[tokio::test]
 async fn a_check_names_a_log_whose_lease_file_is_damaged() {
-    let (disk, directory) = (Runtime::real().disk, tempfile::tempdir().unwrap());
+    let disk = Runtime::real().disk;
+    let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join(crate::storage::LOGS).join("one");
     disk.create_dir_all(&log).unwrap();
     assert!(check(&disk, directory.path(), None, false).unwrap().findings.is_empty());

@@ -128,8 +128,10 @@ impl Exchange {
 
     /// Announces a change until as many members have it as a push needs.
     pub(crate) async fn acknowledge(&self, keys: &BTreeSet<String>) -> Result<(), LedgerError> {
-        let (clock, required) = (&self.peers.runtime.clock, self.peers.sharing.settings.required_copies());
-        let (until, own) = (clock.monotonic() + ACKNOWLEDGED_WITHIN, usize::from(!self.peers.is_cache()));
+        let clock = &self.peers.runtime.clock;
+        let required = self.peers.sharing.settings.required_copies();
+        let until = clock.monotonic() + ACKNOWLEDGED_WITHIN;
+        let own = usize::from(!self.peers.is_cache());
         let mut holders = BTreeSet::new();
         loop {
             holders.append(&mut self.announce(keys).await);
@@ -152,7 +154,8 @@ impl Exchange {
 
     /// Passes on records that came from other members, in the background.
     pub fn pass_on(&self, keys: BTreeSet<String>, told: Vec<u64>, wait: Duration) -> oneshot::Receiver<()> {
-        let (exchange, (done, passed)) = (self.clone(), oneshot::channel());
+        let exchange = self.clone();
+        let (done, passed) = oneshot::channel();
         self.peers.spawn("gossip of accounts", async move {
             exchange.spread(&keys, told, FANOUT, wait).await;
             // Nobody may be waiting.
@@ -181,9 +184,12 @@ impl Exchange {
         let now_told = targets.iter().map(|(node, _)| *node).chain([self.peers.discovery.id()]);
         let told = now_told.map(|node| short(&node)).chain(told).take(TOLD_MAX).collect();
         let Some((body, limit)) = self.notice(keys, told, wait / 2).await else { return BTreeSet::new() };
-        let (silent, mut waiting) = (self.peers.statuses.silent(), Vec::new());
+        let silent = self.peers.statuses.silent();
+        let mut waiting = Vec::new();
         for (node, is_cache) in targets {
-            let (peers, body, (done, stored)) = (self.peers.clone(), body.clone(), oneshot::channel());
+            let peers = self.peers.clone();
+            let body = body.clone();
+            let (done, stored) = oneshot::channel();
             self.peers.spawn("notice of accounts", async move {
                 match peers
                     .client
@@ -253,7 +259,8 @@ impl Exchange {
     /// changed records, and whether the member has caught up itself.
     pub async fn repair(&self, node: &NodeId) -> Result<(BTreeSet<String>, bool), ExchangeError> {
         let notice = Notice { checksum: self.accounts.store.checksum().unwrap_or(0), ..Notice::default() };
-        let (client, notice) = (&self.peers.client, post(NOTICE_PATH, &notice));
+        let client = &self.peers.client;
+        let notice = post(NOTICE_PATH, &notice);
         // After an absence the libp2p connection may be missing or dead. Otherwise it saves a handshake.
         let answer = if self.accounts.freshness.pending().is_some() {
             client.ask(node, notice, NOTICED_WITHIN).await
@@ -282,7 +289,8 @@ impl Exchange {
     async fn fetch(&self, node: &NodeId) -> Result<BTreeSet<String>, ExchangeError> {
         let store = &self.accounts.store;
         let buckets = store.read_with_unsaved(|table| table.buckets().to_vec()).await.unwrap_or_default();
-        let (mut asked, mut changed) = (PageRequest { buckets, after: String::new() }, BTreeSet::new());
+        let mut asked = PageRequest { buckets, after: String::new() };
+        let mut changed = BTreeSet::new();
         loop {
             let page: Page =
                 self.ask(node, PAGE_PATH, &asked, PAGE_WITHIN).await.map_err(ExchangeError::Interrupted)?;
@@ -302,7 +310,8 @@ impl Exchange {
 
     /// All records of a member.
     pub async fn table_of(&self, node: &NodeId) -> Result<Table, PeerError> {
-        let (mut table, mut after) = (Table::default(), String::new());
+        let mut table = Table::default();
+        let mut after = String::new();
         loop {
             let page = self.page_of(node, &after).await?;
             page.records.iter().for_each(|(key, record)| table.merge(key, record));
@@ -417,7 +426,8 @@ impl Exchange {
         let Ok(PageRequest { buckets, after }) = serde_json::from_slice(body) else { return invalid() };
         let is_current = self.is_current();
         let page = self.accounts.store.read(|table| {
-            let (mut page, mut bytes) = (Page { is_current, ..Page::default() }, 0);
+            let mut page = Page { is_current, ..Page::default() };
+            let mut bytes = 0;
             for (key, record) in table.differing(&buckets, &after) {
                 if page.records.len() == PAGE_RECORDS || bytes > PAGE_BYTES {
                     page.next = page.records.last_key_value().map(|(key, _)| key.clone());
@@ -429,7 +439,8 @@ impl Exchange {
             page
         });
         let store = &self.accounts.store;
-        let page = page.await.filter(|_| !store.is_distrusted()).zip(store.sources().ok());
+        let page = page.await;
+        let page = if store.is_distrusted() { None } else { page.zip(store.sources().ok()) };
         page.map_or_else(Response::unknown, |(page, sources)| Response::json(&Page { sources, ..page }))
     }
 

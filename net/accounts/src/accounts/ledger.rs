@@ -61,7 +61,8 @@ impl SharedLedger {
 
     /// Records who has the namespace of a repository before the first push to it.
     async fn claim(&self, repository: &RepositoryName) -> Result<(), LedgerError> {
-        let (store, repository) = (&self.accounts.store, repository.to_string());
+        let store = &self.accounts.store;
+        let repository = repository.to_string();
         if store.read(|table| table.needs_claim(&repository)).await != Some(false) {
             let keys = store.edit(move |table, now| table.claim(&repository, now)).await?;
             if let Some(exchange) = self.accounts.exchange() {

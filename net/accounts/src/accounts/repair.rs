@@ -48,9 +48,12 @@ impl Exchange {
 
     /// Catches up with a member that is current itself, or else with all that answer.
     pub async fn search(&self) -> Search {
-        let (clock, peers) = (&self.accounts.runtime.clock, &self.peers);
+        let clock = &self.accounts.runtime.clock;
+        let peers = &self.peers;
         let is_new = self.accounts.store.read(|table| table.token_keys().is_empty()).await == Some(true);
-        let (begun, mut asked, mut outcome) = (clock.monotonic(), BTreeSet::new(), Search::Alone);
+        let begun = clock.monotonic();
+        let mut asked = BTreeSet::new();
+        let mut outcome = Search::Alone;
         loop {
             let mut members = self.sharers();
             let knows_sharers = !members.is_empty();
@@ -95,11 +98,14 @@ impl Exchange {
     /// With another secret than its rows were shared under, the node may be in another swarm. It is the same one if a
     /// member knows one of its keys for tokens.
     pub async fn confirm_swarm(&self, token: &Token) {
-        let (clock, store, freshness) =
-            (&self.accounts.runtime.clock, &self.accounts.store, &self.accounts.freshness);
+        let clock = &self.accounts.runtime.clock;
+        let store = &self.accounts.store;
+        let freshness = &self.accounts.freshness;
         let Some(member) = self.sharers().into_iter().find(Member::is_ready) else {
             let is_over = self.peers.joined_at.is_none_or(|at| clock.monotonic() > at + FIRST_SEARCH);
-            if let Some(doubts) = freshness.pending().filter(|_| is_over) {
+            if let Some(doubts) = freshness.pending()
+                && is_over
+            {
                 freshness.clear(doubts);
             }
             return;
@@ -152,7 +158,8 @@ impl Exchange {
 
     /// Records whether the node has reached no storage member for too long.
     pub fn note_isolation(&self) {
-        let (members, now_ms) = (self.sharers(), self.accounts.runtime.clock.unix_ms());
+        let members = self.sharers();
+        let now_ms = self.accounts.runtime.clock.unix_ms();
         let is_isolated = self.accounts.freshness.is_out_of_touch()
             && members.iter().any(|member| !member.is_cache)
             && members
@@ -180,8 +187,8 @@ impl SharedAccounts {
         if !self.is_shared() || self.store.read(exposed).await.is_some_and(|keys| keys.is_empty()) {
             return Ok(());
         }
-        let (token_key, scan_key) =
-            (token_key_row(&self.runtime, exclusions), replacement_key_row(&self.runtime));
+        let token_key = token_key_row(&self.runtime, exclusions);
+        let scan_key = replacement_key_row(&self.runtime);
         let keys = self.store.edit(move |table, now| {
             let exposed = exposed(table);
             if exposed.is_empty() {

@@ -1,4 +1,10 @@
 //! Whether a node shares the accounts of its swarm, and whether they are current.
+//!
+//! A node must not let a client in by accounts that its swarm may have changed. So it answers clients only while its
+//! [`Standing`] is `Current`. In any other standing a request waits for the catch-up, and is refused if that fails.
+//!
+//! Example: a user is removed while a member is off. After its start the member is `Behind`, and that user's pull waits.
+//! Once the member has the changes of the others, it is `Current`, and refuses the login.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,6 +24,21 @@ use crate::accounts::freshness::NotCaughtUp;
 const WAIT_MAX: Duration = Duration::from_secs(15);
 const CHECK_EVERY: Duration = Duration::from_millis(10);
 
+/// Whether a node may decide about clients by the accounts that it has, or else why not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Standing {
+    /// It may. So may a node that is in no swarm.
+    Current,
+    /// The members have not been told yet that it needs logins, or shares accounts, or no longer does.
+    Unannounced,
+    /// It may have missed changes.
+    Behind,
+    /// The swarm needs logins, and this node has not switched them on yet.
+    WithoutLogins,
+    /// It knows that it cannot rely on its accounts.
+    Refusing(NotCaughtUp),
+}
+
 impl SharedAccounts {
     /// Whether this node has the accounts, settings, keys and jobs of its swarm.
     #[must_use]
@@ -28,12 +49,22 @@ impl SharedAccounts {
     /// Whether clients can be answered without [`SharedAccounts::catch_up`].
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
-        let Some(announced) = *self.announced.lock() else { return true };
+        self.standing() == Standing::Current
+    }
+
+    fn standing(&self) -> Standing {
+        let Some(announced) = *self.announced.lock() else { return Standing::Current };
+        if announced != self.to_announce() {
+            return Standing::Unannounced;
+        }
         let follows_swarm = self.is_shared() || self.is_unconfirmed.load(SeqCst);
-        announced == self.to_announce()
-            && !(follows_swarm && self.freshness.pending().is_some())
-            && !(self.store.needs_logins() && self.access.accounts().is_none())
-            && self.problem().is_none()
+        if follows_swarm && self.freshness.pending().is_some() {
+            return Standing::Behind;
+        }
+        if self.store.needs_logins() && self.access.accounts().is_none() {
+            return Standing::WithoutLogins;
+        }
+        self.problem().map_or(Standing::Current, Standing::Refusing)
     }
 
     /// Waits until this node has applied the changes of accounts and settings that it may have missed.
@@ -54,8 +85,13 @@ impl SharedAccounts {
 
     /// Why this node refuses clients for now.
     pub fn problem(&self) -> Option<NotCaughtUp> {
-        let distrusted = self.store.is_distrusted().then_some(NotCaughtUp::Distrusted);
-        distrusted.or(self.freshness.problem()).filter(|_| self.is_shared() && self.access.required())
+        if !self.is_shared() || !self.access.required() {
+            return None;
+        }
+        if self.store.is_distrusted() {
+            return Some(NotCaughtUp::Distrusted);
+        }
+        self.freshness.problem()
     }
 
     /// What the node would tell the members now.
@@ -94,7 +130,8 @@ impl SharedAccounts {
         was_member: bool,
         before_first: impl Future<Output = ()>,
     ) -> Result<(), LedgerError> {
-        let (store, swarm) = (&self.store, fingerprint(token));
+        let store = &self.store;
+        let swarm = fingerprint(token);
         if self.is_agent || self.is_unconfirmed.load(SeqCst) {
             return Ok(());
         }

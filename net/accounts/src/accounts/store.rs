@@ -362,7 +362,8 @@ impl Store {
     /// Reads the table from the ledger. Rows that were changed without their records count as writes of this node.
     async fn reload(&self, state: &mut State) -> Result<(), LedgerError> {
         let view = self.ledger()?.view()?;
-        let (mut table, mut stored_rows) = (Table::default(), BTreeMap::new());
+        let mut table = Table::default();
+        let mut stored_rows = BTreeMap::new();
         for (key, text) in records(&view)? {
             let stored: Stored<Record> = parse(&key, &text)?;
             table.merge(&key, &stored.record);
@@ -466,7 +467,8 @@ impl Store {
         self.checksum.store(table.checksum(), SeqCst);
         self.needs_logins.store(table.needs_logins(), SeqCst);
         self.access.set_swarm_keys(&table.token_keys(), self.signs_with_shared_keys);
-        let (conflicts, mut known) = (table.conflicts(), self.conflicts.lock());
+        let conflicts = table.conflicts();
+        let mut known = self.conflicts.lock();
         for NameConflict { name, kind, created_ms, .. } in &conflicts {
             if !known.iter().any(|known| (&known.name, known.created_ms) == (name, *created_ms)) {
                 tracing::warn!(
@@ -551,12 +553,15 @@ fn record_changes(
     table: &Table,
     rows: &Rows,
 ) -> Result<Vec<AccountChange>, LedgerError> {
-    let (record, own) = (table.record(key), table.own_stamps(key));
+    let record = table.record(key);
+    let own = table.own_stamps(key);
     let stored = record.map(|record| Stored { version: VERSION, rows: fingerprint(rows), own, record });
     let text = stored.map(|stored| serde_json::to_string(&stored)).transpose().map_err(unavailable)?;
     let prefix = format!("{RECORDS}{key}\n");
-    let (mut before, mut rest) = (view.rows_below(&prefix)?, text.as_deref().unwrap_or_default());
-    let (mut changes, mut number) = (Vec::new(), 0);
+    let mut before = view.rows_below(&prefix)?;
+    let mut rest = text.as_deref().unwrap_or_default();
+    let mut changes = Vec::new();
+    let mut number = 0;
     while !rest.is_empty() {
         let (part, more) = rest.split_at(rest.floor_char_boundary(PART_BYTES));
         let key = format!("{prefix}{number:02}");

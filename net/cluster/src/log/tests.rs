@@ -18,7 +18,8 @@ struct Fresh;
 
 impl StoreBuilder<Types, RaftLog, Machine, tempfile::TempDir> for Fresh {
     async fn build(&self) -> Result<(tempfile::TempDir, RaftLog, Machine), StorageError<Types>> {
-        let (runtime, directory) = (Runtime::real(), tempfile::tempdir().unwrap());
+        let runtime = Runtime::real();
+        let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
         let settings = dockless_meta::Settings { cache_bytes: 4 << 20, ..dockless_meta::Settings::default() };
         let replica = Replica::open(runtime.clone(), directory.path().to_owned(), settings).unwrap();
@@ -34,7 +35,8 @@ async fn log_and_state_machine_pass_the_suite_of_the_raft_library() {
 }
 
 fn open(simulation: &Simulation, local: &mut Vec<Vec<u8>>) -> RaftLog {
-    let (runtime, mut visit) = (simulation.runtime(), |record: &[u8]| local.push(record.to_vec()));
+    let runtime = simulation.runtime();
+    let mut visit = |record: &[u8]| local.push(record.to_vec());
     simulation
         .block_on(async { RaftLog::open(&runtime, &PathBuf::from(DIRECTORY), &mut visit, || Ok(())) })
         .unwrap()
@@ -62,14 +64,16 @@ async fn append(log: &mut RaftLog, entries: Vec<Entry>) {
 /// Everything that the log knows.
 async fn all(log: &mut RaftLog) -> (Vec<Entry>, Option<Vote>, LogState<Types>, Option<LogId>) {
     let entries = log.try_get_log_entries(0..).await.unwrap();
-    let (vote, committed) = (log.read_vote().await.unwrap(), log.read_committed().await.unwrap());
+    let vote = log.read_vote().await.unwrap();
+    let committed = log.read_committed().await.unwrap();
     (entries, vote, log.get_log_state().await.unwrap(), committed)
 }
 
 #[test]
 fn a_log_has_after_a_power_cut_what_it_made_durable() {
     let simulation = Simulation::new(1);
-    let (mut local, forget) = (Vec::new(), record::encode(5, &Command::ForgetDeletions { before_ms: 1 }));
+    let mut local = Vec::new();
+    let forget = record::encode(5, &Command::ForgetDeletions { before_ms: 1 });
     let mut log = open(&simulation, &mut local);
     let before = simulation.block_on(async {
         log.save_vote(&Vote { leader_id: id(3, 0).leader_id, committed: true }).await.unwrap();

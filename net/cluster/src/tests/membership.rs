@@ -70,9 +70,12 @@ async fn a_removal_that_would_leave_no_quorum_is_refused_even_with_force() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_record_is_used_only_when_all_members_understand_it() {
     let [first, second, third] = leader_first().await;
-    let (leader, follower, older) = (member(&first), member(&second), member(&third));
+    let leader = member(&first);
+    let follower = member(&second);
+    let older = member(&third);
     let record = Bytes::from(vec![Versions::OWN.records + 1, 0]);
-    let (term, proposal) = (leader.leader().unwrap(), Proposal { ticket: 1, record });
+    let term = leader.leader().unwrap();
+    let proposal = Proposal { ticket: 1, record };
     assert_eq!(leader.propose(term, proposal.clone()).await, Proposed::Refused);
 
     // A follower keeps it out of its log, and its raft goes on.
@@ -144,7 +147,8 @@ async fn a_member_supports_no_log_that_lacks_applied_entries() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_reaches_the_leader_but_applies_nothing_is_not_ready() {
     let [first, _second, third] = leader_first().await;
-    let (leader, follower) = (member(&first), member(&third));
+    let leader = member(&first);
+    let follower = member(&third);
     // Blocks the state machine, as a disk that hangs does.
     let (release, held) = tokio::sync::oneshot::channel::<()>();
     let block = follower.raft.with_state_machine(|_| Box::pin(async move { drop(held.await) }));

@@ -125,10 +125,12 @@ impl Dial for Port {
         let Some(running) = self.network.running.lock().get(&to).cloned() else {
             return Err(io::ErrorKind::ConnectionRefused.into());
         };
-        let ((near, near_link), (far, far_link)) = (duplex(64 << 10), duplex(64 << 10));
+        let (near, near_link) = duplex(64 << 10);
+        let (far, far_link) = duplex(64 << 10);
         let (from_near, to_near) = split(near_link);
         let (from_far, to_far) = split(far_link);
-        let (network, from) = (self.network.clone(), self.from);
+        let network = self.network.clone();
+        let from = self.from;
         let there =
             network.clone().carry((from, to), from_near, to_far, self.process.clone(), self.runtime.clone());
         let back = network.carry(
@@ -196,7 +198,8 @@ fn node(id: u64) -> Node {
 
 impl World {
     async fn new(seed: u64, mutate: &dyn Fn(&SimDisk)) -> Self {
-        let (runtime, network) = (Runtime::real(), Arc::default());
+        let runtime = Runtime::real();
+        let network = Arc::default();
         let disks = (1..=NODES).map(|id| (id, SimDisk::new())).collect();
         let mut world = Self { seed, runtime, network, disks, starts: 0 };
         for id in 1..=NODES {
@@ -315,7 +318,8 @@ async fn work(
     stop: Arc<AtomicBool>,
 ) -> Result<Known, String> {
     let mut random = Random::new(seed ^ (client as u64 + 1) << 40);
-    let (clock, mut known) = (Runtime::real().clock, Known::default());
+    let clock = Runtime::real().clock;
+    let mut known = Known::default();
     let name = format!("t{client}");
     while !stop.load(Ordering::Relaxed) {
         clock.sleep(Duration::from_millis(random.below(40) as u64)).await;
@@ -358,7 +362,8 @@ async fn run(seed: u64, mutate: &dyn Fn(&SimDisk)) -> Result<(), String> {
         for _ in 0..FAULTS {
             let pause = Duration::from_millis(random.below(PAUSE_MAX_MS) as u64);
             world.runtime.clock.sleep(pause).await;
-            let (one, other) = (1 + random.bits() % NODES, 1 + random.bits() % NODES);
+            let one = 1 + random.bits() % NODES;
+            let other = 1 + random.bits() % NODES;
             match random.below(6) {
                 0 | 1 => world.crash(one, &mut random),
                 2 => {
@@ -436,7 +441,8 @@ async fn check(world: &World, known: &[Known]) -> Result<(), String> {
                 .map_err(|error| error.to_string())?,
         );
         let view = member.replica.view();
-        let (mut history, mut after) = (Vec::new(), 0);
+        let mut history = Vec::new();
+        let mut after = 0;
         loop {
             let events = view.events(after, EVENTS_PAGE_MAX).map_err(|error| error.to_string())?;
             let Some((index, _)) = events.last() else { break };

@@ -39,7 +39,8 @@ impl Host {
         };
         let tasks =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let (runtime, tasks) = (Runtime::on(tasks.handle().clone()), Tasks(Some(tasks)));
+        let runtime = Runtime::on(tasks.handle().clone());
+        let tasks = Tasks(Some(tasks));
         let volumes = Engine::open(runtime, settings, node.cluster.is_joined()).await.unwrap();
         node.cluster.attach_volumes(volumes.clone()).await.unwrap();
         Self { node, volumes, tasks }
@@ -69,7 +70,8 @@ impl Host {
     }
 
     async fn create(&self) -> Result<(), Error> {
-        let (options, labels) = (BTreeMap::new(), BTreeMap::new());
+        let options = BTreeMap::new();
+        let labels = BTreeMap::new();
         let volume = NewVolume {
             name: name(),
             size: 256 * MIB,
@@ -115,7 +117,8 @@ async fn three_hosts() -> ([Host; 3], Arc<dyn Device>) {
     write(&*device, 0, 4096).await;
     device.sync().await.unwrap();
     first.node.cluster.create().await.unwrap();
-    let (second, third) = (Host::joining(&first).await, Host::joining(&first).await);
+    let second = Host::joining(&first).await;
+    let third = Host::joining(&first).await;
     let hosts = [first, second, third];
     let votes_everywhere = |host: &Host| host.node.cluster.member().unwrap().volume_raft.volume_voters() == 3;
     until("the group of volumes lacks a member", || hosts.iter().all(votes_everywhere)).await;
@@ -219,8 +222,10 @@ async fn volumes_stay_with_the_cluster_when_members_are_removed() {
 async fn volumes_are_refused_while_a_member_has_an_older_release() {
     let first = Host::start().await;
     first.node.cluster.create().await.unwrap();
-    let (second, third) = (Host::joining(&first).await, Host::joining(&first).await);
-    let (member, id) = (first.node.cluster.member().unwrap(), third.id());
+    let second = Host::joining(&first).await;
+    let third = Host::joining(&first).await;
+    let member = first.node.cluster.member().unwrap();
+    let id = third.id();
     third.stop().await;
     member.survey.survey().await;
     member.survey.note_profile(id, None);
@@ -246,7 +251,8 @@ async fn a_member_with_nothing_to_copy_has_the_volume_after_a_restart_without_a_
     device.release().await.unwrap();
     first.node.cluster.create().await.unwrap();
     // As on a clone of the first machine.
-    let (node, disk) = (Node::start().await, Runtime::real().disk);
+    let node = Node::start().await;
+    let disk = Runtime::real().disk;
     let [from, to] = [&first.node, &node].map(|node| node.directory.path().join("volumes"));
     disk.create_dir_all(&to).unwrap();
     let key = dockless_volume::KEY_FILE;

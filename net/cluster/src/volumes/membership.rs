@@ -106,7 +106,8 @@ impl VolumeRaft {
     }
 
     pub(super) async fn keep_volume_group(self: Arc<Self>) {
-        let (mut applied, reporter) = (self.member.replica.applied(), self.member.runtime.reporter());
+        let mut applied = self.member.replica.applied();
+        let reporter = self.member.runtime.reporter();
         while !self.member.stopping.is_requested() {
             let entered = self.enter_volume_group().await;
             reporter.record(&UNAVAILABLE, &entered);
@@ -150,10 +151,15 @@ impl VolumeRaft {
     /// Takes a node out of the group. Unless `force` is set, it must not hold a lease. The caller holds the lock for
     /// changes of members.
     pub(crate) async fn remove_volume_member(&self, id: u64, force: bool) -> Result<(), MemberError> {
-        let Some(engine) = self.member.volumes.engine().filter(|_| self.has_volume_group()) else {
+        let Some(engine) = self.member.volumes.engine() else {
             return Ok(());
         };
-        if let Some(volume) = engine.held_by(id).first().filter(|_| !force) {
+        if !self.has_volume_group() {
+            return Ok(());
+        }
+        if let Some(volume) = engine.held_by(id).first()
+            && !force
+        {
             return Err(MemberError::VolumeInUse(volume.to_string()));
         }
         let until = self.member.runtime.clock.monotonic() + REMOVED_WITHIN;
@@ -170,7 +176,8 @@ impl VolumeRaft {
 
     /// Sends a request to all members, because this node may not be in the group yet. Only its leader takes it.
     async fn ask_volume_leader(&self, request: VolumeRequest) -> Result<(), MemberError> {
-        let (others, sent) = (self.member.others(), Request::Volumes(request.clone()));
+        let others = self.member.others();
+        let sent = Request::Volumes(request.clone());
         let here = self.answer_volumes(request, Vec::new()).map(|answer| answer.map(drop)).boxed();
         let asking = others.values().map(|node| self.member.peers.order(node, &sent, 4 * CHANGE_MAX).boxed());
         select_ok(asking.chain([here]).collect::<Vec<_>>()).await.map(drop)

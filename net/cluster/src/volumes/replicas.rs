@@ -131,7 +131,8 @@ impl VolumeRaft {
         record: Bytes,
         is_repeatable: bool,
     ) -> Result<Outcome, Error> {
-        let (group, mut number) = (self.volume_group().boxed().await?, [0; 8]);
+        let group = self.volume_group().boxed().await?;
+        let mut number = [0; 8];
         self.member.runtime.entropy.fill(&mut number);
         let proposal = Proposal { ticket: u64::from_le_bytes(number), record };
         let mut ticket = group.tickets.ticket(proposal.ticket);
@@ -255,7 +256,8 @@ impl Replicas for ClusterReplicas {
             files: files.to_vec(),
             applied: raft.member.volumes.applied(),
         });
-        let (raft, request) = (&raft, &request);
+        let raft = &raft;
+        let request = &request;
         let held = quorum_of(&members, |id, node| {
             async move {
                 // This node has made them durable before.
@@ -279,7 +281,8 @@ impl Replicas for ClusterReplicas {
         let mut others: Vec<_> = raft.member.others().into_iter().collect();
         others.sort_by_key(|(id, _)| *id == self.likeliest.load(Ordering::Relaxed));
         let raft = &*raft;
-        let (mut asking, mut problems) = (FuturesUnordered::new(), Vec::new());
+        let mut asking = FuturesUnordered::new();
+        let mut problems = Vec::new();
         loop {
             asking.extend(
                 others

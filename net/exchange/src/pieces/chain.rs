@@ -26,11 +26,13 @@ impl Pieces {
     pub(super) fn update_chain(&self) {
         let blobs: Vec<_> = self.blobs().values().filter_map(Weak::upgrade).collect();
         let round_trips =
-            self.peers.discovery.select(|member| member.round_trip.filter(|_| member.connected));
-        let (mut chain, mut survey) = (self.chain.lock(), Survey::default());
+            self.peers.discovery.select(|member| if member.connected { member.round_trip } else { None });
+        let mut chain = self.chain.lock();
+        let mut survey = Survey::default();
         survey.nearest = round_trips.into_iter().min();
         blobs.iter().for_each(|blob| blob.survey(&mut survey));
-        let (now, before) = (self.peers.runtime.clock.monotonic(), chain.role());
+        let now = self.peers.runtime.clock.monotonic();
+        let before = chain.role();
         chain.update(now, self.arrived.load(Ordering::Relaxed), &survey);
         if chain.role() != before {
             tracing::debug!(role = ?chain.role(), "the role in a rollout has changed");

@@ -130,7 +130,8 @@ impl Pieces {
 
     fn run_link(self: &Arc<Self>, node: NodeId, stream: PeerStream, idle: Duration) -> Arc<Link> {
         let (link, queue) = Link::new();
-        let (pieces, run) = (self.clone(), link.clone());
+        let pieces = self.clone();
+        let run = link.clone();
         self.peers.spawn("link for pieces", async move {
             let on_open = |line, ends| {
                 pieces.peers.runtime.spawn("exchange of pieces", pieces.clone().accept_channel(node, line, ends));

@@ -114,7 +114,8 @@ impl PieceDownload {
     /// Opens a connection to every member without one.
     fn connect(&self) {
         for node in self.nodes.iter().copied().filter(|node| self.blob.begin_opening(*node)) {
-            let (pieces, blob) = (self.pieces.clone(), self.blob.clone());
+            let pieces = self.pieces.clone();
+            let blob = self.blob.clone();
             let is_refused = (self.nodes.last() == Some(&node)).then(|| self.is_refused.clone());
             self.pieces.peers.runtime.spawn("exchange of pieces", async move {
                 let opened = pieces.open_exchange(&blob, &node).await;
@@ -178,7 +179,8 @@ impl PieceDownload {
 
     /// Waits for the piece with this offset. Returns `false` if other members do not send it.
     async fn has(&self, offset: u64) -> bool {
-        let (mut changes, mut attempts) = (self.blob.changes(), 0);
+        let mut changes = self.blob.changes();
+        let mut attempts = 0;
         loop {
             changes.mark_unchanged();
             if self.blob.has(offset) {
@@ -231,7 +233,8 @@ impl PieceDownload {
 
     /// Whether only silent members have the missing pieces, while an upstream registry could send them.
     fn is_deserted(&self) -> bool {
-        let (peers, suppliers) = (&self.pieces.peers, self.suppliers());
+        let peers = &self.pieces.peers;
+        let suppliers = self.suppliers();
         suppliers.iter().for_each(|node| peers.probe(node));
         peers.registry.has_working_upstream(&self.blob.repository)
             && suppliers.iter().all(|node| peers.silence(node) >= SILENT_AFTER)
@@ -240,7 +243,8 @@ impl PieceDownload {
     /// Whether a responsive member has pieces that this node lacks, while other receivers wait too. On a slow link, it
     /// may serve those for longer than [`PROGRESS_WITHIN`].
     fn has_busy_sender(&self) -> bool {
-        let (peers, senders) = (&self.pieces.peers, self.blob.review(|exchange| exchange.shared_senders()));
+        let peers = &self.pieces.peers;
+        let senders = self.blob.review(|exchange| exchange.shared_senders());
         senders.iter().for_each(|node| peers.probe(node));
         senders.iter().any(|node| peers.silence(node) < SILENT_AFTER)
     }
@@ -255,14 +259,17 @@ impl PieceDownload {
     async fn progresses(&self, offset: u64, changes: &mut watch::Receiver<u64>) -> bool {
         let own = || self.blob.arrived_bytes().load(Ordering::Relaxed);
         let of_others = || self.pieces.arrived.load(Ordering::Relaxed).wrapping_sub(own());
-        let (before, pieces, mut waited) = (own(), self.blob.held_pieces(), Duration::ZERO);
+        let before = own();
+        let pieces = self.blob.held_pieces();
+        let mut waited = Duration::ZERO;
         // Members that come, go and refuse are no progress.
         let has_news = || {
             self.blob.held_pieces() != pieces || self.blob.has(offset) || self.is_alone() || self.needs_http()
         };
         let mut busy_at = Duration::ZERO;
         while waited < (busy_at + PROGRESS_WITHIN).min(TURN_WITHIN) {
-            let (others_before, of_receivers_before) = (of_others(), self.blob.pieces_of_receivers());
+            let others_before = of_others();
+            let of_receivers_before = self.blob.pieces_of_receivers();
             let news = async {
                 while !has_news() {
                     changes.changed().await.ok()?;
@@ -395,7 +402,8 @@ mod tests {
 
     #[test]
     fn a_slow_link_differs_from_members_that_hold_back_pieces() {
-        let (within, passed) = (Duration::from_secs(10), Duration::from_secs(100));
+        let within = Duration::from_secs(10);
+        let passed = Duration::from_secs(100);
         assert!(is_steady(400_000, within, 4_000_000, passed), "40 KB/s, as before");
         assert!(!is_steady(300_000, within, 400_000_000, passed), "4 MB/s before, and 30 KB/s now");
         assert!(!is_steady(0, within, 0, passed));

@@ -39,7 +39,8 @@ impl PieceFile {
         digest: &Digest,
         size: u64,
     ) -> io::Result<(Self, u64)> {
-        let (disk, path) = (runtime.disk.clone(), directory.join(digest.hex()));
+        let disk = runtime.disk.clone();
+        let path = directory.join(digest.hex());
         let opened = path.clone();
         let open = move || {
             disk.create_dir_all(&directory)?;
@@ -89,7 +90,8 @@ impl PieceFile {
         let _allocation = self.runtime.budget.try_allocate(Priority::Push, bytes.len() as u64)?;
         let is_unchanged = writes.identity.take() == Some(self.file.stat()?);
         write_all_at(&*self.file, bytes, piece as u64 * self.piece_bytes)?;
-        writes.identity = Some(self.file.stat()?).filter(|_| is_unchanged);
+        let identity = self.file.stat()?;
+        writes.identity = is_unchanged.then_some(identity);
         Ok(())
     }
 
@@ -117,7 +119,8 @@ impl Drop for PieceFile {
         if self.is_needed.load(Ordering::Relaxed) {
             return;
         }
-        let (disk, path) = (self.runtime.disk.clone(), self.path.clone());
+        let disk = self.runtime.disk.clone();
+        let path = self.path.clone();
         let remove = move || {
             if let Err(error) = disk.remove(&path) {
                 tracing::debug!(path = %path.display(), %error, "deleting a file with pieces failed; it expires in an hour");
@@ -137,7 +140,8 @@ mod tests {
     fn a_file_that_something_else_has_changed_proves_nothing() {
         for is_changed in [false, true] {
             let simulation = Simulation::new(1);
-            let (runtime, digest) = (simulation.runtime(), Digest::sha256(b"blob"));
+            let runtime = simulation.runtime();
+            let digest = Digest::sha256(b"blob");
             let opened = PieceFile::open(&runtime, PathBuf::from("pieces"), &digest, 1 << 20);
             let (file, _) = simulation.block_on(opened).unwrap();
             file.write(0, b"first").unwrap();

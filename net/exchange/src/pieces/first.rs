@@ -125,7 +125,8 @@ impl Pieces {
     /// refuses this node, is still spooling, or needed a login: then it must ask the registry itself. The member links the
     /// blob into the repository, so a private blob of another repository does not count.
     pub async fn fetch_for(self: &Arc<Self>, member: Option<&Member>, asked: FetchRequest) -> bool {
-        let (repository, digest) = (asked.repository.clone(), asked.digest.clone());
+        let repository = asked.repository.clone();
+        let digest = asked.digest.clone();
         if self.peers.registry.is_mirrored(&repository) {
             self.peers.registry.check_visibility(&repository, Some(&asked.manifest)).await;
         } else if !self.peers.sharing.shares_private() {
@@ -208,7 +209,9 @@ impl Pieces {
 
     /// Offers the pieces of a blob as they arrive, with the states that the store records while it hashes them.
     async fn follow(&self, shared: &SharedBlob, arriving: &dockless_store::Blob) {
-        let (last, mut end, mut offered) = (shared.pieces() - 1, 0, 0);
+        let last = shared.pieces() - 1;
+        let mut end = 0;
+        let mut offered = 0;
         for piece in 0..=last {
             end += shared.length_of(piece) as u64;
             // The last byte of the blob can be read once its digest is verified.

@@ -18,7 +18,8 @@ impl Pieces {
     /// Whether this guest can send a blob to `asker`. If both want it at once, the one with the lower id fetches it from
     /// a member, and passes on its pieces as they arrive.
     pub async fn offers(self: &Arc<Self>, guest: &Guest, asker: &NodeId, digest: &Digest) -> bool {
-        let (registry, clock) = (&self.peers.registry, &self.peers.runtime.clock);
+        let registry = &self.peers.registry;
+        let clock = &self.peers.runtime.clock;
         let is_here = || self.find(digest).is_some() || self.peers.repository_with(digest).is_some();
         if is_here() {
             return true;

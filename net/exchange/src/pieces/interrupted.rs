@@ -20,7 +20,8 @@ impl Pieces {
         if opening.is_err() || self.find(digest).is_some() {
             return false;
         }
-        let (disk, path) = (runtime.disk.clone(), self.directory.join(digest.hex()));
+        let disk = runtime.disk.clone();
+        let path = self.directory.join(digest.hex());
         matches!(runtime.blocking("delete pieces", move || disk.remove(&path)).await, Ok(Ok(())))
     }
 }
@@ -29,9 +30,11 @@ impl Evictable for Pieces {
     fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>> {
         let runtime = self.peers.runtime.clone();
         let list = move || -> io::Result<Vec<CacheEntry>> {
-            let (disk, mut entries) = (&self.peers.runtime.disk, Vec::new());
+            let disk = &self.peers.runtime.disk;
+            let mut entries = Vec::new();
             for file in disk.list(&self.directory)? {
-                let (path, this) = (self.directory.join(&file.name), self.clone());
+                let path = self.directory.join(&file.name);
+                let this = self.clone();
                 if let Ok(digest) = Digest::parse(&format!("sha256:{}", file.name.display()))
                     && self.find(&digest).is_none()
                     && let (Ok(stat), Ok(bytes)) = (disk.stat(&path), disk.used_bytes(&path))

@@ -166,7 +166,8 @@ impl Link {
         clock: &dyn Clock,
         idle: Duration,
     ) -> io::Result<()> {
-        let (mut bytes, mut batch) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut batch = Vec::new();
         loop {
             let mut next = match timeout(clock, idle, queue.recv()).await {
                 Ok(next) => next,
@@ -261,7 +262,8 @@ async fn read_frame(read: &mut ReadHalf<PeerStream>) -> io::Result<Frame> {
     let mut header = [0; HEADER_BYTES];
     read.read_exact(&mut header).await?;
     let length = message_length(header).map_err(io::Error::other)?;
-    let (mut rest, mut read) = (Vec::with_capacity(length), read.take(length as u64));
+    let mut rest = Vec::with_capacity(length);
+    let mut read = read.take(length as u64);
     while rest.len() < length {
         if read.read_buf(&mut rest).await? == 0 {
             return Err(ErrorKind::UnexpectedEof.into());
@@ -288,7 +290,9 @@ mod tests {
         let (accepted, opened) = mpsc::channel(2 * CHANNELS_MAX);
         let [link, _] = [near, far].map(|stream| {
             let (link, queue) = Link::new();
-            let (running, clock, accepted) = (link.clone(), runtime.clock.clone(), accepted.clone());
+            let running = link.clone();
+            let clock = runtime.clock.clone();
+            let accepted = accepted.clone();
             runtime.spawn("link", async move {
                 let on_open = |line, channel| assert!(accepted.try_send((line, channel)).is_ok());
                 let _ = running.run(Box::new(stream), queue, &*clock, IDLE, on_open).await;
@@ -310,9 +314,10 @@ mod tests {
         let runtime = simulation.runtime();
         simulation.block_on(async {
             let (link, mut opened) = connected(&runtime);
-            let (mut one, mut two) = (open(&link, "one").await, open(&link, "two").await);
-            let ((first, mut far_one), (second, mut far_two)) =
-                (opened.recv().await.unwrap(), opened.recv().await.unwrap());
+            let mut one = open(&link, "one").await;
+            let mut two = open(&link, "two").await;
+            let (first, mut far_one) = opened.recv().await.unwrap();
+            let (second, mut far_two) = opened.recv().await.unwrap();
             assert_eq!([first, second], ["one", "two"]);
             let block = |byte| Bytes::from(vec![byte; 5_000]);
             two.output.write(&mut Message::Block(block(2)).encode().to_vec()).await.unwrap();

@@ -53,7 +53,8 @@ mod tests {
     #[test]
     fn pieces_give_way_to_spans_at_most_half_of_the_time() {
         let simulation = Simulation::new(1);
-        let (clock, precedence) = (simulation.runtime().clock, Precedence::default());
+        let clock = simulation.runtime().clock;
+        let precedence = Precedence::default();
         let waits = async || {
             let before = clock.monotonic();
             precedence.give_way(&*clock).await;
@@ -61,7 +62,8 @@ mod tests {
         };
         simulation.block_on(async {
             assert_eq!(waits().await, Duration::ZERO);
-            let (end, mut waited) = (clock.monotonic() + 3 * PERIOD, Duration::ZERO);
+            let end = clock.monotonic() + 3 * PERIOD;
+            let mut waited = Duration::ZERO;
             while clock.monotonic() < end {
                 precedence.note_urgent_span(clock.monotonic());
                 let pause = waits().await;

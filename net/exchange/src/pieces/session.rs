@@ -110,7 +110,9 @@ impl Connection {
     async fn receive(&self, mut read: Input) -> Result<(), End> {
         let pieces = self.blob.pieces();
         let mut arriving: Option<(usize, BytesMut)> = None;
-        let (mut wanted, mut unwanted, mut begun_at) = (0, 0, Duration::ZERO);
+        let mut wanted = 0;
+        let mut unwanted = 0;
+        let mut begun_at = Duration::ZERO;
         loop {
             let message = read_message(&mut read, pieces);
             let limit = match &arriving {
@@ -204,7 +206,8 @@ impl Connection {
                 Message::Done(piece) => {
                     let sent_at = self.sent_at.lock().remove(&piece);
                     if let Some(sent_at) = sent_at {
-                        let (now, bytes) = (self.now(), self.blob.length_of(piece) as u64);
+                        let now = self.now();
+                        let bytes = self.blob.length_of(piece) as u64;
                         self.pieces.laggards.lock().transferred(bytes, now - sent_at);
                         self.pieces.uploads.lock().confirmed(sent_at, now, bytes);
                         self.pieces.chain.lock().sent(bytes, now - sent_at);
@@ -298,7 +301,8 @@ impl Connection {
     ) -> io::Result<()> {
         waiting.add(&Message::Begin(piece));
         self.sent_at.lock().insert(piece, self.now());
-        let (mut offset, length) = (0, self.blob.length_of(piece));
+        let mut offset = 0;
+        let length = self.blob.length_of(piece);
         let start = piece as u64 * piece_bytes(self.blob.size);
         let mut read = Bytes::new();
         while offset < length {

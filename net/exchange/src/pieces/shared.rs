@@ -200,7 +200,9 @@ impl SharedBlob {
             sent: BTreeMap::new(),
         };
         let changed = watch::Sender::new(0);
-        let (state, arrived, downloads) = (Mutex::new(state), Arc::default(), AtomicUsize::new(0));
+        let state = Mutex::new(state);
+        let arrived = Arc::default();
+        let downloads = AtomicUsize::new(0);
         Arc::new(Self { digest, size, repository, content, state, arrived, downloads, changed })
     }
 
@@ -411,7 +413,9 @@ impl SharedBlob {
     /// Removes a connection, unless it was replaced; returns the number of upload slots that it used. `ban` excludes the
     /// node from this exchange.
     pub(super) fn leave(&self, joined: &Joined, ban: bool) -> usize {
-        let (mut state, node, mut unwritten) = (self.state(), joined.node, 0);
+        let mut state = self.state();
+        let node = joined.node;
+        let mut unwritten = 0;
         if ban {
             state.banned.insert(node);
         }
@@ -436,7 +440,8 @@ impl SharedBlob {
 
     /// Records the status of another node.
     pub(super) fn on_status(&self, joined: &Joined, status: Status) -> io::Result<()> {
-        let (mut state, node) = (self.state_for(joined)?, joined.node);
+        let mut state = self.state_for(joined)?;
+        let node = joined.node;
         // A receiver of an earlier release takes bandwidth from every link of a chain, which is then slower than requests.
         if !status.lacks.is_empty()
             && state.sessions.get(&node).is_some_and(|one| !one.abilities.knows_chains())
@@ -469,7 +474,7 @@ impl SharedBlob {
         let asks = (asks && knows_asks).then(|| Message::Asks(state.exchange.asks(joined.node)));
         [
             has_moved.then_some(Message::Role(role)),
-            skip.filter(|_| knows_chains).map(Message::Skip),
+            if knows_chains { skip.map(Message::Skip) } else { None },
             status,
             asks,
         ]
@@ -512,7 +517,8 @@ impl SharedBlob {
     /// Records a part of the chain list of another node. The list that agrees with most others is used, so that a
     /// single malicious node cannot make this one reject correct pieces.
     pub(super) fn vote(&self, joined: &Joined, first: usize, states: Vec<[u8; 32]>) -> io::Result<()> {
-        let (mut state, node) = (self.state_for(joined)?, joined.node);
+        let mut state = self.state_for(joined)?;
+        let node = joined.node;
         if !state.receives {
             return Ok(());
         }
@@ -703,8 +709,10 @@ impl SharedBlob {
         // It is sealed first, so that no piece that a later list accepts is written.
         let identity = self.is_complete().then(|| file.seal())??;
         let state = self.state();
-        let list =
-            ChainList::new(self.size, state.list.states().to_vec()).filter(|_| !state.was_list_replaced)?;
+        if state.was_list_replaced {
+            return None;
+        }
+        let list = ChainList::new(self.size, state.list.states().to_vec())?;
         Some(VerifiedFile { path: file.path().to_owned(), identity, list })
     }
 
@@ -834,7 +842,8 @@ mod tests {
     /// A blob whose first half is here.
     fn half_a_blob() -> Arc<SharedBlob> {
         let simulation = Simulation::new(1);
-        let (runtime, digest) = (simulation.runtime(), Digest::sha256(b"blob"));
+        let runtime = simulation.runtime();
+        let digest = Digest::sha256(b"blob");
         let size = PIECES as u64 * piece_bytes(1);
         let file = simulation.block_on(PieceFile::open(&runtime, PathBuf::from("pieces"), &digest, size));
         let name = RepositoryName::parse("you/app").unwrap();
@@ -846,7 +855,8 @@ mod tests {
 
     #[test]
     fn a_replaced_connection_returns_its_upload_slots() {
-        let (blob, node) = (half_a_blob(), NodeId([5; 32]));
+        let blob = half_a_blob();
+        let node = NodeId([5; 32]);
         let status = Status { lacks: PieceSet::full(PIECES), inbound: 0, next: 0 };
         let (old, _waiting, _) = blob.join(node, NodeId([5; 32]), Abilities::Asks).unwrap();
         blob.on_status(&old, status).unwrap();
@@ -859,7 +869,9 @@ mod tests {
 
     #[test]
     fn late_messages_of_a_replaced_connection_change_nothing() {
-        let (blob, node, piece) = (half_a_blob(), NodeId([5; 32]), PIECES - 1);
+        let blob = half_a_blob();
+        let node = NodeId([5; 32]);
+        let piece = PIECES - 1;
         let (old, _waiting, _) = blob.join(node, node, Abilities::Asks).unwrap();
         let (new, _waiting, _) = blob.join(node, NodeId([4; 32]), Abilities::Asks).unwrap();
         let status = Status { lacks: PieceSet::full(PIECES), inbound: 0, next: 0 };
@@ -877,11 +889,13 @@ mod tests {
         for (knows_chains, lacks, expected) in
             [(false, all, Role::NoChain), (false, none, Role::Unplaced), (true, all, Role::Unplaced)]
         {
-            let (blob, node) = (half_a_blob(), NodeId([5; 32]));
+            let blob = half_a_blob();
+            let node = NodeId([5; 32]);
             let (joined, ..) =
                 blob.join(node, node, Abilities::Link { is_relay: false, knows_chains }).unwrap();
             blob.on_status(&joined, Status { lacks: lacks(PIECES), inbound: 0, next: 0 }).unwrap();
-            let (mut chain, mut survey) = (dockless_pieces::Chain::new(1), Survey::default());
+            let mut chain = dockless_pieces::Chain::new(1);
+            let mut survey = Survey::default();
             blob.survey(&mut survey);
             chain.update(Duration::ZERO, 0, &survey);
             assert_eq!(chain.role(), expected);
@@ -890,7 +904,8 @@ mod tests {
 
     #[test]
     fn several_changes_become_one_message() {
-        let (blob, node) = (half_a_blob(), NodeId([5; 32]));
+        let blob = half_a_blob();
+        let node = NodeId([5; 32]);
         let (joined, mut waiting, _) = blob.join(node, node, Abilities::Asks).unwrap();
         while waiting.try_recv().is_ok() {}
         blob.on_status(&joined, Status { lacks: PieceSet::empty(PIECES), inbound: 0, next: 0 }).unwrap();
@@ -924,7 +939,8 @@ mod tests {
 
     #[test]
     fn a_member_on_a_link_gets_no_piece_before_it_asks() {
-        let (blob, node) = (half_a_blob(), NodeId([5; 32]));
+        let blob = half_a_blob();
+        let node = NodeId([5; 32]);
         let (joined, _waiting, _) =
             blob.join(node, node, Abilities::Link { is_relay: false, knows_chains: true }).unwrap();
         // It is busy, and so gets no pieces of others.
@@ -936,7 +952,8 @@ mod tests {
 
     #[test]
     fn an_exchange_goes_on_until_its_last_download_ends() {
-        let (blob, node) = (half_a_blob(), NodeId([5; 32]));
+        let blob = half_a_blob();
+        let node = NodeId([5; 32]);
         let (_joined, mut waiting, _) = blob.join(node, node, Abilities::Asks).unwrap();
         while waiting.try_recv().is_ok() {}
         (0..2).for_each(|_| blob.begin_download());
@@ -948,7 +965,8 @@ mod tests {
 
     #[test]
     fn only_one_download_connects_to_a_node() {
-        let (blob, node) = (half_a_blob(), NodeId([5; 32]));
+        let blob = half_a_blob();
+        let node = NodeId([5; 32]);
         assert!(blob.begin_opening(node) && !blob.begin_opening(node) && blob.is_opening());
         let _joined = blob.join(node, node, Abilities::Asks);
         blob.end_opening(&node);

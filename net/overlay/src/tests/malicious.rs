@@ -112,13 +112,15 @@ impl Network {
 
 /// The share of random reads that get the newest tag, in percent.
 fn scattered_reads(attack: Attack, seed: u64) -> f64 {
-    let (mut network, mut newest) = (Network::attacked(attack, seed), 0);
+    let mut network = Network::attacked(attack, seed);
+    let mut newest = 0;
     // Readers of the first round have an outdated version in the second.
     for _ in 0..2 {
         network.push_all();
         for _ in 0..READS / 2 {
             network.now += LEASE.max(ANSWERS_REUSED_FOR) / 20;
-            let (reader, repository) = (network.any_honest(), network.random.usize(..attack.targets));
+            let reader = network.any_honest();
+            let repository = network.random.usize(..attack.targets);
             newest += usize::from(network.gets_newest(reader, repository));
         }
     }
@@ -127,7 +129,8 @@ fn scattered_reads(attack: Attack, seed: u64) -> f64 {
 
 /// The same if all honest members read one tag within four seconds, so that most reads end with leases.
 fn hot_reads(attack: Attack, seed: u64) -> f64 {
-    let (mut network, mut newest) = (Network::attacked(attack, seed), 0);
+    let mut network = Network::attacked(attack, seed);
+    let mut newest = 0;
     network.push_all();
     for repository in 0..HOT_REPOSITORIES {
         for reader in 0..HONEST {

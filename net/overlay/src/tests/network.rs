@@ -197,7 +197,8 @@ impl Network {
 
     fn meet(&mut self, node: usize, other: usize) {
         let Node { position, is_cache, started, .. } = self.nodes[other];
-        let (now, node) = (self.now, &mut self.nodes[node]);
+        let now = self.now;
+        let node = &mut self.nodes[node];
         node.links.insert(other, now);
         let new = Peer { position, is_cache, is_lost: true, met: now, seen: now, session: 0, started };
         let peer = node.table.entry(other).or_insert(new);
@@ -278,7 +279,8 @@ impl Network {
 
     /// Pings, probes of watched members, and attempts to reach lost ones.
     fn probe(&mut self, node: usize) {
-        let (own, now) = (&self.nodes[node], self.now);
+        let own = &self.nodes[node];
+        let now = self.now;
         let mut due: Vec<usize> =
             own.links.keys().copied().filter(|member| !self.reaches(node, *member)).collect();
         due.extend(
@@ -308,7 +310,8 @@ impl Network {
     }
 
     fn keep_directory(&mut self, node: usize) {
-        let (own, now) = (&self.nodes[node], self.now);
+        let own = &self.nodes[node];
+        let now = self.now;
         let mut after = own.neighbours.clone();
         if !own.moved.is_empty() && !own.is_cache {
             let closest = table::closest(own.position, self.storage_members(node), NEIGHBOURS + 1);

@@ -70,7 +70,8 @@ impl Network {
         query: Query,
         purpose: Purpose,
     ) -> Reply {
-        let (now, at) = (self.now, key(repository));
+        let now = self.now;
+        let at = key(repository);
         if self.nodes[node].conduct.lies() {
             return self.lie(node, repository);
         }
@@ -97,7 +98,7 @@ impl Network {
             listing,
             away,
             closer,
-            lease: lease.filter(|_| node != asker),
+            lease: if node != asker { lease } else { None },
             change: own.names.get(&repository).map(|version| self.stamps[&(repository, *version)]),
             announcement: announcement.filter(|one| purpose == Purpose::Read && !is_lost(&one.node)),
         }
@@ -105,7 +106,8 @@ impl Network {
 
     /// Runs a lookup and merges the names that it finds. Members with many readers then renew their leases.
     fn look_up(&mut self, node: usize, repository: usize, purpose: Purpose, leasing: Leasing) -> Findings {
-        let (now, at) = (self.now, key(repository));
+        let now = self.now;
+        let at = key(repository);
         let query = Query {
             claim: if purpose == Purpose::Change {
                 Some(Claim::Original)
@@ -132,7 +134,9 @@ impl Network {
         );
         lost.iter().for_each(|(member, _)| lookup.avoid(*member));
         lookup.accept_leases(leasing);
-        let (mut sent, mut named, mut newest) = (VecDeque::new(), BTreeSet::new(), None);
+        let mut sent = VecDeque::new();
+        let mut named = BTreeSet::new();
+        let mut newest = None;
         let mut renewing = Vec::new();
         loop {
             // All members that are due get their requests, even if the first answer ends the lookup.
@@ -152,7 +156,10 @@ impl Network {
                     renewing.push(member);
                 }
             }
-            let Some((member, reply)) = sent.pop_front().filter(|_| lookup.waits(false)) else { break };
+            let Some((member, reply)) = sent.pop_front() else { break };
+            if !lookup.waits(false) {
+                break;
+            }
             let Some(mut reply) = reply else {
                 lookup.on_failure(id(member));
                 continue;
@@ -165,7 +172,9 @@ impl Network {
         }
         let found = lookup.finish();
         let own = &mut self.nodes[node];
-        if let Some(newest) = newest.filter(|_| purpose != Purpose::Register) {
+        if let Some(newest) = newest
+            && purpose != Purpose::Register
+        {
             let known = own.names.entry(repository).or_default();
             *known = newest.max(*known);
         }
@@ -195,11 +204,15 @@ impl Network {
     }
 
     pub(super) fn read(&mut self, node: usize, repository: usize) -> Read {
-        let (own, now, at) = (&self.nodes[node], self.now, key(repository));
+        let own = &self.nodes[node];
+        let now = self.now;
+        let at = key(repository);
         let is_leased = own.leases.get(&repository).is_some_and(|lease| lease.left(now).is_some());
         let is_reused = own.reused.get(&repository).is_some_and(|until| now < *until)
             && own.directory.writers(at, &repository, now).iter().all(|writer| index(*writer) == node);
-        if let Some(version) = own.names.get(&repository).filter(|_| is_leased || is_reused) {
+        if let Some(version) = own.names.get(&repository)
+            && (is_leased || is_reused)
+        {
             return Read::Found(*version);
         }
         let found = self.look_up(node, repository, Purpose::Read, Leasing::Takes);
@@ -227,7 +240,8 @@ impl Network {
         if self.nodes[node].lost.len() + silent.len() < COPIES {
             return false;
         }
-        let (table, now_ms) = (&self.nodes[node].table, millis(self.now));
+        let table = &self.nodes[node].table;
+        let now_ms = millis(self.now);
         let known = table
             .iter()
             .map(|(member, peer)| (*member, millis(peer.met), peer.is_lost.then(|| millis(peer.seen))));
@@ -319,7 +333,8 @@ impl Network {
     fn replicate(&mut self, node: usize, repository: usize) {
         let ranking = self.ranking(node, repository, &BTreeSet::new());
         let plan = plan(&ranking.nodes, COPIES, |member| {
-            let (member, own) = (index(*member), &self.nodes[node]);
+            let member = index(*member);
+            let own = &self.nodes[node];
             let (Some(peer), held) = (own.table.get(&member), &own.held[&repository]) else {
                 return CopyState::Own;
             };

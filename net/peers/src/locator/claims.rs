@@ -167,7 +167,8 @@ impl Locator {
         let own = self.own_ids();
         let is_own = |change: &NameChange| own.contains(&change.stamp.node);
         let view = self.peers.registry.stored().view()?;
-        let (mut name, mut digest) = (Some(None), Some(None));
+        let mut name = Some(None);
+        let mut digest = Some(None);
         for _ in 0..SEARCHED_MAX / PAGE {
             if let Some(after) = name.take() {
                 let (changes, next) = view.changes(repository, Option::as_ref(&after), PAGE)?;
@@ -220,9 +221,11 @@ impl Locator {
     /// swarm.
     pub async fn keep_claims(self: Arc<Self>) {
         let clock = &self.peers.runtime.clock;
-        let (mut sessions, mut listed_at) = (Sessions::default(), None);
+        let mut sessions = Sessions::default();
+        let mut listed_at = None;
         loop {
-            let (now, begun_ms) = (clock.monotonic(), clock.unix_ms());
+            let now = clock.monotonic();
+            let begun_ms = clock.unix_ms();
             let moved = sessions
                 .changed(self.peers.discovery.members().iter().filter(|member| member.is_reachable()));
             let mut changed = std::mem::take(&mut *self.claims.changed.lock());
@@ -282,11 +285,13 @@ impl Locator {
     /// Keeps the directory of this node and its status current, until it leaves the swarm.
     pub async fn keep_directory(self: Arc<Self>) {
         let clock = &self.peers.runtime.clock;
-        let (mut before, mut swept_at) = (self.neighbours(), clock.monotonic());
+        let mut before = self.neighbours();
+        let mut swept_at = clock.monotonic();
         loop {
             self.forget_silence();
             self.peers.update_status();
-            let (after, now) = (self.neighbours(), clock.monotonic());
+            let after = self.neighbours();
+            let now = clock.monotonic();
             if before != after && !self.peers.is_cache() {
                 self.hand_over_claims(&before, &after);
             }

@@ -52,9 +52,11 @@ impl Locator {
     /// Records a query in the directory. Returns the members that it names, and apart from them the replica holders
     /// that are away.
     pub fn consult(&self, repository: &RepositoryName, node: NodeId, query: Query) -> (Listing, Vec<NodeId>) {
-        let (key, now) = (position(repository), self.peers.runtime.clock.monotonic());
+        let key = position(repository);
+        let now = self.peers.runtime.clock.monotonic();
         let mut listing = self.directory.lock().on_query(key, repository, node, query, now);
-        let (own, mut away) = (self.peers.discovery.id(), Vec::new());
+        let own = self.peers.discovery.id();
+        let mut away = Vec::new();
         let mut is_there = |node: &NodeId, is_holder: bool| match self.peers.discovery.member(node) {
             Some(member) => {
                 away.extend((is_holder && !member.is_reachable()).then_some(*node));
@@ -70,7 +72,8 @@ impl Locator {
 
     /// The members that may be changing names of a repository, except this node.
     pub fn writers(&self, repository: &RepositoryName) -> BTreeSet<NodeId> {
-        let (key, now) = (position(repository), self.peers.runtime.clock.monotonic());
+        let key = position(repository);
+        let now = self.peers.runtime.clock.monotonic();
         let writers = self.directory.lock().writers(key, repository, now);
         writers.into_iter().filter(|writer| *writer != self.peers.discovery.id()).collect()
     }
@@ -86,7 +89,8 @@ impl Locator {
     /// The last announcement of a change of a tag, unless its writer is known to be gone.
     pub fn announcement(&self, repository: &RepositoryName, name: &Reference) -> Option<Stamp> {
         let Reference::Tag(tag) = name else { return None };
-        let (key, now_ms) = (position(repository), self.peers.runtime.clock.unix_ms());
+        let key = position(repository);
+        let now_ms = self.peers.runtime.clock.unix_ms();
         let announcement = self.directory.lock().announcement(key, repository, tag.as_str(), now_ms)?;
         let writer = self.peers.discovery.member(&announcement.node);
         let is_there =
@@ -96,7 +100,8 @@ impl Locator {
 
     /// After a change, the time until which other members may serve what it replaced.
     pub fn leased_until(&self, repository: &RepositoryName) -> Option<Duration> {
-        let (key, now) = (position(repository), self.peers.runtime.clock.monotonic());
+        let key = position(repository);
+        let now = self.peers.runtime.clock.monotonic();
         self.directory.lock().may_be_leased(key, repository, now).then_some(now + LEASE)
     }
 

@@ -100,8 +100,10 @@ impl Search<'_> {
     {
         let peers = &*self.locator.peers;
         let is_hurried = peers.registry.has_working_upstream(self.repository);
-        let (mut all, mut asking) = (Answers::none(), FuturesUnordered::new());
-        let (mut has_more, mut widens_at) = (true, Duration::ZERO);
+        let mut all = Answers::none();
+        let mut asking = FuturesUnordered::new();
+        let mut has_more = true;
+        let mut widens_at = Duration::ZERO;
         while all.found.is_none() && (has_more || !asking.is_empty()) {
             let now = peers.runtime.clock.monotonic();
             let wait = if asking.is_empty() { Duration::ZERO } else { widens_at.saturating_sub(now) };
@@ -302,7 +304,9 @@ impl Locator {
         let claimed = found.holders.iter().filter(|(_, claim)| !has_replica_holder || Some(**claim) >= least);
         let claimed: BTreeSet<NodeId> = claimed.map(|(node, _)| *node).collect();
         let mut nodes = claimed.clone();
-        nodes.extend(found.readers.iter().filter(|_| least.is_none()).take(ASKED_MAX / 2));
+        if least.is_none() {
+            nodes.extend(found.readers.iter().take(ASKED_MAX / 2));
+        }
         nodes.extend(found.writers.iter().copied().chain(self.writers(repository)));
         nodes.extend(self.replicas.senders(repository).into_iter().chain(self.likeliest.get(repository)));
         let unlisted = self.unregistered(|status| status.has_engines);

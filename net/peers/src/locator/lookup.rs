@@ -106,7 +106,8 @@ impl Locator {
     pub async fn look_up(&self, subject: LookupRequest<'_>) -> Outcome {
         let LookupRequest { repository, names, purpose, .. } = subject;
         let clock = &*self.peers.runtime.clock;
-        let (begun, key) = (clock.monotonic(), position(repository));
+        let begun = clock.monotonic();
+        let key = position(repository);
         let claim = if purpose == Purpose::Change { Some(Claim::Original) } else { self.claim(repository) };
         let known = self.directory_members();
         let closest = checksum(key, &known);
@@ -115,7 +116,8 @@ impl Locator {
         let is_unknown = purpose == Purpose::Read && !ledger::knows(&self.peers.registry, repository, names);
         // Without replication, each holder may have names that the others lack.
         let needs_all = names.is_none() && self.peers.sharing.settings.copies == 1;
-        let (mut outcome, mut window) = (Outcome::default(), Vec::new());
+        let mut outcome = Outcome::default();
+        let mut window = Vec::new();
         let mut events: FuturesUnordered<BoxFuture<'_, Event>> = FuturesUnordered::new();
         loop {
             for node in lookup.due() {
@@ -141,7 +143,9 @@ impl Locator {
                     let reply = self.reply_of(&member, subject, &mut answer, &avoided);
                     window.extend(reply.closer.iter().map(|(node, _)| *node));
                     lookup.on_reply(member.node, reply);
-                    outcome.changes.extend(answer.changes.into_iter().filter(|_| subject.reads_names()));
+                    if subject.reads_names() {
+                        outcome.changes.extend(answer.changes);
+                    }
                     outcome.clocks.extend(answer.clock);
                     outcome.holders_away |= answer.holders_away;
                     outcome.swarm_size = outcome.swarm_size.max(answer.connected);
@@ -216,7 +220,8 @@ impl Locator {
         known: Vec<(NodeId, Position)>,
     ) -> (Lookup, BTreeSet<NodeId>) {
         let LookupRequest { repository, names, purpose, leasing, .. } = subject;
-        let (own, key) = (self.peers.discovery.id(), position(repository));
+        let own = self.peers.discovery.id();
+        let key = position(repository);
         let query = Query {
             claim,
             is_read: false,
@@ -235,7 +240,8 @@ impl Locator {
         let change = change.map(|change| change.stamp);
         let reply = Reply { counts, claim, listing, away, change, announcement, ..Reply::default() };
         // Members that were just lost tell the lookup that the entry may be gone.
-        let (now_ms, noticed_ms) = (self.peers.runtime.clock.unix_ms(), NOTICED_WITHIN.as_millis() as u64);
+        let now_ms = self.peers.runtime.clock.unix_ms();
+        let noticed_ms = NOTICED_WITHIN.as_millis() as u64;
         let lost = self.peers.discovery.select(|member| {
             let is_lost = !member.is_reachable() && !member.is_cache && now_ms < member.seen_ms + noticed_ms;
             is_lost.then_some((member.node, member.position))
@@ -273,7 +279,7 @@ impl Locator {
         if subject.purpose == Purpose::Register && !may_read {
             return Event::Answered(Box::new((member, MemberChanges::default())));
         }
-        let claim = claim.filter(|_| may_read).and_then(|claim| serde_json::to_value(claim).ok());
+        let claim = if may_read { claim.and_then(|claim| serde_json::to_value(claim).ok()) } else { None };
         let claim = claim.as_ref().and_then(|claim| claim.as_str()).map(|claim| format!("&claim={claim}"));
         let query = ChangesQuery {
             names: subject.names,
@@ -349,7 +355,7 @@ impl Locator {
         let has_accounts = self.peers.sharing.has_accounts();
         let is_believed = (status.is_established || subject.purpose == Purpose::Register) && !member.is_cache;
         // A member with other rules may have accepted other changes.
-        let lease = lease_ms.filter(|_| member.accounts == has_accounts);
+        let lease = if member.accounts == has_accounts { lease_ms } else { None };
         Reply {
             counts: is_believed && (member.accounts || !has_accounts),
             claim,

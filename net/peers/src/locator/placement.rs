@@ -33,7 +33,8 @@ impl Locator {
     /// Members whose replicas are not made again: the storage members that answer, or did until recently. One that has
     /// gone silent is shown as disconnected.
     pub fn present(&self) -> Members {
-        let (now_ms, silent) = (self.peers.runtime.clock.unix_ms(), self.peers.statuses.silent());
+        let now_ms = self.peers.runtime.clock.unix_ms();
+        let silent = self.peers.statuses.silent();
         let absent_after =
             if self.replicas.is_leaving() { 0 } else { self.peers.sharing.settings.absent_after.as_millis() };
         let mut members = self.peers.discovery.select(|member| (!member.is_cache).then(|| member.clone()));
@@ -69,11 +70,13 @@ impl Locator {
             zone: &member.zone,
             is_crowded: self.peers.statuses.of(member).is_crowded && !holders.contains(&member.node),
         });
-        let (node, zone) = (self.peers.discovery.id(), &*self.peers.sharing.settings.zone);
+        let node = self.peers.discovery.id();
+        let zone = &*self.peers.sharing.settings.zone;
         let own = Candidate { node, position: self.peers.position, zone, is_crowded: false };
         let candidates =
             candidates.chain((!self.replicas.is_leaving() && !self.peers.is_cache()).then_some(own));
-        let (key, candidates) = (position(repository), candidates.collect::<Vec<_>>());
+        let key = position(repository);
+        let candidates = candidates.collect::<Vec<_>>();
         let parts = if self.replicas.is_spread(repository) {
             rank_parts(key, candidates.clone())
         } else {

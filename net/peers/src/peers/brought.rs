@@ -22,8 +22,10 @@ impl Peers {
         changes: &[ReceivedChange],
     ) -> Result<Vec<Rivals>, Error> {
         let Some(was_asked) = self.join.brought().get(repository).copied() else { return Ok(Vec::new()) };
-        let (view, joined_ms) = (self.registry.stored().view()?, self.join.record().joined_ms);
-        let (mut rivals, mut kept) = (Vec::new(), Vec::new());
+        let view = self.registry.stored().view()?;
+        let joined_ms = self.join.record().joined_ms;
+        let mut rivals = Vec::new();
+        let mut kept = Vec::new();
         for change in changes.iter().filter(|change| !was_asked || change.stamp.time_ms < joined_ms) {
             let own = view.change(repository, &change.name)?;
             if change.stamp.node == self.discovery.id() || !self.has_brought(&view, change, own.as_ref())? {
@@ -34,7 +36,8 @@ impl Peers {
                 if self.has_seen_brought(change, own_ms) {
                     continue;
                 }
-                let (repository, name) = (repository.clone(), change.name.clone());
+                let repository = repository.clone();
+                let name = change.name.clone();
                 let to = NewStamp::Brought(change.stamp.time_ms + 1);
                 kept.push(Restamp { repository, name, from_ms: own_ms, to });
             }
@@ -79,7 +82,8 @@ impl Peers {
     ) -> Result<(), Error> {
         for Rivals { tag, own, of_swarm } in rivals {
             let Some(image) = self.registry.stored().view()?.tag(repository, &tag)? else { continue };
-            let (is_brought, tag) = (image == own, tag.to_string());
+            let is_brought = image == own;
+            let tag = tag.to_string();
             let before = if is_brought { of_swarm } else { Some(own) };
             let replaced = ReplacedTag { repository: repository.clone(), tag, image, before, is_brought };
             if self.join.note_replaced(replaced.clone()) {

@@ -124,7 +124,8 @@ impl Peers {
         changes: Vec<Change>,
     ) -> Vec<ReceivedChange> {
         let mut verified = self.verified(sender, repository, changes);
-        let view = self.registry.stored().view().ok().filter(|_| self.sharing.trusts_names_of(sender));
+        let view =
+            if self.sharing.trusts_names_of(sender) { self.registry.stored().view().ok() } else { None };
         let is_unprotected = |change: &NameChange| {
             let is_tag = matches!(change.name, Reference::Tag(_));
             match view.as_ref().map(|view| view.change(repository, &change.name)) {
@@ -152,7 +153,8 @@ impl Peers {
             stored.as_ref() == Some(change)
         };
         let verify = |mut change: Change| {
-            let attestation = change.immutable.take().filter(|_| is_trusted);
+            let claimed = change.immutable.take();
+            let attestation = if is_trusted { claimed } else { None };
             Some(ReceivedChange { change: change.verified_unless(is_stored)?, attestation })
         };
         changes.into_iter().filter(|change| change.repository == *repository).filter_map(verify).collect()
@@ -164,7 +166,8 @@ impl Peers {
         repository: &RepositoryName,
         mut changes: Vec<ReceivedChange>,
     ) -> Result<bool, Error> {
-        let (count, newest_ms) = (changes.len(), self.newest_plausible_ms());
+        let count = changes.len();
+        let newest_ms = self.newest_plausible_ms();
         changes.retain(|change| change.stamp.time_ms <= newest_ms);
         let is_complete = changes.len() == count;
         let manifest = |change: &ReceivedChange| match &change.name {

@@ -33,7 +33,8 @@ impl Peers {
 
     /// The latest timestamp that is accepted, by the clock of this node or the median of all, whichever is later.
     pub fn newest_plausible_ms(&self) -> u64 {
-        let (own_ms, mut clocks) = (self.runtime.clock.unix_ms(), self.other_clocks());
+        let own_ms = self.runtime.clock.unix_ms();
+        let mut clocks = self.other_clocks();
         clocks.push(own_ms);
         clocks.sort_unstable();
         own_ms.max(clocks[clocks.len() / 2]) + AHEAD_MAX_MS
@@ -42,10 +43,12 @@ impl Peers {
     /// The latest timestamp that any member would accept, also an absent one; `None` unless others confirm the clock of this
     /// node. Two slow clocks confirm each other, so they must outnumber the absent members with unknown clocks.
     pub(super) fn confirmed_limit_ms(&self) -> Option<u64> {
-        let (own_ms, connected) = (self.runtime.clock.unix_ms(), self.other_clocks());
+        let own_ms = self.runtime.clock.unix_ms();
+        let connected = self.other_clocks();
         let confirming = connected.iter().filter(|other| other.abs_diff(own_ms) < AHEAD_MAX_MS).count();
         let absent = self.discovery.select(|member| (!member.is_reachable()).then_some(member.node));
-        let (elapsed_ms, offsets) = (self.monotonic_ms(), self.clocks.0.lock());
+        let elapsed_ms = self.monotonic_ms();
+        let offsets = self.clocks.0.lock();
         let of_absent =
             Vec::from_iter(absent.iter().filter_map(|node| Some(offsets.get(node)? + elapsed_ms)));
         let is_confirmed =
@@ -62,7 +65,8 @@ impl Peers {
 
     /// Those of the connected members.
     fn other_clocks(&self) -> Vec<u64> {
-        let (elapsed_ms, mut clocks) = (self.monotonic_ms(), Vec::new());
+        let elapsed_ms = self.monotonic_ms();
+        let mut clocks = Vec::new();
         self.clocks.0.lock().retain(|node, offset| {
             let Some(member) = self.discovery.member(node) else { return false };
             clocks.extend(member.connected.then_some(*offset + elapsed_ms));

@@ -89,7 +89,8 @@ impl Guest {
     /// The guest with `key`, which believes the permits of `issuer`.
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>, key: NodeKey, issuer: NodeId, host: Arc<dyn Host>) -> Self {
-        let (silent, showing) = (Lru::new(SILENT_MAX), Lru::new(SHOWING_MAX));
+        let silent = Lru::new(SILENT_MAX);
+        let showing = Lru::new(SHOWING_MAX);
         Self { permits: Permits::new(clock, key.id(), issuer), key, host, silent, showing }
     }
 

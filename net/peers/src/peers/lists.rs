@@ -39,8 +39,10 @@ impl Peers {
     /// The repositories after `last` that the members share, in byte order, without duplicates. Each member is asked
     /// until it has named `limit`.
     pub async fn page_of_repositories(&self, last: Option<&str>, limit: usize) -> Page<RepositoryName> {
-        let (mut merged, mut members) = (Merged::default(), self.connected());
-        let (mut asked, mut reported) = (BTreeSet::new(), BTreeMap::new());
+        let mut merged = Merged::default();
+        let mut members = self.connected();
+        let mut asked = BTreeSet::new();
+        let mut reported = BTreeMap::new();
         // A node knows only a part of a large swarm, but every storage member is known to its neighbours.
         while !members.is_empty() && asked.len() + members.len() <= MEMBERS_MAX {
             asked.extend(members.iter().map(|member| member.node));
@@ -87,7 +89,8 @@ impl Peers {
     /// No directory lists the repositories, so any `swarm.copies` storage members that went together may have had all
     /// replicas of one. `lost` has those that other members miss, and when they were last seen.
     fn gap_in_catalog(&self, merged: &Merged, mut lost: BTreeMap<NodeId, u64>) -> Option<Gap> {
-        let (own, now_ms) = (self.discovery.id(), self.runtime.clock.unix_ms());
+        let own = self.discovery.id();
+        let now_ms = self.runtime.clock.unix_ms();
         lost.retain(|node, _| {
             *node != own && self.discovery.member(node).is_none() && !self.departures.has_left(node)
         });
@@ -125,7 +128,8 @@ impl Peers {
 
     /// The tags that the engines of some members have for a repository, in byte order.
     pub async fn engine_tags_of(&self, members: &[Member], repository: &RepositoryName) -> Vec<String> {
-        let (mut merged, path) = (Merged::default(), format!("/peer/v1/engine-tags?repository={repository}"));
+        let mut merged = Merged::default();
+        let path = format!("/peer/v1/engine-tags?repository={repository}");
         self.read_lists(&mut merged, members, &path, None, LISTED_MAX).await;
         if self.lacks_engines(&merged) {
             self.note_gap(ListOf::Tags(repository.clone()), Gap::Doubt(NamesError::ListersUnreachable));

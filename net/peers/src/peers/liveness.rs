@@ -85,7 +85,7 @@ impl Contact {
     /// For how long probes were unanswered.
     fn silence(&self, now: Duration) -> Duration {
         let until = self.probed_until.unwrap_or(now);
-        let since = self.probed_since.filter(|_| now < until + REMEMBERED_FOR);
+        let since = if now < until + REMEMBERED_FOR { self.probed_since } else { None };
         since.map_or(Duration::ZERO, |since| until.saturating_sub(since))
     }
 
@@ -125,7 +125,8 @@ struct Waiting<'a> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        let (now, mut contact) = (self.clock.monotonic(), self.contact.lock());
+        let now = self.clock.monotonic();
+        let mut contact = self.contact.lock();
         if self.is_answered {
             contact.heard(now);
             contact.misses[self.asked as usize].0 = 0;
@@ -182,11 +183,13 @@ impl Peers {
 
     /// Finds out whether a member is there, unless it was just heard.
     pub fn probe(&self, node: &NodeId) {
-        let (contact, clock) = (self.contact(node), self.runtime.clock.clone());
+        let contact = self.contact(node);
+        let clock = self.runtime.clock.clone();
         if !contact.lock().begin_probe(clock.monotonic()) {
             return;
         }
-        let (client, member) = (self.client.clone(), self.member(node));
+        let client = self.client.clone();
+        let member = self.member(node);
         self.spawn("probe a member", async move {
             let request = request(Method::HEAD, PROBE_PATH, Bytes::new());
             let answer = if member.connected && compat::has_directories(&member) {
@@ -211,7 +214,8 @@ impl Peers {
         patience: Duration,
         request: impl Future<Output = Result<T, PeerError>>,
     ) -> Result<T, PeerError> {
-        let (contact, clock) = (self.contact(node), &*self.runtime.clock);
+        let contact = self.contact(node);
+        let clock = &*self.runtime.clock;
         let mut waiting =
             Waiting { contact: &contact, clock, asked, began: clock.monotonic(), is_answered: false };
         let silence = async {
@@ -242,7 +246,8 @@ mod tests {
 
     #[test]
     fn silence_adds_up_over_probes_until_the_member_is_heard_or_forgotten() {
-        let (mut contact, at) = (Contact::default(), Duration::from_secs);
+        let mut contact = Contact::default();
+        let at = Duration::from_secs;
         assert!(contact.begin_probe(at(1)) && !contact.begin_probe(at(2)));
         assert_eq!(contact.silence(at(4)), at(3));
         contact.end_probe(at(6), false);

@@ -15,7 +15,8 @@ pub struct RecentSenders(Mutex<BTreeMap<(u64, NodeId), u64>>);
 
 impl RecentSenders {
     pub(super) fn add(&self, now: Duration, sender: NodeId, bytes: u64) {
-        let (mut counts, period) = (self.0.lock(), now.as_secs() / PERIOD.as_secs());
+        let mut counts = self.0.lock();
+        let period = now.as_secs() / PERIOD.as_secs();
         while counts.first_key_value().is_some_and(|((first, _), _)| first + 1 < period) {
             counts.pop_first();
         }
@@ -24,7 +25,8 @@ impl RecentSenders {
 
     /// The bytes of each sender.
     pub fn list(&self, now: Duration) -> BTreeMap<NodeId, u64> {
-        let (mut sums, present) = (BTreeMap::new(), now.as_secs() / PERIOD.as_secs());
+        let mut sums = BTreeMap::new();
+        let present = now.as_secs() / PERIOD.as_secs();
         for ((_, sender), bytes) in self.0.lock().iter().filter(|((period, _), _)| period + 1 >= present) {
             *sums.entry(*sender).or_default() += bytes;
         }
@@ -38,7 +40,8 @@ mod tests {
 
     #[test]
     fn bytes_count_for_two_periods() {
-        let (senders, node) = (RecentSenders::default(), NodeId([1; 32]));
+        let senders = RecentSenders::default();
+        let node = NodeId([1; 32]);
         senders.add(Duration::ZERO, node, 1);
         senders.add(PERIOD, node, 2);
         let sums = [1, 2, 3].map(|periods| senders.list(PERIOD * periods).get(&node).copied());

@@ -89,7 +89,8 @@ impl Peers {
 
     /// Moves the stamps after a time to the present, in their order. Returns how many it has moved.
     async fn correct_stamps(self: Arc<Self>, limit_ms: u64, may_wait: bool) -> Result<usize, Error> {
-        let (view, peers) = (self.registry.stored().view()?, self.clone());
+        let view = self.registry.stored().view()?;
+        let peers = self.clone();
         let find = move || {
             view.find_changes(|change, _| {
                 peers.stamps.note(change.stamp.time_ms.min(limit_ms));

@@ -121,7 +121,10 @@ impl<P: Copy + Ord> Exchange<P> {
             (role, _) => role,
         };
         let is_new = self.neighbours.is_empty() && self.role == Role::Unplaced && !self.is_complete();
-        if let Some(parent) = chain.parent().filter(|_| is_new && self.entry == Entry::Neighbours) {
+        if let Some(parent) = chain.parent()
+            && is_new
+            && self.entry == Entry::Neighbours
+        {
             self.supply = Supply::Awaited(parent, now + PARENT_AWAITED_FOR);
         }
         let has_moved = std::mem::replace(&mut self.role, role) != role;

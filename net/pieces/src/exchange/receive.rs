@@ -11,7 +11,8 @@ impl<P: Copy + Ord> Exchange<P> {
         let wanted = wanted && !self.is_paused;
         if wanted {
             self.arriving.insert(piece, from);
-            let (asked, has_low_latency) = (self.asked[piece], self.has_low_latency());
+            let asked = self.asked[piece];
+            let has_low_latency = self.has_low_latency();
             for (other, neighbour) in self.neighbours.iter().filter(|(other, _)| **other != from) {
                 // A neighbour needs the status if it could start a duplicate, or could ask for the piece. On a link with
                 // high latency, a holder sends only pieces that it was asked for.

@@ -86,8 +86,10 @@ impl<P: Copy + Ord> Exchange<P> {
     pub(super) fn backlogs(&self) -> BTreeMap<P, usize> {
         let mut counts = BTreeMap::new();
         for (piece, asked) in self.asked.iter().enumerate() {
-            if let Some(asked) = asked.filter(|_| self.is_missing(piece)) {
-                *counts.entry(asked).or_default() += 1;
+            if let Some(asked) = asked
+                && self.is_missing(piece)
+            {
+                *counts.entry(*asked).or_default() += 1;
             }
         }
         counts

@@ -144,7 +144,9 @@ impl<P: Copy + Ord> Exchange<P> {
             if !others.is_empty() && self.arriving.get(&piece).is_some_and(|from| self.lags(*from)) {
                 self.failed(piece);
             }
-            if let Some(asked) = self.asked[piece].filter(|_| self.is_missing(piece)) {
+            if let Some(asked) = self.asked[piece]
+                && self.is_missing(piece)
+            {
                 others.retain(|other| self.lags(asked) || recovered.contains(other));
                 others.into_iter().for_each(|other| self.consider(piece, other, &mut backlogs));
             }

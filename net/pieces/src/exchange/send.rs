@@ -108,8 +108,12 @@ impl<P: Copy + Ord> Exchange<P> {
     /// Records which pieces a neighbour asks this node for. Returns `false`, and ignores it, if it is about another number of
     /// pieces, or if the neighbour has no status yet.
     pub fn on_request(&mut self, from: P, asks: PieceSet) -> bool {
-        let neighbour = self.neighbours.get_mut(&from).filter(|_| asks.length() == self.have.length());
-        neighbour.map(|neighbour| neighbour.asks = Some(asks)).is_some()
+        if asks.length() != self.have.length() {
+            return false;
+        }
+        let Some(neighbour) = self.neighbours.get_mut(&from) else { return false };
+        neighbour.asks = Some(asks);
+        true
     }
 
     /// Whether a neighbour may get one of the pieces that are here. If not, news from it cannot lead to a transfer, and the
@@ -118,7 +122,10 @@ impl<P: Copy + Ord> Exchange<P> {
     pub fn has_piece_for(&self, to: P) -> bool {
         self.neighbours.get(&to).is_some_and(|Neighbour { status, asks, .. }| {
             let is_endgame = status.lacks.count() <= LAST_PIECES;
-            let wanted = asks.as_ref().filter(|_| !is_endgame).unwrap_or(&status.lacks);
+            let wanted = match &asks {
+                Some(asks) if !is_endgame => asks,
+                _ => &status.lacks,
+            };
             wanted.iter().any(|piece| self.have.contains(piece) && status.lacks.contains(piece))
         })
     }

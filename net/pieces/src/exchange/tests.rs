@@ -37,7 +37,8 @@ fn a_paused_exchange_takes_no_pieces_until_it_goes_on() {
 
 #[test]
 fn the_pieces_of_a_source_do_not_count_as_progress() {
-    let (mut exchange, all) = (Exchange::new(PieceSet::empty(8), 1), [0, 1, 2, 3, 4, 5, 6, 7]);
+    let mut exchange = Exchange::new(PieceSet::empty(8), 1);
+    let all = [0, 1, 2, 3, 4, 5, 6, 7];
     exchange.on_status('a', status(&all, 0, 0));
     assert_eq!((exchange.pieces_of_receivers(), exchange.is_offered()), (0, false));
     exchange.on_status('s', status(&[], 0, 0));

@@ -60,7 +60,9 @@ impl Running {
 
     /// Keeps the members and the other guests current, until the node stops.
     pub(crate) async fn run_as_guest(self: Arc<Self>, guest: Arc<Guest>) {
-        let (runtime, mut backoff, mut was_answered) = (&self.peers.runtime, GREETING_BACKOFF, true);
+        let runtime = &self.peers.runtime;
+        let mut backoff = GREETING_BACKOFF;
+        let mut was_answered = true;
         loop {
             let is_answered = self.greet(&guest).await;
             if was_answered && !is_answered {

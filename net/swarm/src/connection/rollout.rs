@@ -37,7 +37,8 @@ impl Running {
 
     /// Asks the members what they exchange, and which of those layers they have already.
     pub(crate) async fn rollout(&self) -> Result<Rollout, Error> {
-        let (transfers, mut members) = (self.transfers(), self.peers.connected());
+        let transfers = self.transfers();
+        let mut members = self.peers.connected();
         let partners: BTreeSet<String> =
             transfers.iter().flat_map(|one| one.received.keys().chain(one.sent.keys())).cloned().collect();
         members.sort_by_cached_key(|member| !partners.contains(&label(member)));
@@ -54,7 +55,8 @@ impl Running {
             answers = join_all(members.iter().map(|member| self.reports.of(member.node, &layers))).await;
         }
 
-        let (view, mut stored) = (self.peers.registry.stored().view()?, Vec::new());
+        let view = self.peers.registry.stored().view()?;
+        let mut stored = Vec::new();
         for digest in layers {
             if !view.blob_holders(&digest, None, 1)?.is_empty() {
                 stored.push(digest);

@@ -131,7 +131,9 @@ impl Download {
         size: u64,
         attempts: Attempts,
     ) -> Self {
-        let (downloader, repository, digest) = (downloader.clone(), repository.clone(), digest.clone());
+        let downloader = downloader.clone();
+        let repository = repository.clone();
+        let digest = digest.clone();
         let (offset, pieces, arrived, body, progress) = Default::default();
         Self {
             downloader,
@@ -150,8 +152,10 @@ impl Download {
 
     /// Suspects the senders if the blob does not match its digest.
     fn on_verified(&self) -> Box<dyn FnOnce(bool) + Send> {
-        let (downloader, digest) = (self.downloader.clone(), self.digest.clone());
-        let (attempts, first) = (self.attempts.clone(), self.sender.node);
+        let downloader = self.downloader.clone();
+        let digest = self.digest.clone();
+        let attempts = self.attempts.clone();
+        let first = self.sender.node;
         Box::new(move |is_intact| {
             if !is_intact {
                 let mut senders = downloader.named(&attempts.successors());
@@ -184,7 +188,8 @@ impl Download {
             if let Some(bytes) = pieces.next(self.offset).await {
                 return Ok(bytes);
             }
-            let (digest, offset) = (&self.digest, self.offset);
+            let digest = &self.digest;
+            let offset = self.offset;
             tracing::info!(%digest, offset, "the piece exchange stalled; downloading the rest of the blob from one member");
             self.attempts.progressed(self.now());
         }
@@ -205,7 +210,8 @@ impl Download {
 
     /// The next bytes from the current member.
     async fn receive(&mut self) -> Result<Bytes, PeerError> {
-        let (peers, limit) = (&self.downloader.peers, self.attempts.limit());
+        let peers = &self.downloader.peers;
+        let limit = self.attempts.limit();
         let body = match &mut self.body {
             Some(body) => body,
             None => {

@@ -87,10 +87,14 @@ impl Downloader {
         let holder =
             self.peers.discovery.select(|member| (label(member) == holder).then(|| member.clone())).pop();
         // The layer of a suspect could not be resumed if its delta failed.
-        let Some(holder) = holder.filter(|_| !self.has_suspects(&wanted.digest)) else {
+        let Some(holder) = holder else {
             return Ok(DeltaAnswer::Declined);
         };
-        let (key, now) = ((wanted.digest.clone(), holder.node), self.peers.runtime.clock.monotonic());
+        if self.has_suspects(&wanted.digest) {
+            return Ok(DeltaAnswer::Declined);
+        }
+        let key = (wanted.digest.clone(), holder.node);
+        let now = self.peers.runtime.clock.monotonic();
         let sender = match self.delta_trees.senders.get(&key).filter(|(until, _)| now < *until) {
             Some((_, sender)) => sender,
             None => self.ask_for_sender(&holder, wanted).await.unwrap_or(holder.node),
@@ -107,7 +111,8 @@ impl Downloader {
     }
 
     async fn ask_for_sender(&self, holder: &Member, wanted: &DeltaRequest) -> Option<NodeId> {
-        let (repository, digest) = (wanted.repository.clone(), wanted.digest.clone());
+        let repository = wanted.repository.clone();
+        let digest = wanted.digest.clone();
         let asked = SenderRequest { repository, digest, base: wanted.bases.first()?.clone() };
         let answer =
             self.peers.client.ask(&holder.node, post("/peer/v1/delta-sender", &asked), STALL_MAX).await;
@@ -123,8 +128,8 @@ impl Downloader {
         let sending =
             self.peers.client.send(&member.node, request(Method::GET, &path, Bytes::new()), STALL_MAX);
         let response = self.ask(&member, &wanted.repository, sending).await?;
-        let (status, content_type) =
-            (response.status(), response.headers().get(header::CONTENT_TYPE).cloned());
+        let status = response.status();
+        let content_type = response.headers().get(header::CONTENT_TYPE).cloned();
         let state = (ResumedBody::new(response, 0, u64::MAX)?, self.peers.clone(), member);
         let body = stream::try_unfold(state, |(mut body, peers, member)| async move {
             let next = body.next(&*peers.runtime.clock, STALL_MAX).await;
@@ -143,10 +148,12 @@ impl Downloader {
     ) -> Result<Response, Error> {
         let SenderRequest { repository, digest, base } =
             serde_json::from_slice(body).map_err(|_| Error::BlobUnknown)?;
-        let member =
-            member.filter(|_| self.peers.sharing.may_read(member, &repository)).ok_or(Error::BlobUnknown)?;
-        let (key, now) =
-            ((repository, digest, base, member.zone.clone()), self.peers.runtime.clock.monotonic());
+        let member = member.ok_or(Error::BlobUnknown)?;
+        if !self.peers.sharing.may_read(Some(member), &repository) {
+            return Err(Error::BlobUnknown);
+        }
+        let key = (repository, digest, base, member.zone.clone());
+        let now = self.peers.runtime.clock.monotonic();
         Ok(Response::json(&self.delta_trees.join(key, member.node, now).map(|parent| parent.to_string())))
     }
 }

@@ -53,7 +53,10 @@ impl Downloader {
     ) -> Result<Response, Error> {
         let registry = &self.peers.registry;
         let digest = request.get("digest").and_then(|digest| Digest::parse(digest).ok());
-        let digest = digest.filter(|_| registry.is_mirrored(repository)).ok_or(Error::ManifestUnknown)?;
+        if !registry.is_mirrored(repository) {
+            return Err(Error::ManifestUnknown);
+        }
+        let digest = digest.ok_or(Error::ManifestUnknown)?;
         // An error of the upstream registry must not count as a failure of this member.
         let fetched =
             registry.look_up(&RequestContext::by_owner(repository), &Reference::Digest(digest)).await;

@@ -158,7 +158,8 @@ impl Downloader {
             {
                 return Answers { found: Some(found), ..answers };
             }
-            let likeliest = self.locator.likeliest(repository, equals).filter(|_| is_exchanged);
+            let likeliest = self.locator.likeliest(repository, equals);
+            let likeliest = if is_exchanged { likeliest } else { None };
             let mut asking: FuturesUnordered<_> = likeliest.into_iter().map(ask).collect();
             // Its request goes on beside the others: during a rollout, its answer waits behind pieces.
             if let Ok(Some(answer)) =

@@ -23,10 +23,12 @@ impl DirectDownloads {
         size: u64,
         held: u64,
     ) -> DirectDownload {
-        let (repository, digest) = (repository.clone(), digest.clone());
+        let repository = repository.clone();
+        let digest = digest.clone();
         let transfer =
             Transfer { digest, repository, size, held, received: BTreeMap::new(), sent: BTreeMap::new() };
-        let (transfer, mut running) = (Arc::new(Mutex::new(transfer)), self.0.lock());
+        let transfer = Arc::new(Mutex::new(transfer));
+        let mut running = self.0.lock();
         running.retain(|one| one.strong_count() > 0);
         running.push(Arc::downgrade(&transfer));
         DirectDownload(transfer)

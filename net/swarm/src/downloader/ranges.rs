@@ -54,10 +54,13 @@ impl Downloader {
         request: &PartRequest,
         is_right: &(dyn Fn(&Bytes) -> bool + Sync),
     ) -> Result<Option<Bytes>, SourceError> {
-        let (clock, members) = (&*self.peers.runtime.clock, self.members_for_part(request).await);
+        let clock = &*self.peers.runtime.clock;
+        let members = self.members_for_part(request).await;
         let is_index = request.part.is_index();
         let receiving = &AtomicUsize::new(0);
-        let (mut waiting, mut asking, mut failure) = (members.iter(), FuturesUnordered::new(), None);
+        let mut waiting = members.iter();
+        let mut asking = FuturesUnordered::new();
+        let mut failure = None;
         let mut hedged_at = clock.monotonic();
         let mut asks_next = true;
         loop {
@@ -107,7 +110,8 @@ impl Downloader {
 
     /// The members to ask, in order.
     async fn members_for_part(&self, request: &PartRequest) -> Vec<Member> {
-        let (repository, now) = (&request.repository, self.peers.runtime.clock.monotonic());
+        let repository = &request.repository;
+        let now = self.peers.runtime.clock.monotonic();
         let mut members =
             match self.part_holders.of_repository.get(repository).filter(|(until, _)| now < *until) {
                 Some((_, members)) => members.to_vec(),

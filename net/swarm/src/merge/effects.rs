@@ -83,9 +83,11 @@ impl Merges {
                 .filter_map(|(key, text)| Some((key.clone(), forecast.relevant_part(key, text)?)))
                 .collect()
         };
-        let (after, of_swarm) = (relevant(&rows_of(merged)), rows_of(shared));
+        let after = relevant(&rows_of(merged));
+        let of_swarm = rows_of(shared);
         let sides = sharer.map(|node| (node, &of_swarm)).into_iter();
-        let (mut effects, mut images) = (Vec::new(), BTreeMap::<(String, String), BTreeSet<Digest>>::new());
+        let mut effects = Vec::new();
+        let mut images = BTreeMap::<(String, String), BTreeSet<Digest>>::new();
         for (node, rows) in sides.chain(offers.iter().map(|(node, own)| (*node, &own.rows))) {
             let before = relevant(rows);
             let differing =
@@ -163,8 +165,8 @@ impl Merges {
     pub(super) async fn outlook(&self, exchange: &Exchange, question: Question) -> Option<Outlook> {
         let forecast = self.forecast.get()?.upgrade()?;
         let (repositories, gap) = forecast.repositories().await;
-        let (mut outlook, mut room) =
-            (Outlook { effects: Vec::from_iter(gap), ..Outlook::default() }, TAGS_MAX);
+        let mut outlook = Outlook { effects: Vec::from_iter(gap), ..Outlook::default() };
+        let mut room = TAGS_MAX;
         for repository in
             repositories.iter().filter(|name| question.repositories.contains(&hash(name.as_str())))
         {
@@ -174,7 +176,7 @@ impl Merges {
                 let tags = view.first_tags(room).ok()?;
                 let is_whole = view.tag_count().ok()? == tags.len() as u64;
                 let image = |tag: dockless_oci::Tag| Some((tag.to_string(), view.tag(&tag).ok()??));
-                tags.into_iter().map(image).collect::<Option<BTreeMap<_, _>>>().filter(|_| is_whole)
+                if is_whole { tags.into_iter().map(image).collect::<Option<BTreeMap<_, _>>>() } else { None }
             };
             let Some(tags) = tags.await else {
                 let description = format!("the tags of {repository} and of later names were not compared");

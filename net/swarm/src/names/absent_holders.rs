@@ -172,7 +172,8 @@ impl NameResolver {
         query: ChangesQuery<'_>,
         deadline: Duration,
     ) -> bool {
-        let (peers, clock) = (&self.peers, &self.peers.runtime.clock);
+        let peers = &self.peers;
+        let clock = &self.peers.runtime.clock;
         let limit = deadline.saturating_sub(clock.monotonic());
         let asking = Box::pin(peers.changes_of(member, repository, query, limit));
         match peers.unless_silent(&member.node, Asked::Lookup, DOWN_AFTER, asking).await {

@@ -26,8 +26,11 @@ const SAVED_MAX: usize = 10_000;
 impl NameResolver {
     /// Runs until all are compared. One that this node does not share is compared when it does.
     pub(crate) async fn compare_brought(self: Arc<Self>) {
-        let (peers, join, mut backoff) = (&self.peers, &self.peers.join, RETRY);
-        let (clock, mut met_at) = (&*peers.runtime.clock, None);
+        let peers = &self.peers;
+        let join = &self.peers.join;
+        let mut backoff = RETRY;
+        let clock = &*peers.runtime.clock;
+        let mut met_at = None;
         while join.record().uncompared != Uncompared::Nothing {
             let mut membership = peers.discovery.changes();
             if peers.connected().iter().any(|member| member.is_ready()) {
@@ -46,7 +49,8 @@ impl NameResolver {
     }
 
     async fn compare_all(&self, is_final: bool) {
-        let (join, sharing) = (&self.peers.join, &self.peers.sharing);
+        let join = &self.peers.join;
+        let sharing = &self.peers.sharing;
         let is_due = |(name, was_asked): &(&RepositoryName, &bool)| {
             (is_final || !**was_asked) && sharing.is_shared(name)
         };

@@ -21,8 +21,9 @@ impl NameResolver {
         if tombstones.is_empty() {
             return;
         }
-        let (resolver, repository, (done, announced)) =
-            (self.clone(), repository.clone(), oneshot::channel());
+        let resolver = self.clone();
+        let repository = repository.clone();
+        let (done, announced) = oneshot::channel();
         self.peers.spawn("announce a deletion", async move {
             let silent = resolver.peers.statuses.silent();
             let members = resolver.members_around(&repository).await;

@@ -44,7 +44,8 @@ impl NameResolver {
     }
 
     async fn list_at(&self, member: &NodeId, path: &str, pages: Pages) -> Result<Vec<Digest>, PeerError> {
-        let (mut found, mut target) = (Vec::new(), path.to_owned());
+        let mut found = Vec::new();
+        let mut target = path.to_owned();
         while let Some(page) = self.peers.client.json::<Names>(member, &target, LOOKUP_ANSWER_MAX).await? {
             found.extend(page.names.iter().filter_map(|name| Digest::parse(name).ok()));
             match page.next.and_then(|next| Digest::parse(&next).ok()) {
@@ -62,12 +63,14 @@ impl NameResolver {
         pages: Pages,
     ) -> Result<Vec<Digest>, NamesError> {
         let needed = self.locator.replica_holders(repository).await;
-        let (mut members, silent) = (self.members_around(repository).await, self.peers.statuses.silent());
+        let mut members = self.members_around(repository).await;
+        let silent = self.peers.statuses.silent();
         members.retain(|member| {
             !silent.contains(&member.node) && !self.peers.sharing.excludes(member, repository)
         });
         let asking: Vec<_> = members.iter().map(|member| self.list_at(&member.node, path, pages)).collect();
-        let (mut found, mut has_replica) = (BTreeSet::new(), self.locator.has_replica(repository));
+        let mut found = BTreeSet::new();
+        let mut has_replica = self.locator.has_replica(repository);
         for (member, answer) in members.iter().zip(join_all(asking).await) {
             if let Ok(digests) = answer {
                 has_replica |= needed.contains(&member.node);

@@ -75,12 +75,15 @@ impl NameResolver {
         if self.peers.registry.is_mirrored(repository) {
             return None;
         }
-        let (key, now) = (position(repository), self.peers.runtime.clock.monotonic());
+        let key = position(repository);
+        let now = self.peers.runtime.clock.monotonic();
         let distance = key.distance(self.peers.position);
         if self.locator.has_many_readers(repository, now)
             && self.leases.change(repository, name, |lease| lease.begin_renewal(reader, distance, now))
         {
-            let (resolver, repository, names) = (self.clone(), repository.clone(), [name.clone()]);
+            let resolver = self.clone();
+            let repository = repository.clone();
+            let names = [name.clone()];
             self.peers.spawn("lease on a tag", async move {
                 let read = LookupRequest::new(&repository, Some(&names), Purpose::Read);
                 resolver.look_up_names(LookupRequest { leasing: Leasing::Renews(distance), ..read }).await;

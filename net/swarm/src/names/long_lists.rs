@@ -63,7 +63,9 @@ impl LongLists {
         members: Vec<Member>,
         is_full: bool,
     ) -> (Arrival, Vec<Completion>) {
-        let (mut arrival, mut lists, mut running) = (Arrival::Complete, Vec::new(), self.running.lock());
+        let mut arrival = Arrival::Complete;
+        let mut lists = Vec::new();
+        let mut running = self.running.lock();
         running.retain(|_, list| list.has_changed().is_ok());
         for member in members {
             let key = (repository.clone(), member.node);
@@ -101,7 +103,8 @@ impl LongLists {
     }
 
     fn begin(self: &Arc<Self>, repository: RepositoryName, member: Member, is_full: bool) -> Completion {
-        let (this, (completed, completion)) = (self.clone(), watch::channel(false));
+        let this = self.clone();
+        let (completed, completion) = watch::channel(false);
         self.peers.spawn("long list of names", async move {
             // Never closed.
             let _permit = this.permits.acquire().await;
@@ -121,12 +124,16 @@ impl LongLists {
         member: &Member,
         is_full: bool,
     ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-        let (peers, clock) = (&self.peers, &self.peers.runtime.clock);
+        let peers = &self.peers;
+        let clock = &self.peers.runtime.clock;
         let job = peers.runtime.job("tags of another member");
         job.begin_step("names received", None);
-        let since = self.merged.find(member, repository).filter(|_| !is_full);
+        let merged = self.merged.find(member, repository);
+        let since = if is_full { None } else { merged };
         let query = ChangesQuery { since, ..ChangesQuery::default() };
-        let (mut after, mut position, mut has_merged_all) = (None::<String>, None, true);
+        let mut after = None::<String>;
+        let mut position = None;
+        let mut has_merged_all = true;
         loop {
             let page = match peers
                 .page_of_changes(member, repository, query, after.as_deref(), STALL_MAX)
@@ -150,7 +157,9 @@ impl LongLists {
                 break;
             }
         }
-        if let Some(position) = position.filter(|_| has_merged_all) {
+        if let Some(position) = position
+            && has_merged_all
+        {
             self.merged.reached(member, repository, position);
         }
         Ok(())

@@ -31,7 +31,8 @@ impl NameResolver {
         repository: &RepositoryName,
         subject: &Digest,
     ) -> Result<(), NamesError> {
-        let (key, begun) = ((repository.clone(), subject.clone()), self.peers.runtime.clock.monotonic());
+        let key = (repository.clone(), subject.clone());
+        let begun = self.peers.runtime.clock.monotonic();
         let is_recent = self.referrers_listed.get(&key).is_some_and(|at| begun < at + ANSWERS_REUSED_FOR);
         if is_recent && self.locator.writers(repository).is_empty() {
             return Ok(());
@@ -40,7 +41,9 @@ impl NameResolver {
         let members = self.locator.sources_of_names(repository).await;
         let asking: Vec<_> =
             members.iter().map(|member| self.referrers_on(member.node, repository, subject)).collect();
-        let (mut found, mut failed, mut is_source_down) = (BTreeSet::new(), BTreeSet::new(), false);
+        let mut found = BTreeSet::new();
+        let mut failed = BTreeSet::new();
+        let mut is_source_down = false;
         for (member, listed) in members.iter().zip(join_all(asking).await) {
             match listed {
                 Ok(listed) => found.extend(listed),
@@ -93,7 +96,8 @@ impl NameResolver {
         repository: &RepositoryName,
         subject: &Digest,
     ) -> Result<Vec<Digest>, PeerError> {
-        let (mut listed, mut after) = (Vec::new(), String::new());
+        let mut listed = Vec::new();
+        let mut after = String::new();
         for _ in 0..PAGES_MAX {
             let path = format!("/v2/{repository}/referrers/{subject}{after}");
             let Some((head, body)) = self.peers.client.get(&node, &path, LOOKUP_ANSWER_MAX).await? else {
@@ -119,8 +123,8 @@ impl NameResolver {
             let is_here = self.peers.registry.stored().view()?.manifest_head(repository, &digest)?.is_some();
             if is_here { Ok(()) } else { self.peers.registry.copy_image(repository, &digest).await }
         };
-        let (mut copying, mut copied) =
-            (futures_util::stream::iter(found).map(copy).buffer_unordered(AT_ONCE), Ok(()));
+        let mut copying = futures_util::stream::iter(found).map(copy).buffer_unordered(AT_ONCE);
+        let mut copied = Ok(());
         while let Some(one) = copying.next().await {
             match one {
                 // It was deleted.

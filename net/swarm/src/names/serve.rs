@@ -31,7 +31,7 @@ impl NameResolver {
             .collect();
         let asker = self.peers.member(node);
         let after = request.get("after").and_then(|after| Reference::parse(after).ok());
-        let lookup = request.get("lookup").filter(|_| after.is_none());
+        let lookup = if after.is_none() { request.get("lookup") } else { None };
         // The directory and the lease come before the ledger, so that no change falls between them.
         let mut entry = lookup.map(|_| self.locator.entry_for(&asker, repository, request));
         if request.get("changing").is_some() {
@@ -56,9 +56,12 @@ impl NameResolver {
                 None => Leasing::Takes,
             };
             let lease = request.get("leasing").and_then(|_| self.lease_for_reader(repository, name, reader));
-            entry.lease_ms = lease
-                .filter(|_| ledger::knows(&self.peers.registry, repository, Some(&names)))
-                .map(|left| left.as_millis() as u64);
+            entry.lease_ms = match lease {
+                Some(left) if ledger::knows(&self.peers.registry, repository, Some(&names)) => {
+                    Some(left.as_millis() as u64)
+                }
+                _ => None,
+            };
         }
         let view = self.peers.registry.stored().view()?;
         let reads_names = !matches!(lookup, Some("locate" | "register"));
@@ -137,7 +140,7 @@ fn changed_since(
     request: &Request,
 ) -> Result<Option<BTreeSet<Reference>>, Error> {
     // A page after the first one belongs to a complete list.
-    let since = request.get("since").filter(|_| request.get("after").is_none());
+    let since = if request.get("after").is_none() { request.get("since") } else { None };
     let Some(since) = since.and_then(|since| since.parse().ok()) else { return Ok(None) };
     let Some(mut names) = view.names_since(repository, since, CHANGED_MAX)? else { return Ok(None) };
     names.extend(registry.replicas().restored_tags(view, repository)?);

@@ -62,7 +62,8 @@ impl Replication {
         wanted: usize,
     ) -> Result<(), NamesError> {
         let clock = &*self.peers.runtime.clock;
-        let (begun, mut progress) = (clock.monotonic(), self.state.progress.subscribe());
+        let begun = clock.monotonic();
+        let mut progress = self.state.progress.subscribe();
         loop {
             let members = self.locator.present();
             let (copies, copying_at, problem) = {
@@ -90,7 +91,8 @@ impl Replication {
     /// Waits for one other member, as long as one may confirm the change soon.
     async fn await_second_copy(self: &Arc<Self>, repository: &RepositoryName, index: u64) -> Copies {
         let clock = &*self.peers.runtime.clock;
-        let (until, mut progress) = (clock.monotonic() + SECOND_COPY_WITHIN, self.state.progress.subscribe());
+        let until = clock.monotonic() + SECOND_COPY_WITHIN;
+        let mut progress = self.state.progress.subscribe();
         loop {
             let members = self.locator.present();
             {

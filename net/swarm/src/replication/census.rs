@@ -58,9 +58,11 @@ impl Replication {
         answered: Option<&BTreeSet<NodeId>>,
     ) -> Result<Vec<UnderReplicated>, Error> {
         self.track_changes(answered.is_some())?;
-        let (members, view) = (self.locator.present(), self.peers.registry.stored().view()?);
+        let members = self.locator.present();
+        let view = self.peers.registry.stored().view()?;
         let answers = |one: &Member| one.is_reachable() && answered.is_none_or(|all| all.contains(&one.node));
-        let (has_receiver, mut missing) = (members.values().any(answers), Vec::new());
+        let has_receiver = members.values().any(answers);
+        let mut missing = Vec::new();
         for (repository, tracked) in &self.state.tracker.lock().repositories {
             let confirmed = tracked.confirmed(&members, tracked.changed, Parts::NONE);
             let mut lacking = confirmed.flat_map(|(_, confirmation)| &confirmation.lacking_here);

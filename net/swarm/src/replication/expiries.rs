@@ -58,7 +58,8 @@ impl Replication {
         repository: &RepositoryName,
         offered: &OfferedManifest,
     ) -> Result<bool, Error> {
-        let (view, digest) = (self.peers.registry.stored().view()?, &offered.digest);
+        let view = self.peers.registry.stored().view()?;
+        let digest = &offered.digest;
         let Some(unused) = view.unused_since(ReferenceKind::Manifest, repository, digest)? else {
             return Ok(false);
         };

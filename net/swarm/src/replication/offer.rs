@@ -59,8 +59,8 @@ impl Replication {
                 && now < confirmation.full_at + CONFIRMED_EVERY
         });
         // What changes here during the comparison is in no bucket, and is offered afterwards.
-        let (compared_at, mut differences) =
-            (self.peers.registry.stored().view()?.index(), Differences::all());
+        let compared_at = self.peers.registry.stored().view()?.index();
+        let mut differences = Differences::all();
         if earlier.is_none() {
             differences = self.differences(member, repository, parts).await?;
             self.catch_up(member, repository, &differences).await?;
@@ -112,7 +112,8 @@ impl Replication {
             self.offer_names(member, repository, &changes, parts).await?;
             return Ok(confirmation);
         }
-        let (mut after, mut due) = (None, Vec::new());
+        let mut after = None;
+        let mut due = Vec::new();
         loop {
             let page = self.peers.registry.stored().view()?.manifests(repository, after.as_ref(), BATCH)?;
             after = page.last().cloned();
@@ -128,7 +129,8 @@ impl Replication {
         if !compat::takes_offers(member) {
             return Ok(confirmation);
         }
-        let (mut after, mut offered) = (None, confirmation.index);
+        let mut after = None;
+        let mut offered = confirmation.index;
         loop {
             let view = self.peers.registry.stored().view()?;
             let (mut page, next) = view.changes(repository, after.as_ref(), BATCH)?;
@@ -178,7 +180,9 @@ impl Replication {
         let mut digests = digests.iter();
         loop {
             let view = self.peers.registry.stored().view()?;
-            let (mut manifests, mut changes, mut blobs) = (Vec::new(), Vec::new(), 0);
+            let mut manifests = Vec::new();
+            let mut changes = Vec::new();
+            let mut blobs = 0;
             while manifests.len() < BATCH
                 && blobs < BLOBS_MAX
                 && let Some(digest) = digests.next()

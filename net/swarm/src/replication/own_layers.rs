@@ -18,13 +18,15 @@ impl Replication {
         self: &Arc<Self>,
         repository: &RepositoryName,
     ) -> Result<BTreeSet<Digest>, Error> {
-        let (this, repository) = (self.clone(), repository.clone());
+        let this = self.clone();
+        let repository = repository.clone();
         self.peers.runtime.blocking("count the layers", move || this.read_missing_layers(&repository)).await?
     }
 
     fn read_missing_layers(&self, repository: &RepositoryName) -> Result<BTreeSet<Digest>, Error> {
         let view = self.peers.registry.stored().view()?;
-        let (mut missing, mut after) = (BTreeSet::new(), None);
+        let mut missing = BTreeSet::new();
+        let mut after = None;
         while missing.len() < BATCH {
             let page = view.manifests(repository, after.as_ref(), BATCH)?;
             for manifest in &page {
@@ -50,7 +52,9 @@ impl Replication {
         if layers.is_empty() || !self.state.role_in(repository).is_holder {
             return;
         }
-        let (this, repository, layers) = (self.clone(), repository.clone(), layers.clone());
+        let this = self.clone();
+        let repository = repository.clone();
+        let layers = layers.clone();
         self.peers.spawn("fetch lacking layers", async move {
             if !this.fetch_layers(&repository, &layers).await
                 && this.completing.lock().insert(repository.clone())

@@ -40,7 +40,9 @@ impl Replication {
         let Ok(offer) = serde_json::from_slice::<Offer>(body) else {
             return Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid offer");
         };
-        let (replication, repository, parts) = (self.clone(), offer.repository.clone(), offer.parts);
+        let replication = self.clone();
+        let repository = offer.repository.clone();
+        let parts = offer.parts;
         let store = async move { Ok(Response::json(&replication.store(sender, offer).await?)) };
         self.run_job(JobKey::new(sender, body), repository, parts, WAIT, Box::pin(store)).await
     }
@@ -56,7 +58,8 @@ impl Replication {
         }
         let key = JobKey::new(sender, body);
         self.state.jobs.lock().remove(&key);
-        let (replication, name) = (self.clone(), repository.clone());
+        let replication = self.clone();
+        let name = repository.clone();
         let copy = async move {
             protocol1::copy_from(&replication.peers, &replication.peers.member(&sender), &name).await?;
             Ok(Response::json(&json!({ "copied": true })))
@@ -99,7 +102,8 @@ impl Replication {
             }
             let start = || {
                 let (done, response) = watch::channel(None);
-                let (replication, key) = (self.clone(), key.clone());
+                let replication = self.clone();
+                let key = key.clone();
                 self.peers.spawn("store a replica", async move {
                     let clock = &*replication.peers.runtime.clock;
                     let response = match timeout(clock, COPIED_WITHIN, copy).await {
@@ -160,7 +164,9 @@ impl Replication {
         for (tag, image) in &released {
             self.peers.registry.release(repository, tag, image).await?;
         }
-        let (mut receipt, mut blobs, mut seen) = (Receipt::default(), Vec::new(), BTreeSet::new());
+        let mut receipt = Receipt::default();
+        let mut blobs = Vec::new();
+        let mut seen = BTreeSet::new();
         let manifests = self.without_leftovers(sender, repository, manifests, &mut receipt).await?;
         // Manifests go first: they have the sizes of the blobs, and keep them from garbage collection.
         let storing =

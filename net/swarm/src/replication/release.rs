@@ -68,14 +68,16 @@ impl Replication {
         let mut members = self.locator.present();
         members.retain(|_, member| member.is_reachable());
         let Placement { ranking, parts, .. } = self.locator.placement(repository, &members)?;
-        let (mut copies, own) = (self.peers.sharing.settings.copies, self.peers.discovery.id());
+        let mut copies = self.peers.sharing.settings.copies;
+        let own = self.peers.discovery.id();
         if self.peers.is_cache() {
             // Its copy does not count, so giving it up takes no replica from a swarm that has too few members.
             copies = copies.min(ranking.nodes.len()).max(1);
         }
         let of = |nodes: &[NodeId]| guarantors(nodes, copies, &own).map(<[NodeId]>::to_vec);
         let of_parts: Vec<_> = parts.iter().filter_map(|(part, nodes)| Some((*part, of(nodes)?))).collect();
-        let of_names = of(&ranking.nodes).filter(|_| of_parts.len() == parts.len());
+        let of_names = of(&ranking.nodes);
+        let of_names = if of_parts.len() == parts.len() { of_names } else { None };
         Ok(Guarantors { is_spread: !parts.is_empty(), of_parts, of_names })
     }
 
@@ -83,7 +85,8 @@ impl Replication {
     pub(super) async fn keep_evicting_surplus(self: Arc<Self>) {
         let surplus_after = self.peers.sharing.settings.surplus_after;
         let interval = (surplus_after / 24).clamp(SURPLUS_EVERY_MIN, SURPLUS_EVERY_MAX);
-        let (clock, mut searched_at) = (&self.peers.runtime.clock, self.peers.runtime.clock.monotonic());
+        let clock = &self.peers.runtime.clock;
+        let mut searched_at = self.peers.runtime.clock.monotonic();
         loop {
             clock.sleep(interval.min(CROWDED_SURPLUS_AFTER)).await;
             let is_crowded = self.peers.own_status(None).is_crowded;
@@ -122,7 +125,8 @@ impl Replication {
             return Ok(());
         }
         let mut idle = self.idle_manifests(repository, unused_for)?;
-        let (mut blobs, mut released) = (BTreeSet::new(), None);
+        let mut blobs = BTreeSet::new();
+        let mut released = None;
         if guarantors.of_names.is_none() {
             blobs = self.blobs_only_of(repository, &idle)?;
             blobs.retain(|blob| guarantors.of_parts.iter().any(|(part, _)| *part == Parts::of(blob.hex())));
@@ -175,7 +179,8 @@ impl Replication {
         repository: &RepositoryName,
         manifests: &BTreeSet<Digest>,
     ) -> Result<BTreeSet<Digest>, ReplicationError> {
-        let (view, mut blobs) = (self.peers.registry.stored().view()?, BTreeSet::new());
+        let view = self.peers.registry.stored().view()?;
+        let mut blobs = BTreeSet::new();
         for manifest in manifests {
             blobs.extend(blobs_of(&view, repository, manifest)?);
         }

@@ -124,7 +124,8 @@ impl Replication {
         else {
             return Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid summary");
         };
-        let (replication, name) = (self.clone(), repository.clone());
+        let replication = self.clone();
+        let name = repository.clone();
         let compare = async move {
             // A mirror evicts what it has. An offer finds out whether it takes the repository.
             let may_tell =
@@ -149,7 +150,8 @@ impl Replication {
         count: usize,
         parts: Option<Parts>,
     ) -> Result<Checksums, ReplicationError> {
-        let (mut sums, mut unsettled) = (vec![0; count], BTreeSet::new());
+        let mut sums = vec![0; count];
+        let mut unsettled = BTreeSet::new();
         let mut after = None;
         loop {
             let (page, next) =
@@ -166,7 +168,8 @@ impl Replication {
             let mut page =
                 self.peers.registry.stored().view()?.manifests(repository, after.as_ref(), BATCH)?;
             for digest in &page {
-                let (view, name) = (self.peers.registry.stored().view()?, Reference::Digest(digest.clone()));
+                let view = self.peers.registry.stored().view()?;
+                let name = Reference::Digest(digest.clone());
                 let Some(offered) = self.offer_of(&view, repository, digest)? else { continue };
                 add(&mut sums, &name, view.change(repository, &name)?.as_ref(), true);
                 let held = view.manifest_record(repository, digest)?;

@@ -50,7 +50,8 @@ impl Replication {
         let is_spread = guarantors.is_spread;
         let mut confirming = Vec::new();
         for (holder, share) in guarantors.shares_by_member(Parts::ALL) {
-            let (member, share) = (self.peers.member(&holder), is_spread.then_some(share));
+            let member = self.peers.member(&holder);
+            let share = is_spread.then_some(share);
             confirming.push(async move { self.replicate_to(&member, repository, share, None).await });
         }
         let confirmations = try_join_all(confirming).await?;

@@ -251,8 +251,12 @@ impl Tracked {
         let is_spread = !placement.parts.is_empty();
         let whole = (if is_spread { Parts::NONE } else { Parts::ALL }, &placement.ranking.nodes);
         let shares = std::iter::once(whole).chain(placement.parts.iter().map(|(part, nodes)| (*part, nodes)));
-        let (mut wanted, mut own, mut moving) = (BTreeMap::<_, Parts>::new(), Parts::NONE, Parts::NONE);
-        let (mut is_full, mut is_waiting, mut is_within) = (true, false, true);
+        let mut wanted = BTreeMap::<_, Parts>::new();
+        let mut own = Parts::NONE;
+        let mut moving = Parts::NONE;
+        let mut is_full = true;
+        let mut is_waiting = false;
+        let mut is_within = true;
         let mut is_refilled = true;
         for (share, ranking) in shares {
             let mut awaits_newcomer = false;

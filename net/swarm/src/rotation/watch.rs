@@ -88,14 +88,17 @@ impl SecretWatch {
 
     /// Asks again and again, and soon whenever other members are lost.
     pub(crate) async fn news(&self) -> News {
-        let (runtime, discovery) = (&self.peers.runtime, &self.peers.discovery);
+        let runtime = &self.peers.runtime;
+        let discovery = &self.peers.discovery;
         let situation = || {
             let lost = discovery.select(|member| (!member.is_reachable()).then_some(member.node));
             (BTreeSet::from_iter(lost), discovery.select(|member| member.connected.then_some(())).is_empty())
         };
-        let (mut backoff, mut round) = (BACKOFF, 0);
+        let mut backoff = BACKOFF;
+        let mut round = 0;
         loop {
-            let (mut changes, before) = (discovery.changes(), situation());
+            let mut changes = discovery.changes();
+            let before = situation();
             if let Some(news) = self.ask(round).await {
                 return news;
             }
@@ -110,8 +113,9 @@ impl SecretWatch {
 
     /// Asks some lost members, and one that is connected.
     pub(crate) async fn ask(&self, round: usize) -> Option<News> {
-        let (discovery, own, is_starting) =
-            (&self.peers.discovery, self.generation(), !*self.is_confirmed.borrow());
+        let discovery = &self.peers.discovery;
+        let own = self.generation();
+        let is_starting = !*self.is_confirmed.borrow();
         let members = discovery.members().into_iter().filter(|member| !own.excludes(&member.node));
         let (connected, mut lost): (Vec<Member>, Vec<Member>) = members.partition(|member| member.connected);
         lost.retain(|member| is_starting || !member.idle);

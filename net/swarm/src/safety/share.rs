@@ -107,16 +107,17 @@ impl Safety {
         let Some(met_ms) = members.iter().map(|member| member.session_ms).min() else {
             return Share::Unreached;
         };
-        let (clock, path) = (
-            &self.peers.runtime.clock,
-            format!("/peer/v1/share?instance={}", self.peers.discovery.instance()),
-        );
+        let clock = &self.peers.runtime.clock;
+        let path = format!("/peer/v1/share?instance={}", self.peers.discovery.instance());
         let ask = |member: &Member| {
-            let (node, path) = (member.node, &path);
+            let node = member.node;
+            let path = &path;
             async move { self.peers.client.json::<Progress>(&node, path, HEARTBEAT_EVERY).await }
         };
         let has_settled = clock.unix_ms() > met_ms + JOINED_WITHIN.as_millis() as u64;
-        let (mut pending, mut expected, mut is_known) = (0, 0, !is_interrupted);
+        let mut pending = 0;
+        let mut expected = 0;
+        let mut is_known = !is_interrupted;
         let mut named = None;
         for answer in join_all(members.iter().map(ask)).await {
             match answer {

@@ -32,7 +32,8 @@ impl Swarm {
     #[must_use]
     pub fn members_for_guests(&self) -> Vec<KnownMember> {
         let Some(running) = self.connection.running() else { return Vec::new() };
-        let (peers, has_accounts) = (&running.peers, running.peers.sharing.has_accounts());
+        let peers = &running.peers;
+        let has_accounts = running.peers.sharing.has_accounts();
         let mut own = Member::new(peers.discovery.id());
         (own.name, own.addresses) = (self.connection.settings.name.clone(), peers.discovery.addresses());
         let mut others = peers.discovery.members();
@@ -57,7 +58,8 @@ impl Swarm {
 
     /// The state of this node if it is a guest. With `greets`, it asks the members first.
     pub async fn guest_status(&self, greets: bool) -> Option<GuestStatus> {
-        let (guest, running) = (self.connection.guest.get()?, self.connection.running()?);
+        let guest = self.connection.guest.get()?;
+        let running = self.connection.running()?;
         if greets {
             running.greet(guest).await;
         }

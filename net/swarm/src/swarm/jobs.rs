@@ -18,7 +18,8 @@ const REQUEST_MAX: Duration = Duration::from_secs(40);
 impl JobPeers for Swarm {
     fn workers(&self) -> Option<Workers> {
         let Some(running) = self.connection.running() else {
-            let (id, rank) = (String::new(), Rank::Storage);
+            let id = String::new();
+            let rank = Rank::Storage;
             let own =
                 Worker { name: id.clone(), id, rank, is_reachable: true, shares_state: false, offers: None };
             let reconnecting =
@@ -50,7 +51,8 @@ impl Swarm {
     async fn send_job(&self, member: &str, path: &str, body: &Value) -> Result<Value, JobError> {
         let running =
             self.connection.running().ok_or_else(|| JobError::failed("this node is in no swarm"))?;
-        let (node, request) = (member.parse::<NodeId>().map_err(JobError::failed)?, post(path, body));
+        let node = member.parse::<NodeId>().map_err(JobError::failed)?;
+        let request = post(path, body);
         let answer =
             running.peers.until_stopped(running.peers.client.delegate(&node, request, REQUEST_MAX)).await;
         let answer = answer.ok_or_else(|| JobError::failed("this node is reconnecting to its swarm"))?;

@@ -92,9 +92,12 @@ impl Swarm {
             }
             Share::Complete | Share::Unreached => {}
         }
-        let Some(running) = self.connection.running().filter(|_| !self.connection.settings.is_agent) else {
+        let Some(running) = self.connection.running() else {
             return problems;
         };
+        if self.connection.settings.is_agent {
+            return problems;
+        }
         let peers = &running.peers;
         if let Some(member) = running.secrets.excluded_by() {
             problems.push(EXCLUDED.with(format_args!("{} says so", label(&member))));

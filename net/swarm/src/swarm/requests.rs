@@ -38,7 +38,8 @@ impl Swarm {
                 {
                     return Response::json(&false);
                 }
-                let (swarm, sender) = (self.clone(), *node);
+                let swarm = self.clone();
+                let sender = *node;
                 self.connection.runtime.spawn("new secret of the swarm", async move {
                 if let Err(error) = swarm.rotator.follow(sender, rotation, ROTATION_DELAY).await {
                     tracing::warn!(%error, "switching to the new secret of the swarm failed; check `dockless swarm status`, and join with the current token");
@@ -52,8 +53,8 @@ impl Swarm {
             running.peers.statuses.note_heard(node);
             running.peers.heard(node);
             running.peers.discovery.touch(node);
-            if let Some(path) =
-                request.path.strip_prefix("accounts/").filter(|_| request.method == Method::POST)
+            if let Some(path) = request.path.strip_prefix("accounts/")
+                && request.method == Method::POST
             {
                 drop(running);
                 return Box::pin(self.merges.answer_accounts(node, path, &request)).await;
@@ -261,7 +262,7 @@ impl Running {
     ) -> Result<Response, Error> {
         let after = request.get("after");
         let mut page = self.peers.registry.stored().view()?.repositories(after, PAGE_MAX)?;
-        let next = page.last().filter(|_| page.len() == PAGE_MAX).map(ToString::to_string);
+        let next = if page.len() == PAGE_MAX { page.last().map(ToString::to_string) } else { None };
         for source in &self.peers.engines {
             // A source that does not respond shares nothing at the moment.
             let mut names = source.repositories(&Principal::Anonymous).await.unwrap_or_default();
@@ -290,7 +291,7 @@ impl Running {
         request: &Request,
     ) -> Result<Response, Error> {
         // The member links the blob into the repository that it names, and serves it to the readers of that.
-        let reader = member.filter(|_| request.repository().is_none());
+        let reader = if request.repository().is_none() { member } else { None };
         let shared = match request.get("linked") {
             Some(_) => None,
             None => self.peers.sharing.shared_holder(reader, &digest)?,

@@ -39,8 +39,8 @@ impl Swarm {
     #[must_use]
     pub fn members_with_other_rules(&self) -> Vec<String> {
         let Some(running) = self.connection.running() else { return Vec::new() };
-        let (own, members) =
-            (self.connection.rules_hash.load(Ordering::Relaxed), running.peers.discovery.members());
+        let own = self.connection.rules_hash.load(Ordering::Relaxed);
+        let members = running.peers.discovery.members();
         let differs =
             |member: &&Member| running.peers.statuses.of(member).rules.is_some_and(|other| other != own);
         members.iter().filter(differs).map(label).collect()

@@ -20,7 +20,8 @@ impl Swarm {
     pub(super) async fn await_share(self: Arc<Self>) {
         let mut backoff = ASK_AGAIN;
         loop {
-            let Some(running) = self.connection.running().filter(|_| self.connection.is_filling()) else {
+            let running = if self.connection.is_filling() { self.connection.running() } else { None };
+            let Some(running) = running else {
                 self.connection.entered.notified().await;
                 backoff = ASK_AGAIN;
                 continue;

@@ -50,10 +50,8 @@ impl Swarm {
     pub fn administer<'a>(&'a self, route: &'a Route, body: &'a [u8]) -> BoxFuture<'a, Response> {
         Box::pin(async move {
             // A node reconnects when its logins or its secret change.
-            let (clock, until) = (
-                &self.connection.runtime.clock,
-                self.connection.runtime.clock.monotonic() + RECONNECTED_WITHIN,
-            );
+            let clock = &self.connection.runtime.clock;
+            let until = self.connection.runtime.clock.monotonic() + RECONNECTED_WITHIN;
             while self.connection.is_reconnecting()
                 && self.connection.running().is_none()
                 && clock.monotonic() < until
@@ -106,7 +104,8 @@ impl Swarm {
             Operation::LeaveSwarm => {
                 let Leave { force } = read::<op::LeaveSwarm>(body)?;
                 let running = self.connection.running().ok_or(SwarmError::Alone)?;
-                let (unshared, volumes) = (running.peers.sharing.unshared_here()?.len(), running.volumes());
+                let unshared = running.peers.sharing.unshared_here()?.len();
+                let volumes = running.volumes();
                 drop(running);
                 self.leave(force).await?;
                 Response::json(&Left { left: true, unshared, volumes })
@@ -157,8 +156,9 @@ impl Swarm {
                         "the swarm has too many repositories for one list: read `/v2/_catalog` page by page";
                     return Ok(Some(Response::refusal(StatusCode::UNPROCESSABLE_ENTITY, why)));
                 }
-                let (owner, terms, mut last) =
-                    (Caller::administrator(), SearchTerms::default(), None::<String>);
+                let owner = Caller::administrator();
+                let terms = SearchTerms::default();
+                let mut last = None::<String>;
                 loop {
                     let page =
                         running.peers.registry.stored().search(&owner, &terms, None, last.as_deref()).await?;
@@ -197,7 +197,8 @@ impl Swarm {
         let Some(running) = self.connection.running() else {
             return Ok(SwarmStatus { joined: false, membership: None });
         };
-        let (peers, own) = (&running.peers, running.peers.own_status(None));
+        let peers = &running.peers;
+        let own = running.peers.own_status(None);
         let settings = &peers.sharing.settings;
         let census = running.safety.measure().await?;
         // A deleted repository is not listed for as long as the swarm is too small.
@@ -265,7 +266,8 @@ fn replica_count(one: &UnderReplicated) -> ReplicaCount {
 }
 
 fn name_conflict(conflict: dockless_registry::access::merge::NameConflict) -> NameConflict {
-    let (kind, created_ms) = (conflict.kind.to_owned(), conflict.created_ms);
+    let kind = conflict.kind.to_owned();
+    let created_ms = conflict.created_ms;
     NameConflict { name: conflict.name, kind, created_ms, repositories: conflict.repositories }
 }
 
@@ -304,7 +306,8 @@ impl Running {
 
     /// Whether this node has all of a repository that needs a backup.
     async fn has_whole(&self, repository: &RepositoryName) -> Result<bool, dockless_registry::Error> {
-        let (peers, replicas) = (&self.peers, self.locator.replicas());
+        let peers = &self.peers;
+        let replicas = self.locator.replicas();
         let is_stored = peers
             .registry
             .stored()

@@ -24,7 +24,10 @@ impl Swarm {
 
     /// Waits while other members copy what only this node has, for two minutes at most. They must be able to reach it.
     pub async fn hand_over(&self) {
-        let Some(running) = self.connection.running().filter(|_| self.may_hand_over()) else { return };
+        let Some(running) = self.connection.running() else { return };
+        if !self.may_hand_over() {
+            return;
+        }
         if running.peers.is_only_member() {
             return;
         }
@@ -47,7 +50,8 @@ impl Swarm {
 
     pub(crate) async fn safety(&self) -> Result<SwarmSafety, SwarmError> {
         let running = self.connection.running().ok_or(SwarmError::Alone)?;
-        let (census, sharing) = (running.safety.measure().await?, &running.peers.sharing);
+        let census = running.safety.measure().await?;
+        let sharing = &running.peers.sharing;
         let waiting = Vec::from_iter(census.relying_on_this_node());
         let is_unreplicated = |name: &RepositoryName| {
             sharing.is_withheld_as_private(name)

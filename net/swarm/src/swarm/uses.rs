@@ -75,7 +75,8 @@ impl UsePeers for Swarm {
         members.extend(running.locator.holders(repository).await);
         members.sort_by_key(|member| (member.is_reachable(), member.node));
         members.dedup_by_key(|member| member.node);
-        let (begun_ms, mut missing) = (self.connection.runtime.clock.unix_ms(), Vec::new());
+        let begun_ms = self.connection.runtime.clock.unix_ms();
+        let mut missing = Vec::new();
         for members in members.chunks(AT_ONCE) {
             let mut asking = Vec::new();
             for member in members {

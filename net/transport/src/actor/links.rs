@@ -102,7 +102,9 @@ impl Actor {
         for node in table::surplus_links(count, closable.collect(), now) {
             // If the member refuses, others are asked first the next time.
             usage.used.insert(node, now);
-            let (clock, streams, peer) = (self.runtime.clock.clone(), self.streams.clone(), peer_of(&node));
+            let clock = self.runtime.clock.clone();
+            let streams = self.streams.clone();
+            let peer = peer_of(&node);
             self.parting.push(Box::pin(async move { (peer, parting::ask(&*clock, streams, peer).await) }));
         }
     }
@@ -139,8 +141,11 @@ impl Actor {
         let usage = self.shared.usage.lock();
         let mut idle: Vec<_> = members.values().filter(|member| member.idle).collect();
         idle.sort_unstable_by_key(|member| member.seen_ms);
-        let oldest =
-            idle.first().filter(|_| self.ticks.is_multiple_of(TICKS_PER_PROBE) || self.links.is_empty());
+        let oldest = if self.ticks.is_multiple_of(TICKS_PER_PROBE) || self.links.is_empty() {
+            idle.first()
+        } else {
+            None
+        };
         let due = idle.iter().filter(|member| {
             let unseen = Duration::from_millis(now_ms.saturating_sub(member.seen_ms));
             needed.contains(&member.node)
@@ -153,7 +158,8 @@ impl Actor {
     /// The last connection to a member has ended, or an idle member cannot be reached.
     pub(super) fn lost(&mut self, peer: &PeerId) {
         let Some(node) = node_of(peer) else { return };
-        let (now, now_ms) = (self.runtime.clock.monotonic(), self.runtime.clock.unix_ms());
+        let now = self.runtime.clock.monotonic();
+        let now_ms = self.runtime.clock.unix_ms();
         let idle = self.shared.usage.lock().parting.remove(&node).is_some();
         self.with_member(peer, |member| {
             (member.connected, member.idle, member.seen_ms) = (false, idle, now_ms)

@@ -1,4 +1,12 @@
-//! Holds back deletions that are out of proportion. A source that has lost its disk answers as if all was deleted.
+//! Holds back deletions that are out of proportion.
+//!
+//! A source that has lost its disk answers as if everything was deleted, and a rule that copies deletions would then
+//! empty the only other copy. So a comparison counts the copied tags that the source no longer lists. If they are too
+//! many, none is deleted until an administrator confirms. A tag that waits goes on waiting, whatever later comparisons
+//! count.
+//!
+//! Example: 100 tags were copied. If the source lacks 50 of them, these are deleted. If it lacks 51, all 51 stay, also
+//! after the source has got 1,000 new tags.
 
 use std::collections::BTreeSet;
 
@@ -9,8 +17,10 @@ use super::Direction;
 use super::pass::{Pass, Task};
 use super::rows::Record;
 
-/// The fewest missing tags that need a confirmation: if they are most of the copied ones, and if they are all.
+/// The loss of more than half of the copied tags needs a confirmation from this many tags on.
 const MOST_MIN: usize = 10;
+
+/// The loss of all copied tags needs a confirmation from this many tags on.
 const ALL_MIN: usize = 3;
 
 /// The copied tags that the source did not list at the latest comparison.
@@ -35,7 +45,8 @@ impl Losses {
     /// `copied` is the number of all tags with a record.
     pub(super) fn new(missing: BTreeSet<(RepositoryName, Tag)>, copied: usize, are_confirmed: bool) -> Self {
         let count = missing.len();
-        let are_too_many = count >= if count == copied { ALL_MIN } else { MOST_MIN.max(copied / 2 + 1) };
+        let are_too_many =
+            if count == copied { count >= ALL_MIN } else { count > copied / 2 && count >= MOST_MIN };
         Self { missing, are_too_many, are_confirmed }
     }
 

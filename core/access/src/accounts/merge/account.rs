@@ -172,7 +172,8 @@ impl Table {
     }
 
     fn losers(&self, name: &str) -> Vec<Identity> {
-        let (holder, mut all) = (self.holder(name), self.identities(name));
+        let holder = self.holder(name);
+        let mut all = self.identities(name);
         all.retain(|identity| identity.state <= State::Displaced && Some(identity) != holder.as_ref());
         all
     }
@@ -187,7 +188,8 @@ impl Table {
 
     /// The rows of a name.
     pub(super) fn account_rows(&self, name: &str) -> Vec<(String, Option<String>)> {
-        let (mut user, mut organisation) = (None, None);
+        let mut user = None;
+        let mut organisation = None;
         if let Some(holder) = self.holder(name) {
             let values = self.fields_of(name, &holder);
             match holder.kind {
@@ -258,8 +260,10 @@ impl Table {
     /// The record and the field that a push to a repository adds.
     fn claim_for(&self, repository: &str) -> Option<(String, String)> {
         let (name, _) = repository.split_once('/')?;
-        let (record, prefix) = (self.record(&key(name))?, format!("{}/{REPOSITORY}", self.holder(name)?.id));
-        let (one, all) = (format!("{prefix}{repository}"), format!("{prefix}{name}/**"));
+        let record = self.record(&key(name))?;
+        let prefix = format!("{}/{REPOSITORY}", self.holder(name)?.id);
+        let one = format!("{prefix}{repository}");
+        let all = format!("{prefix}{name}/**");
         if record.fields.contains_key(&one) || record.fields.contains_key(&all) {
             return None;
         }

@@ -46,7 +46,9 @@ impl Table {
         let now = Stamp { time_ms: now.time_ms.max(newest_ms.saturating_add(1)), ..now };
         let was_member =
             own.rows.keys().any(|key| key.starts_with(TOKEN_KEY_ROWS) && self.record(key).is_some());
-        let (mut added, mut findings, mut others) = (Self::default(), Findings::default(), Vec::new());
+        let mut added = Self::default();
+        let mut findings = Findings::default();
+        let mut others = Vec::new();
         let mut accounts = Vec::new();
         for (key, text) in &own.rows {
             match Kind::of_row(key) {
@@ -139,7 +141,9 @@ impl Table {
         if matches!(RowKind::of(key), Some(RowKind::SettingsChange | RowKind::SettingsUndo)) {
             return false;
         }
-        if let Some(name) = key.strip_prefix(SETTINGS).filter(|_| key != SETTINGS_REVISION) {
+        if let Some(name) = key.strip_prefix(SETTINGS)
+            && key != SETTINGS_REVISION
+        {
             let value = |text: &str| fields::setting(&text.into());
             // Other entries may hold secrets.
             let what = match fields::list_of(key) {
@@ -156,7 +160,9 @@ impl Table {
             }
             return !is_known;
         }
-        if let Some(pattern) = key.strip_prefix(PUBLIC).filter(|_| !is_known) {
+        if let Some(pattern) = key.strip_prefix(PUBLIC)
+            && !is_known
+        {
             findings.additions.push(format!("public access to {pattern}"));
         }
         // The members of another swarm may know its key for tokens.
@@ -171,7 +177,9 @@ impl Table {
             if withheld.contains(name) {
                 continue;
             }
-            if let Some(holder) = self.holder(name).filter(|_| added.holder(name).is_none()) {
+            if let Some(holder) = self.holder(name)
+                && added.holder(name).is_none()
+            {
                 *counts
                     .entry(format!("below {name}/ go to the {} {name}", holder.kind.as_str()))
                     .or_default() += 1;

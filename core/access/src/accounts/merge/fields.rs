@@ -136,7 +136,8 @@ pub(super) fn member_in(field: &str) -> Option<&str> {
 
 /// Ranks concurrent values: the highest wins, and of equal ones the later. `field` is without the id of its account.
 pub(super) fn strictness(key: &str, field: &str, value: &Value) -> u8 {
-    let (if_removed, if_present) = (u8::from(value.is_null()), u8::from(!value.is_null()));
+    let if_removed = u8::from(value.is_null());
+    let if_present = u8::from(!value.is_null());
     if key.starts_with(ACCOUNT) {
         return match field.split_once('/').map_or(field, |(kind, _)| kind) {
             "password" | "groups" => 0,

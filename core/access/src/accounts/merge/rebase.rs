@@ -19,7 +19,8 @@ impl Table {
         let keys: BTreeSet<String> = self.keys("").chain(trusted.keys("")).cloned().collect();
         let mut discarded = BTreeSet::new();
         for key in keys {
-            let (own, base) = (self.own_stamps(&key), trusted.record(&key));
+            let own = self.own_stamps(&key);
+            let base = trusted.record(&key);
             let mut record = base.cloned();
             for (field, version) in self.record(&key).into_iter().flat_map(|record| record.versions()) {
                 if base.is_some_and(|base| base.has_seen(version.stamp)) {

@@ -153,7 +153,7 @@ impl Record {
 
     /// When the record may be forgotten, if it is a tombstone.
     pub(super) fn expiry_ms(&self) -> Option<u64> {
-        self.forget_ms.filter(|_| self.versions().all(|(_, version)| version.value.is_null()))
+        if self.versions().all(|(_, version)| version.value.is_null()) { self.forget_ms } else { None }
     }
 
     /// Bounds the version vector.

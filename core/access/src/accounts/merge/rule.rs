@@ -1,5 +1,12 @@
 //! Merges concurrent edits of one rule of the settings, part by part.
 //!
+//! Two administrators may edit one rule on members that cannot reach each other. Afterwards all members have the same
+//! rule, with the changes of both. Where both have changed the same item of a set, the restrictive change wins: the one
+//! that grants less or protects more. Where both have changed the same single value, the later one wins.
+//!
+//! Example: a rule lets `alice` and `bob` push. One side removes `bob`, and the other adds `carol`. The merged rule names
+//! `alice` and `carol`. With the whole rule as one value, either `bob` would return or `carol` would be lost.
+//!
 //! The record of a rule has the whole text of its row, which is all that earlier releases read. An edit also writes a
 //! field for each part that it changes, and these tell a removed item from one that the other side has added.
 
@@ -16,8 +23,10 @@ use super::table::ROW;
 const LISTS: [&str; 6] =
     ["access.rules", "tags.immutable", "gc.retention", "storage.quotas", "trust.policy", "sync"];
 
-/// The sets that may be written as one text, and those without whose items a rule applies to nothing.
+/// The sets that may be written as a single text in place of a list.
 const PATTERNS: [&str; 4] = ["repositories", "tags", "keep_tags", "images"];
+
+/// The sets that say what a rule is about. If one of them is empty, the rule applies to nothing.
 const SUBJECTS: [&str; 5] = ["repositories", "tags", "images", "users", "actions"];
 
 /// The field that has the stamp of each version whose changed parts were recorded.
@@ -39,9 +48,12 @@ enum Place {
 /// The parts of a row in their order, each with the name of its field; `None` if this release cannot read it.
 fn parts(text: &str) -> Option<Vec<(String, Place, Value)>> {
     let mut row: Map<String, Value> = serde_json::from_str(text).ok()?;
-    let Value::Object(rule) = row.remove("value").filter(|_| row.get("version") == Some(&json!(1)))? else {
+    let Value::Object(rule) = row.remove("value")? else {
         return None;
     };
+    if row.get("version") != Some(&json!(1)) {
+        return None;
+    }
     let mut parts: Vec<_> =
         row.into_iter().map(|(name, value)| (format!("row/{name}"), Place::Row(name), value)).collect();
     for (name, value) in rule {
@@ -77,7 +89,8 @@ pub(super) fn edits(record: &Record, before: Option<&str>, after: Option<&str>) 
         let set: BTreeSet<_> = set.map(|(field, _)| field.clone()).collect();
         return set.into_iter().map(|field| (field, Value::Null)).collect();
     };
-    let (before, after) = (field_values(&before), field_values(&after));
+    let before = field_values(&before);
+    let after = field_values(&after);
     let removed =
         before.keys().filter(|field| !after.contains_key(*field)).map(|field| (field.clone(), Value::Null));
     let written = after.iter().filter(|(field, value)| before.get(*field) != Some(value));
@@ -146,7 +159,9 @@ impl<'a> Concurrent<'a> {
                 kept.push((field, place, item));
             }
         }
-        let (mut row, mut rule, mut sets) = (Map::new(), Map::new(), BTreeMap::<_, Vec<_>>::new());
+        let mut row = Map::new();
+        let mut rule = Map::new();
+        let mut sets = BTreeMap::<_, Vec<_>>::new();
         for (_, place, value) in kept {
             match place {
                 Place::Row(name) => drop(row.insert(name.clone(), value.clone())),
@@ -178,7 +193,11 @@ impl<'a> Concurrent<'a> {
         );
         let strictest =
             writes.map(|(_, value)| value.is_some()).max_by_key(|is_present| *is_present == protects);
-        self.edits.iter().find_map(|edit| edit.values.get(field)).filter(|_| strictest.unwrap_or(protects))
+        if strictest.unwrap_or(protects) {
+            self.edits.iter().find_map(|edit| edit.values.get(field))
+        } else {
+            None
+        }
     }
 
     /// If one side has added a user and the other a repository, nobody has given that user that repository. Then only
@@ -191,7 +210,9 @@ impl<'a> Concurrent<'a> {
         let is_combined = added.next().is_some_and(|first| added.any(|other| other.1 != first.1));
         let widest =
             self.edits.iter().min_by_key(|edit| kept.iter().filter(|part| lacks(edit, part)).count());
-        if let Some(widest) = widest.filter(|_| is_combined) {
+        if let Some(widest) = widest
+            && is_combined
+        {
             kept.retain(|part| !lacks(widest, part));
         }
     }

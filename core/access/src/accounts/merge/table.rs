@@ -134,7 +134,9 @@ impl Table {
     /// # Errors
     /// An account is unreadable. Nothing is changed then.
     pub fn write(&mut self, rows: &[(String, Option<String>)], now: Stamp) -> Result<(), RowError> {
-        let (mut written, mut others, mut removed) = (Vec::new(), Vec::new(), Vec::new());
+        let mut written = Vec::new();
+        let mut others = Vec::new();
+        let mut removed = Vec::new();
         for (key, text) in rows {
             match (Kind::of_row(key), text) {
                 (Some((kind, name)), Some(text)) => written.push((name, Account::read(kind, key, text)?)),
@@ -167,7 +169,9 @@ impl Table {
     /// Supersedes all versions of the row of a record that is no account.
     fn write_row(&mut self, key: &str, text: Option<&str>, now: Stamp) {
         let mut values = vec![(ROW.to_owned(), text.map_or(Value::Null, Value::from))];
-        if let Some(record) = self.record(key).filter(|_| rule::is_rule(key)) {
+        if let Some(record) = self.record(key)
+            && rule::is_rule(key)
+        {
             values.extend(rule::edits(record, self.row(key).as_deref(), text));
         }
         self.write_fields(key, values, now);
@@ -270,7 +274,8 @@ impl Table {
 
     /// The keys of the records that have changed since the last call, and of all whose rows may have.
     pub fn take_changed(&mut self) -> (BTreeSet<String>, BTreeSet<String>) {
-        let (changed, affected) = (std::mem::take(&mut self.changed), std::mem::take(&mut self.affected));
+        let changed = std::mem::take(&mut self.changed);
+        let affected = std::mem::take(&mut self.affected);
         let mut all = &changed | &affected;
         if self.entries.contains_key(FALLBACK_RULE) && all.iter().any(|key| key.starts_with(RULES)) {
             all.insert(FALLBACK_RULE.to_owned());
@@ -295,7 +300,8 @@ impl Table {
     }
 
     fn winner<'a>(&self, key: &str, field: &str, versions: &'a [Version]) -> Option<&'a Version> {
-        let (record, name) = (self.record(key)?, field.split_once('/').map_or(field, |(_, name)| name));
+        let record = self.record(key)?;
+        let name = field.split_once('/').map_or(field, |(_, name)| name);
         let valid =
             versions.iter().filter(|one| self.is_valid(&one.bindings) && team::counts(record, field, one));
         valid.max_by_key(|version| (fields::strictness(key, name, &version.value), version.stamp))
@@ -400,7 +406,9 @@ impl Table {
             }
             if !rule::is_rule(&key) {
                 self.write_fields(&key, unbound, now);
-            } else if let Some(merged) = self.row(&key).filter(|_| !unbound.is_empty()) {
+            } else if let Some(merged) = self.row(&key)
+                && !unbound.is_empty()
+            {
                 self.write_row(&key, Some(&merged), now);
             }
         }

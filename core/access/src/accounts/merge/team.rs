@@ -15,14 +15,18 @@ const MENTION: &str = "team:";
 /// The field that says whether the team exists to which a field belongs.
 fn team_field(field: &str) -> Option<String> {
     let mut parts = field.splitn(4, '/');
-    let (account, kind, team, _item) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
+    let account = parts.next()?;
+    let kind = parts.next()?;
+    let team = parts.next()?;
+    let _item = parts.next()?;
     ["team-member", "grant", "group"].contains(&kind).then(|| format!("{account}/team/{team}"))
 }
 
 /// The teams in such a field, the earliest first; none if one was removed concurrently.
 fn creations(versions: &[Version]) -> impl Iterator<Item = Stamp> {
     let exists = versions.iter().all(|version| !version.value.is_null());
-    versions.iter().filter(move |_| exists).map(|version| version.stamp)
+    let versions = if exists { versions } else { &[] };
+    versions.iter().map(|version| version.stamp)
 }
 
 fn mention(creation: Stamp) -> String {
@@ -42,7 +46,10 @@ pub(super) fn bind(record: &Record, values: &mut [(String, Value, Bindings)], st
 
 /// Whether a version was not written for another team than the one that has the name now.
 pub(super) fn counts(record: &Record, field: &str, version: &Version) -> bool {
-    let Some(team) = team_field(field).filter(|_| !version.value.is_null()) else { return true };
+    let Some(team) = team_field(field) else { return true };
+    if version.value.is_null() {
+        return true;
+    }
     let mut creations = creations(record.field(&team));
     let holder = creations.next();
     match version.bindings.mentions.keys().find(|name| name.starts_with(MENTION)) {
@@ -66,10 +73,12 @@ impl Table {
         else {
             return Vec::new();
         };
-        let (prefix, values) = (format!("{}/", holder.id), self.fields_of(organisation, &holder));
+        let prefix = format!("{}/", holder.id);
+        let values = self.fields_of(organisation, &holder);
         let own = Some(format!("{prefix}team/{team}"));
         let overruled = record.below(&prefix).filter_map(|(name, versions)| {
-            let (field, value) = (format!("{prefix}{name}"), values.get(name).cloned().unwrap_or_default());
+            let field = format!("{prefix}{name}");
+            let value = values.get(name).cloned().unwrap_or_default();
             let is_lost = |version: &Version| !counts(record, &field, version) && version.value != value;
             (team_field(&field) == own && versions.iter().any(is_lost)).then_some((field, value))
         });
@@ -85,8 +94,10 @@ impl Table {
         };
         let prefix = format!("{}/team/", holder.id);
         let conflicts = record.below(&prefix).filter_map(|(team, versions)| {
-            let later =
-                creations(versions).nth(1).filter(|_| !self.overruled(organisation, team).is_empty())?;
+            let later = creations(versions).nth(1)?;
+            if self.overruled(organisation, team).is_empty() {
+                return None;
+            }
             let name = format!("{organisation}/{team}");
             Some(NameConflict { name, kind: "team", created_ms: later.time_ms, repositories: Vec::new() })
         });

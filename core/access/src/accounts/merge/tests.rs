@@ -103,7 +103,8 @@ fn heal(one: &mut Member, other: &mut Member) {
 
 /// Two members with the user alice and the organisation acme. The clock of the second is ahead.
 fn pair() -> (Member, Member) {
-    let (mut early, mut late) = (Member::new(1), Member::new(2));
+    let mut early = Member::new(1);
+    let mut late = Member::new(2);
     early.add_user("alice", "first");
     early.add_organisation("acme");
     heal(&mut early, &mut late);
@@ -482,7 +483,8 @@ fn a_former_member_changes_no_shared_account() {
 fn records_are_what_they_always_were() {
     let (mut member, _) = pair();
     member.change_organisation("acme", |acme| _ = acme.members.insert("alice".into(), Role::Owner));
-    let (acme, alice) = ("00000000000003ea0000000000000001", "00000000000003e90000000000000001");
+    let acme = "00000000000003ea0000000000000001";
+    let alice = "00000000000003e90000000000000001";
     let expected = json!({ "seen": { "1": 1003 }, "fields": {
         format!("{acme}/member/alice"):
             [{ "stamp": [1003, 1], "value": "owner", "bindings": { "owners": { "alice": alice } } }],

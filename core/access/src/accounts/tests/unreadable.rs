@@ -40,8 +40,8 @@ fn credentials_that_the_last_known_accounts_lack_are_postponed() {
         let request = TokenRequest { owner: "carol".into(), name: "ci".into(), ..TokenRequest::default() };
         accounts.add_token(operator, &request).await
     });
-    let (secret, issued) =
-        (token.unwrap().secret, other.access.issue(&other.user("carol"), &[], None).unwrap());
+    let secret = token.unwrap().secret;
+    let issued = other.access.issue(&other.user("carol"), &[], None).unwrap();
     let new =
         || [basic("carol"), Credentials::Bearer(secret.clone()), Credentials::Bearer(issued.token.clone())];
     for shown in new() {

@@ -53,7 +53,8 @@ impl Contents {
         };
         let mut answers =
             stream::iter(self.holders.storage_members()).map(ask).buffer_unordered(MEMBERS_AT_ONCE);
-        let (mut all, mut completeness) = (HashMap::new(), Ok(()));
+        let mut all = HashMap::new();
+        let mut completeness = Ok(());
         while let Some(answer) = answers.next().await {
             let Matches { found, is_cut } = match answer {
                 Ok(matches) => matches.unwrap_or_default(),
@@ -74,11 +75,14 @@ impl Contents {
     /// Searches the repositories that this node shares with a member.
     pub(crate) async fn search_for(&self, member: String, text: String) -> Result<Matches, Error> {
         let mut index = self.listing.0.clone().lock_owned().await;
-        let (view, jobs) = (self.local.view()?, self.jobs.clone());
+        let view = self.local.view()?;
+        let jobs = self.jobs.clone();
         let search = move || -> Result<_, Error> {
             index.update(&view)?;
-            let (search, mut matches) = (Search::new(&text, &view)?, Matches::default());
-            let (caller, pulls) = (Caller::administrator(), HashMap::new());
+            let search = Search::new(&text, &view)?;
+            let mut matches = Matches::default();
+            let caller = Caller::administrator();
+            let pulls = HashMap::new();
             for (examined, (_, name)) in
                 index.places(ListOrder::Name, &prefixes(&caller), &pulls, None).enumerate()
             {

@@ -114,7 +114,8 @@ impl DeltaDownload {
     }
 
     async fn read(&mut self, mut body: BlobStream) -> Result<Batch, DeltaFailure> {
-        let (mut bytes, clock) = (Vec::new(), self.deltas.local.runtime.clock.clone());
+        let mut bytes = Vec::new();
+        let clock = self.deltas.local.runtime.clock.clone();
         let began = clock.monotonic();
         while let Some(part) = body.next().await {
             let part = match part {
@@ -136,8 +137,8 @@ impl DeltaDownload {
 
     /// Reads a response, and advances the request past it.
     fn parse(&mut self, mut bytes: &[u8]) -> Result<Batch, DeltaFailure> {
-        let (request, mut batch) =
-            (&mut self.request, Batch { windows: Vec::new(), bytes: bytes.len() as u64 });
+        let request = &mut self.request;
+        let mut batch = Batch { windows: Vec::new(), bytes: bytes.len() as u64 };
         while !bytes.is_empty() || batch.windows.is_empty() {
             let window = Window::take(&mut bytes, self.size)?;
             request.bases.retain(|base| base.as_str() == window.base);
@@ -152,7 +153,8 @@ impl DeltaDownload {
 
     /// Asks until there are windows. An upstream that cannot be reached is waited for, as it would be for the layer.
     pub(super) async fn next_batch(&mut self) -> Result<Batch, DeltaFailure> {
-        let (clock, mut until) = (self.deltas.local.runtime.clock.clone(), None);
+        let clock = self.deltas.local.runtime.clock.clone();
+        let mut until = None;
         loop {
             let began = clock.monotonic();
             match self.await_batch().await {
@@ -169,7 +171,8 @@ impl DeltaDownload {
     }
 
     async fn await_batch(&mut self) -> Result<Batch, DeltaFailure> {
-        let (mut pause, until) = (Duration::ZERO, self.deltas.local.runtime.clock.monotonic() + PATIENCE_MAX);
+        let mut pause = Duration::ZERO;
+        let until = self.deltas.local.runtime.clock.monotonic() + PATIENCE_MAX;
         loop {
             let unread = self.unread.lock().take();
             if let Some(body) = unread {
@@ -279,8 +282,9 @@ impl Rebuild {
     }
 
     async fn apply(&mut self, window: Window) -> Result<(), DeltaFailure> {
-        let (deltas, target, encoded) =
-            (self.download.deltas.clone(), window.target.clone(), window.to_bytes());
+        let deltas = self.download.deltas.clone();
+        let target = window.target.clone();
+        let encoded = window.to_bytes();
         let base = self.open_base(&window).await?;
         if target.end > self.offset || self.kept.is_some() {
             self.download.check_pace(target.end)?;
@@ -298,7 +302,8 @@ impl Rebuild {
         {
             self.kept = None;
         }
-        let (request, before) = (&self.download.request, self.saved);
+        let request = &self.download.request;
+        let before = self.saved;
         self.saved = (self.offset - self.first_offset).saturating_sub(self.received).max(before);
         deltas.record_saving(request, self.saved - before, self.saved, deltas.local.runtime.clock.unix_ms());
         if self.offset == self.download.size {
@@ -309,7 +314,8 @@ impl Rebuild {
                 let _ = kept.finish().await;
             }
             deltas.count(DeltaEvent::Received);
-            let (DeltaRequest { repository, digest, .. }, from) = (request, &self.download.sender);
+            let DeltaRequest { repository, digest, .. } = request;
+            let from = &self.download.sender;
             tracing::info!(%repository, %digest, %from, bytes = self.received, saved = self.saved, "rebuilt a layer from a delta");
         }
         Ok(())
@@ -326,7 +332,9 @@ impl Rebuild {
             .find(|base| base.as_str() == window.base)
             .ok_or(DeltaFailure::Unrequested)?;
         let blob = deltas.local.blob(&request.repository, base).await?.0.into_blob();
-        if let Some(cache) = deltas.cache.as_ref().filter(|_| window.target.start == 0) {
+        if let Some(cache) = deltas.cache.as_ref()
+            && window.target.start == 0
+        {
             let pair = Pair { base: base.clone(), target: request.digest.clone() };
             let hasher = Hasher::new(request.digest.algorithm());
             self.kept = cache.create(&pair, Stage::Arriving).await.ok().map(|writer| (writer, hasher));

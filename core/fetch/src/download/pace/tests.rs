@@ -66,7 +66,8 @@ fn a_layer_waits_for_its_turn_while_the_link_or_its_neighbours_are_busy() {
 #[test]
 fn on_a_slow_link_trials_are_rare_and_never_won() {
     for rates in [[SLOW_LINK, 0, 0], [SLOW_LINK / 10, 0, SLOW_LINK * 9 / 10]] {
-        let (mut node, mut trials) = (Node::new(true), 0);
+        let mut node = Node::new(true);
+        let mut trials = 0;
         while node.now < Duration::from_secs(600) {
             if let Some(trial) = node.run(1, rates) {
                 assert!(!node.judge(trial, SLOW_LINK));

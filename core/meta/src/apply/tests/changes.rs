@@ -72,7 +72,8 @@ fn of_tag(name: &str, target: Option<&str>, time_ms: u64, node: NodeId) -> NameC
 
 #[test]
 fn the_later_push_wins_on_both_nodes_in_any_order() {
-    let (mut a, mut b) = (Node::member(US), Node::member(OTHER));
+    let mut a = Node::member(US);
+    let mut b = Node::member(OTHER);
     a.submit(10, put("a", "old", &["v1"])).unwrap();
     b.submit(20, put("a", "new", &["v1"])).unwrap();
     a.take_from(&b);
@@ -94,7 +95,8 @@ fn a_push_after_a_merge_wins_despite_a_slow_clock() {
 
 #[test]
 fn a_deleted_tag_stays_deleted_when_an_old_node_returns() {
-    let (mut a, mut old) = (Node::member(US), Node::member(OTHER));
+    let mut a = Node::member(US);
+    let mut old = Node::member(OTHER);
     old.submit(10, put("a", "x", &["v1"])).unwrap();
     a.take_from(&old);
     assert!(a.tag("v1").is_some());
@@ -140,7 +142,8 @@ fn a_deleted_manifest_is_only_copied_after_a_new_push() {
 fn an_object_is_listed_as_long_as_its_tag_and_its_manifest_are_here() {
     let object = r#"{"annotations":{"dev.dockless.object.key":"x/1"}}"#;
     let name = format!("object.{}", digest("x/1").hex());
-    let (mut a, mut b) = (Node::member(US), Node::member(OTHER));
+    let mut a = Node::member(US);
+    let mut b = Node::member(OTHER);
     a.submit(10, put("a", object, &[&name])).unwrap();
     let listed = |node: &Node| node.view().objects(&repository("a"), "object", "", b"", 9).unwrap().len();
     b.take_from(&a);
@@ -162,7 +165,8 @@ fn old_deletions_are_removed() {
         node.submit(number + 1, put("a", "x", &[&format!("v{number}")])).unwrap();
     }
     node.submit(50, delete_tag("a", "v3")).unwrap();
-    let (mut seen, mut after) = (Vec::new(), None);
+    let mut seen = Vec::new();
+    let mut after = None;
     loop {
         let (page, next) = node.view().changes(&repository("a"), after.as_ref(), 3).unwrap();
         seen.extend(page);
@@ -214,7 +218,8 @@ fn a_tag_that_arrives_after_its_deletion_releases_its_image() {
 #[test]
 fn a_restamp_skips_a_name_that_has_changed_meanwhile() {
     use crate::change::{NewStamp, Restamp};
-    let (mut node, name) = (Node::member(US), Reference::Tag(tag("v1")));
+    let mut node = Node::member(US);
+    let name = Reference::Tag(tag("v1"));
     let target = Some(digest("elsewhere"));
     let stamp = Stamp { time_ms: 900, node: OTHER };
     let change = NameChange {

@@ -133,7 +133,8 @@ impl Model {
             let key = (place.0.clone(), name.to_owned());
             if self.tags.get(&key) == Some(&digest) {
                 self.tags.remove(&key);
-                let (repository, digest) = (repository.clone(), digest.clone());
+                let repository = repository.clone();
+                let digest = digest.clone();
                 events.push(Event::TagDeleted { repository, tag: tag(name), digest });
             }
         }
@@ -188,7 +189,8 @@ impl Model {
         for (key, tag) in tags.into_iter().zip(put.tags) {
             let previous = self.tags.insert(key, put.digest.clone());
             if previous.as_ref() != Some(&put.digest) {
-                let (repository, digest) = (put.repository.clone(), put.digest.clone());
+                let repository = put.repository.clone();
+                let digest = put.digest.clone();
                 events.push(Event::TagSet { repository, tag, digest, previous });
             }
         }

@@ -28,7 +28,8 @@ fn collect(tables: &dyn Tables, mut index: u64) {
         for unused in listed {
             index += 1;
             assert!(index < 10_000, "the removal does not end");
-            let (kind, since_ms) = (unused.kind, unused.since_ms);
+            let kind = unused.kind;
+            let since_ms = unused.since_ms;
             let command = Command::RemoveUnused {
                 repository: unused.repository,
                 digest: unused.digest,

@@ -15,8 +15,8 @@ pub(super) async fn a_blob_without_a_link_is_an_orphan(ledger: &dyn Ledger) {
         let found = ledger.view().expect("a view").orphans(None, 9).expect("the orphans");
         found.into_iter().map(|orphan| (orphan.digest, orphan.expected)).collect::<Vec<_>>()
     };
-    let (expect, forget) =
-        (Command::ExpectBlob { digest: digest("x") }, Command::ForgetBlob { digest: digest("x") });
+    let expect = Command::ExpectBlob { digest: digest("x") };
+    let forget = Command::ForgetBlob { digest: digest("x") };
     assert_eq!(done(ledger, expect.clone()).await, []);
     assert_eq!(orphans().await, [(digest("x"), true)]);
     done(ledger, link("a", "x")).await;

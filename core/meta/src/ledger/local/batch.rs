@@ -104,7 +104,9 @@ fn commit(shared: &Shared, mut batch: Vec<Submission>) {
             shared.runtime.budget.release_ballast();
         }
     }
-    let (mut entries, mut records, mut waiting) = (Vec::new(), Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut records = Vec::new();
+    let mut waiting = Vec::new();
     for Submission { time_ms, command, record, reply, permit } in batch {
         entries.push(Entry { index: 0, time_ms, command });
         records.push(record);

@@ -66,7 +66,8 @@ pub(super) async fn snapshots(shared: Arc<Shared>, ending: Shutdown, mut due: bo
         }
         due = false;
         let job = shared.runtime.job(JOB);
-        let (worker, own) = (shared.clone(), job.clone());
+        let worker = shared.clone();
+        let own = job.clone();
         let written = tokio::select! {
             biased;
             written = shared.runtime.blocking("ledger-snapshot", move || snapshot_for(&worker, &own)) => written,

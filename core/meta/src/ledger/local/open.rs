@@ -155,7 +155,8 @@ impl Place<'_> {
     /// Builds the tables in another file and renames it at the end, so that incomplete tables are never used. Number 0
     /// is the empty ledger.
     fn rebuild_from(&self, snapshots: &Path, index: u64) -> Result<RedbTables, SnapshotError> {
-        let (unfinished, place) = (self.path(TABLES_UNFINISHED), self.path(TABLES));
+        let unfinished = self.path(TABLES_UNFINISHED);
+        let place = self.path(TABLES);
         let io = |doing, path: &Path| {
             let path = path.to_owned();
             move |error| SnapshotError::Io { doing, path, error }

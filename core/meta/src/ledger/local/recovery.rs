@@ -64,7 +64,8 @@ fn recover(shared: &Shared) -> Result<(), OpenError> {
 
 /// Opens the tables again and applies the commands that the journal has beyond their checkpoint.
 fn reopen(shared: &Shared) -> Result<(), OpenError> {
-    let (disk, settings) = (&shared.runtime.disk, &shared.settings);
+    let disk = &shared.runtime.disk;
+    let settings = &shared.settings;
     let fresh = match shared.tables.write(&mut |_| Ok(())) {
         Ok(()) => None,
         Err(_) => {
@@ -76,7 +77,8 @@ fn reopen(shared: &Shared) -> Result<(), OpenError> {
         let tables = fresh.as_ref().unwrap_or(&shared.tables);
         let applied = rows::meta_integer(&*tables.read()?, meta::APPLIED)?.unwrap_or(0);
         let mut replay = Replay::new(tables);
-        let (directory, segment_bytes) = (shared.directory.join(JOURNAL), settings.segment_bytes);
+        let directory = shared.directory.join(JOURNAL);
+        let segment_bytes = settings.segment_bytes;
         let (opened, _) =
             Journal::open(disk.clone(), &directory, segment_bytes, applied, &mut |index, record| {
                 replay.take(index, record)

@@ -43,7 +43,8 @@ fn common(replica: &Replica) -> Vec<(Table, Vec<crate::tables::Row>)> {
 fn a_replica_continues_a_stopped_ledger() {
     let simulation = Simulation::new(1);
     simulation.block_on(async {
-        let (runtime, directory) = (simulation.runtime(), PathBuf::from("/data/ledger"));
+        let runtime = simulation.runtime();
+        let directory = PathBuf::from("/data/ledger");
         let ledger = LocalLedger::open(runtime.clone(), directory.clone(), settings()).await.unwrap();
         ledger.submit(sample::put("a", "one", &["v1"])).await.unwrap();
         let before = ledger.view().unwrap();
@@ -66,7 +67,8 @@ fn a_replica_continues_a_stopped_ledger() {
 fn a_snapshot_copies_the_state_to_another_replica() {
     let simulation = Simulation::new(1);
     let runtime = simulation.runtime();
-    let (leader, follower) = (open(runtime.clone(), "/a"), open(runtime, "/b"));
+    let leader = open(runtime.clone(), "/a");
+    let follower = open(runtime, "/b");
     apply_all(&follower, &[sample::link("old", "gone"), sample::link("a", "kept")]);
     let loose = |text| Command::ExpectBlob { digest: sample::digest(text) };
     follower.apply_local(1, &loose("uploaded here")).unwrap();
@@ -93,7 +95,8 @@ fn a_snapshot_copies_the_state_to_another_replica() {
 fn a_damaged_snapshot_changes_nothing() {
     let simulation = Simulation::new(1);
     let runtime = simulation.runtime();
-    let (leader, follower) = (open(runtime.clone(), "/a"), open(runtime.clone(), "/b"));
+    let leader = open(runtime.clone(), "/a");
+    let follower = open(runtime.clone(), "/b");
     apply_all(&leader, &sample::life());
     apply_all(&follower, &[sample::link("a", "kept")]);
     let index = leader.write_snapshot(&leader.view(), Path::new("/transfer")).unwrap();
@@ -123,7 +126,8 @@ fn a_cleared_replica_keeps_only_its_own_files() {
 #[test]
 fn a_full_disk_loses_nothing_that_was_applied() {
     let simulation = Simulation::new(1);
-    let (replica, disk) = (open(simulation.runtime(), "/full"), simulation.disk());
+    let replica = open(simulation.runtime(), "/full");
+    let disk = simulation.disk();
     let put = |number: usize| sample::put("a", &format!("image {number}"), &[&format!("v{number}")]);
     let commands = Vec::from_iter((0..300).map(put));
     apply_all(&replica, &commands[..10]);

@@ -35,7 +35,8 @@ pub(super) fn offers() -> Vec<Offer> {
 }
 
 fn make_offers() -> Vec<Offer> {
-    let (small, large) = (layer(1, 1_000), layer(2, 200_000));
+    let small = layer(1, 1_000);
+    let large = layer(2, 200_000);
     vec![
         Offer::new("app").image("1", &[small.clone(), large.clone()]).image("empty", &[]),
         Offer::new("team/tool")

@@ -36,7 +36,8 @@ struct Reader {
 }
 
 fn engine(runtime: &Runtime, reading: Reading) -> Arc<MemorySource> {
-    let (source, clock) = (memory(runtime, "engine", Bring::InPlace), runtime.clock.clone());
+    let source = memory(runtime, "engine", Bring::InPlace);
+    let clock = runtime.clock.clone();
     source.slow_down(Duration::from_millis(5));
     source.wrap_blobs(move |blob| {
         let size = blob.size;
@@ -84,7 +85,8 @@ fn a_push_waits_for_the_first_byte_of_a_layer() {
 fn each_client_has_its_own_reader() {
     let machine = machine(|runtime| [engine(runtime, Reading::InOrder)]);
     let (digest, bytes) = app().1.remove(1);
-    let (registry, app) = (&machine.registry, context("app"));
+    let registry = &machine.registry;
+    let app = context("app");
     let pulled = machine.run(async { join_all((0..10).map(|_| get_blob(registry, &app, &digest))).await });
     assert!(pulled.into_iter().all(|pulled| pulled.as_ref() == Ok(&bytes)));
 }
@@ -92,7 +94,9 @@ fn each_client_has_its_own_reader() {
 #[test]
 fn an_unreadable_blob_does_not_pause_its_source() {
     let machine = machine(|runtime| [engine(runtime, Reading::Fails)]);
-    let (registry, app, blobs) = (&machine.registry, context("app"), app().1);
+    let registry = &machine.registry;
+    let blobs = app().1;
+    let app = context("app");
     for _ in 0..10 {
         for (digest, _) in &blobs {
             assert!(machine.run(get_blob(registry, &app, digest)).is_err());
@@ -108,8 +112,11 @@ fn a_retry_for_an_unreadable_blob_uses_another_source() {
     let machine = machine(|runtime| {
         [engine(runtime, Reading::Fails) as Arc<dyn Source>, memory(runtime, "other", Bring::InPlace)]
     });
-    let (registry, app, blobs) = (&machine.registry, context("app"), app().1);
-    let (small, large) = (&blobs[0], &blobs[1]);
+    let registry = &machine.registry;
+    let blobs = app().1;
+    let app = context("app");
+    let small = &blobs[0];
+    let large = &blobs[1];
     assert!(machine.run(get_blob(registry, &app, &small.0)).is_ok_and(|bytes| bytes == small.1));
     assert!(machine.run(get_blob(registry, &app, &large.0)).is_err(), "the transfer must be aborted");
     assert!(machine.run(get_blob(registry, &app, &large.0)).is_ok_and(|bytes| bytes == large.1));

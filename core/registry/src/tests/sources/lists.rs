@@ -21,7 +21,8 @@ use crate::{Caller, Rule, Settings};
 
 /// All items in pages of `n` items. Checks each page.
 fn walk<T: ToString>(n: usize, page: impl Fn(Option<&str>) -> Page<T>) -> Vec<String> {
-    let (mut all, mut last) = (Vec::new(), None::<String>);
+    let mut all = Vec::new();
+    let mut last = None::<String>;
     loop {
         let page = page(last.as_deref());
         assert!(page.items.len() <= n);

@@ -156,7 +156,9 @@ fn concurrent_requests_share_one_lookup() {
     source.offer(offers());
     source.slow_down(seconds(5));
     let (manifest, blobs) = app();
-    let (registry, app, reference) = (&machine.registry, context("app"), Reference::Digest(manifest));
+    let registry = &machine.registry;
+    let app = context("app");
+    let reference = Reference::Digest(manifest);
     machine.run(async {
         let manifests = (0..20).map(|_| registry.manifest(&app, &reference));
         let all = (0..20).map(|_| get_blob(registry, &app, &blobs[1].0));
@@ -180,7 +182,8 @@ fn a_lookup_without_callers_is_cancelled() {
     let (machine, source) = forgetful(Duration::ZERO);
     source.offer(offers());
     source.slow_down(seconds(5));
-    let (registry, reference) = (&machine.registry, Reference::Digest(app().0));
+    let registry = &machine.registry;
+    let reference = Reference::Digest(app().0);
     let app = context("app");
     machine.run(async {
         let mut one = registry.manifest(&app, &reference).boxed();
@@ -206,7 +209,8 @@ fn a_denied_user_does_not_affect_others() {
             [PrivateSource::new(source, owner.clone(), says_so)]
         });
         let registry = &machine.registry;
-        let (own, others) = (as_user("app", "owner"), context("app"));
+        let own = as_user("app", "owner");
+        let others = context("app");
         let reference = Reference::Digest(app().0);
         machine.run(async {
             // The other user asks first, so the owner finds a running lookup.
@@ -287,7 +291,10 @@ fn an_unreachable_source_is_paused_until_it_returns() {
     assert_eq!(report.status.problem.as_deref(), Some("it did not report its status within 10s"));
     machine.simulation.run_for(seconds(20));
     machine.run(async {
-        let (registry, app, one, two) = (&machine.registry, context("app"), tagged("1"), tagged("empty"));
+        let registry = &machine.registry;
+        let app = context("app");
+        let one = tagged("1");
+        let two = tagged("empty");
         let mut probe = registry.manifest(&app, &one).boxed();
         assert!((&mut probe).now_or_never().is_none(), "one request probes the source");
         let other = registry.manifest(&app, &two).now_or_never();

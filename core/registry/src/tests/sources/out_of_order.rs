@@ -103,7 +103,8 @@ impl Source for FirstBytesLast {
         digest: &Digest,
     ) -> Result<Option<SourceBlob>, SourceError> {
         let all = true_bytes(&*self.source, context, digest).await;
-        let (clock, others) = (self.clock.clone(), self.others);
+        let clock = self.clock.clone();
+        let others = self.others;
         let size = all.len() as u64;
         let arrived = Arc::new(AtomicU64::new(0));
         let counted = arrived.clone();

@@ -49,7 +49,8 @@ fn a_push_copies_missing_blobs_from_a_source() {
         let source = memory(&simulation.runtime(), "engine", bring);
         let sources: Vec<Arc<dyn Source>> = vec![source.clone()];
         let machine = Machine::durable_with_sources(simulation, Settings::default(), sources);
-        let (manifest, registry) = (app_manifest(), machine.registry.clone());
+        let manifest = app_manifest();
+        let registry = machine.registry.clone();
         let done = machine.run(push(&registry, &context("app"), &manifest)).unwrap();
         assert_eq!((done.missing, &done.digest), (0, &manifest.digest));
         source.offer(Vec::new());

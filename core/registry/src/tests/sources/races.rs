@@ -60,7 +60,8 @@ impl Scenario {
         let mut random = Random::new(seed);
         let simulation = Simulation::new(seed);
         let runtime = simulation.runtime();
-        let (mut memories, mut random_faults) = (Vec::new(), Vec::new());
+        let mut memories = Vec::new();
+        let mut random_faults = Vec::new();
         let mut sources: Vec<Arc<dyn Source>> = Vec::new();
         let mut refusing = false;
         for number in 0..=random.below(3) {

@@ -20,7 +20,9 @@ fn a_pull_after_a_tag_was_moved_gets_the_new_image() {
     let source = source.unwrap();
     let new = Offer::new("app").image("1", &[layer(7, 1_000)]);
     let digest_of = |offer: &Offer| offer.tags[&"1".parse().unwrap()].clone();
-    let (registry, app, reference) = (&machine.registry, context("app"), tagged("1"));
+    let registry = &machine.registry;
+    let app = context("app");
+    let reference = tagged("1");
     machine.run(async {
         // The source decides at the end of the delay, so the first request may get the old or the new image.
         source.slow_down(Duration::from_secs(8));

@@ -20,8 +20,10 @@ fn absence_for_one_user_does_not_affect_another() {
             [PrivateSource::hidden(source, Principal::User("owner".into()))]
         });
         let registry = &machine.registry;
-        let (own, other) = (as_user("app", "owner"), as_user("app", "other"));
-        let (reference, blobs) = (tagged("1"), app().1);
+        let own = as_user("app", "owner");
+        let other = as_user("app", "other");
+        let reference = tagged("1");
+        let blobs = app().1;
         machine.run(async {
             for _ in 0..2 {
                 let hidden = registry.manifest(&other, &reference);

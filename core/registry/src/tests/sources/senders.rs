@@ -49,10 +49,14 @@ impl Sender {
     }
 
     fn send(&self, offset: u64) -> BlobStream {
-        let (clock, bytes, rate, sent) =
-            (self.clock.clone(), self.bytes.clone(), self.rate, self.sent.clone());
+        let clock = self.clock.clone();
+        let bytes = self.bytes.clone();
+        let rate = self.rate;
+        let sent = self.sent.clone();
         let parts = stream::unfold(offset, move |at| {
-            let (clock, bytes, sent) = (clock.clone(), bytes.clone(), sent.clone());
+            let clock = clock.clone();
+            let bytes = bytes.clone();
+            let sent = sent.clone();
             async move {
                 let end = (at + if at < FAST_BYTES { FAST } else { rate } / 10).min(SIZE);
                 clock.sleep(Duration::from_millis(100)).await;
@@ -137,7 +141,8 @@ fn a_sender_keeps_a_download_unless_another_is_much_faster() {
 #[test]
 fn a_layer_without_a_manifest_is_streamed_and_never_completes_with_wrong_bytes() {
     let (machine, senders) = machine(&layer(1, SIZE as usize), &[FAST / 10]);
-    let (digest, context) = (Digest::sha256(b"another layer"), context("app"));
+    let digest = Digest::sha256(b"another layer");
+    let context = context("app");
     let gate = machine.registry.owner_gate();
     let opened = machine.run(gate.blob(&context, &digest, ClientInfo::default())).unwrap();
     assert!(opened.0.size == SIZE && senders[0].sent.load(Ordering::Relaxed) < SIZE);
@@ -149,11 +154,13 @@ fn a_layer_without_a_manifest_is_streamed_and_never_completes_with_wrong_bytes()
 #[test]
 fn a_member_reads_a_layer_that_is_arriving_for_a_client() {
     let bytes = layer(1, SIZE as usize);
-    let ((machine, senders), digest, context) =
-        (machine(&bytes, &[FAST / 10]), Digest::sha256(&bytes), context("app"));
+    let (machine, senders) = machine(&bytes, &[FAST / 10]);
+    let digest = Digest::sha256(&bytes);
+    let context = context("app");
     let _of_client =
         machine.run(machine.registry.owner_gate().blob(&context, &digest, ClientInfo::default())).unwrap();
-    let (members, caller) = (machine.registry.for_members(Vec::new()), crate::Caller::anonymous());
+    let members = machine.registry.for_members(Vec::new());
+    let caller = crate::Caller::anonymous();
     let (blob, _) = machine
         .run(members.gate(&caller, &context.repository).blob(&context, &digest, ClientInfo::default()))
         .unwrap();

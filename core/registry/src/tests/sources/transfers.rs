@@ -69,7 +69,8 @@ fn content_of_a_source_cannot_be_deleted() {
     let (machine, _) = with_peer(Bring::InPlace);
     let (manifest, blobs) = app();
     assert!(pull(&machine, &blobs[0].0).is_ok());
-    let (registry, app) = (&machine.registry, name("app"));
+    let registry = &machine.registry;
+    let app = name("app");
     machine.run(async {
         assert_eq!(
             registry.deleter().delete_tag(&app, &"1".parse().unwrap()).await,
@@ -212,7 +213,8 @@ fn damage_in_a_source_aborts_the_transfer_and_is_reported() {
             memory(runtime, "peer", Bring::Foreign),
         ]
     });
-    let (small, large) = (&app().1[0].0, &app().1[1].0);
+    let small = &app().1[0].0;
+    let large = &app().1[1].0;
     assert_eq!(
         pull(&machine, small).as_ref(),
         Ok(&app().1[0].1),

@@ -159,7 +159,8 @@ impl Shared {
     pub(in crate::bucket) async fn start(&self, is_leaving: bool) -> Result<(), StoreError> {
         let Some(node) = self.holder() else { return Ok(()) };
         let Some(row) = self.ownership()? else { return Ok(()) };
-        let (marker, is_own) = (self.marker().await?, row.node == Some(node));
+        let marker = self.marker().await?;
+        let is_own = row.node == Some(node);
         if !is_leaving && (marker.is_empty() || (is_own && row.fits(&marker))) {
             if marker.is_empty() {
                 // A restored ledger does not know the newest objects. They stay until the operator had time to notice.
@@ -208,7 +209,8 @@ impl Shared {
         for _ in 0..STEPS_MAX {
             let asked_at = clock.monotonic();
             let marker = self.marker().await?;
-            let (row, holder) = (self.ownership()?, self.holder());
+            let row = self.ownership()?;
+            let holder = self.holder();
             match &row {
                 None if marker.is_empty() && self.is_unused().await? => self.renew_id(None, marker).await?,
                 // The cluster takes over from the node that created it.
@@ -250,7 +252,8 @@ impl Shared {
 
     /// Whether no registry has blobs or metadata here.
     async fn is_unused(&self) -> Result<bool, StoreError> {
-        let (bucket, prefix) = (&self.inside.bucket, &self.inside.prefix);
+        let bucket = &self.inside.bucket;
+        let prefix = &self.inside.prefix;
         let mut blobs = bucket.list(Some(&Path::from(format!("{prefix}/blobs/sha256"))));
         // A member that starts writes an object without a generation, to try its key.
         while let Some(object) = blobs.try_next().await.map_err(failed)? {
@@ -262,7 +265,8 @@ impl Shared {
     }
 
     fn refusal(&self, row: Option<&Ownership>) -> String {
-        let (prefix, marker) = (&self.inside.prefix, self.inside.marker());
+        let prefix = &self.inside.prefix;
+        let marker = self.inside.marker();
         let fix = match row {
             Some(Ownership { id, node: None, .. }) if self.holder().is_none() => format!(
                 "give all members the same bucket and `shared_prefix`; if `{marker}` was deleted by mistake, write `{id}` \

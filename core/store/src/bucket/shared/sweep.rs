@@ -30,7 +30,8 @@ impl Shared {
             return Ok(0);
         }
         self.own(Duration::ZERO).await?;
-        let (marker, clock) = (self.sweep_marker(), &self.inside.runtime.clock);
+        let marker = self.sweep_marker();
+        let clock = &self.inside.runtime.clock;
         let until_ms = clock.unix_ms().saturating_sub(u64::try_from(grace.as_millis()).unwrap_or(u64::MAX));
         let text = self.inside.text(&marker).await?.unwrap_or_default();
         let (ended_ms, after) = text.split_once('\n').unwrap_or_default();
@@ -46,11 +47,13 @@ impl Shared {
 
     /// Deletes blobs without a link that this member does not list as orphans, unless they were claimed after `until_ms`.
     pub(super) async fn sweep_rows(self: &Arc<Self>, until_ms: u64) -> Result<u64, StoreError> {
-        let (mut after, mut deleted) = (None, 0);
+        let mut after = None;
+        let mut deleted = 0;
         loop {
             let view = self.view()?;
             let read = move || -> Result<_, LedgerError> {
-                let (page, mut due) = (view.shared_blobs(after.as_ref(), RETIRED_MAX)?, Vec::new());
+                let page = view.shared_blobs(after.as_ref(), RETIRED_MAX)?;
+                let mut due = Vec::new();
                 let last = page.last().map(|(digest, _)| digest.clone());
                 for (digest, row) in page {
                     if row.claimed_ms <= until_ms
@@ -74,12 +77,14 @@ impl Shared {
 
     /// Deletes the objects after the name `after` that were written until `until_ms` and whose generation is not current.
     pub(super) async fn sweep_objects(&self, until_ms: u64, after: &str) -> Result<u64, StoreError> {
-        let (bucket, prefix) = (&self.inside.bucket, &self.inside.prefix);
+        let bucket = &self.inside.bucket;
+        let prefix = &self.inside.prefix;
         let listed = match Path::parse(after) {
             Ok(after) if !after.as_ref().is_empty() => bucket.list_with_offset(Some(prefix), &after),
             _ => bucket.list(Some(prefix)),
         };
-        let (mut pages, mut deleted) = (listed.try_chunks(RETIRED_MAX), 0);
+        let mut pages = listed.try_chunks(RETIRED_MAX);
+        let mut deleted = 0;
         let job = self.inside.runtime.job("sweep of the shared bucket");
         job.begin_step("objects checked", None);
         while let Some(page) = pages.next().await {
@@ -93,7 +98,8 @@ impl Shared {
     }
 
     async fn sweep_page(&self, page: Vec<ObjectMeta>, until_ms: u64) -> Result<u64, StoreError> {
-        let (view, inside) = (self.view()?, self.inside.clone());
+        let view = self.view()?;
+        let inside = self.inside.clone();
         let find = move || -> Result<_, LedgerError> {
             let mut strays = Vec::new();
             for ObjectMeta { location, last_modified, .. } in page {

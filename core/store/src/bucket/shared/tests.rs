@@ -26,7 +26,8 @@ impl Scene {
     fn new() -> Self {
         // Large enough for a chain list.
         let bytes = content(1, 900_000);
-        let (directory, digest) = (tempfile::tempdir().unwrap(), Digest::sha256(&bytes));
+        let directory = tempfile::tempdir().unwrap();
+        let digest = Digest::sha256(&bytes);
         Self { directory, bucket: Arc::default(), ledger: MemoryLedger::new(), bytes, digest }
     }
 
@@ -43,7 +44,8 @@ impl Scene {
     }
 
     async fn link(&self) -> Result<(), Rejection> {
-        let (digest, size) = (self.digest.clone(), self.bytes.len() as u64);
+        let digest = self.digest.clone();
+        let size = self.bytes.len() as u64;
         let link = SharedChange::Link { repository: repository(), digest, size };
         self.ledger.submit(Command::ChangeShared(link)).await.unwrap().outcome.map(drop)
     }
@@ -84,7 +86,8 @@ fn shared(store: &BucketStore) -> &Arc<Shared> {
 #[tokio::test]
 async fn a_blob_is_stored_once_and_deleted_only_without_a_link() {
     let scene = Scene::new();
-    let (a, b) = (scene.member("a").await, scene.member("b").await);
+    let a = scene.member("a").await;
+    let b = scene.member("b").await;
     assert_eq!(b.sharing(&scene.digest), Sharing::Absent);
     scene.push(&a).await;
     scene.is_whole(&b).await;
@@ -100,7 +103,8 @@ async fn a_blob_is_stored_once_and_deleted_only_without_a_link() {
 #[tokio::test]
 async fn a_late_delete_request_misses_the_blob_that_was_pushed_again() {
     let scene = Scene::new();
-    let (a, b) = (scene.member("a").await, scene.member("b").await);
+    let a = scene.member("a").await;
+    let b = scene.member("b").await;
     scene.push(&a).await;
     let old = scene.objects().await;
     scene.unlink().await;
@@ -115,7 +119,8 @@ async fn a_late_delete_request_misses_the_blob_that_was_pushed_again() {
 #[tokio::test]
 async fn a_claimed_blob_stays_and_an_abandoned_one_cannot_be_linked() {
     let scene = Scene::new();
-    let (a, b) = (scene.member("a").await, scene.member("b").await);
+    let a = scene.member("a").await;
+    let b = scene.member("b").await;
     push(&a, &scene.bytes, &scene.digest).await.unwrap();
     assert_eq!(scene.delete(&b).await, Ok(0));
     assert_eq!(shared(&b).sweep_rows(0).await, Ok(0));
@@ -129,7 +134,8 @@ async fn a_claimed_blob_stays_and_an_abandoned_one_cannot_be_linked() {
 async fn an_upload_is_neither_linked_before_nor_confirmed_after_its_retirement() {
     let scene = Scene::new();
     let a = scene.member("a").await;
-    let (shared, digest) = (shared(&a), || scene.digest.clone());
+    let shared = shared(&a);
+    let digest = || scene.digest.clone();
     let claim = SharedChange::Claim { digest: digest(), size: 900_000, generation: 7, replaces: None };
     shared.change(claim).await.unwrap();
     assert_eq!(scene.link().await, Err(Rejection::NotStored));
@@ -143,7 +149,8 @@ async fn the_sweep_deletes_only_old_objects_of_past_generations() {
     let scene = Scene::new();
     let a = scene.member("a").await;
     scene.push(&a).await;
-    let (current, late) = (scene.objects().await, shared(&a).at(7).blob(&scene.digest));
+    let current = scene.objects().await;
+    let late = shared(&a).at(7).blob(&scene.digest);
     let foreign = Path::from(late.as_ref().replace("all/", "all/other/"));
     for place in [&late, &foreign] {
         scene.bucket.put(place, "late".into()).await.unwrap();
@@ -157,7 +164,8 @@ async fn the_sweep_deletes_only_old_objects_of_past_generations() {
 #[tokio::test]
 async fn a_damaged_or_missing_object_is_replaced_under_a_new_name() {
     let scene = Scene::new();
-    let (a, b) = (scene.member("a").await, scene.member("b").await);
+    let a = scene.member("a").await;
+    let b = scene.member("b").await;
     scene.push(&a).await;
     let first = scene.objects().await.remove(0);
     scene.bucket.put(&first, content(2, 900_000).into()).await.unwrap();

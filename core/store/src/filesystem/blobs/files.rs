@@ -129,7 +129,8 @@ impl BlobFiles {
     /// Deletes the file of `digest`, also one in quarantine; returns the freed bytes. The caller has the lock of the
     /// digest. Blocks.
     pub(crate) fn remove(&self, digest: &Digest) -> io::Result<u64> {
-        let (disk, layout) = (self.context.disk(), &self.context.layout);
+        let disk = self.context.disk();
+        let layout = &self.context.layout;
         self.open.forget(digest);
         self.verified.remove(digest);
         let remove = |path: &Path| dockless_runtime::disk::remove_file_counting(disk, path);
@@ -142,7 +143,8 @@ impl BlobFiles {
     /// Moves the file of `digest` to quarantine if it is still the damaged one. The caller has the lock of the digest.
     /// Blocks.
     pub(crate) fn quarantine(&self, digest: &Digest, damaged: Stat) -> io::Result<()> {
-        let (disk, layout) = (self.context.disk(), &self.context.layout);
+        let disk = self.context.disk();
+        let layout = &self.context.layout;
         let path = layout.blob(digest);
         match disk.stat(&path) {
             // It was replaced by a push or moved away meanwhile.

@@ -241,8 +241,11 @@ impl OpenFile {
     ) -> io::Result<ReadResult> {
         let piece = piece_bytes(self.size);
         let index = usize::try_from(offset / piece).expect("a piece of a list that is in memory");
-        let (from, to) = (index as u64 * piece, ((index as u64 + 1) * piece).min(self.size));
-        let (mut hash, mut at, mut wanted) = (list.before(index), from, Vec::new());
+        let from = index as u64 * piece;
+        let to = ((index as u64 + 1) * piece).min(self.size);
+        let mut hash = list.before(index);
+        let mut at = from;
+        let mut wanted = Vec::new();
         each_chunk(&*self.file, from, to, |bytes| {
             hash.update(bytes);
             // The returned bytes are the ones that were hashed; they are not read again.

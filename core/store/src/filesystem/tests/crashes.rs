@@ -79,7 +79,10 @@ fn check_after(disk: &Arc<SimDisk>, digest: &Digest, told: &Told) -> Result<(), 
     let simulation = Simulation::with_disk(1, disk.clone());
     let store = simulation.block_on(open_store(simulation.runtime()));
     simulation.block_on(async {
-        if let Some(id) = told.id.as_ref().filter(|_| !told.publishing && told.offset > SHORT_BYTES) {
+        if let Some(id) = told.id.as_ref()
+            && !told.publishing
+            && told.offset > SHORT_BYTES
+        {
             let held = store.upload(id).await.map_err(|_| "an upload that was durable is gone")?.offset;
             if held + SHORT_BYTES < told.offset {
                 return Err(format!("{held} bytes are left of {}", told.offset));

@@ -27,7 +27,8 @@ fn row(error: &StoreError) -> usize {
 const ROWS: usize = 10;
 
 async fn provoke(row: usize, store: &FilesystemStore, id: &UploadId, disk: &SimDisk) -> StoreError {
-    let (bytes, more) = (content(1, 300_000), Bytes::from_static(b"more"));
+    let bytes = content(1, 300_000);
+    let more = Bytes::from_static(b"more");
     let digest = Digest::sha256(&bytes);
     match row {
         0 => store.cancel(&"f".repeat(32).parse().unwrap()).await.unwrap_err(),

@@ -8,8 +8,10 @@ fn a_removed_blob_stays_readable_for_its_readers() {
     let disk = simulation.disk();
     simulation.block_on(async {
         let store = open(simulation.runtime(), WIDE).await;
-        let (large, small) = (content(1, 700_000), content(2, 10));
-        let (large_digest, small_digest) = (Digest::sha256(&large), Digest::sha256(&small));
+        let large = content(1, 700_000);
+        let small = content(2, 10);
+        let large_digest = Digest::sha256(&large);
+        let small_digest = Digest::sha256(&small);
         push(&*store, &large, &large_digest).await.unwrap();
         push(&*store, &small, &small_digest).await.unwrap();
         let mut listed = store.blobs().await.unwrap();

@@ -135,7 +135,8 @@ fn a_verified_file_that_was_changed_is_not_taken() {
         let disk = simulation.disk();
         let store = simulation.block_on(open(simulation.runtime(), WIDE));
         let file = verified_file(&*disk, &bytes);
-        let (path, opened) = (file.path.clone(), disk.open(&file.path, OpenMode::ReadWrite).unwrap());
+        let path = file.path.clone();
+        let opened = disk.open(&file.path, OpenMode::ReadWrite).unwrap();
         match change {
             "longer" => opened.set_len(700_001).unwrap(),
             "written" => write_all_at(&*opened, &[!bytes[300_000]], 300_000).unwrap(),

@@ -215,7 +215,9 @@ fn concurrent_readers_hash_an_unknown_blob_once() {
     simulation.block_on(async {
         let store = open(runtime, WIDE).await;
         let readers = (0..16_u64).map(|n| {
-            let (store, digest, bytes) = (store.clone(), digest.clone(), bytes.clone());
+            let store = store.clone();
+            let digest = digest.clone();
+            let bytes = bytes.clone();
             async move {
                 let blob = store.open(&digest).await.unwrap().unwrap();
                 let offset = n * 50_000;
@@ -329,7 +331,8 @@ async fn a_blob_without_a_record_is_hashed_while_it_is_served() {
     let open = || FilesystemStore::open(runtime.clone(), directory.path().to_owned(), WIDE);
     let store = open().await.unwrap();
     let id = store.begin(new_upload(None)).await.unwrap();
-    let (chunk, mut hash) = (content(13, 1 << 20), dockless_oci::digest::Sha256State::new());
+    let chunk = content(13, 1 << 20);
+    let mut hash = dockless_oci::digest::Sha256State::new();
     let mut writer = store.append(&id, None).await.unwrap();
     while hash.length() < size {
         let part = chunk.slice(..usize::try_from(size - hash.length()).unwrap().min(chunk.len()));
@@ -350,7 +353,8 @@ async fn a_blob_without_a_record_is_hashed_while_it_is_served() {
         }
         let store = open().await.unwrap();
         let blob = store.open(&digest).await.unwrap().unwrap();
-        let (mut offset, mut ended) = (0, Ok(()));
+        let mut offset = 0;
+        let mut ended = Ok(());
         while offset < size && ended.is_ok() {
             match blob.read(offset, READ_BYTES_MAX).await {
                 Ok(bytes) => offset += bytes.len() as u64,

@@ -84,7 +84,8 @@ fn an_interrupted_request_loses_only_its_last_megabytes() {
 fn a_short_upload_is_never_corrupt_after_a_power_cut() {
     let bytes = content(4, 900_000);
     let digest = Digest::sha256(&bytes);
-    let (mut whole, mut gone) = (0, 0);
+    let mut whole = 0;
+    let mut gone = 0;
     for seed in 0..60 {
         let (disk, id) = left_behind(&bytes, &[500_000, 300_000], None);
         disk.crash(seed);

@@ -43,7 +43,8 @@ impl BlobRead for UploadReader {
     }
 
     async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError> {
-        let (file, mut bytes) = (self.file.clone(), vec![0; max]);
+        let file = self.file.clone();
+        let mut bytes = vec![0; max];
         let read = move || read_exact_at(&*file, &mut bytes, offset).map(|()| Bytes::from(bytes));
         Ok(self.runtime.blocking("read an upload", read).await??)
     }

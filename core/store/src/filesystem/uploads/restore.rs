@@ -119,7 +119,8 @@ fn in_place(
     let state = context.disk().open(&context.layout.state(&base.status.id), OpenMode::Read)?;
     let (chain, borders_crc) = state_file::read_borders(&*state, base).unzip();
     let known = Progress::resume(base.sha256.clone(), chain);
-    let (mut progress, mut fresh) = (known.clone(), Vec::new());
+    let mut progress = known.clone();
+    let mut fresh = Vec::new();
     let size = data.stat()?.size;
     if (base.status.offset..=size).contains(&head.status.offset) {
         each_chunk(&**data, base.status.offset, head.status.offset, |bytes| {
@@ -152,9 +153,11 @@ fn in_place(
 /// name, and writing to it would damage the blob.
 fn copied(context: &Context, slot: usize, head: &Record, data: &dyn DiskFile) -> Result<Work, StoreError> {
     let disk = context.disk();
-    let (path, copy_path) = (context.layout.data(&head.status.id), context.layout.data_copy(&head.status.id));
+    let path = context.layout.data(&head.status.id);
+    let copy_path = context.layout.data_copy(&head.status.id);
     remove_tree(disk, &copy_path)?;
-    let (mut progress, mut fresh_states) = (Progress::new(head.status.hint), Vec::new());
+    let mut progress = Progress::new(head.status.hint);
+    let mut fresh_states = Vec::new();
     if head.status.offset > 0 && head.status.offset <= data.stat()?.size {
         let copy = disk.open(&copy_path, OpenMode::CreateNewPrivate)?;
         each_chunk(data, 0, head.status.offset, |bytes| {

@@ -143,8 +143,10 @@ pub(crate) fn decode(slot: &[u8]) -> Option<Record> {
         touched_ms: stored.touched_ms,
         hint: stored.hint.map(|name| name.parse()).transpose().ok()?,
     };
-    let (sequence, durable, borders_crc, sealed) =
-        (stored.sequence, stored.durable, stored.borders_crc, stored.sealed);
+    let sequence = stored.sequence;
+    let durable = stored.durable;
+    let borders_crc = stored.borders_crc;
+    let sealed = stored.sealed;
     Some(Record { sequence, durable, status, sha256, borders_crc, sealed })
 }
 

@@ -134,7 +134,8 @@ impl Work {
         self.sealed = None;
         let data = self.data(context, standing)?;
         self.data = None;
-        let (offset, size) = (self.offset(), data.stat()?.size);
+        let offset = self.offset();
+        let size = data.stat()?.size;
         if size < offset {
             let error =
                 io::Error::other(format!("the data of an upload has {size} bytes and should have {offset}"));
@@ -195,7 +196,8 @@ impl Work {
         durable: bool,
         sealed: Option<&Digest>,
     ) -> Result<(), StoreError> {
-        let (disk, status) = (context.disk(), standing.status());
+        let disk = context.disk();
+        let status = standing.status();
         assert_eq!(status.offset, self.offset(), "the record is of what is held");
         let file = disk.open(&context.layout.state(standing.id()), OpenMode::ReadWrite)?;
         if !self.fresh.is_empty() {

@@ -87,7 +87,8 @@ impl FilesystemWriter {
     /// Takes the bytes for the next job from the buffer.
     fn next_batch(&mut self) -> Vec<Bytes> {
         self.gather();
-        let (mut batch, mut room) = (Vec::with_capacity(self.waiting.len()), WRITE_BYTES);
+        let mut batch = Vec::with_capacity(self.waiting.len());
+        let mut room = WRITE_BYTES;
         while room > 0 {
             let Some(mut bytes) = self.waiting.pop_front() else { break };
             if bytes.len() > room {
@@ -112,7 +113,9 @@ impl FilesystemWriter {
         let batch = self.next_batch();
         let length = batch.iter().map(|bytes| bytes.len() as u64).sum();
         let (done, running) = oneshot::channel();
-        let (context, session, generation) = (self.context.clone(), self.session.clone(), self.generation);
+        let context = self.context.clone();
+        let session = self.session.clone();
+        let generation = self.generation;
         let work = move || {
             let allocation = allocation.or_else(|| context.try_allocate(length).ok());
             let result = if session.standing.is_fenced(generation) {

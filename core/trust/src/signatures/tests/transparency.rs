@@ -29,7 +29,8 @@ fn sign(key: &[u8], message: &[u8]) -> Vec<u8> {
 
 /// The body of an entry for the bundle, as Rekor 1 writes it.
 fn dsse_body() -> Value {
-    let (bundle, kind) = (bundle(), "CERTIFICATE-----");
+    let bundle = bundle();
+    let kind = "CERTIFICATE-----";
     let certificate = bundle["verificationMaterial"]["certificate"]["rawBytes"].as_str().unwrap();
     let verifier = STANDARD.encode(format!("-----BEGIN {kind}\n{certificate}\n-----END {kind}\n"));
     let envelope = &bundle["dsseEnvelope"];
@@ -54,13 +55,15 @@ fn hashed_body() -> Value {
 
 /// The second entry of a log of two, with a promise if it has a time.
 fn entry(key: &[u8], body: &Value, time: Option<i64>) -> Value {
-    let (body, sibling) = (body.to_string(), [7; 32]);
+    let body = body.to_string();
+    let sibling = [7; 32];
     let leaf = Hash::Sha256.of(&[&[0], body.as_bytes()].concat());
     let root = STANDARD.encode(Hash::Sha256.of(&[&[1][..], &sibling, &leaf].concat()));
     let text = format!("log.example.org\n2\n{root}\n");
     let signature = STANDARD.encode([&log_id()[..4], &sign(key, text.as_bytes())].concat());
     let note = format!("{text}\n— witness.example.org AAAAAAAA\n— log.example.org {signature}\n");
-    let (body, id) = (STANDARD.encode(body), hex::encode(&log_id()));
+    let body = STANDARD.encode(body);
+    let id = hex::encode(&log_id());
     let mut entry = json!({
         "logIndex": "7",
         "logId": {"keyId": STANDARD.encode(log_id())},
@@ -77,7 +80,8 @@ fn entry(key: &[u8], body: &Value, time: Option<i64>) -> Value {
 }
 
 fn checked(root: &Value, entry: &Value, keeps_timestamp: bool) -> Checked {
-    let (mut bundle, mut trust) = (bundle(), Trust::default());
+    let mut bundle = bundle();
+    let mut trust = Trust::default();
     bundle["verificationMaterial"]["tlogEntries"] = json!([entry]);
     if !keeps_timestamp {
         bundle["verificationMaterial"]["timestampVerificationData"] = json!({});
@@ -143,7 +147,8 @@ fn a_certificate_needs_a_timestamp_of_a_listed_certificate_log() {
     let mut rest = Reader(&der).enter(SEQUENCE).unwrap();
     let unlogged = rest.any().unwrap();
     let with_length = |bytes: &[u8]| [&(bytes.len() as u16).to_be_bytes(), bytes].concat();
-    let (time, issuer_key) = ((NOW * 1000).to_be_bytes(), Hash::Sha256.of(issuer.public_key().spki_der()));
+    let time = (NOW * 1000).to_be_bytes();
+    let issuer_key = Hash::Sha256.of(issuer.public_key().spki_der());
     let signed =
         [&[0, 0][..], &time, &[0, 1], &issuer_key, &[0], &with_length(unlogged.encoded), &[0, 0]].concat();
     let is_logged = |key: &[u8], period| {

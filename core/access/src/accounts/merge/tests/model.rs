@@ -99,7 +99,9 @@ fn run(steps: &[(usize, usize, Step)]) -> (Vec<Member>, History) {
         knows: [].into(),
     };
     let mut nodes: Vec<Node> = (2..).take(MEMBERS).map(node).collect();
-    let (mut backups, mut disks, mut history) = (nodes.clone(), Vec::new(), History::default());
+    let mut backups = nodes.clone();
+    let mut disks = Vec::new();
+    let mut history = History::default();
     for (number, &(at, name, step)) in steps.iter().enumerate() {
         match step {
             Step::Fetch(from) => {
@@ -121,7 +123,8 @@ fn run(steps: &[(usize, usize, Step)]) -> (Vec<Member>, History) {
 
 fn change(node: &mut Node, name: &str, step: Step, number: usize, history: &mut History) {
     let Node { member, knows } = node;
-    let (user, fresh) = (member.user(name), format!("n{number}"));
+    let user = member.user(name);
+    let fresh = format!("n{number}");
     match (step, identity(member, name), user) {
         (Step::AddUser, None, _) => {
             history.owners.insert(fresh.clone(), member.now_ms);
@@ -199,7 +202,8 @@ fn check(member: &Member, history: &History) {
         let may_be_member = |id| history.members.contains(&id) && !history.restricts(("member", id));
         assert!(!is_member || id.is_some_and(may_be_member), "{name} is a member");
         let Some(user) = member.user(name) else { continue };
-        let (id, password) = (user.created_ms, user.password.unwrap());
+        let id = user.created_ms;
+        let password = user.password.unwrap();
         assert!(
             history.owners[&password] == id && !history.revoked.contains(&password),
             "the password of {name}"

@@ -6,7 +6,8 @@ use super::{heal, pair};
 
 /// The rule after each side has made its edits of `base`. The second side is the later one.
 fn merged(list: &str, base: Value, sides: [&[Value]; 2]) -> Value {
-    let (key, (mut early, mut late)) = (format!("{list}/1"), pair());
+    let key = format!("{list}/1");
+    let (mut early, mut late) = pair();
     early.set_setting(&key, base);
     heal(&mut early, &mut late);
     for (member, edits) in [&mut early, &mut late].into_iter().zip(sides) {

@@ -57,7 +57,8 @@ fn check(files: &[(&str, &[u8])], replayed: u64) {
     for command in sample::life() {
         simulation.block_on(live.submit(command)).unwrap();
     }
-    let (view, expected) = (ledger.view().unwrap(), live.view().unwrap());
+    let view = ledger.view().unwrap();
+    let expected = live.view().unwrap();
     assert_eq!(view.index(), expected.index());
     assert_eq!(dump(&view), dump(&expected));
     assert_eq!(view.totals(), expected.totals());

@@ -78,7 +78,8 @@ fn scripted(takes: Option<usize>) -> Scripted {
 }
 
 fn opened(file: Scripted, list: Option<ChainList>, verified: bool) -> (Arc<Scripted>, OpenFile) {
-    let (file, digest) = (Arc::new(file), Digest::sha256(&vec![b'x'; usize::try_from(SIZE).unwrap()]));
+    let file = Arc::new(file);
+    let digest = Digest::sha256(&vec![b'x'; usize::try_from(SIZE).unwrap()]);
     let identity = file.stat().unwrap();
     let open = OpenFile::new(digest, file.clone(), identity, verified, list, Arc::default(), Arc::default());
     (file, open)

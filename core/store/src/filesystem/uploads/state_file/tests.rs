@@ -15,7 +15,8 @@ const FIXTURE: &[u8] = include_bytes!("../../../../fixtures/format-1/state");
 
 fn sample() -> Record {
     let bytes = content(1, 700_001);
-    let (mut progress, mut states) = (Progress::new(None), Vec::new());
+    let mut progress = Progress::new(None);
+    let mut states = Vec::new();
     progress.update(&bytes, |state| states.push(state));
     let status = UploadStatus {
         id: "000102030405060708090a0b0c0d0e0f".parse().unwrap(),
@@ -102,7 +103,8 @@ fn each_slot_is_read_independently() {
 #[test]
 fn hash_states_are_restored_unless_one_changed() {
     let record = sample();
-    let (mut progress, mut states) = (Progress::new(None), Vec::new());
+    let mut progress = Progress::new(None);
+    let mut states = Vec::new();
     progress.update(&content(1, 700_001), |state| states.push(state));
     let file = file(b"");
     write_borders(&*file, 0, &states[..1]).unwrap();
