@@ -141,7 +141,9 @@ fn a_browser_trusts_the_constrained_copy_for_its_host_alone() {
     assert_eq!(trusted(hosts).trim(), "registry.lan:5000");
     let download = download.replace("registry.lan", "192.168.77.3");
     machine.shell(&format!("{download}\n{}", import("192.168.77.3.crt"))).ok();
-    assert_eq!(trusted(hosts).trim(), "192.168.77.3:5000");
+    // The copy for an address covers those that the machine had then, and no later one.
+    machine.run("ip addr add 192.168.77.9/32 dev lo");
+    assert_eq!(trusted(&format!("{hosts} 192.168.77.9:5000")).trim(), "192.168.77.3:5000\n192.168.77.2:5000");
 }
 
 #[test]

@@ -41,7 +41,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
                 dd {
                     @match registry.stored().backup_times()?.last_ms {
                         Some(at_ms) => strong { (ago(visit, at_ms)) },
-                        None => { strong class="caution" { "None yet" } div class="faint" { code { "dockless backup --to DIR" } } },
+                        None => { strong class="caution" { "None yet" } div class="faint" { code { "dockless backup DIR" } } },
                     }
                 }
             }
