@@ -221,6 +221,14 @@ impl MixedSwarm {
                 (format!("blobs/{}", layer.digest), layer),
             ])
             .clone();
+        // A member without the upstream has only what a mirror has cached, and a layer may arrive between the two reads.
+        let repository: RepositoryName = format!("docker.io/{path}").parse().unwrap();
+        let has_layer =
+            |host: &Host| host.view().unwrap().blob(&repository, &layer.digest).unwrap().is_some();
+        let may_arrive = self.settings[at].upstream == Upstream::None
+            && content.digest == layer.digest
+            && !self.group.members().any(has_layer);
+        let may_give_less = may_give_less || may_arrive;
         let spelled = read(host, &Caller::Client(None), &name, &format!("{part}{query}")).await;
         let full = read(host, &Caller::Client(None), &format!("docker.io/{path}"), &part).await;
         let is_served = full.body == content.bytes;
