@@ -138,7 +138,12 @@ async fn ask(site: &Site, route: &Route, credential: &Credential, serial: u32) -
     let response = request.send(&client).await;
     let is_hidden = route.protocol == "console" && request.method == "GET" && response.status == 404;
     let is_refused = is_hidden || [401, 403, 422].contains(&response.status);
-    (request.shows.map_or(!is_refused, |part| text(&response).contains(&part)), response.status)
+    (
+        request
+            .shows
+            .map_or(!is_refused, |parts| parts.split(" or ").any(|part| text(&response).contains(part))),
+        response.status,
+    )
 }
 
 /// Whether an Interest for the layer is answered with its data.

@@ -253,6 +253,7 @@ fn body(schema: &str, repository: &str) -> Value {
         "NewMember" => json!({ "role": "owner" }),
         "Team" => json!({ "members": ["u"], "grants": [grant] }),
         "NewToken" => json!({ "owner": "o", "name": "ci", "robot": true, "grants": [grant] }),
+        "ChangedRobot" => json!({ "grants": [grant] }),
         "Visibility" => json!({ "repositories": "o/a", "public": true }),
         "ImagesToRestore" | "ImagesToPurge" => json!({ "image": "v1" }),
         "NewName" => json!({ "to": "team/renamed" }),
@@ -298,7 +299,13 @@ fn every_described_operation_answers_as_described() {
             post("organisations/o/members/alice", json!({ "role": "owner" }));
             post("organisations/o/members/u", json!({ "role": "member" }));
             post("organisations/o/teams/t", body("Team", ""));
-            let token = post("tokens", json!({ "owner": "u", "name": repository }));
+            let token = match operation["requestBody"].to_string().contains("ChangedRobot") {
+                true => post(
+                    "tokens",
+                    json!({ "owner": "o", "name": "changed", "robot": true, "grants": body("Team", "")["grants"] }),
+                ),
+                false => post("tokens", json!({ "owner": "u", "name": repository })),
+            };
             let free = Digest::sha256(b"free");
             let digest = if path.contains("blobs") { free } else { Digest::sha256(&manifest("m")) };
             let filled = path
@@ -312,6 +319,7 @@ fn every_described_operation_answers_as_described() {
                 .replace("{volume}", "data")
                 .replace("{token}", token["id"].as_str().unwrap());
             let named = if method == "delete" && path != "/uploads" { "name" } else { "repository" };
+            let named = if path == "/vulnerabilities" { "q" } else { named };
             let line = format!("{} /api/v1{filled}?{named}={repository}", method.to_uppercase());
             // These nodes have no volumes, audit events or settings in the ledger, and the image has no file to download.
             if path == "/settings" {
@@ -354,7 +362,7 @@ fn every_described_operation_answers_as_described() {
             answered += 1;
         }
     }
-    assert_eq!(answered, 54);
+    assert_eq!(answered, 56);
 }
 
 #[test]
