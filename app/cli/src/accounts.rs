@@ -8,9 +8,9 @@ pub(crate) mod user;
 
 use dockless_config::failure::Failure;
 use dockless_rest::accounts::{Changed, RemovedAccount, Tokens};
-use dockless_rest::declaration::{NoBody, Typed};
+use dockless_rest::declaration::NoBody;
 use dockless_rest::operations as op;
-use dockless_rest::route::Request;
+use dockless_rest::operations::{Request, Typed};
 
 use crate::NodeArgs;
 use crate::terminal::output;

@@ -44,13 +44,13 @@ const NAME_CHARS_MAX: usize = 100;
 
 /// One value of a key: an entry of a list, or the whole value of another key.
 #[derive(Clone, PartialEq)]
-struct Entry {
+struct SettingValue {
     /// The same wherever the same entry is made, and for a rule also after edits. Empty if the key is no list.
     id: String,
     value: Value,
 }
 
-impl Entry {
+impl SettingValue {
     fn name(&self) -> Option<&str> {
         self.value.get(NAME)?.as_str()
     }
@@ -65,7 +65,7 @@ impl Entry {
 /// Settings of the registry, with their secrets. Keys without a value are absent.
 #[derive(Clone, Default, PartialEq)]
 pub struct Document {
-    keys: BTreeMap<&'static str, Vec<Entry>>,
+    keys: BTreeMap<&'static str, Vec<SettingValue>>,
     /// The keys that were written as `false` or empty, which differs from absent ones in a partial change.
     cleared: BTreeMap<&'static str, Value>,
 }
@@ -104,11 +104,11 @@ impl Document {
     fn take(table: &mut Table) -> Result<Self, ConfigError> {
         let mut document = Self::default();
         for key in &KEYS {
-            let mut entries: Vec<Entry> = Vec::new();
+            let mut entries: Vec<SettingValue> = Vec::new();
             let written = key.remove(table);
             for mut value in key.entries_of(written.clone()) {
                 periods::shorten(key.name, &mut value);
-                let entry = Entry { id: key.id_of(&value), value };
+                let entry = SettingValue { id: key.id_of(&value), value };
                 match entries.iter().find(|other| other.id == entry.id) {
                     None => entries.push(entry),
                     Some(other) if *other == entry => {}
@@ -132,11 +132,11 @@ impl Document {
         Ok(document)
     }
 
-    fn entries(&self, key: &SharedKey) -> &[Entry] {
+    fn entries(&self, key: &SharedKey) -> &[SettingValue] {
         self.keys.get(key.name).map_or(&[], Vec::as_slice)
     }
 
-    fn entries_mut(&mut self) -> impl Iterator<Item = (&'static SharedKey, &mut Entry)> {
+    fn entries_mut(&mut self) -> impl Iterator<Item = (&'static SharedKey, &mut SettingValue)> {
         let lists =
             self.keys.iter_mut().filter_map(|(name, entries)| Some((SharedKey::named(name)?, entries)));
         lists.flat_map(|(key, entries)| entries.iter_mut().map(move |entry| (key, entry)))
@@ -259,9 +259,9 @@ fn typed(table: Table) -> Result<Settings, ConfigError> {
     table.try_into().map_err(|error: toml::de::Error| invalid(error.to_string().trim_end().to_owned()))
 }
 
-fn check_names(key: &SharedKey, rules: &[Entry]) -> Result<(), ConfigError> {
+fn check_names(key: &SharedKey, rules: &[SettingValue]) -> Result<(), ConfigError> {
     let mut names = std::collections::BTreeSet::new();
-    for name in rules.iter().filter_map(Entry::name) {
+    for name in rules.iter().filter_map(SettingValue::name) {
         if !(1..=NAME_CHARS_MAX).contains(&name.chars().count()) || name.contains(char::is_control) {
             return Err(invalid(format!(
                 "a `name` in `{}` must be one line of 1 to {NAME_CHARS_MAX} characters",

@@ -12,7 +12,7 @@ use dockless_registry::Access;
 use dockless_runtime::{Impact, Job, ProblemKind, Runtime, Shutdown, ShutdownTrigger, shutdown, timeout};
 use dockless_store::{BucketFault, BucketStore, MetadataKey, PROBE_LOOK_EVERY, SnapshotOptions};
 
-use super::protection::Record;
+use super::protection::LastProtection;
 use super::{Context, restore};
 
 /// How soon a new cluster takes the shared prefix over from the node that created it.
@@ -79,7 +79,8 @@ struct Snapshots {
 impl Snapshots {
     async fn options(&self, runtime: &Runtime) -> Result<SnapshotOptions, String> {
         let (disk, keys) = (runtime.disk.clone(), self.keys.clone());
-        let record = runtime.blocking("read the protection", move || Record::read(&*disk, &keys)).await;
+        let record =
+            runtime.blocking("read the protection", move || LastProtection::read(&*disk, &keys)).await;
         let record = record.map_err(|lost| lost.to_string())?.map_err(|failure| failure.message)?;
         let rows = restore::snapshot_rows(record.for_snapshot(self.access.required()));
         Ok(SnapshotOptions { key: self.key.clone(), rows })

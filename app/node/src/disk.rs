@@ -27,7 +27,9 @@ pub(super) fn watch(runtime: &Runtime, settings: &Settings, registry: &Registry,
             registry.collector().evict_copies(bytes_max.0)
         });
     }
-    if let Some(ttl) = settings.distribution.cache_ttl.filter(|_| !settings.read_only) {
+    if !settings.read_only
+        && let Some(ttl) = settings.distribution.cache_ttl
+    {
         let every = (ttl / 10).clamp(CHECK_EVERY, EXPIRE_EVERY_MAX);
         repeat(runtime, registry, every, move |registry| registry.collector().expire_copies(ttl));
     }

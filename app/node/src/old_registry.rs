@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dockless_config::Settings;
 use dockless_config::failure::Failure;
-use dockless_distribution::{Files, OldRegistry, Record, Takeover};
+use dockless_distribution::{Files, OldRegistry, Takeover, TakeoverLog};
 use dockless_meta::Ledger;
 use dockless_oci::distribution::ROOT;
 use dockless_registry::gc::{Cursor, Wait};
@@ -39,7 +39,7 @@ const PAGE: usize = 1_000;
 pub(super) struct OldStorage {
     place: String,
     files: Arc<Files>,
-    pub(super) record: Arc<Record>,
+    pub(super) record: Arc<TakeoverLog>,
 }
 
 impl OldStorage {
@@ -82,7 +82,7 @@ impl OldStorage {
             }
             (None, None) => return Ok(None),
         };
-        let record = Record::open(runtime, data)
+        let record = TakeoverLog::open(runtime, data)
             .map_err(failed("cannot read what was taken over from the old registry"))?;
         Ok(Some(Self { place, files: Arc::new(files), record: Arc::new(record) }))
     }

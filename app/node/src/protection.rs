@@ -65,7 +65,7 @@ const PROTECTIONS: [Protection; 8] = [
 ];
 
 /// The protection that the data directory had last.
-pub(super) struct Record {
+pub(super) struct LastProtection {
     keys: PathBuf,
     text: String,
     /// Whether the file has `text`.
@@ -84,7 +84,7 @@ pub(super) struct Present<'a> {
     pub(super) has_users: bool,
 }
 
-impl Record {
+impl LastProtection {
     pub(super) fn read(disk: &dyn Disk, keys: &Path) -> Result<Self, Failure> {
         let path = keys.join(FILE);
         let text = match read_file(disk, &path, FILE_BYTES_MAX) {
@@ -116,7 +116,10 @@ impl Record {
     pub(super) fn update(&mut self, disk: &dyn Disk, now: &Present<'_>) -> Result<(), Failure> {
         let Present { file, shared, has_logins, has_users } = *now;
         // Neither the ledger nor an earlier start can decide this.
-        if let Some(domain) = file.tls.domains.first().filter(|_| !has_logins && !file.access.open) {
+        if !has_logins
+            && !file.access.open
+            && let Some(domain) = file.tls.domains.first()
+        {
             return Err(Failure::usage(format!(
                 "this node has the public name {domain}, but no logins are configured: everybody could pull, push and delete its images"
             ))

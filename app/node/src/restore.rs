@@ -13,7 +13,7 @@ use dockless_store::{BucketSettings, DataDirectory, MetadataKey, Recovered, Stor
 use dockless_swarm::LOGIN_KEY_ROWS;
 
 use super::failed;
-use super::protection::Record;
+use super::protection::LastProtection;
 
 /// The row of a snapshot with the record of the protection, which the ledger itself does not have.
 const PROTECTION_ROW: &str = dockless_meta::RowKind::Protection.prefix();
@@ -84,7 +84,8 @@ fn finish<'a>(
             ledger.stop().await.map(|()| protection)
         };
         let protection = cleaned.await.map_err(failed("cannot change the restored ledger"))?;
-        Record::restore(&*runtime.disk, keys, protection).map_err(failed("cannot record the protection"))
+        LastProtection::restore(&*runtime.disk, keys, protection)
+            .map_err(failed("cannot record the protection"))
     })
 }
 

@@ -37,7 +37,7 @@ use self::accepted::AcceptedUpstreams;
 use self::loaded::{Loaded, Loader};
 use self::state::{InForce, Stored};
 use super::access::UnsavedKey;
-use super::protection::{Present, Record};
+use super::protection::{LastProtection, Present};
 use super::workers::Workers;
 use super::{Context, failed};
 
@@ -60,7 +60,7 @@ pub(super) struct Opened {
 struct State {
     stored: Stored,
     in_force: InForce,
-    record: Record,
+    record: LastProtection,
     accepted: AcceptedUpstreams,
     unsaved_key: Option<UnsavedKey>,
 }
@@ -102,7 +102,7 @@ impl Opened {
             let alone = InForce::new(&loader, file.clone(), Arc::default(), None).valid()?;
             let shared = Arc::new(loader.usable(stored.rows.usable(), &Loaded::default()));
             let in_force = InForce::new(&loader, file, shared, Some(&alone));
-            let record = Record::read(&*within.disk, &keys)?;
+            let record = LastProtection::read(&*within.disk, &keys)?;
             let accepted = AcceptedUpstreams::read(&*within.disk, &keys)?;
             let mut state = State { stored, in_force, record, accepted, unsaved_key };
             state.check_protection(&within)?;

@@ -46,7 +46,7 @@ impl PullCount {
 }
 
 #[derive(Clone, Copy, Default)]
-struct Entry {
+struct PullTally {
     pulls: PullCount,
     /// Whether a pull of the manifest counts for its repository; unknown until the first one since the start.
     is_content: Option<bool>,
@@ -55,7 +55,7 @@ struct Entry {
 #[derive(Default)]
 struct Table {
     /// Without a digest, the repository itself.
-    entries: HashMap<(RepositoryName, Option<Digest>), Entry>,
+    entries: HashMap<(RepositoryName, Option<Digest>), PullTally>,
     is_changed: bool,
 }
 
@@ -140,7 +140,7 @@ impl PullCounts {
             return Ok(());
         }
         let (entries, mut text) = (self.table.lock().entries.clone(), String::new());
-        for ((repository, digest), Entry { pulls, .. }) in entries {
+        for ((repository, digest), PullTally { pulls, .. }) in entries {
             let digest = digest.map(|digest| format!(" {digest}")).unwrap_or_default();
             let _ = writeln!(text, "{} {} {repository}{digest}", pulls.count, pulls.last_ms.unwrap_or(0));
         }

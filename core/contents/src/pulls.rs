@@ -76,13 +76,13 @@ pub struct ClientInfo {
 pub struct Delivery {
     /// Why the trust policy would refuse the content, if it only warns.
     pub warning: Option<Arc<str>>,
-    progress: Arc<Progress>,
+    progress: Arc<ResponseProgress>,
     clock: Arc<dyn Clock>,
 }
 
 /// The progress of a response.
 #[derive(Default)]
-struct Progress {
+struct ResponseProgress {
     sent: AtomicU64,
     /// 0 while it is being sent.
     ended_ms: AtomicU64,
@@ -111,7 +111,7 @@ pub enum PulledContent {
 
 /// The latest pulls, and counters by origin.
 pub struct Pulls {
-    latest: Mutex<VecDeque<(Pull, Arc<Progress>)>>,
+    latest: Mutex<VecDeque<(Pull, Arc<ResponseProgress>)>>,
     /// The tag by which a manifest was last looked up. Many clients do that before they pull by digest.
     pub lookups: Lru<(RepositoryName, Digest), Tag>,
     memory: Arc<Place>,
@@ -168,7 +168,7 @@ impl Pulls {
     /// The latest pulls, newest first.
     pub fn list(&self) -> Vec<Pull> {
         let latest = self.latest.lock();
-        let now = |(pull, progress): &(Pull, Arc<Progress>)| Pull {
+        let now = |(pull, progress): &(Pull, Arc<ResponseProgress>)| Pull {
             sent: progress.sent.load(Ordering::Relaxed),
             ended_ms: Some(progress.ended_ms.load(Ordering::Relaxed)).filter(|ended| *ended > 0),
             ..pull.clone()
@@ -194,7 +194,7 @@ impl Pulls {
         } else {
             tracing::debug!(%repository, content = %kind, tag, %digest, bytes, %from, ?took, "pulled");
         }
-        let progress = Arc::new(Progress::default());
+        let progress = Arc::new(ResponseProgress::default());
         let pull = Pull {
             at_ms: runtime.clock.unix_ms(),
             repository: repository.clone(),
@@ -226,7 +226,7 @@ impl Pulls {
         }
     }
 
-    fn push(&self, pull: Pull, progress: Arc<Progress>) {
+    fn push(&self, pull: Pull, progress: Arc<ResponseProgress>) {
         let mut latest = self.latest.lock();
         let oldest = if latest.len() == PULLS_MAX { latest.pop_front() } else { None };
         latest.push_back((pull, progress));

@@ -5,29 +5,18 @@ use dockless_oci::{Algorithm, Digest};
 
 use crate::compression::{Compression, Decompressor};
 use crate::entries::Collector;
-use crate::format::{INDEX_BYTES_MAX, LayerIndex, Part, Span, span_sha256};
+use crate::format::{
+    INDEX_BYTES_MAX, LayerIndex, Layout, Part, SPAN_BYTES_MAX, Span, TAR_BYTES_MAX, span_sha256,
+};
 use crate::gzip::{Checkpoint, Inflater, Pause, sparse_window};
 use crate::{IndexError, refused};
 
 /// The usual length of a span in the archive, for each GiB of a layer. Smaller spans make a start download less, and the
 /// index larger.
 const SPAN_BYTES: usize = 1 << 20;
-/// The longest span, stored or decompressed.
-pub(crate) const SPAN_BYTES_MAX: usize = 16 << 20;
-/// The largest tar archive.
-pub(crate) const TAR_BYTES_MAX: u64 = 256 << 30;
 /// A layer may decompress to so many times its size, and [`TAR_BYTES_FREE`] more. Real layers stay below ten times.
 const RATIO_MAX: u64 = 100;
 const TAR_BYTES_FREE: u64 = 256 << 20;
-
-/// What the spans of an index divide.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Layout {
-    /// The layer. Each span can be downloaded alone.
-    Seekable,
-    /// Its tar archive, which a reader gets by decompressing the layer from its beginning.
-    Unpacked,
-}
 
 /// Takes the bytes of a layer in order. The caller verifies its digest.
 pub struct Builder {

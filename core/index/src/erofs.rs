@@ -6,7 +6,7 @@
 
 use bytes::BufMut as _;
 
-use crate::tree::{Content, Inode, InodeId, Tree};
+use crate::tree::{Content, Inode, InodeId, Tree, attribute_prefix};
 use crate::{IndexError, refused};
 
 const BLOCK_BYTES: usize = 512;
@@ -161,15 +161,4 @@ fn attributes(inode: &Inode) -> Vec<u8> {
         bytes.resize(bytes.len().next_multiple_of(4), 0);
     }
     bytes
-}
-
-/// The number of an attribute's namespace, and the rest of its name.
-pub(crate) fn attribute_prefix(name: &str) -> Option<(u8, &str)> {
-    match name {
-        "system.posix_acl_access" => Some((2, "")),
-        "system.posix_acl_default" => Some((3, "")),
-        _ => [(1, "user."), (4, "trusted."), (6, "security.")].into_iter().find_map(|(number, prefix)| {
-            Some((number, name.strip_prefix(prefix).filter(|rest| !rest.is_empty())?))
-        }),
-    }
 }

@@ -18,7 +18,6 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use dockless_oci::Digest;
 
 use crate::IndexError;
-use crate::builder::{Layout, SPAN_BYTES_MAX, TAR_BYTES_MAX};
 use crate::compression::Compression;
 use crate::entries::{Entries, put_string, take_string};
 use crate::gzip::{Checkpoint, Inflater, WINDOW_BYTES};
@@ -27,9 +26,22 @@ use crate::gzip::{Checkpoint, Inflater, WINDOW_BYTES};
 pub const PREFIX_BYTES: usize = 12;
 /// The largest index. A usual one has 1 % of its layer.
 pub const INDEX_BYTES_MAX: usize = 256 << 20;
+/// The longest span, stored or decompressed.
+pub(crate) const SPAN_BYTES_MAX: usize = 16 << 20;
+/// The largest tar archive.
+pub(crate) const TAR_BYTES_MAX: u64 = 256 << 30;
 
 const MAGIC: &[u8] = b"dki1";
 const COMPRESSIONS: [Compression; 3] = [Compression::None, Compression::Gzip, Compression::Zstd];
+
+/// What the spans of an index divide.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Layout {
+    /// The layer. Each span can be downloaded alone.
+    Seekable,
+    /// Its tar archive, which a reader gets by decompressing the layer from its beginning.
+    Unpacked,
+}
 
 /// The head of an index.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -16,10 +16,10 @@ pub mod soci;
 mod tests;
 mod tree;
 
-pub use builder::{Builder, Layout};
+pub use builder::Builder;
 pub use compression::{Compression, Decompressor};
 pub use entries::Entries;
-pub use format::{INDEX_BYTES_MAX, LayerIndex, PREFIX_BYTES};
+pub use format::{INDEX_BYTES_MAX, LayerIndex, Layout, PREFIX_BYTES};
 pub use tree::{Content, Inode, InodeId, OverlayLayer, OverlayLayers, Tree, TreeBuilder};
 
 /// Why a layer cannot be read in parts. Each message continues a sentence whose subject is the layer.

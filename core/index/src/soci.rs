@@ -8,9 +8,8 @@ use dockless_tar::{Entry, Kind};
 use flatbuffers::{FlatBufferBuilder, TableFinishedWIPOffset, WIPOffset};
 
 use crate::IndexError;
-use crate::builder::Layout;
 use crate::compression::Compression;
-use crate::format::LayerIndex;
+use crate::format::{LayerIndex, Layout};
 use crate::gzip::WINDOW_BYTES;
 
 /// The name of this program in what it writes for SOCI.

@@ -423,9 +423,20 @@ impl TreeBuilder {
     }
 }
 
+/// The number that EROFS has for an attribute's namespace, and the rest of its name.
+pub(crate) fn attribute_prefix(name: &str) -> Option<(u8, &str)> {
+    match name {
+        "system.posix_acl_access" => Some((2, "")),
+        "system.posix_acl_default" => Some((3, "")),
+        _ => [(1, "user."), (4, "trusted."), (6, "security.")].into_iter().find_map(|(number, prefix)| {
+            Some((number, name.strip_prefix(prefix).filter(|rest| !rest.is_empty())?))
+        }),
+    }
+}
+
 /// Whether Linux has the namespace of an extended attribute. Those of overlayfs would change what a container sees.
 fn is_kept(name: &str) -> bool {
-    crate::erofs::attribute_prefix(name).is_some() && !name.starts_with("trusted.overlay.")
+    attribute_prefix(name).is_some() && !name.starts_with("trusted.overlay.")
 }
 
 /// The directory of a path, and its last name.

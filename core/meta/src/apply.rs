@@ -17,7 +17,7 @@ pub(crate) mod unused;
 pub(crate) mod upgrade;
 
 use crate::bin;
-use crate::command::{Command, Entry, Rejection};
+use crate::command::{Command, JournalEntry, Rejection};
 use crate::event::{Applied, Event};
 use crate::origin;
 use crate::rows::{self, key, meta};
@@ -100,7 +100,7 @@ pub fn apply(
 /// Applies a batch and stores the number of its last entry.
 pub(crate) fn apply_batch(
     tables: &mut dyn TableWrite,
-    entries: &[Entry],
+    entries: &[JournalEntry],
 ) -> Result<Vec<Applied>, TableError> {
     let applied = entries
         .iter()

@@ -233,7 +233,7 @@ impl TagCondition {
 
 /// A command in the journal.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Entry {
+pub struct JournalEntry {
     /// Its number. The first command has number 1.
     pub index: u64,
     /// When it was accepted, in milliseconds since 1970.

@@ -38,7 +38,7 @@ pub use bin::{BinContent, BinEntry, BinScope, BinView, DeletionTime};
 pub use change::{
     CHANGES_MAX, Member, NameChange, NewStamp, NodeId, NodeIdError, Restamp, SIGNATURE_BYTES, Stamp,
 };
-pub use command::{Command, Entry, PutManifest, Rejection, TagCondition};
+pub use command::{Command, JournalEntry, PutManifest, Rejection, TagCondition};
 pub use cursor::WebhookCursor;
 pub use error::LedgerError;
 pub use event::{Applied, Event, ImageChange, PastCommands};

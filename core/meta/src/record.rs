@@ -19,7 +19,7 @@ pub use field::RecordError;
 
 use crate::account::{ACCOUNT_BYTES_MAX, ACCOUNT_CHANGES_MAX, AccountChange};
 use crate::change::CHANGES_MAX;
-use crate::command::{Command, Entry, PULLS_MAX, Rejection, TAGS_MAX};
+use crate::command::{Command, JournalEntry, PULLS_MAX, Rejection, TAGS_MAX};
 use crate::shared_blob::{RETIRED_MAX, SharedChange};
 
 /// The maximum length of a record: a manifest of 4 MiB, what was parsed from it (which is shorter), and tags.
@@ -42,7 +42,7 @@ pub fn encode(time_ms: u64, command: &Command) -> Vec<u8> {
 ///
 /// # Errors
 /// If the bytes are not a record, or one of a version that this release does not know.
-pub fn decode(index: u64, bytes: &[u8]) -> Result<Entry, RecordError> {
+pub fn decode(index: u64, bytes: &[u8]) -> Result<JournalEntry, RecordError> {
     let (version, rest) = bytes.split_first().ok_or(RecordError::Truncated)?;
     let (time_ms, command) = match *version {
         v1::VERSION => v1::decode(rest),
@@ -54,7 +54,7 @@ pub fn decode(index: u64, bytes: &[u8]) -> Result<Entry, RecordError> {
         v7::VERSION => v7::decode(rest),
         version => Err(RecordError::Version(version)),
     }?;
-    Ok(Entry { index, time_ms, command })
+    Ok(JournalEntry { index, time_ms, command })
 }
 
 /// Whether a command is small enough for the journal.

@@ -53,8 +53,8 @@ pub use layers::Indexer;
 pub use layout::LayoutFile;
 pub use policy::{Encryption, SignatureReport, TrustPolicy, TrustReport, Verdict};
 pub use prefetch::{
-    ImagePattern, ImagePatternError, ImagePlan, Matches, PlannedBlob, Prefetcher, Progress, Selection,
-    may_be as may_be_platform,
+    ImagePattern, ImagePatternError, ImagePlan, Matches, PlannedBlob, PrefetchProgress, Prefetcher,
+    Selection, may_be as may_be_platform,
 };
 pub use pulled_images::PulledImage;
 pub use push::{Pusher, PutDone, PutRequest, TAGS_PER_PUT_MAX};

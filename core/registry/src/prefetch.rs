@@ -56,7 +56,7 @@ pub struct PlannedBlob {
 
 /// The progress of a blob.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Progress {
+pub struct PrefetchProgress {
     /// Bytes that were received.
     pub received: u64,
     /// Whether it is complete and verified.
@@ -223,18 +223,18 @@ impl Prefetcher {
         repository: &'a RepositoryName,
         digest: &'a Digest,
         limit: Duration,
-    ) -> BoxFuture<'a, Result<Progress, Error>> {
+    ) -> BoxFuture<'a, Result<PrefetchProgress, Error>> {
         Box::pin(async move {
             if let Some(received) = self.fetcher.local.view()?.blob(repository, digest)? {
-                return Ok(Progress { received, done: true });
+                return Ok(PrefetchProgress { received, done: true });
             }
             let context = RequestContext::by_owner(repository);
             let copy = self.fetcher.copy(&context, digest);
             match timeout(&*self.fetcher.local.runtime.clock, limit, copy).await {
-                Ok(size) => Ok(Progress { received: size?, done: true }),
+                Ok(size) => Ok(PrefetchProgress { received: size?, done: true }),
                 Err(_) => {
                     let received = self.fetcher.downloads.received(repository, digest);
-                    Ok(Progress { received, done: false })
+                    Ok(PrefetchProgress { received, done: false })
                 }
             }
         })

@@ -1,23 +1,10 @@
-//! What [`operations`](crate::operations) says about each operation, as values and as types.
+//! What [`operations`](crate::operations) says about each operation.
 
 use dockless_registry::access::Action;
 use schemars::JsonSchema;
 use schemars::generate::{Contract, SchemaSettings};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use crate::operations::Operation;
-
-/// An operation as a type, so that both sides agree on its request and response.
-pub trait Typed {
-    /// The operation.
-    const OPERATION: Operation;
-    /// The body of the request.
-    type Body: Serialize + DeserializeOwned + Sync;
-    /// The body of the response.
-    type Answer: Serialize + DeserializeOwned;
-}
 
 /// One operation.
 #[derive(Debug)]
@@ -147,60 +134,3 @@ impl<T: JsonSchema> Described for T {
         Some(NamedSchema { name: T::schema_name().into_owned(), schema })
     }
 }
-
-/// Declares `Name(parts of the path) = Method "path", requirement; [query] Body => Answer;`.
-macro_rules! operations {
-    ($(
-        $(#[doc = $summary:literal])+
-        $name:ident($($part:ident),*) = $method:ident $path:literal, $requires:expr;
-        $([$($query:expr),* $(,)?])? $body:path => $answer:path;
-    )*) => {
-        /// An operation. Each also has a type of its name, which is [`Typed`](crate::declaration::Typed).
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Operation {
-            $($(#[doc = $summary])+ $name,)*
-        }
-
-        impl Operation {
-            /// All of them.
-            pub const ALL: &[Self] = &[$(Self::$name),*];
-
-            /// Its path, permission and types.
-            #[must_use]
-            pub fn declaration(self) -> &'static $crate::declaration::Declaration {
-                use $crate::declaration::{Declaration, Described, Method};
-                static ALL: &[Declaration] = &[$(Declaration {
-                    method: Method::$method,
-                    path: $path,
-                    summary: concat!($($summary),+).trim_ascii_start(),
-                    requires: $requires,
-                    query: &[$($($query),*)?],
-                    body: <$body as Described>::describe,
-                    answer: <$answer as Described>::describe,
-                }),*];
-                &ALL[self as usize]
-            }
-        }
-
-        $(
-            $(#[doc = $summary])+
-            pub enum $name {}
-
-            impl $name {
-                /// The path of a request.
-                #[must_use]
-                pub fn at($($part: impl std::fmt::Display),*) -> $crate::route::Request<Self> {
-                    $crate::route::Request::new(format!($path $(, $part = $crate::route::in_path(&$part))*))
-                }
-            }
-
-            impl $crate::declaration::Typed for $name {
-                const OPERATION: Operation = Operation::$name;
-                type Body = $body;
-                type Answer = $answer;
-            }
-        )*
-    };
-}
-
-pub(crate) use operations;

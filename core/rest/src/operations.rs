@@ -3,12 +3,16 @@
 //!
 //! Where several paths match a request, the first applies. The comments are the summaries in the document.
 
+mod typed;
+
 use dockless_registry::access::Action::{Delete, Pull, Push};
 
+use self::typed::operations;
+pub use self::typed::{Request, Typed};
 use crate::declaration::Requirement::{
     Administrator, InBody, List, Login, Nothing, Operator, Owner, Repository, State,
 };
-use crate::declaration::{NoBody, Parameter, Untyped, flag, operations, text};
+use crate::declaration::{NoBody, Parameter, Untyped, flag, text};
 use crate::{
     accounts, activity, bin, guests, images, node, nodes, prefetch, replication, repositories, scans,
     settings, storage, volumes,

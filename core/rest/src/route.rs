@@ -1,57 +1,10 @@
-//! From an operation to the path of a request, and back.
+//! Finds the operation that the path of a request means.
 
-use std::fmt::{self, Display};
-use std::marker::PhantomData;
-
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-
-use crate::declaration::{Declaration, Method, Typed};
-use crate::operations::Operation;
-
-/// What is escaped in a path or query. Names of repositories and digests stay readable.
-const ESCAPED: &AsciiSet =
-    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'/').remove(b':').remove(b'@');
+use crate::declaration::{Declaration, Method};
+use crate::operations::{Operation, Request, Typed};
 
 /// The parts of a path that may contain slashes. No path has two.
 const WITH_SLASHES: [&str; 3] = ["{repository}", "{user}", "{rule}"];
-
-pub(crate) fn in_path(part: &dyn Display) -> String {
-    utf8_percent_encode(&part.to_string(), ESCAPED).to_string()
-}
-
-/// The path and query of a request for the operation `O`, below `/api/v1` or `/admin/v1`.
-pub struct Request<O> {
-    target: String,
-    operation: PhantomData<fn() -> O>,
-}
-
-impl<O: Typed> Request<O> {
-    pub(crate) fn new(target: String) -> Self {
-        Self { target, operation: PhantomData }
-    }
-
-    /// Adds a parameter to the query.
-    #[must_use]
-    pub fn with(&self, name: &str, value: impl Display) -> Self {
-        debug_assert!(O::OPERATION.declaration().query.iter().any(|one| one.name == name), "{name}");
-        let separator = if self.target.contains('?') { '&' } else { '?' };
-        Self::new(format!("{}{separator}{name}={}", self.target, in_path(&value)))
-    }
-
-    /// The same request as the node sees it, without its query.
-    #[must_use]
-    pub fn route(&self) -> Route {
-        let path = self.target.split('?').next().unwrap_or_default();
-        let path = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
-        Route { operation: O::OPERATION, parts: parts(O::OPERATION.declaration(), &path).unwrap_or_default() }
-    }
-}
-
-impl<O> Display for Request<O> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.target)
-    }
-}
 
 /// The operation that a request means, with the parts of its path.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,6 +21,17 @@ pub enum RouteError {
     Unknown,
     /// Its path has only these methods, as the `Allow` header lists them.
     Method(&'static str),
+}
+
+impl<O: Typed> Request<O> {
+    /// The same request as the node sees it, without its query.
+    #[must_use]
+    pub fn route(&self) -> Route {
+        let target = self.to_string();
+        let path = target.split('?').next().unwrap_or_default();
+        let path = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
+        Route { operation: O::OPERATION, parts: parts(O::OPERATION.declaration(), &path).unwrap_or_default() }
+    }
 }
 
 impl Route {

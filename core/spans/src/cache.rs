@@ -27,7 +27,7 @@ const RECORD_BYTES_MAX: usize = 64 << 10;
 
 /// The state of a cached layer. The time of its file is that of the last use.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Record {
+pub(crate) struct CacheState {
     /// The repositories that were found to have the layer. A mention in a manifest does not count.
     pub(crate) repositories: Vec<RepositoryName>,
     /// Whether this node has checked the index against the whole layer.
@@ -36,7 +36,7 @@ pub(crate) struct Record {
     pub(crate) bytes: u64,
 }
 
-impl Record {
+impl CacheState {
     pub(crate) fn path(directory: &Path) -> PathBuf {
         directory.join("record")
     }
@@ -70,7 +70,12 @@ pub(crate) struct CachedLayer {
 
 impl CachedLayer {
     /// Replaces the directory with one that has no spans.
-    pub(crate) fn create(disk: &dyn Disk, directory: &Path, index: &[u8], record: &Record) -> io::Result<()> {
+    pub(crate) fn create(
+        disk: &dyn Disk,
+        directory: &Path,
+        index: &[u8],
+        record: &CacheState,
+    ) -> io::Result<()> {
         remove_tree(disk, directory)?;
         write_derived(disk, &directory.join("index"), index)?;
         record.write(disk, directory)

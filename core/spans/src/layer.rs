@@ -13,11 +13,11 @@ use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::cache::{CachedLayer, Record};
+use crate::cache::{CacheState, CachedLayer};
 use crate::error::{SpanError, disk_error, index_error};
 use crate::indexes::{Batches, read_piece};
 use crate::origin::Origin;
-use crate::parts::{LayerPart, PartRequest};
+use crate::request::{LayerPart, PartRequest};
 use crate::secret::Cipher;
 use crate::{Layers, Shared, order};
 
@@ -32,7 +32,7 @@ const READ_AHEAD_MAX: usize = 4;
 
 pub(crate) struct Layer {
     pub(crate) cached: CachedLayer,
-    pub(crate) record: Mutex<Record>,
+    pub(crate) record: Mutex<CacheState>,
     /// Unique in this process.
     pub(crate) serial: u64,
     /// How often a reader had to wait for a source.
@@ -68,7 +68,7 @@ struct ReaderState {
 }
 
 impl Layer {
-    pub(crate) fn new(layers: &Layers, cached: CachedLayer, record: Record, cipher: Cipher) -> Arc<Self> {
+    pub(crate) fn new(layers: &Layers, cached: CachedLayer, record: CacheState, cipher: Cipher) -> Arc<Self> {
         Arc::new(Self {
             cached,
             record: Mutex::new(record),

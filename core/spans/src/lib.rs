@@ -18,6 +18,7 @@ mod pauses;
 mod ranges;
 mod received;
 mod repository;
+mod request;
 mod secret;
 mod trim;
 mod ztoc;
@@ -43,10 +44,11 @@ use self::error::disk_error;
 pub use self::image::{ImageProgress, ImageRecord, LazyImage};
 use self::layer::Layer;
 pub use self::open::IfUnindexed;
-pub use self::parts::{IndexesFor, LayerPart, PART_MEDIA_TYPE, PartRequest};
+pub use self::parts::IndexesFor;
 use self::pauses::Pauses;
 pub use self::ranges::SPAN_RANGE_BYTES_MAX;
 pub use self::repository::{PartCheck, ReceivedPart, Repository};
+pub use self::request::{LayerPart, PART_MEDIA_TYPE, PartRequest};
 pub use self::trim::IsReferenced;
 
 /// Decompressed spans in memory. The kernel caches what it has read, so this only spans one burst of reads.

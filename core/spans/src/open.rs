@@ -9,11 +9,11 @@ use dockless_oci::Digest;
 use dockless_runtime::Priority;
 use dockless_runtime::disk::remove_tree;
 
-use crate::cache::{CachedLayer, Record};
+use crate::cache::{CacheState, CachedLayer};
 use crate::error::{SpanError, disk_error, index_error};
 use crate::layer::Layer;
-use crate::parts::{LayerPart, PartRequest};
 use crate::repository::Repository;
+use crate::request::{LayerPart, PartRequest};
 use crate::secret::Cipher;
 use crate::{Layers, directory_name, found, order};
 
@@ -49,7 +49,7 @@ impl Layers {
         let key = cipher.clone();
         let open = self.on_disk(move |disk| {
             // The record is rewritten without a sync, and its loss must not cost the spans.
-            let record = || Record::read(disk, &path).unwrap_or_default();
+            let record = || CacheState::read(disk, &path).unwrap_or_default();
             Ok(CachedLayer::open(disk, &path, &key)?.map(|cached| (cached, record())))
         });
         let Some((cached, record)) = open.await? else { return Ok(None) };
@@ -77,7 +77,7 @@ impl Layers {
             return Ok(Some(layer));
         }
         let path = directory.to_owned();
-        let record = Record { is_verified, ..Record::default() };
+        let record = CacheState { is_verified, ..CacheState::default() };
         self.on_disk(move |disk| CachedLayer::create(disk, &path, &index, &record)).await?;
         self.open_locked(directory, cipher).await
     }

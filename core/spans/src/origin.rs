@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 
 use crate::Layers;
 use crate::error::SpanError;
-use crate::parts::{LayerPart, PartRequest};
 use crate::repository::Repository;
+use crate::request::{LayerPart, PartRequest};
 
 /// The least time between two searches for another repository, each of which reads the list of all.
 const SEARCH_EVERY: Duration = Duration::from_secs(2);

@@ -1,60 +1,21 @@
-//! The parts of layers that nodes exchange: asks sources for them, and answers other nodes.
+//! Asks sources for the parts of layers, and answers other nodes.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use dockless_index::Layout;
-use dockless_oci::{Digest, RepositoryName};
+use dockless_oci::Digest;
 use dockless_runtime::Disk;
-use serde::{Deserialize, Serialize};
 
 use crate::error::SpanError;
 use crate::layer::{Layer, read_range};
 use crate::repository::{PartCheck, ReceivedPart, Repository};
+use crate::request::{LayerPart, PartRequest};
 use crate::secret::Cipher;
 use crate::{Layers, order};
 
-/// The type of a response with an index or an order.
-pub const PART_MEDIA_TYPE: &str = "application/vnd.dockless.layer-part.v1";
-
 /// The longest range, which is the longest span.
 const RANGE_BYTES_MAX: u64 = 16 << 20;
-
-/// A request for a part of a layer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PartRequest {
-    /// A repository that has the layer.
-    pub repository: RepositoryName,
-    /// The layer.
-    pub digest: Digest,
-    pub part: LayerPart,
-}
-
-/// A part of a layer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum LayerPart {
-    /// The order in which containers have read it, which may be empty. An answer shows that the repository has the layer.
-    Order,
-    /// Its index. It must come from a node that has verified the whole layer, and that may write the repository's names.
-    Index {
-        /// Which key it is encrypted with, for an encrypted layer.
-        key_id: Option<String>,
-    },
-    /// Its index, only from a node that has it or is [its indexer](Repository::is_indexer). Not for an encrypted layer.
-    PreparedIndex {
-        /// Whether a reader waits for it.
-        is_urgent: bool,
-    },
-    /// Some of its bytes.
-    Range {
-        /// A span.
-        range: Range<u64>,
-        /// Whether a reader waits for them.
-        is_urgent: bool,
-    },
-}
 
 /// Which indexes another node gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,43 +24,6 @@ pub enum IndexesFor {
     SameTrust,
     /// It may trust fewer nodes, and gets only indexes that this node has built or checked.
     LessTrust,
-}
-
-impl LayerPart {
-    /// Whether it is an index, which the node may have to build first.
-    #[must_use]
-    pub const fn is_index(&self) -> bool {
-        matches!(self, Self::Index { .. } | Self::PreparedIndex { .. })
-    }
-
-    /// What follows the digest in the path of a blob, to ask a registry for this part.
-    #[must_use]
-    pub fn path_suffix(&self) -> String {
-        match self {
-            Self::Order => ".order".to_owned(),
-            Self::Index { key_id: None } | Self::PreparedIndex { .. } => ".index".to_owned(),
-            Self::Index { key_id: Some(id) } => format!(".index-{id}"),
-            Self::Range { .. } => String::new(),
-        }
-    }
-
-    /// Splits the last component of such a path into digest and part.
-    #[must_use]
-    pub fn from_path(text: &str) -> Option<(Digest, Self)> {
-        let (digest, suffix) = text.rsplit_once('.')?;
-        let part = match suffix {
-            "order" => Self::Order,
-            "index" => Self::Index { key_id: None },
-            _ => Self::Index { key_id: Some(suffix.strip_prefix("index-")?.to_owned()) },
-        };
-        Some((Digest::parse(digest).ok()?, part))
-    }
-}
-
-impl PartRequest {
-    pub(crate) fn new(repository: &dyn Repository, digest: &Digest, part: LayerPart) -> Self {
-        Self { repository: repository.name().clone(), digest: digest.clone(), part }
-    }
 }
 
 impl Layers {

@@ -13,8 +13,8 @@ use dockless_runtime::timeout;
 
 use crate::Layers;
 use crate::error::SpanError;
-use crate::parts::{LayerPart, PartRequest};
 use crate::repository::Repository;
+use crate::request::{LayerPart, PartRequest};
 use crate::secret::Cipher;
 
 /// A smaller layer is indexed in about the time of a request.

@@ -9,7 +9,7 @@ use dockless_store::Blob;
 use dockless_trust::encryption::LayerKey;
 
 use crate::error::SpanError;
-use crate::parts::PartRequest;
+use crate::request::{LayerPart, PartRequest};
 
 /// Verifies the bytes that a source sent.
 pub type PartCheck<'a> = &'a (dyn for<'b> Fn(&'b Bytes) -> bool + Sync);
@@ -68,4 +68,10 @@ pub trait Repository: Send + Sync {
 
     /// Runs `work` if the store has the layer's file, and keeps garbage collection from deleting it meanwhile.
     async fn while_stored(&self, layer: &Digest, work: BoxFuture<'_, ()>) -> Result<(), SpanError>;
+}
+
+impl PartRequest {
+    pub(crate) fn new(repository: &dyn Repository, digest: &Digest, part: LayerPart) -> Self {
+        Self { repository: repository.name().clone(), digest: digest.clone(), part }
+    }
 }

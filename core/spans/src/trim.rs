@@ -9,7 +9,7 @@ use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::disk::remove_tree;
 use dockless_runtime::{BoxFuture, CacheEntry, Disk, Evictable};
 
-use crate::cache::Record;
+use crate::cache::CacheState;
 use crate::error::SpanError;
 use crate::{Layers, found};
 
@@ -71,7 +71,7 @@ impl Layers {
 
     /// Closes the layers that nobody reads, and lists all with their last use, the latest first. Nothing is listed before
     /// trimming is allowed.
-    async fn list(&self) -> Result<Vec<(i128, Record, PathBuf)>, SpanError> {
+    async fn list(&self) -> Result<Vec<(i128, CacheState, PathBuf)>, SpanError> {
         if !self.may_trim.load(Ordering::Relaxed) {
             return Ok(Vec::new());
         }
@@ -86,7 +86,7 @@ impl Layers {
             let mut entries = Vec::new();
             for entry in found(disk.list(&root))?.unwrap_or_default() {
                 let directory = root.join(entry.name);
-                let mut record = Record::read(disk, &directory).unwrap_or_default();
+                let mut record = CacheState::read(disk, &directory).unwrap_or_default();
                 // Spans may have been written after the record.
                 record.bytes = record.bytes.max(disk.used_bytes(&directory.join("data")).unwrap_or(0));
                 entries.push((used_ns(disk, &directory), record, directory));
@@ -126,7 +126,7 @@ impl Evictable for Layers {
         Box::pin(async move {
             // A failure of the disk was logged.
             let layers = self.list().await.unwrap_or_default();
-            let entry = |(used_ns, Record { bytes, .. }, directory): (i128, Record, PathBuf)| {
+            let entry = |(used_ns, CacheState { bytes, .. }, directory): (i128, CacheState, PathBuf)| {
                 let this = self.clone();
                 let evict =
                     Box::pin(async move { if this.evict(directory, used_ns).await { bytes } else { 0 } });
@@ -139,10 +139,14 @@ impl Evictable for Layers {
 
 /// When a layer was last used, in nanoseconds since 1970.
 fn used_ns(disk: &dyn Disk, directory: &Path) -> i128 {
-    disk.stat(&Record::path(directory)).map_or(0, |stat| stat.changed_ns)
+    disk.stat(&CacheState::path(directory)).map_or(0, |stat| stat.changed_ns)
 }
 
-fn is_referenced(images: &dyn IsReferenced, record: &Record, directory: &Path) -> Result<bool, SpanError> {
+fn is_referenced(
+    images: &dyn IsReferenced,
+    record: &CacheState,
+    directory: &Path,
+) -> Result<bool, SpanError> {
     let name = directory.file_name().unwrap_or_default().to_string_lossy();
     let digest =
         name.rsplit_once('-').and_then(|(digest, _)| Digest::parse(&digest.replacen('-', ":", 1)).ok());

@@ -76,7 +76,7 @@ use crate::blob::{Blob, READ_BYTES_MAX};
 use crate::blob_store::{BlobStore, Sharing, VerifiedFile};
 use crate::chain::{ChainList, STATE_BYTES, piece_bytes};
 use crate::error::StoreError;
-use crate::progress::Progress;
+use crate::progress::RunningHashes;
 use crate::upload::{NewUpload, UploadId, UploadStatus, UploadWriter};
 
 /// The smallest part of an upload to the bucket. Blobs up to this size need one request.
@@ -547,7 +547,7 @@ impl Inside {
     async fn send(&self, digest: &Digest, blob: &Blob) -> Result<Option<ChainList>, StoreError> {
         let known = self.disk.chain_list(digest).await?;
         let mut progress =
-            (known.is_none() && blob.size > piece_bytes(blob.size)).then(|| Progress::new(None));
+            (known.is_none() && blob.size > piece_bytes(blob.size)).then(|| RunningHashes::new(None));
         self.upload(&self.blob(digest), blob, &mut progress).await?;
         Ok(known.or_else(|| progress.and_then(|progress| progress.chain())))
     }
@@ -557,7 +557,7 @@ impl Inside {
         &self,
         place: &Path,
         blob: &Blob,
-        progress: &mut Option<Progress>,
+        progress: &mut Option<RunningHashes>,
     ) -> Result<(), StoreError> {
         let part_bytes = PART_BYTES_MIN.max(blob.size.div_ceil(PARTS_MAX));
         if blob.size <= part_bytes {
@@ -636,7 +636,7 @@ impl Inside {
 
     /// Reads and hashes a whole blob of the bucket, at most at `rate` bytes per second. It is put aside if two reads
     /// give the same wrong bytes.
-    async fn hash(&self, digest: &Digest, rate: Option<u64>) -> Result<Option<Progress>, StoreError> {
+    async fn hash(&self, digest: &Digest, rate: Option<u64>) -> Result<Option<RunningHashes>, StoreError> {
         let mut wrong = Vec::new();
         for _ in 0..2 {
             let Some(progress) = self.hash_once(digest, rate).await? else { return Ok(None) };
@@ -652,10 +652,14 @@ impl Inside {
         Err(StoreError::Damaged(digest.clone()))
     }
 
-    async fn hash_once(&self, digest: &Digest, rate: Option<u64>) -> Result<Option<Progress>, StoreError> {
+    async fn hash_once(
+        &self,
+        digest: &Digest,
+        rate: Option<u64>,
+    ) -> Result<Option<RunningHashes>, StoreError> {
         let place = self.blob(digest);
         let Some(size) = self.size(digest).await? else { return Ok(None) };
-        let mut progress = Progress::new(None);
+        let mut progress = RunningHashes::new(None);
         // In ranges: a single throttled response would outlast time limits and could not be retried.
         for at in (0..size).step_by(SPAN_BYTES as usize) {
             let bytes = self.range(&place, at..size.min(at + SPAN_BYTES)).await?;
@@ -725,7 +729,7 @@ async fn part(
     blob: &Blob,
     from: u64,
     length: u64,
-    mut progress: Option<&mut Progress>,
+    mut progress: Option<&mut RunningHashes>,
 ) -> Result<Bytes, StoreError> {
     let end = blob.size.min(from + length);
     let mut bytes = BytesMut::with_capacity(usize::try_from(end - from).unwrap_or_default());

@@ -42,7 +42,7 @@ use crate::blob::{Blob, BlobRead, READ_BYTES_MAX};
 use crate::blob_store::{BlobStore, VerifiedFile};
 use crate::chain::ChainList;
 use crate::error::StoreError;
-use crate::progress::Progress;
+use crate::progress::RunningHashes;
 use crate::settings::Settings;
 use crate::upload::{NewUpload, UploadId, UploadStatus, UploadWriter};
 
@@ -100,7 +100,7 @@ impl FilesystemStore {
         let id = UploadId::random(&*self.context.runtime.entropy);
         let resumable = upload.resumable;
         let status = upload.status(id.clone(), self.context.runtime.clock.unix_ms())?;
-        let mut work = Work::new(Progress::new(status.hint), Marks::new(), Vec::new());
+        let mut work = Work::new(RunningHashes::new(status.hint), Marks::new(), Vec::new());
         work.resumable = resumable;
         let session = Arc::new(Session::live(status, work));
         // Inserted before its files exist, so that concurrent calls cannot exceed the limit.

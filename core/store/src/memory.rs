@@ -16,7 +16,7 @@ use crate::blob::{Blob, READ_BYTES_MAX};
 use crate::blob_store::{BlobStore, VerifiedFile};
 use crate::chain::ChainList;
 use crate::error::StoreError;
-use crate::progress::Progress;
+use crate::progress::RunningHashes;
 use crate::settings::Settings;
 use crate::upload::{NewUpload, UploadId, UploadStatus, UploadWriter};
 
@@ -37,7 +37,7 @@ struct Session {
     status: UploadStatus,
     /// Counts appends and seals. Writers with an earlier number are fenced.
     generation: u64,
-    progress: Progress,
+    progress: RunningHashes,
     bytes: BytesMut,
     sealed: Option<Digest>,
 }
@@ -65,7 +65,7 @@ impl BlobStore for MemoryStore {
 
     async fn chain_list(&self, digest: &Digest) -> Result<Option<ChainList>, StoreError> {
         let bytes = lock(&self.held).blobs.get(digest).cloned();
-        let mut progress = Progress::new(None);
+        let mut progress = RunningHashes::new(None);
         bytes.iter().for_each(|bytes| progress.update(bytes, |_| ()));
         if digest.algorithm() == Algorithm::Sha256 { Ok(progress.chain()) } else { Ok(None) }
     }
@@ -78,7 +78,7 @@ impl BlobStore for MemoryStore {
         if held.uploads.len() >= self.settings.uploads_max {
             return Err(StoreError::TooManyUploads);
         }
-        let progress = Progress::new(status.hint);
+        let progress = RunningHashes::new(status.hint);
         let session = Session { status, generation: 0, progress, bytes: BytesMut::new(), sealed: None };
         held.uploads.insert(id.clone(), session);
         Ok(id)

@@ -7,7 +7,7 @@ use crate::chain::{ChainList, PIECE_BYTES_MIN};
 
 /// All hashes that are computed in one pass over an upload.
 #[derive(Clone)]
-pub(crate) struct Progress {
+pub(crate) struct RunningHashes {
     sha256: Sha256State,
     /// `None` if only the hash of an earlier part of the upload was stored.
     chain: Option<ChainRecorder>,
@@ -15,7 +15,7 @@ pub(crate) struct Progress {
     hinted: Option<Hasher>,
 }
 
-impl Progress {
+impl RunningHashes {
     /// Before the first byte.
     pub(crate) fn new(hint: Option<Algorithm>) -> Self {
         let hinted = hint.filter(|algorithm| *algorithm != Algorithm::Sha256).map(Hasher::new);

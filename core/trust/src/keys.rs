@@ -1,6 +1,7 @@
 //! Public keys, certificates and private keys, from files as `openssl` and `cosign generate-key-pair` write them.
 
 mod password;
+mod pem;
 #[cfg(test)]
 mod tests;
 
@@ -11,8 +12,9 @@ use aws_lc_rs::encoding::AsDer;
 use aws_lc_rs::signature::{self as lc, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+use self::pem::{PemBlock, pem_blocks};
 use crate::der::{BIT_STRING, INTEGER, OID, Reader, SEQUENCE};
-use crate::text::{self, PemBlock};
+use crate::text;
 
 /// The largest key file. A bundle of all public certificate authorities has about 220 KiB.
 pub const MAX_FILE_BYTES: usize = 1024 * 1024;
@@ -304,7 +306,7 @@ impl Contents {
         }
         let blocks = match der_label(file) {
             Some(label) => vec![PemBlock { label: label.to_owned(), cipher: None, bytes: file.to_vec() }],
-            None => text::pem_blocks(&text)?,
+            None => pem_blocks(&text)?,
         };
         let mut contents = Self::default();
         for block in blocks {

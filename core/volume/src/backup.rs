@@ -14,7 +14,7 @@ use dockless_runtime::disk::{
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::{Disk, DiskFile, Runtime, async_trait};
 
-use crate::catalog::{Catalog, Entry};
+use crate::catalog::{Catalog, CatalogEntry};
 use crate::chunk::{ChunkId, Root};
 use crate::engine::Engine;
 use crate::error::Error;
@@ -42,7 +42,7 @@ const PREVIOUS_FILE: &str = "catalog.previous";
 impl VolumeStorage for Engine {
     fn sizes(&self) -> Vec<VolumeSize> {
         let exports: Vec<_> = self.exports.lock().iter().filter_map(Weak::upgrade).collect();
-        let size = |(name, entry): (&VolumeName, &Entry)| VolumeSize {
+        let size = |(name, entry): (&VolumeName, &CatalogEntry)| VolumeSize {
             repository: name.repository(),
             size: entry.volume.size,
             used: exports
@@ -131,7 +131,7 @@ impl Engine {
         name: &VolumeName,
         frozen: &Arc<Store>,
         left_out: &mut Vec<(String, String)>,
-    ) -> Result<Entry, Error> {
+    ) -> Result<CatalogEntry, Error> {
         let storage = &self.storage;
         let (entry, root, _pins) = match self.freeze(name).await {
             Ok((entry, root, pins)) => (entry, root, Vec::from(pins)),
@@ -149,9 +149,9 @@ impl Engine {
         {
             let why = "this member has not copied them, so the backup has an earlier state";
             left_out.push((format!("the latest chunks of the volume {name}"), why.to_owned()));
-            return Ok(Entry::new(entry.volume, earlier));
+            return Ok(CatalogEntry::new(entry.volume, earlier));
         }
-        Ok(Entry::new(entry.volume, root))
+        Ok(CatalogEntry::new(entry.volume, root))
     }
 
     /// Links the files of a pinned root. Returns whether all were there.

@@ -69,7 +69,7 @@ pub(crate) struct Lease {
 
 /// A volume in the catalog.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Entry {
+pub(crate) struct CatalogEntry {
     /// Without `used` and `holder`.
     pub(crate) volume: Volume,
     /// The token of the current or last lease.
@@ -79,7 +79,7 @@ pub(crate) struct Entry {
     pub(crate) tail: Tail,
 }
 
-impl Entry {
+impl CatalogEntry {
     pub(crate) fn new(volume: Volume, root: Root) -> Self {
         Self { volume, token: 0, lease: None, base: Base { root, ..Base::default() }, tail: Tail::default() }
     }
@@ -215,7 +215,7 @@ pub type Outcome = Result<(), Refusal>;
 /// All volumes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Catalog {
-    pub(crate) volumes: BTreeMap<VolumeName, Entry>,
+    pub(crate) volumes: BTreeMap<VolumeName, CatalogEntry>,
     /// The last number that was given to a lease or a challenge.
     pub(crate) counter: u64,
     /// Roots with the time of their staging.
@@ -249,19 +249,21 @@ impl Catalog {
 
     pub(crate) fn decode(bytes: &Bytes) -> Option<Self> {
         let (mut catalog, mut raw) = envelope::decode::<Self>(bytes)?;
-        for Entry { tail, .. } in catalog.volumes.values_mut().filter(|entry| entry.tail.open_bytes > 0) {
+        for CatalogEntry { tail, .. } in
+            catalog.volumes.values_mut().filter(|entry| entry.tail.open_bytes > 0)
+        {
             tail.open.push((tail.open_bytes <= raw.len()).then(|| raw.split_to(tail.open_bytes))?);
         }
         Some(catalog)
     }
 
     /// The volume whose lease has this token.
-    pub(crate) fn leased(&self, fence: &Fence) -> Option<&Entry> {
-        let is_current = |entry: &&Entry| entry.volume.id == fence.id && entry.token == fence.token;
+    pub(crate) fn leased(&self, fence: &Fence) -> Option<&CatalogEntry> {
+        let is_current = |entry: &&CatalogEntry| entry.volume.id == fence.id && entry.token == fence.token;
         self.volumes.get(&fence.name).filter(is_current).filter(|entry| entry.lease.is_some())
     }
 
-    fn fenced(&mut self, fence: &Fence) -> Result<&mut Entry, Refusal> {
+    fn fenced(&mut self, fence: &Fence) -> Result<&mut CatalogEntry, Refusal> {
         self.leased(fence).ok_or(Refusal::Fenced)?;
         self.entry(&fence.name)
     }
@@ -270,7 +272,7 @@ impl Catalog {
         self.fenced(fence)?.lease.as_mut().ok_or(Refusal::Fenced)
     }
 
-    fn entry(&mut self, name: &VolumeName) -> Result<&mut Entry, Refusal> {
+    fn entry(&mut self, name: &VolumeName) -> Result<&mut CatalogEntry, Refusal> {
         self.volumes.get_mut(name).ok_or(Refusal::Unknown)
     }
 
@@ -313,7 +315,7 @@ impl Catalog {
                 require(self.volumes.len() < VOLUMES_MAX, Refusal::TooMany)?;
                 require(has_short_labels(&volume), Refusal::TooLong)?;
                 self.take_staged(&volume.name, &root)?;
-                self.volumes.insert(volume.name.clone(), Entry::new(volume, root));
+                self.volumes.insert(volume.name.clone(), CatalogEntry::new(volume, root));
             }
             Command::Resize { name, size } => {
                 let volume = &mut self.entry(&name)?.volume;
@@ -342,7 +344,7 @@ impl Catalog {
                 let token = self.next_number();
                 let entry = self.entry(&claim.fence.name)?;
                 let volume = Volume { size: size.max(entry.volume.size), ..entry.volume.clone() };
-                *entry = Entry { token, ..Entry::new(volume, root) };
+                *entry = CatalogEntry { token, ..CatalogEntry::new(volume, root) };
             }
             Command::Acquire { claim, member } => self.acquire(claim, member)?,
             Command::Challenge(fence) => {
@@ -422,7 +424,7 @@ impl Catalog {
 
     /// Replaces the open records of a volume by the file that has them.
     pub(crate) fn seal(&mut self, name: &VolumeName, file: ChunkId) {
-        if let Ok(Entry { tail, .. }) = self.entry(name) {
+        if let Ok(CatalogEntry { tail, .. }) = self.entry(name) {
             tail.sealed.push((file, tail.end));
             (tail.open, tail.open_bytes) = (Vec::new(), 0);
         }

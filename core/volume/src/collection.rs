@@ -7,7 +7,7 @@ use dockless_runtime::Priority;
 use dockless_runtime::disk::{create_dir_durable, remove_tree, write_file_durable};
 use tokio::sync::OwnedMutexGuard;
 
-use crate::catalog::{Catalog, Entry};
+use crate::catalog::{Catalog, CatalogEntry};
 use crate::chunk::{ChunkId, FILE_BYTES_MAX, Root};
 use crate::error::Error;
 use crate::lease_file::{LeaseFile, directories_in, lock_directory};
@@ -135,10 +135,9 @@ impl Storage {
         let files = self.store.list(false)?;
         let (is_complete, new_roots, volumes, staged, pinned) = {
             let state = self.state.borrow();
-            let volumes =
-                state.catalog().volumes.values().map(|entry| {
-                    (Entry::new(entry.volume.clone(), entry.base.root.clone()), entry.tail.files())
-                });
+            let volumes = state.catalog().volumes.values().map(|entry| {
+                (CatalogEntry::new(entry.volume.clone(), entry.base.root.clone()), entry.tail.files())
+            });
             let staged: Vec<Root> = state.catalog().staged.values().map(|(root, _)| root.clone()).collect();
             (
                 self.is_current_in(&state),
@@ -183,7 +182,7 @@ impl Storage {
 
     /// Records the current roots that are whole here. For the others, it keeps the files of the last whole one, unless
     /// the disk needs their space. Blocks.
-    fn keep_whole_roots(&self, roots: Vec<(Entry, bool)>, marks: &mut Marks<'_>) -> Result<(), Error> {
+    fn keep_whole_roots(&self, roots: Vec<(CatalogEntry, bool)>, marks: &mut Marks<'_>) -> Result<(), Error> {
         let before = self.whole_roots();
         let mut whole = Catalog::default();
         let has_room = self.runtime.budget.available(Priority::Volume) > 0;
@@ -224,12 +223,12 @@ impl Storage {
     }
 
     /// The pinned root that a member has kept of a volume, if it is an earlier one than that of `current`.
-    pub(crate) async fn earlier_whole_root(self: &Arc<Self>, current: &Entry) -> Option<(Root, Pin)> {
+    pub(crate) async fn earlier_whole_root(self: &Arc<Self>, current: &CatalogEntry) -> Option<(Root, Pin)> {
         self.replicas()?;
         let this = self.clone();
         let _alone = self.collecting.lock().await;
         let mut whole = self.runtime.blocking("volumes-read", move || this.whole_roots()).await.ok()?;
-        let Entry { volume, base, .. } = whole.volumes.remove(&current.volume.name)?;
+        let CatalogEntry { volume, base, .. } = whole.volumes.remove(&current.volume.name)?;
         let is_earlier =
             volume.id == current.volume.id && base.root != current.base.root && !base.root.pages.is_empty();
         is_earlier.then(|| (base.root.clone(), self.store.pin(base.root, Vec::new())))

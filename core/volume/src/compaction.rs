@@ -15,7 +15,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 pub(crate) use self::draft::Policy;
 use self::draft::{Allowance, Draft};
 use crate::api::BLOCK_BYTES;
-use crate::catalog::{Entry, Tail};
+use crate::catalog::{CatalogEntry, Tail};
 use crate::chunk::{CHUNK_BLOCKS, ChunkId, Root, encode_chunk};
 use crate::error::Error;
 use crate::extents::Extents;
@@ -236,7 +236,7 @@ impl Storage {
     }
 
     /// The root of a volume with its tail, for a node that does not hold its lease. The caller has pinned both.
-    pub(crate) async fn compact_tail(self: &Arc<Self>, entry: &Entry) -> Result<Compacted, Error> {
+    pub(crate) async fn compact_tail(self: &Arc<Self>, entry: &CatalogEntry) -> Result<Compacted, Error> {
         let base = entry.base.sequence;
         let step = Step { policy: self.common_policy(), allowance: 0, unmerged: BTreeSet::new() };
         if entry.tail.end == base {

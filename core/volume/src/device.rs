@@ -43,7 +43,7 @@ const LOCK_RETRY: Duration = Duration::from_millis(5);
 
 /// The progress of compaction.
 #[derive(Clone, Default)]
-struct Progress {
+struct CompactionProgress {
     /// The last record that somebody wants compacted.
     wanted: u64,
     compacted: u64,
@@ -70,7 +70,7 @@ pub(crate) struct OpenVolume {
     /// `None` after the end, so that a handle that is kept does not keep the directory locked.
     parts: Mutex<Option<(Arc<Log>, Arc<PinnedBase>)>>,
     life: watch::Sender<Life>,
-    progress: watch::Sender<Progress>,
+    progress: watch::Sender<CompactionProgress>,
     /// The last record that a quorum has. Held while more are sent, so that waiting syncs share the next command.
     replicated: tokio::sync::Mutex<u64>,
     space: LogSpace,
@@ -135,7 +135,10 @@ impl OpenVolume {
             fence: lease.fence.clone(),
             parts: Mutex::new(Some((log, Arc::new(PinnedBase { lease, _pin: base_pin })))),
             life: watch::Sender::default(),
-            progress: watch::Sender::new(Progress { compacted: base, ..Progress::default() }),
+            progress: watch::Sender::new(CompactionProgress {
+                compacted: base,
+                ..CompactionProgress::default()
+            }),
             replicated: tokio::sync::Mutex::new(end),
             space,
         });

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::api::{CALL_BYTES_MAX, Device, HolderService, Volumes};
-use crate::catalog::{Claim, Command, Entry, Lease, Tail};
+use crate::catalog::{CatalogEntry, Claim, Command, Lease, Tail};
 use crate::chunk::Root;
 use crate::device::{Handle, OpenVolume, Opening};
 use crate::error::Error;
@@ -148,14 +148,19 @@ impl Engine {
 
     fn describe(&self, name: &VolumeName) -> Result<Volume, Error> {
         let state = self.storage.state.borrow();
-        state.catalog().volumes.get(name).map(Entry::describe).ok_or_else(|| Error::Unknown(name.clone()))
+        state
+            .catalog()
+            .volumes
+            .get(name)
+            .map(CatalogEntry::describe)
+            .ok_or_else(|| Error::Unknown(name.clone()))
     }
 
     pub(crate) fn is_own(&self, lease: &Lease) -> bool {
         lease.node.id == self.storage.node().id
     }
 
-    fn claim_of(&self, entry: &Entry, challenge: Option<u64>) -> Claim {
+    fn claim_of(&self, entry: &CatalogEntry, challenge: Option<u64>) -> Claim {
         Claim { fence: entry.fence(), node: self.storage.node(), challenge }
     }
 
@@ -217,7 +222,7 @@ impl Engine {
     }
 
     /// The blocks of a volume with all that was synced, and the pins that keep them.
-    pub(crate) async fn freeze(&self, name: &VolumeName) -> Result<(Entry, Root, [Pin; 2]), Error> {
+    pub(crate) async fn freeze(&self, name: &VolumeName) -> Result<(CatalogEntry, Root, [Pin; 2]), Error> {
         let storage = &self.storage;
         let locked = self.lock_volume(name).await;
         match storage.entry(name)?.lease {
@@ -322,7 +327,7 @@ impl Volumes for Engine {
             // Without a quorum, what is known here is the best answer.
             let _ = self.storage.catch_up().await;
         }
-        Ok(self.storage.state.borrow().catalog().volumes.values().map(Entry::describe).collect())
+        Ok(self.storage.state.borrow().catalog().volumes.values().map(CatalogEntry::describe).collect())
     }
 
     async fn inspect(&self, name: &VolumeName) -> Result<Volume, Error> {

@@ -9,7 +9,7 @@ use dockless_runtime::disk::{read_file, write_file_durable};
 use dockless_runtime::{Disk, DiskFile, OpenMode};
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::{Base, Entry, Fence};
+use crate::catalog::{Base, CatalogEntry, Fence};
 use crate::envelope;
 
 const FILE: &str = "lease";
@@ -28,7 +28,7 @@ pub(crate) struct LeaseFile {
 }
 
 impl LeaseFile {
-    pub(crate) fn of(entry: &Entry) -> Option<Self> {
+    pub(crate) fn of(entry: &CatalogEntry) -> Option<Self> {
         let since = entry.lease.as_ref()?.since;
         Some(Self { fence: entry.fence(), since, size: entry.volume.size, base: entry.base.clone() })
     }
@@ -39,7 +39,7 @@ impl LeaseFile {
     }
 
     /// Takes what is newer in the catalog.
-    pub(crate) fn update(&mut self, entry: &Entry) {
+    pub(crate) fn update(&mut self, entry: &CatalogEntry) {
         self.size = self.size.max(entry.volume.size);
         if entry.base.version() > self.base.version() {
             self.base = entry.base.clone();

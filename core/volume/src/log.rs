@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use crate::chunk::{BLOCK, CHUNK_BLOCKS};
 use crate::error::Error;
 use crate::extents::{Extent, Extents};
-use crate::record::{self, Record};
+use crate::record::{self, RecordHeader};
 
 /// The header has a page of its own, so that updating it cannot tear a record.
 const RECORDS_OFFSET: u64 = 4096;
@@ -88,7 +88,7 @@ impl Index {
         self.segments.last().expect("an open log has a segment")
     }
 
-    fn add(&mut self, record: &Record) {
+    fn add(&mut self, record: &RecordHeader) {
         let segment = self.segments.last_mut().expect("an open log has a segment");
         let offset = segment.offset(record.sequence);
         segment.ends.push(offset + record.bytes() as u64);
@@ -138,7 +138,7 @@ pub(crate) fn segment_path(directory: &Path, first: u64) -> PathBuf {
 pub(crate) fn scan(
     file: &dyn DiskFile,
     first: u64,
-    mut visit: impl FnMut(&Record, &[u8], u64, bool) -> io::Result<()>,
+    mut visit: impl FnMut(&RecordHeader, &[u8], u64, bool) -> io::Result<()>,
 ) -> io::Result<Option<u64>> {
     let size = file.stat()?.size;
     let mut mark = [0; 12];
@@ -153,8 +153,9 @@ pub(crate) fn scan(
     while offset + record::HEADER_BYTES as u64 <= size {
         let mut header = [0; record::HEADER_BYTES];
         read_exact_at(file, &mut header, offset)?;
-        let fits = |record: &Record| record.sequence == sequence && offset + record.bytes() as u64 <= size;
-        let Some(record) = Record::decode(&header).filter(fits) else { break };
+        let fits =
+            |record: &RecordHeader| record.sequence == sequence && offset + record.bytes() as u64 <= size;
+        let Some(record) = RecordHeader::decode(&header).filter(fits) else { break };
         bytes.resize(record.bytes(), 0);
         read_exact_at(file, &mut bytes, offset)?;
         if !record::is_intact(&bytes) {
@@ -290,7 +291,7 @@ impl Log {
         if *is_torn {
             file.set_len(offset)?;
         }
-        let record = Record {
+        let record = RecordHeader {
             sequence,
             block: blocks.start,
             blocks: blocks.end - blocks.start,

@@ -17,14 +17,14 @@ const ZERO: u32 = 2;
 
 /// The header of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Record {
+pub(crate) struct RecordHeader {
     pub(crate) sequence: u64,
     pub(crate) block: u32,
     pub(crate) blocks: u32,
     pub(crate) is_zero: bool,
 }
 
-impl Record {
+impl RecordHeader {
     /// The length of the whole record.
     pub(crate) const fn bytes(&self) -> usize {
         HEADER_BYTES + if self.is_zero { 0 } else { self.blocks as usize * BLOCK }
@@ -60,10 +60,10 @@ pub(crate) fn is_intact(record: &[u8]) -> bool {
 }
 
 /// Splits consecutive records; `None` if one is incomplete.
-pub(crate) fn split(mut bytes: Bytes) -> Option<Vec<(Record, Bytes)>> {
+pub(crate) fn split(mut bytes: Bytes) -> Option<Vec<(RecordHeader, Bytes)>> {
     let mut records = Vec::new();
     while !bytes.is_empty() {
-        let record = Record::decode(&bytes).filter(|record| record.bytes() <= bytes.len())?;
+        let record = RecordHeader::decode(&bytes).filter(|record| record.bytes() <= bytes.len())?;
         records.push((record, bytes.split_to(record.bytes())));
     }
     Some(records)
@@ -75,10 +75,10 @@ mod tests {
 
     #[test]
     fn the_stored_form_does_not_change() {
-        let record = Record { sequence: 1 << 32 | 5, block: 6, blocks: 7, is_zero: true };
+        let record = RecordHeader { sequence: 1 << 32 | 5, block: 6, blocks: 7, is_zero: true };
         let bytes = record.encode(&[]);
         assert_eq!(bytes[4..], [2, 0, 0, 0, 5, 0, 0, 0, 1, 0, 0, 0, 6, 0, 0, 0, 7, 0, 0, 0]);
         assert!(is_intact(&bytes) && !is_intact(&bytes[..23]));
-        assert_eq!(Record::decode(&bytes), Some(record));
+        assert_eq!(RecordHeader::decode(&bytes), Some(record));
     }
 }

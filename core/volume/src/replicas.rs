@@ -10,7 +10,7 @@ use dockless_runtime::async_trait;
 use dockless_runtime::disk::remove_durable;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use crate::catalog::{Catalog, Command, Entry, Outcome};
+use crate::catalog::{Catalog, CatalogEntry, Command, Outcome};
 use crate::chunk::ChunkId;
 use crate::compaction::Policy;
 use crate::engine::Engine;
@@ -152,7 +152,7 @@ impl Engine {
     pub fn has_interrupted_lease(&self) -> bool {
         let id = self.storage.node().id;
         let held: Vec<_> =
-            self.storage.state.borrow().catalog().volumes.values().map(Entry::describe).collect();
+            self.storage.state.borrow().catalog().volumes.values().map(CatalogEntry::describe).collect();
         held.iter().any(|volume| {
             volume.holder.as_ref().is_some_and(|holder| holder.node.id == id)
                 && self.storage.device(&volume.name).is_none()

@@ -22,7 +22,7 @@ use dockless_runtime::{Disk, Priority, Runtime};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::catalog::{Catalog, Command, Entry, Fence, Outcome, Refusal, VOLUMES_MAX};
+use crate::catalog::{Catalog, CatalogEntry, Command, Fence, Outcome, Refusal, VOLUMES_MAX};
 use crate::chunk::{ChunkId, FILE_BYTES_MAX, Root};
 use crate::collection::Lacking;
 use crate::device::OpenVolume;
@@ -211,12 +211,12 @@ impl Storage {
         self.state.borrow().replicas.clone()
     }
 
-    pub(crate) fn entry(&self, name: &VolumeName) -> Result<Entry, Error> {
+    pub(crate) fn entry(&self, name: &VolumeName) -> Result<CatalogEntry, Error> {
         self.state.borrow().catalog().volumes.get(name).cloned().ok_or_else(|| Error::Unknown(name.clone()))
     }
 
     /// A volume, and a pin for its base and tail.
-    pub(crate) fn pinned_entry(&self, name: &VolumeName) -> Result<(Entry, Pin), Error> {
+    pub(crate) fn pinned_entry(&self, name: &VolumeName) -> Result<(CatalogEntry, Pin), Error> {
         // While the catalog is borrowed, no garbage collection can see a later one without the pin.
         let state = self.state.borrow();
         let entry = state.catalog().volumes.get(name).ok_or_else(|| Error::Unknown(name.clone()))?;

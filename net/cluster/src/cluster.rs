@@ -19,7 +19,7 @@ use dockless_transport::{GuestStream, SECRET_BYTES, Secret, SecureChannel, Start
 use dockless_volume::Engine;
 use parking_lot::RwLock;
 
-use crate::entry::{Members, Node, Position, Progress, to_json};
+use crate::entry::{AppliedLog, Members, Node, Position, to_json};
 use crate::identity::Identity;
 use crate::keyring::{GuestQueue, Keyring, OnLoginKey};
 use crate::ledger::RaftLedger;
@@ -639,7 +639,7 @@ impl Cluster {
                     let members = Members::only(kept.id, node);
                     let applied = Some(position);
                     let members_since = Some(position);
-                    let progress = Progress { applied, members_since, members };
+                    let progress = AppliedLog { applied, members_since, members };
                     replica_here.apply(&[], index, &to_json(&progress))?;
                     replica_here.checkpoint()?;
                 }

@@ -18,7 +18,7 @@ openraft::declare_raft_types!(
         AsyncRuntime = crate::raft_runtime::RaftRuntime,
 );
 
-pub(crate) type Entry = EntryOf<Types>;
+pub(crate) type RaftEntry = EntryOf<Types>;
 pub(crate) type LogId = LogIdOf<Types>;
 pub(crate) type LeaderId = LeaderIdOf<Types>;
 pub(crate) type Vote = VoteOf<Types>;
@@ -148,14 +148,14 @@ impl TryFrom<Members> for Membership<u64, Node> {
 
 /// How far a node has applied the log, and the members at that point. Stored in the tables.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Progress {
+pub(crate) struct AppliedLog {
     pub(crate) applied: Option<Position>,
     /// The entry that made these nodes the members.
     pub(crate) members_since: Option<Position>,
     pub(crate) members: Members,
 }
 
-impl Progress {
+impl AppliedLog {
     pub(crate) fn new(applied: Option<LogId>, membership: &StoredMembership) -> Self {
         Self {
             applied: applied.map(Into::into),
@@ -190,7 +190,7 @@ const MEMBERS: u8 = 2;
 
 /// An entry as it is stored and sent: `version | term u64 | leader u64 | index u64 | kind`, then for a command
 /// `ticket u64 | record`, and for members JSON. Integers are little-endian.
-pub(crate) fn encode_entry(entry: &Entry) -> Vec<u8> {
+pub(crate) fn encode_entry(entry: &RaftEntry) -> Vec<u8> {
     let LogId { leader_id, index } = entry.log_id;
     let mut bytes = vec![ENTRY_VERSION];
     for number in [leader_id.term, leader_id.node_id, index] {
@@ -215,7 +215,7 @@ pub(crate) fn encode_entry(entry: &Entry) -> Vec<u8> {
 ///
 /// # Errors
 /// If the bytes are no entry of a known version.
-pub(crate) fn decode_entry(bytes: &Bytes) -> Result<Entry, FormatError> {
+pub(crate) fn decode_entry(bytes: &Bytes) -> Result<RaftEntry, FormatError> {
     let bad = FormatError("entry of the log");
     let (version, mut rest) = bytes.split_first().ok_or(bad)?;
     if *version != ENTRY_VERSION {
@@ -238,7 +238,7 @@ pub(crate) fn decode_entry(bytes: &Bytes) -> Result<Entry, FormatError> {
         MEMBERS => EntryPayload::Membership(from_json::<Members>(body, "list of members")?.try_into()?),
         _ => return Err(bad),
     };
-    Ok(Entry { log_id: position.into(), payload })
+    Ok(RaftEntry { log_id: position.into(), payload })
 }
 
 pub(crate) fn to_json(value: &impl Serialize) -> Vec<u8> {
@@ -256,8 +256,8 @@ pub(crate) fn from_json<'a, T: Deserialize<'a>>(
 mod tests {
     use super::*;
 
-    fn entry(payload: EntryPayload<Proposal, u64, Node>) -> Entry {
-        Entry { log_id: Position { term: 3, leader: u64::MAX, index: 7 }.into(), payload }
+    fn entry(payload: EntryPayload<Proposal, u64, Node>) -> RaftEntry {
+        RaftEntry { log_id: Position { term: 3, leader: u64::MAX, index: 7 }.into(), payload }
     }
 
     fn members() -> Members {
@@ -287,7 +287,7 @@ mod tests {
             &[7, 0, 0, 0, 0, 0, 0, 0, 1, 5, 0, 0, 0, 0, 0, 0, 0, b'r'],
         ];
         assert_eq!(bytes, expected.concat());
-        let progress = Progress {
+        let progress = AppliedLog {
             applied: Some(Position { term: 3, leader: 2, index: 7 }),
             members_since: None,
             members: members(),

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::Token;
-use crate::entry::{Progress, decode_entry, encode_entry, from_json, to_json};
+use crate::entry::{AppliedLog, decode_entry, encode_entry, from_json, to_json};
 use crate::identity::Identity;
 use crate::message::{Answer, Request, receive};
 use crate::roster::Roster;
@@ -42,7 +42,7 @@ pub fn log(bytes: &[u8]) {
 
 /// The progress in the tables, the roster and the identity.
 pub fn state(bytes: &[u8]) {
-    let _ = from_json::<Progress>(bytes, "progress").and_then(|progress| progress.membership());
+    let _ = from_json::<AppliedLog>(bytes, "progress").and_then(|progress| progress.membership());
     let _ = from_json::<Roster>(bytes, "roster");
     let _ = Identity::parse(bytes);
 }

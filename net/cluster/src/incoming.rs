@@ -13,7 +13,7 @@ use openraft::alias::SnapshotMetaOf;
 use openraft::{Snapshot, SnapshotMeta};
 use tokio::io::AsyncReadExt as _;
 
-use crate::entry::{LogId, Progress, Types, Vote, from_json, to_json};
+use crate::entry::{AppliedLog, LogId, Types, Vote, from_json, to_json};
 use crate::machine::State;
 use crate::message::{self, Answer, REPORT_EVERY, Transfer};
 use crate::server::Responder;
@@ -72,7 +72,7 @@ impl Responder {
         &self,
         stream: &mut PeerStream,
         vote: Vote,
-        progress: &Progress,
+        progress: &AppliedLog,
         bytes: u64,
         reports: bool,
         transfer: Option<Transfer>,

@@ -25,8 +25,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::entry::{
-    Ballot, Entry, FormatError, LeaderId, LogId, Members, Position, Types, Vote, decode_entry, encode_entry,
-    from_json, to_json,
+    Ballot, FormatError, LeaderId, LogId, Members, Position, RaftEntry, Types, Vote, decode_entry,
+    encode_entry, from_json, to_json,
 };
 
 /// Writes that may wait. Beyond, the raft waits, too.
@@ -80,7 +80,7 @@ pub(crate) struct RaftLog {
 
 #[derive(Default)]
 pub(crate) struct State {
-    entries: BTreeMap<u64, Entry>,
+    entries: BTreeMap<u64, RaftEntry>,
     bytes: usize,
     vote: Option<Vote>,
     purged: Option<LogId>,
@@ -121,7 +121,7 @@ impl State {
         Ok(())
     }
 
-    fn insert(&mut self, entry: Entry) {
+    fn insert(&mut self, entry: RaftEntry) {
         self.bytes += size(&entry);
         if let Some(before) = self.entries.insert(entry.log_id.index, entry) {
             self.bytes -= size(&before);
@@ -155,14 +155,14 @@ impl State {
     }
 }
 
-fn size(entry: &Entry) -> usize {
+fn size(entry: &RaftEntry) -> usize {
     match &entry.payload {
         EntryPayload::Normal(proposal) => proposal.record.len(),
         _ => 0,
     }
 }
 
-fn entry_record(entry: &Entry) -> Vec<u8> {
+fn entry_record(entry: &RaftEntry) -> Vec<u8> {
     let mut record = vec![ENTRY];
     record.extend(encode_entry(entry));
     record
@@ -234,7 +234,7 @@ impl RaftLog {
         let leader_id = LeaderId { term: voted.max(last.leader_id.term) + 1, node_id: id };
         let vote = Mark::Vote(Vote { leader_id, committed: false }.into());
         let log_id = LogId { leader_id, index: last.index + 1 };
-        let entry = Entry { log_id, payload: EntryPayload::Membership(members.try_into()?) };
+        let entry = RaftEntry { log_id, payload: EntryPayload::Membership(members.try_into()?) };
         self.durable(vec![mark_record(&vote), entry_record(&entry)], false).await
     }
 
@@ -369,7 +369,7 @@ impl RaftLogReader<Types> for RaftLog {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, io::Error> {
+    ) -> Result<Vec<RaftEntry>, io::Error> {
         Ok(self.state.lock().entries.range(range).map(|(_, entry)| entry.clone()).collect())
     }
 
@@ -377,7 +377,7 @@ impl RaftLogReader<Types> for RaftLog {
         Ok(self.state.lock().vote)
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftEntry>, io::Error> {
         let mut entries = Vec::new();
         let mut bytes = 0;
         for entry in self.state.lock().entries.range(start..end).map(|(_, entry)| entry) {
@@ -420,7 +420,7 @@ impl RaftLogStorage<Types> for RaftLog {
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> Result<(), io::Error>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let mut records = Vec::new();

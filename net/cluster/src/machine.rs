@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
 use crate::disk_faults::until_room;
-use crate::entry::{Entry, LogId, Progress, StoredMembership, Types, from_json, to_json};
+use crate::entry::{AppliedLog, LogId, RaftEntry, StoredMembership, Types, from_json, to_json};
 use crate::log_hold::LogHold;
 
 /// Most entries that one transaction applies.
@@ -124,7 +124,7 @@ impl Machine {
         tickets: Arc<Tickets>,
     ) -> io::Result<Self> {
         let progress = replica.progress().map_err(failed)?;
-        let progress: Progress =
+        let progress: AppliedLog =
             progress.map(|row| from_json(&row, "progress in the tables")).transpose()?.unwrap_or_default();
         let applied = progress.applied.map(LogId::from);
         let members = progress.membership()?;
@@ -164,7 +164,7 @@ impl Machine {
         let mut members = self.members.clone();
         let mut commands = Vec::new();
         let mut tickets = Vec::new();
-        for (Entry { log_id, payload }, _) in &batch {
+        for (RaftEntry { log_id, payload }, _) in &batch {
             match payload {
                 EntryPayload::Blank => {}
                 EntryPayload::Membership(membership) => {
@@ -177,7 +177,7 @@ impl Machine {
             }
         }
         let replica = self.replica.clone();
-        let progress = to_json(&Progress::new(Some(last), &members));
+        let progress = to_json(&AppliedLog::new(Some(last), &members));
         let apply = move || replica.apply(&commands, last.index, &progress);
         let applied = until_room(&self.runtime, "raft-apply", is_full, apply).await?;
         for (ticket, applied) in tickets.into_iter().zip(applied) {
@@ -226,7 +226,7 @@ impl RaftStateMachine<Types> for Machine {
     ) -> Result<(), io::Error> {
         let replica = self.replica.clone();
         let snapshots = self.snapshots.clone();
-        let progress = to_json(&Progress::new(meta.last_log_id, &meta.last_membership));
+        let progress = to_json(&AppliedLog::new(meta.last_log_id, &meta.last_membership));
         let index = match state {
             State::File(index) => index,
             State::View(view) => {

@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use crate::entry::{Ballot, Node, Position, Progress, from_json, to_json};
+use crate::entry::{AppliedLog, Ballot, Node, Position, from_json, to_json};
 use crate::profile::{Announcement, Versions};
 use crate::roster::Exclusion;
 use crate::volumes::VolumeRequest;
@@ -48,7 +48,7 @@ pub(crate) enum Request {
     /// `transfer` names. With `reports`, the sender understands [`Answer::Installing`].
     Install {
         vote: Ballot,
-        progress: Progress,
+        progress: AppliedLog,
         bytes: u64,
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         reports: bool,

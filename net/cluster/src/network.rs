@@ -21,7 +21,7 @@ use openraft::{AnyError, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt as _;
 
-use crate::entry::{Node, Progress, Types, Vote, encode_entry};
+use crate::entry::{AppliedLog, Node, Types, Vote, encode_entry};
 use crate::log_hold::LogHold;
 use crate::machine::{State, WrittenState};
 use crate::member_error::MemberError;
@@ -203,7 +203,7 @@ impl Link {
         let file = &state.file;
         let bytes = state.bytes;
         let mut sent = if is_resumed { self.received(vote, id).await? } else { 0 };
-        let progress = Progress::new(state.meta.last_log_id, &state.meta.last_membership);
+        let progress = AppliedLog::new(state.meta.last_log_id, &state.meta.last_membership);
         let clock = &*runtime.clock;
         let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "sending the snapshot timed out");
         let mut stream = self.network.peers.connect(&self.node).await?;
@@ -297,7 +297,7 @@ impl RaftNetworkV2<Types> for Link {
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         if let State::Volumes(state) = snapshot.snapshot {
-            let progress = Progress::new(snapshot.meta.last_log_id, &snapshot.meta.last_membership);
+            let progress = AppliedLog::new(snapshot.meta.last_log_id, &snapshot.meta.last_membership);
             return match self
                 .ask(
                     &Request::Install {

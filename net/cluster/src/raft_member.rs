@@ -21,7 +21,7 @@ use tokio::sync::watch;
 
 use crate::batches::Batches;
 use crate::copies;
-use crate::entry::{LeaderId, Members, Node, Progress, Proposal, from_json};
+use crate::entry::{AppliedLog, LeaderId, Members, Node, Proposal, from_json};
 use crate::filling::Filling;
 use crate::keyring::Keyring;
 use crate::leader_reach::LeaderReach;
@@ -234,7 +234,7 @@ impl RaftMember {
     /// The members as of the last applied entry; `None` if the tables do not say.
     pub(crate) fn applied_members(&self) -> Option<Members> {
         let row = self.replica.progress().ok()??;
-        Some(from_json::<Progress>(&row, "progress in the tables").ok()?.members)
+        Some(from_json::<AppliedLog>(&row, "progress in the tables").ok()?.members)
     }
 
     /// Whether a node is or may become a member, by the log and the tables of this node.

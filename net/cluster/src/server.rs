@@ -23,7 +23,7 @@ use tokio::sync::Semaphore;
 
 use crate::confirmation::lacking;
 use crate::copies::BlobCopies;
-use crate::entry::{Entry, LeaderId, LogId, Proposal, Types, decode_entry};
+use crate::entry::{LeaderId, LogId, Proposal, RaftEntry, Types, decode_entry};
 use crate::member::Member;
 use crate::member_error::MemberError;
 use crate::membership::MemberChanges;
@@ -140,7 +140,7 @@ pub(crate) async fn answer_raft<M: RaftStateMachine<Types>>(
     raft: &openraft::Raft<Types, M>,
     election_floor: &ElectionFloor,
     request: Request,
-    entries: Vec<Entry>,
+    entries: Vec<RaftEntry>,
 ) -> Result<Answer, MemberError> {
     Ok(match request {
         Request::Append { vote, previous, committed } => {
@@ -343,7 +343,7 @@ impl Responder {
     pub(crate) fn check_entries(
         &self,
         previous: Option<LogId>,
-        entries: &[Entry],
+        entries: &[RaftEntry],
     ) -> Result<(), MemberError> {
         let applied = self.member.raft.metrics().borrow_watched().last_applied;
         let replaces_applied = |id: LogId| {
@@ -353,7 +353,7 @@ impl Responder {
             self.member.exclude(Exclusion::Diverged);
             return Err(Exclusion::Diverged.into());
         }
-        let is_newer = |entry: &Entry| match &entry.payload {
+        let is_newer = |entry: &RaftEntry| match &entry.payload {
             EntryPayload::Normal(proposal) => proposal.record.first() > Some(&Versions::OWN.records),
             _ => false,
         };

@@ -7,7 +7,10 @@ use dockless_meta::{NodeId, Stamp};
 use serde::{Deserialize, Serialize};
 
 use crate::table::{MEMBERS_MAX, NEIGHBOURS, closest};
-use crate::{ASKED_MAX, LEASE, Position};
+use crate::{LEASE, Position};
+
+/// The number of members that a lookup asks for one reason, such as being a writer.
+pub const ASKED_MAX: usize = 32;
 
 /// The number of storage members closest to a repository that every lookup reaches.
 pub const DIRECTORY_MEMBERS: usize = 3;
@@ -107,11 +110,11 @@ pub struct Handover<K> {
 #[derive(Debug)]
 pub struct Directory<K> {
     own: Position,
-    entries: BTreeMap<(u64, K), Entry>,
+    entries: BTreeMap<(u64, K), RepositoryEntry>,
 }
 
 #[derive(Debug, Default)]
-struct Entry {
+struct RepositoryEntry {
     /// Each claim with its expiry.
     holders: BTreeMap<NodeId, (Claim, Duration)>,
     /// With the time of the last query, the latest first.
@@ -123,7 +126,7 @@ struct Entry {
     hot_until: Option<Duration>,
 }
 
-impl Entry {
+impl RepositoryEntry {
     fn hold(&mut self, node: NodeId, claim: Claim, until: Duration) {
         self.holders.insert(node, (claim, until));
         if self.holders.len() > LISTED_MAX
@@ -158,11 +161,11 @@ impl<K: Ord + Clone> Directory<K> {
         Self { own, entries: BTreeMap::new() }
     }
 
-    fn find(&self, key: Position, name: &K) -> Option<&Entry> {
+    fn find(&self, key: Position, name: &K) -> Option<&RepositoryEntry> {
         self.entries.get(&(self.own.distance(key), name.clone()))
     }
 
-    fn entry(&mut self, key: Position, name: &K) -> &mut Entry {
+    fn entry(&mut self, key: Position, name: &K) -> &mut RepositoryEntry {
         if self.entries.len() > ENTRIES_MAX {
             // Closer members are responsible for the farthest repository.
             self.entries.pop_last();
@@ -267,7 +270,7 @@ impl<K: Ord + Clone> Directory<K> {
     }
 
     /// The entries in the neighbourhood of this member. It has others only because lookups passed it.
-    fn near(&self, neighbours: &[Neighbour]) -> impl Iterator<Item = (&(u64, K), &Entry)> {
+    fn near(&self, neighbours: &[Neighbour]) -> impl Iterator<Item = (&(u64, K), &RepositoryEntry)> {
         let distances = neighbours.iter().map(|(_, position, _)| self.own.distance(*position));
         let radius =
             if neighbours.len() > NEIGHBOURS { distances.max().unwrap_or(u64::MAX) } else { u64::MAX };

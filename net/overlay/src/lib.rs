@@ -19,8 +19,8 @@ mod tests;
 mod witnesses;
 
 pub use directory::{
-    ANSWERS_REUSED_FOR, Claim, DIRECTORY_MEMBERS, Directory, Handover, Listing, Neighbour, Query,
+    ANSWERS_REUSED_FOR, ASKED_MAX, Claim, DIRECTORY_MEMBERS, Directory, Handover, Listing, Neighbour, Query,
 };
 pub use lease::{LEASE, Lease, Leasing};
-pub use lookup::{ASKED_MAX, Findings, Lookup, Purpose, Reply};
+pub use lookup::{Findings, Lookup, Purpose, Reply};
 pub use position::Position;

@@ -13,10 +13,7 @@ use dockless_meta::{NodeId, Stamp};
 
 use crate::spacing::Spacing;
 use crate::witnesses::{Verdict, Witnesses};
-use crate::{Claim, DIRECTORY_MEMBERS, LEASE, Leasing, Listing, Position};
-
-/// The number of members that a lookup asks for one reason, such as being a writer.
-pub const ASKED_MAX: usize = 32;
+use crate::{ASKED_MAX, Claim, DIRECTORY_MEMBERS, LEASE, Leasing, Listing, Position};
 
 /// The number of members that a lookup asks on its way: eight steps of three, and as many that cannot answer.
 const STEPS_MAX: usize = 48;

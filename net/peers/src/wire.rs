@@ -51,13 +51,13 @@ pub struct Changes {
     pub connected: usize,
     /// The answer to the parameter `lookup`. Earlier releases have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub entry: Option<Entry>,
+    pub entry: Option<LookupAnswer>,
 }
 
 /// What a member tells a lookup about a repository and about itself.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Entry {
+pub struct LookupAnswer {
     #[serde(rename = "standing")]
     pub(crate) status: NodeStatus,
     /// What it has itself.

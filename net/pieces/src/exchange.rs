@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use self::follow::{Entry, Supply};
+use self::follow::{BlobOrigin, Supply};
 use self::review::Wait;
 pub use self::send::Urgency;
 use crate::chain::{Place, Role};
@@ -86,7 +86,7 @@ pub struct Exchange<P> {
     waits: BTreeMap<(Wait, P, usize), Duration>,
     /// How often a neighbour has got a piece since it joined.
     gained: u64,
-    entry: Entry,
+    entry: BlobOrigin,
     /// The role of this node in the chain, the places of others, and those of them that are a [`Role::Origin`].
     role: Role,
     places: BTreeMap<P, Place>,
@@ -167,7 +167,7 @@ impl<P: Copy + Ord> Exchange<P> {
             ready_since: None,
             waits: BTreeMap::new(),
             gained: 0,
-            entry: Entry::Neighbours,
+            entry: BlobOrigin::Neighbours,
             role: Role::Unplaced,
             has_no_chain: false,
             places: BTreeMap::new(),

@@ -26,12 +26,12 @@ const LAGS_FOR: Duration = Duration::from_secs(30);
 pub struct Laggards<P> {
     /// The latest transfers, as nanoseconds for [`PIECE_BYTES_MIN`].
     samples: VecDeque<u128>,
-    nodes: BTreeMap<P, Record>,
+    nodes: BTreeMap<P, LastEvent>,
 }
 
 /// The last event of a node, and its time.
 #[derive(Clone, Copy, Debug)]
-enum Record {
+enum LastEvent {
     Delivered(Duration),
     Lagged(Duration),
     /// By the next node of the chain.
@@ -69,7 +69,7 @@ impl<P: Copy + Ord> Laggards<P> {
     pub fn received(&mut self, now: Duration, from: P, bytes: u64, took: Duration) {
         let margin = if self.lags(now, from) { OVERDUE_FACTOR } else { 1 };
         if took * margin <= self.patience(bytes).unwrap_or(OVERDUE_MIN) {
-            self.nodes.insert(from, Record::Delivered(now));
+            self.nodes.insert(from, LastEvent::Delivered(now));
         }
         self.transferred(bytes, took);
     }
@@ -77,9 +77,9 @@ impl<P: Copy + Ord> Laggards<P> {
     /// A piece has waited for a node for `waited`. It lags, unless it has sent others meanwhile. Returns whether that is news.
     pub fn overdue(&mut self, now: Duration, node: P, waited: Duration) -> bool {
         let is_news = !self.lags(now, node);
-        let is_busy = matches!(self.nodes.get(&node), Some(Record::Delivered(at)) if now < *at + waited);
+        let is_busy = matches!(self.nodes.get(&node), Some(LastEvent::Delivered(at)) if now < *at + waited);
         if is_news && !is_busy {
-            self.nodes.insert(node, Record::Lagged(now));
+            self.nodes.insert(node, LastEvent::Lagged(now));
         }
         is_news && !is_busy
     }
@@ -87,25 +87,27 @@ impl<P: Copy + Ord> Laggards<P> {
     /// Whether other nodes are preferred to this one.
     #[must_use]
     pub fn lags(&self, now: Duration, node: P) -> bool {
-        matches!(self.nodes.get(&node), Some(Record::Lagged(at) | Record::Skipped(at)) if now < *at + LAGS_FOR)
+        matches!(self.nodes.get(&node), Some(LastEvent::Lagged(at) | LastEvent::Skipped(at)) if now < *at + LAGS_FOR)
     }
 
     /// The next node of the chain has skipped this one, which therefore lags.
     pub fn skipped(&mut self, now: Duration, node: P) {
-        self.nodes.insert(node, Record::Skipped(now));
+        self.nodes.insert(node, LastEvent::Skipped(now));
     }
 
     /// Whether a node lags for that reason. Its own complaints then mean nothing: all look slow from behind its link.
     #[must_use]
     pub fn was_skipped(&self, now: Duration, node: P) -> bool {
-        self.lags(now, node) && matches!(self.nodes.get(&node), Some(Record::Skipped(_)))
+        self.lags(now, node) && matches!(self.nodes.get(&node), Some(LastEvent::Skipped(_)))
     }
 
     /// Forgets the events that no longer count.
     pub fn sweep(&mut self, now: Duration) {
-        self.nodes.retain(|_, (Record::Delivered(at) | Record::Lagged(at) | Record::Skipped(at))| {
-            now < *at + LAGS_FOR
-        });
+        self.nodes.retain(
+            |_, (LastEvent::Delivered(at) | LastEvent::Lagged(at) | LastEvent::Skipped(at))| {
+                now < *at + LAGS_FOR
+            },
+        );
     }
 }
 

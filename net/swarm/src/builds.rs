@@ -246,7 +246,7 @@ impl Builds {
             digest
         });
         let build = Build { manifest: Some(manifest), ..build };
-        let remember = |record: &mut records::Record| {
+        let remember = |record: &mut records::KnownBuild| {
             if record.own.as_ref().is_some_and(|own| own.image == build.image) {
                 (record.own, record.served) = (Some(build.clone()), Some(build.clone()));
             }

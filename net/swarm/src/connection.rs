@@ -62,7 +62,7 @@ const FORGET_EVERY: Duration = Duration::from_secs(6 * 3600);
 
 /// Whether a node knows that its swarm has no other members yet.
 #[derive(PartialEq, Eq)]
-pub(crate) enum Entry {
+pub(crate) enum JoinKind {
     Founder,
     Joiner,
     /// A joiner whose process has just started. Members may have been excluded meanwhile.
@@ -214,7 +214,7 @@ impl Connection {
         running.as_ref().map(|(running, _)| running.clone())
     }
 
-    pub(crate) async fn run(&self, token: Token, entry: Entry) -> Result<(), SwarmError> {
+    pub(crate) async fn run(&self, token: Token, entry: JoinKind) -> Result<(), SwarmError> {
         let (registry, engines) =
             self.registry.get().cloned().ok_or_else(|| {
                 SwarmError::Start(StartError::Other("the node has no registry yet".to_owned()))
@@ -226,8 +226,10 @@ impl Connection {
         let is_pure_cache = self.state.is_pure_cache(is_cache).await?;
         let mut remembered = self.state.members().await;
         let was_member = !remembered.is_empty() || registry.stored().view()?.member()?.is_some();
-        self.accounts.enter(&token, entry == Entry::Founder, was_member, self.joining.note_joining()).await?;
-        self.joining.prepare(&token, entry == Entry::Founder, &registry, &remembered).await?;
+        self.accounts
+            .enter(&token, entry == JoinKind::Founder, was_member, self.joining.note_joining())
+            .await?;
+        self.joining.prepare(&token, entry == JoinKind::Founder, &registry, &remembered).await?;
         self.joining.take_back_from_excluded(&registry).await?;
         let generation = StoredGeneration::load(&self.state, &token).await;
         remembered.retain(|member| !generation.excludes(&member.node));
@@ -235,7 +237,7 @@ impl Connection {
         let excluded = Vec::from_iter(generation.excluded.keys().filter_map(|id| id.parse().ok()));
         former.iter_mut().for_each(|former| former.excluded.clone_from(&excluded));
         let generation = Arc::new(Mutex::new(generation));
-        let is_confirmed = watch::Sender::new(entry != Entry::Returner || remembered.is_empty());
+        let is_confirmed = watch::Sender::new(entry != JoinKind::Returner || remembered.is_empty());
         let announced = self.accounts.to_announce();
         if announced.has_logins {
             self.joining.withdraw_open_pushes(&registry, &remembered).await?;
@@ -275,7 +277,7 @@ impl Connection {
             key,
             retired_keys: self.state.retired_keys().await?,
             position,
-            joined_at: (entry != Entry::Founder).then(|| self.runtime.clock.monotonic()),
+            joined_at: (entry != JoinKind::Founder).then(|| self.runtime.clock.monotonic()),
             stopping,
             client: MemberClient::new(
                 self.runtime.clone(),
@@ -472,7 +474,7 @@ impl Connection {
 
     /// Connects again after [`Connection::stop`]. If that fails, as on a full disk, the `Rotator` repeats it.
     pub(crate) async fn reconnect(&self, token: Token) -> Result<(), SwarmError> {
-        let result = self.run(token.clone(), Entry::Joiner).await;
+        let result = self.run(token.clone(), JoinKind::Joiner).await;
         if let Err(error) = &result {
             *self.failed_reconnection.lock() = Some((token, error.to_string()));
             self.connected.notify_one();

@@ -3,6 +3,12 @@
 //! Every node that has content of a repository makes an [`offer`] to its replica holders, whether or not it is one of
 //! them, and they [`receive`] it. A replica counts only once the [`tracker`] has its confirmation. Acknowledgements,
 //! the status, leaving and the eviction of surplus replicas ([`release`]) all rely on these confirmations.
+//!
+//! So the count of replicas may be too low, but a member that has not confirmed never raises it. Nobody coordinates:
+//! all nodes rank the members of a repository in the same way, and a repeated offer copies nothing twice.
+//!
+//! Example, with two copies: A gets a push for a repository whose ranking is B, C, D. A offers it to B and C. C has a
+//! full disk and fails twice, so A also offers it to D. Once B and D have confirmed, A's own copy is surplus.
 
 mod acknowledge;
 mod census;

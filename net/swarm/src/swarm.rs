@@ -31,7 +31,7 @@ use tokio::sync::mpsc;
 use self::uses::UseReports;
 use crate::Token;
 use crate::account_upkeep::AccountUpkeep;
-use crate::connection::{Connection, Entry, find_member};
+use crate::connection::{Connection, JoinKind, find_member};
 use crate::error::{HandOverError, SwarmError};
 use crate::merge::Merges;
 use crate::merge::effects::Forecast;
@@ -110,7 +110,7 @@ impl Swarm {
         Box::pin(async move {
             // Other guests have no say in the secret or key of a guest.
             if let (Some(_), Some(token)) = (self.connection.guest.get(), &token) {
-                return self.connection.run(token.clone(), Entry::Joiner).await;
+                return self.connection.run(token.clone(), JoinKind::Joiner).await;
             }
             self.connection.runtime.spawn("new secret of the swarm", self.rotator.clone().watch_secret());
             self.connection.runtime.spawn("heartbeats", self.connection.clone().send_heartbeats());
@@ -154,7 +154,7 @@ impl Swarm {
                 None => self.connection.state.token().await?,
             };
             let Some(token) = token else { return Ok(()) };
-            self.connection.run(token.clone(), Entry::Returner).await?;
+            self.connection.run(token.clone(), JoinKind::Returner).await?;
             // Started alone, without the configured token, this node would accept logins that the swarm has revoked.
             let is_stored = self
                 .connection
@@ -178,16 +178,16 @@ impl Swarm {
     pub async fn create(&self) -> Result<Token, SwarmError> {
         let mut secret = [0; SECRET_BYTES];
         self.connection.runtime.entropy.fill(&mut secret);
-        self.enter(Token::new(Secret(secret), Vec::new()), Entry::Founder).await?;
+        self.enter(Token::new(Secret(secret), Vec::new()), JoinKind::Founder).await?;
         self.connection.token()
     }
 
     /// Joins a swarm. The node stays in it after a restart.
     pub async fn join(&self, token: Token) -> Result<(), SwarmError> {
-        self.enter(token, Entry::Joiner).await
+        self.enter(token, JoinKind::Joiner).await
     }
 
-    async fn enter(&self, token: Token, entry: Entry) -> Result<(), SwarmError> {
+    async fn enter(&self, token: Token, entry: JoinKind) -> Result<(), SwarmError> {
         let _changing = self.connection.changing.lock().await;
         if let Some(running) = self.connection.running() {
             if running.token.secret != token.secret {

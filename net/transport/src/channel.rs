@@ -13,11 +13,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsConnector};
 
 use crate::certificate::{Certificates, node_behind};
-use crate::discovery::StartError;
+use crate::error::StartError;
 use crate::guest::{GuestAcceptor, GuestStream};
 use crate::identity::NodeKey;
 use crate::secret::Secret;
-use crate::transport::PeerStream;
+use crate::stream::PeerStream;
 
 /// Adds mutual TLS to connections: only nodes with the same secret and the same protocol get through.
 #[derive(Clone)]

@@ -13,7 +13,8 @@ use tokio_rustls::TlsConnector;
 
 use crate::certificate::{Certificates, node_behind};
 use crate::congestion::CongestionControl;
-use crate::transport::{PeerStream, limit_waiting};
+use crate::stream::PeerStream;
+use crate::transport::limit_waiting;
 
 /// The time limit for one address.
 const CONNECT_MAX: Duration = Duration::from_secs(3);

@@ -19,6 +19,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::actor;
 use crate::bootstrap::Unreached;
 use crate::congestion::CongestionControl;
+use crate::error::StartError;
 use crate::identity::peer_of;
 use crate::libp2p_links::Libp2pLinks;
 use crate::links::{Command, Links, MemberTable, StartLinks};
@@ -26,7 +27,8 @@ use crate::member::{Contact, Member, agent, with_upstreams};
 use crate::secret::{Former, Secret, SecretReport};
 use crate::settings::Settings;
 use crate::shared::{Shared, millis};
-use crate::transport::{self, Incoming, IncomingStream, PeerStream, Secure, multiaddr};
+use crate::stream::{IncomingStream, PeerStream};
+use crate::transport::{self, Incoming, Secure, multiaddr};
 
 /// The number of members that are remembered only as others have named them: those of some fifty lookups.
 const INTRODUCED_MAX: usize = 2_048;
@@ -40,22 +42,6 @@ const DIRECT_WITHIN: Duration = Duration::from_secs(1);
 
 /// How long HTTP then keeps using the existing connection.
 const INDIRECT_FOR: Duration = Duration::from_secs(300);
-
-/// Why a node cannot join the swarm.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// It cannot listen on the address.
-    #[error("cannot listen for other nodes on {address}: {error}")]
-    Listen {
-        address: SocketAddr,
-        /// The error of the system.
-        #[source]
-        error: io::Error,
-    },
-    /// Anything else.
-    #[error("{0}")]
-    Other(String),
-}
 
 /// The swarm connections of a node. Clones share them; the node leaves when one is closed, or the last one is dropped.
 #[derive(Clone)]

@@ -18,7 +18,7 @@ pub use self::handshake::GuestStream;
 pub use self::permit::Permit;
 use crate::identity::NodeKey;
 use crate::secret::{SECRET_BYTES, Secret};
-use crate::token::{TokenError, TokenKind, checksum, last_word, with_port};
+use crate::token::{GUEST_PREFIX, TokenError, TokenKind, checksum, last_word, with_port};
 
 /// The part that all members of a swarm or cluster play towards guests.
 #[derive(Clone, Debug)]
@@ -62,12 +62,10 @@ pub struct GuestToken {
 }
 
 impl GuestToken {
-    const PREFIX: &str = "dlg1-";
-
     /// Whether a text is meant as a guest token, even if it is damaged.
     #[must_use]
     pub fn is_meant(text: &str) -> bool {
-        last_word(text).starts_with(Self::PREFIX)
+        last_word(text).starts_with(GUEST_PREFIX)
     }
 }
 
@@ -76,7 +74,7 @@ impl fmt::Display for GuestToken {
         let keys = [self.secret.0, self.issuer.0].concat();
         let digits = hex::encode(&keys);
         let check = hex::encode(&checksum(&keys));
-        write!(f, "{}{digits}{check}@{}", Self::PREFIX, self.addresses.join(","))
+        write!(f, "{GUEST_PREFIX}{digits}{check}@{}", self.addresses.join(","))
     }
 }
 
@@ -86,7 +84,7 @@ impl FromStr for GuestToken {
     /// Parses a token as users paste it: with surrounding white space, or with the whole command.
     fn from_str(text: &str) -> Result<Self, TokenError> {
         let damaged = TokenError::Damaged(TokenKind::Swarm);
-        let rest = last_word(text).strip_prefix(Self::PREFIX).ok_or(TokenError::Unknown(TokenKind::Swarm))?;
+        let rest = last_word(text).strip_prefix(GUEST_PREFIX).ok_or(TokenError::Unknown(TokenKind::Swarm))?;
         let (digits, addresses) = rest.split_once('@').unwrap_or((rest, ""));
         let bytes = hex::decode(&digits.to_ascii_lowercase()).ok_or(damaged)?;
         let (secret, rest) = bytes.split_first_chunk::<SECRET_BYTES>().ok_or(damaged)?;

@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 
 use crate::identity::node_of;
 use crate::shared::Shared;
-use crate::transport::IncomingStream;
+use crate::stream::IncomingStream;
 
 /// The protocol of the streams.
 pub(crate) const HTTP_OVER_LIBP2P: StreamProtocol = StreamProtocol::new("/dockless/http/1");

@@ -15,6 +15,7 @@ mod congestion;
 mod dial;
 mod dial_back;
 mod discovery;
+mod error;
 mod guest;
 mod http_streams;
 mod identity;
@@ -28,6 +29,7 @@ mod settings;
 mod shared;
 #[cfg(test)]
 mod simulation;
+mod stream;
 #[cfg(test)]
 mod tests;
 mod token;
@@ -35,11 +37,13 @@ mod transport;
 
 pub use bootstrap::Unreached;
 pub use channel::{Accepted, SecureChannel};
-pub use discovery::{Discovery, StartError};
+pub use discovery::Discovery;
+pub use error::StartError;
 pub use guest::{GuestStream, GuestToken, Issuer, Permit};
 pub use identity::{NodeKey, position_of, position_of_node, verify};
 pub use member::{Contact, DIRECTORIES, LITERAL_NAMES, Member, PARTS, PROTOCOL};
 pub use secret::{Former, SECRET_BYTES, Secret, SecretNote, SecretReport};
 pub use settings::{LookupCounters, Settings};
+pub use stream::{IncomingStream, PeerStream};
 pub use token::{ClusterToken, JoinToken, SwarmToken, TokenError, TokenKind, last_word, with_port};
-pub use transport::{Incoming, IncomingStream, PeerStream};
+pub use transport::Incoming;

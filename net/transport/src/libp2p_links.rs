@@ -17,7 +17,7 @@ use crate::actor::{self, Actor};
 use crate::certificate::Certificates;
 use crate::dial;
 use crate::dial_back::{self, DIAL_BACK};
-use crate::discovery::StartError;
+use crate::error::StartError;
 use crate::guest::GuestAcceptor;
 use crate::http_streams::{HTTP_OVER_LIBP2P, HttpStreams};
 use crate::identity::peer_of;
@@ -26,7 +26,8 @@ use crate::parting::{self, PARTING};
 use crate::secret::{Former, Secret};
 use crate::settings::Settings;
 use crate::shared::Shared;
-use crate::transport::{PeerStream, Secure};
+use crate::stream::PeerStream;
+use crate::transport::Secure;
 
 /// Commands that may wait for the task.
 const COMMANDS_MAX: usize = 1_024;

@@ -12,12 +12,12 @@ use rustls::server::Acceptor;
 use tokio::sync::{mpsc, oneshot};
 use tokio_rustls::LazyConfigAcceptor;
 
-use crate::discovery::StartError;
+use crate::error::StartError;
 use crate::guest::{GuestAcceptor, GuestStream};
 use crate::member::{Contact, Member};
 use crate::settings::Settings;
 use crate::shared::Shared;
-use crate::transport::{IncomingStream, PeerStream};
+use crate::stream::{IncomingStream, PeerStream};
 
 /// The connections of a node to the members of its swarm. They end when it is closed or dropped.
 pub trait Links: Send + Sync {

@@ -2,7 +2,6 @@
 //! the member answers with one byte: 1 if it does not need the connection either, else 0.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use dockless_runtime::{Clock, timeout};
 use futures_util::StreamExt as _;
@@ -11,12 +10,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::compat::FuturesAsyncReadCompatExt as _;
 
 use crate::identity::node_of;
-use crate::shared::Shared;
+use crate::shared::{PARTED_WITHIN, Shared};
 
 pub(crate) const PARTING: StreamProtocol = StreamProtocol::new("/dockless/parting/1");
-
-/// The time limit for an answer, and for closing the connection after it.
-pub(crate) const PARTED_WITHIN: Duration = Duration::from_secs(10);
 
 /// The number of members that are answered at the same time.
 const AT_ONCE: usize = 64;

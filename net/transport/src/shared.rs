@@ -16,8 +16,10 @@ use tokio_util::io::{InspectReader, InspectWriter};
 use crate::bootstrap::BootstrapAddresses;
 use crate::congestion::CongestionControl;
 use crate::member::Member;
-use crate::parting::PARTED_WITHIN;
-use crate::transport::PeerStream;
+use crate::stream::PeerStream;
+
+/// The time limit for the answer of a member that is asked to part, and for closing the connection after it.
+pub(crate) const PARTED_WITHIN: Duration = Duration::from_secs(10);
 
 /// Smaller reads and writes do not count as use of a route. Heartbeats would keep a needless relay for ever.
 const TRANSFER_BYTES_MIN: usize = 512;

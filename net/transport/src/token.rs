@@ -6,8 +6,10 @@ use std::str::FromStr;
 
 use dockless_oci::{Digest, hex};
 
-use crate::guest::GuestToken;
 use crate::secret::{SECRET_BYTES, Secret};
+
+/// What the token of a guest begins with.
+pub(crate) const GUEST_PREFIX: &str = "dlg1-";
 
 /// The length of the checksum, which detects mistyped tokens.
 const CHECK_BYTES: usize = 4;
@@ -131,7 +133,7 @@ impl<const IS_CLUSTER: bool> FromStr for JoinToken<IS_CLUSTER> {
     /// Parses a token as users paste it: with surrounding white space, or with the whole command.
     fn from_str(text: &str) -> Result<Self, TokenError> {
         let text = last_word(text);
-        if GuestToken::is_meant(text) {
+        if last_word(text).starts_with(GUEST_PREFIX) {
             return Err(TokenError::OfGuest);
         }
         if IS_CLUSTER && text.starts_with(TokenKind::Swarm.prefix()) {

@@ -5,8 +5,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_meta::NodeId;
-use dockless_runtime::Duplex;
 use futures_util::TryFutureExt as _;
 use libp2p::core::muxing::StreamMuxerBox;
 use libp2p::core::transport::Boxed;
@@ -28,25 +26,13 @@ use crate::congestion::CongestionControl;
 use crate::guest::{GuestAcceptor, GuestStream};
 use crate::identity::peer_of;
 use crate::secret::{Former, SecretNote};
+use crate::stream::IncomingStream;
 
 /// The time limit from the first packet to an established connection. Half of it is enough across the world.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
 /// HTTP connections of other nodes that may wait for the server.
 const WAITING_MAX: usize = 64;
-
-/// An encrypted connection to an authenticated member.
-pub type PeerStream = Box<dyn Duplex>;
-
-/// A connection on which another member sends HTTP requests.
-pub struct IncomingStream {
-    /// The node that sends the requests.
-    pub node: NodeId,
-    /// Its address; `None` if another member relays the connection.
-    pub address: Option<SocketAddr>,
-    /// The connection.
-    pub stream: PeerStream,
-}
 
 /// The HTTP connections that other members open. Ends when the node leaves the swarm.
 pub struct Incoming {

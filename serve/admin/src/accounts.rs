@@ -211,7 +211,7 @@ async fn add_token(node: &Node<'_>, call: &mut Call<'_>) -> Result<Response<Resp
         read::<op::AddToken>(call).await?;
     let (caller, key) = (&call.caller, key.as_deref().map(PublicKey::parse).transpose()?);
     // The operator, who uses the admin socket, is no user.
-    let own = caller.user().filter(|_| caller.principal() != Principal::Owner).map(str::to_owned);
+    let own = if caller.principal() == Principal::Owner { None } else { caller.user().map(str::to_owned) };
     let Some(owner) = owner.or(own) else {
         return Err(ApiError::bad(
             ErrorCode::Unsupported,

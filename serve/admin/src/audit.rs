@@ -93,9 +93,12 @@ pub async fn events(
     events.dedup_by(|one, other| position(one) == position(other) && one.summary == other.summary);
     let next = if events.len() > n { events[..n].last().map(position) } else { complete_from };
     events.truncate(n);
-    for event in events.iter_mut().filter(|_| !is_administrator) {
-        (event.address, event.member) = (None, String::new());
-        hide_others(event, &call.caller);
+    if !is_administrator {
+        for event in &mut events {
+            event.address = None;
+            event.member = String::new();
+            hide_others(event, &call.caller);
+        }
     }
     Ok(AuditEvents { events, next: next.map(|(ms, id)| format!("{ms}:{id}")), missing })
 }

@@ -49,7 +49,7 @@ use dockless_common::telemetry::recent::RecentEvents;
 use dockless_oci::{ErrorCode, RepositoryName, Tag};
 use dockless_registry::Registry;
 use dockless_registry::access::Access;
-use dockless_rest::declaration::Typed;
+use dockless_rest::operations::Typed;
 use dockless_runtime::{BoxFuture, Runtime};
 use dockless_tls::Certificates;
 use dockless_volumes::VolumeService;

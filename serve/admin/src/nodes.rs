@@ -6,10 +6,9 @@ use dockless_common::error::ApiError;
 use dockless_common::reply;
 use dockless_common::swarm::SwarmAnswer;
 use dockless_common::telemetry::audit::Preview;
-use dockless_rest::declaration::Typed;
 use dockless_rest::nodes::Merge;
-use dockless_rest::operations::Operation;
-use dockless_rest::route::{Request, Route};
+use dockless_rest::operations::{Operation, Request, Typed};
+use dockless_rest::route::Route;
 use http::{Response, StatusCode, header};
 
 use super::{BODY_BYTES_MAX, Node};

@@ -6,9 +6,9 @@ use dockless_common::error::ApiError;
 use dockless_common::query::Query;
 use dockless_oci::{ErrorCode, RepositoryName};
 use dockless_registry::access::Action;
-use dockless_rest::declaration::{Method, Requirement, Typed};
-use dockless_rest::operations::Operation;
-use dockless_rest::route::{Request, Route};
+use dockless_rest::declaration::{Method, Requirement};
+use dockless_rest::operations::{Operation, Request, Typed};
+use dockless_rest::route::Route;
 use http::StatusCode;
 
 use super::{repository, volumes};

@@ -101,7 +101,8 @@ impl Agent {
             self.registries.note_reader(copy, self.authorization(call.headers).as_ref());
         }
         if let Some(login) = &login {
-            self.note_answer(login, copy, status, current.as_ref().filter(|_| may_pull)).await;
+            let allowed = if may_pull { current.as_ref() } else { None };
+            self.note_answer(login, copy, status, allowed).await;
         }
         if let Some(tag) = copies::tag(endpoint)
             && (current.is_some() || status == StatusCode::NOT_FOUND)
@@ -204,8 +205,9 @@ impl Agent {
         let refused = match status {
             StatusCode::UNAUTHORIZED => caller.token.as_ref(),
             // Unknown digests must not displace the other entries.
-            StatusCode::NOT_FOUND => Some(digest).filter(|_| has_copy(call, copy, digest)),
-            _ => Some(digest).filter(|_| caller.token.is_some() || caller.is_anonymous),
+            StatusCode::NOT_FOUND => has_copy(call, copy, digest).then_some(digest),
+            _ if caller.token.is_some() || caller.is_anonymous => Some(digest),
+            _ => None,
         };
         if let Some(refused) = refused {
             self.memory.note_refused(copy, refused).await;

@@ -315,8 +315,10 @@ impl Agent {
             let Some(Location::MirrorOfMembers { name }) = location else {
                 return self.answer_at(location, call, uri, &endpoint).await;
             };
-            let renamed =
-                dockless_v2::read_in(&endpoint, &name).filter(|_| is_read).ok_or_else(|| mirrored(&name))?;
+            if !is_read {
+                return Err(mirrored(&name));
+            }
+            let renamed = dockless_v2::read_in(&endpoint, &name).ok_or_else(|| mirrored(&name))?;
             let query = call.query.with(&[("ns", "")]);
             call.query = Query::parse(&query).unwrap_or_default();
             let path = path.replacen(&format!("/v2/{repository}/"), &format!("/v2/{name}/"), 1);

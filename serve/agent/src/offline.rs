@@ -236,7 +236,9 @@ impl Agent {
 
     fn begin_session(&self, token: &str, login: Login, lifetime: Duration, stands_for: Option<HeaderValue>) {
         let until = self.runtime.clock.monotonic().saturating_add(lifetime);
-        if let Some(logins) = self.logins.as_ref().filter(|_| token != ANONYMOUS) {
+        if token != ANONYMOUS
+            && let Some(logins) = self.logins.as_ref()
+        {
             logins.sessions.insert(Digest::sha256(token.as_bytes()), Session { login, until, stands_for });
         }
     }

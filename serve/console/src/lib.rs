@@ -56,9 +56,8 @@ use dockless_common::query::Query;
 use dockless_common::reply;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::access::{Access, Accounts};
-use dockless_rest::declaration::Typed;
 use dockless_rest::node::RegistryProblems;
-use dockless_rest::route::Request;
+use dockless_rest::operations::{Request, Typed};
 use dockless_runtime::BoxFuture;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
@@ -328,9 +327,9 @@ pub fn answer(
             visit.problems = Box::pin(problems::for_banner(&visit)).await;
             visit.has_volumes = Box::pin(volumes::exist(&visit)).await;
         }
-        let answer = match unchecked.filter(|_| !is_for_login && !is_asset) {
-            Some(error) => Err(error),
-            None => try_answer(&mut visit, page.clone()).await,
+        let answer = match unchecked {
+            Some(error) if !is_for_login && !is_asset => Err(error),
+            _ => try_answer(&mut visit, page.clone()).await,
         };
         let mut response = match answer {
             Ok(response) => response,

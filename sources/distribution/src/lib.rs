@@ -12,6 +12,6 @@ mod sweep;
 mod takeover;
 
 pub use files::Files;
-pub use record::Record;
+pub use record::TakeoverLog;
 pub use source::OldRegistry;
 pub use takeover::Takeover;

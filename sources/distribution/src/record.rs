@@ -1,6 +1,6 @@
 //! Remembers what was taken over, so that what is deleted afterwards does not come back from the old storage.
 //!
-//! The file has rows of 16 bytes: the time of the first start, then a hash for each [`Entry`]. A node with a bucket may
+//! The file has rows of 16 bytes: the time of the first start, then a hash for each [`RepositoryItem`]. A node with a bucket may
 //! get only its ledger back in a new container, so it has the hashes in there too.
 
 use std::collections::HashSet;
@@ -26,7 +26,7 @@ const FILE_BYTES_MAX: usize = 1 << 30;
 
 /// Something in a repository of the old registry.
 #[derive(Clone, Copy)]
-pub(crate) enum Entry<'a> {
+pub(crate) enum RepositoryItem<'a> {
     Tag(&'a Tag, &'a Digest),
     Manifest(&'a Digest),
     Blob(&'a Digest),
@@ -36,7 +36,7 @@ pub(crate) enum Entry<'a> {
 
 type Row = [u8; ROW_BYTES];
 
-impl Entry<'_> {
+impl RepositoryItem<'_> {
     fn row(self, repository: &RepositoryName) -> Row {
         let text = match self {
             Self::Tag(tag, digest) => format!("tag {repository} {tag} {digest}"),
@@ -51,7 +51,7 @@ impl Entry<'_> {
 }
 
 /// The entries that were taken over.
-pub struct Record {
+pub struct TakeoverLog {
     runtime: Runtime,
     path: PathBuf,
     /// When the node first found the old storage, in milliseconds since 1970.
@@ -61,7 +61,7 @@ pub struct Record {
     unsaved: RwLock<Vec<Row>>,
 }
 
-impl Record {
+impl TakeoverLog {
     /// Reads the record in a data directory, or begins one. Blocks.
     ///
     /// # Errors
@@ -94,7 +94,7 @@ impl Record {
         Ok(())
     }
 
-    /// Writes the added entries into a ledger, after the images that they stand for. Comes before [`Record::save`].
+    /// Writes the added entries into a ledger, after the images that they stand for. Comes before [`TakeoverLog::save`].
     pub(crate) async fn copy_to(&self, ledger: &dyn Ledger) -> Result<(), LedgerError> {
         let unsaved = self.unsaved.read().clone();
         for rows in unsaved.chunks(HASHES_PER_ROW) {
@@ -112,12 +112,12 @@ impl Record {
         self.rows.read().is_empty()
     }
 
-    pub(crate) fn has(&self, repository: &RepositoryName, entry: Entry<'_>) -> bool {
+    pub(crate) fn has(&self, repository: &RepositoryName, entry: RepositoryItem<'_>) -> bool {
         self.rows.read().contains(&entry.row(repository))
     }
 
-    /// Adds an entry. It is durable after [`Record::save`].
-    pub(crate) fn add(&self, repository: &RepositoryName, entry: Entry<'_>) {
+    /// Adds an entry. It is durable after [`TakeoverLog::save`].
+    pub(crate) fn add(&self, repository: &RepositoryName, entry: RepositoryItem<'_>) {
         let row = entry.row(repository);
         if self.rows.write().insert(row) {
             self.unsaved.write().push(row);
@@ -157,18 +157,24 @@ mod tests {
     async fn entries_survive_a_restart_and_a_cut_row() {
         let (data, runtime) = (tempfile::tempdir().unwrap(), Runtime::real());
         let (app, digest) = (RepositoryName::parse("app").unwrap(), Digest::sha256(b"x"));
-        let first = Record::open(&runtime, data.path()).unwrap();
-        first.add(&app, Entry::Blob(&digest));
+        let first = TakeoverLog::open(&runtime, data.path()).unwrap();
+        first.add(&app, RepositoryItem::Blob(&digest));
         first.save().await.unwrap();
         runtime.disk.open(&first.path, OpenMode::ReadWrite).unwrap().set_len(2 * 16 + 5).unwrap();
 
-        let second = Record::open(&runtime, data.path()).unwrap();
-        assert!(second.has(&app, Entry::Blob(&digest)) && !second.has(&app, Entry::Manifest(&digest)));
-        second.add(&app, Entry::Manifest(&digest));
+        let second = TakeoverLog::open(&runtime, data.path()).unwrap();
+        assert!(
+            second.has(&app, RepositoryItem::Blob(&digest))
+                && !second.has(&app, RepositoryItem::Manifest(&digest))
+        );
+        second.add(&app, RepositoryItem::Manifest(&digest));
         second.save().await.unwrap();
 
-        let third = Record::open(&runtime, data.path()).unwrap();
-        assert!(third.has(&app, Entry::Blob(&digest)) && third.has(&app, Entry::Manifest(&digest)));
+        let third = TakeoverLog::open(&runtime, data.path()).unwrap();
+        assert!(
+            third.has(&app, RepositoryItem::Blob(&digest))
+                && third.has(&app, RepositoryItem::Manifest(&digest))
+        );
         assert_eq!(third.began_ms, first.began_ms);
     }
 }

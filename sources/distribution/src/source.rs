@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OnceCell, watch};
 
 use crate::files::Files;
-use crate::record::{Entry, Record};
+use crate::record::{RepositoryItem, TakeoverLog};
 use crate::storage::{Repository, Storage, tag_link};
 use crate::sweep::{Sweep, Witness};
 
@@ -28,7 +28,7 @@ pub struct OldRegistry {
     traits: SourceTraits,
     clock: Arc<dyn Clock>,
     pub(crate) storage: Arc<Storage>,
-    pub(crate) record: Arc<Record>,
+    pub(crate) record: Arc<TakeoverLog>,
     pub(crate) ledger: Arc<dyn Ledger>,
     /// The name of the upstream, if the old registry was its cache.
     cache_of: Option<String>,
@@ -52,7 +52,7 @@ impl OldRegistry {
         clock: Arc<dyn Clock>,
         place: &str,
         files: Arc<Files>,
-        record: Arc<Record>,
+        record: Arc<TakeoverLog>,
         ledger: Arc<dyn Ledger>,
         cache_of: Option<String>,
     ) -> Result<Arc<Self>, LedgerError> {
@@ -131,14 +131,18 @@ impl OldRegistry {
     }
 
     /// The ledger is asked too, because the entry may have been taken over since the request looked there.
-    fn is_deleted(&self, repository: &RepositoryName, entry: Entry<'_>) -> Result<bool, SourceError> {
+    fn is_deleted(
+        &self,
+        repository: &RepositoryName,
+        entry: RepositoryItem<'_>,
+    ) -> Result<bool, SourceError> {
         let is_absent = || -> Result<bool, LedgerError> {
             let view = self.ledger.view()?;
             Ok(match entry {
-                Entry::Tag(tag, digest) => view.tag(repository, tag)?.as_ref() != Some(digest),
-                Entry::Manifest(digest) => view.manifest_head(repository, digest)?.is_none(),
-                Entry::Blob(digest) => view.blob(repository, digest)?.is_none(),
-                Entry::LayersInPlace => false,
+                RepositoryItem::Tag(tag, digest) => view.tag(repository, tag)?.as_ref() != Some(digest),
+                RepositoryItem::Manifest(digest) => view.manifest_head(repository, digest)?.is_none(),
+                RepositoryItem::Blob(digest) => view.blob(repository, digest)?.is_none(),
+                RepositoryItem::LayersInPlace => false,
             })
         };
         Ok(self.record.has(repository, entry) && is_absent().map_err(unavailable)?)
@@ -146,7 +150,7 @@ impl OldRegistry {
 
     async fn resolve(&self, repository: &RepositoryName, tag: &Tag) -> Result<Option<Digest>, SourceError> {
         let Some(digest) = self.storage.tag(repository, tag).await? else { return Ok(None) };
-        let entry = Entry::Tag(tag, &digest);
+        let entry = RepositoryItem::Tag(tag, &digest);
         let is_deleted = if self.record.has(repository, entry) {
             self.is_deleted(repository, entry)?
         } else {
@@ -183,7 +187,7 @@ impl Source for OldRegistry {
             Reference::Digest(digest) => Some(digest.clone()),
         };
         match digest {
-            Some(digest) if !self.is_deleted(repository, Entry::Manifest(&digest))? => {
+            Some(digest) if !self.is_deleted(repository, RepositoryItem::Manifest(&digest))? => {
                 Ok(self.storage.manifest(repository, &digest).await?.map(|(manifest, _)| manifest))
             }
             _ => Ok(None),
@@ -196,7 +200,7 @@ impl Source for OldRegistry {
         digest: &Digest,
     ) -> Result<Option<SourceBlob>, SourceError> {
         let Some(repository) = self.old_name(&context.repository) else { return Ok(None) };
-        if self.is_deleted(&context.repository, Entry::Blob(digest))? {
+        if self.is_deleted(&context.repository, RepositoryItem::Blob(digest))? {
             return Ok(None);
         }
         let Some(size) = self.storage.blob_size(&repository, digest).await? else { return Ok(None) };

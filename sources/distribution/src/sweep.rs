@@ -12,7 +12,7 @@ use dockless_oci::distribution::blob_path;
 use dockless_oci::manifest::{ReferenceFact, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 
-use crate::record::{Entry, Record};
+use crate::record::{RepositoryItem, TakeoverLog};
 use crate::storage::{Repository, Storage, layer_link, manifest_link, tag_folder};
 
 /// For so long, a blob that was written since the node's first start may belong to a push to the old registry.
@@ -20,7 +20,7 @@ const PUSH_MS_MAX: u64 = 3_600_000;
 
 /// Knows what was deleted.
 pub(crate) struct Witness<'a> {
-    pub(crate) record: &'a Record,
+    pub(crate) record: &'a TakeoverLog,
     pub(crate) ledger: &'a dyn Ledger,
     /// A cache loses images by eviction, also layer by layer.
     pub(crate) is_cache: bool,
@@ -38,7 +38,7 @@ impl Witness<'_> {
         tag: &Tag,
         digest: &Digest,
     ) -> Result<bool, SourceError> {
-        if !self.record.has(repository, Entry::Tag(tag, digest)) {
+        if !self.record.has(repository, RepositoryItem::Tag(tag, digest)) {
             return Ok(false);
         }
         // A tag that was moved at this node keeps its old image for the way back.
@@ -47,7 +47,7 @@ impl Witness<'_> {
     }
 
     fn manifest_is_gone(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, SourceError> {
-        if !self.record.has(repository, Entry::Manifest(digest)) {
+        if !self.record.has(repository, RepositoryItem::Manifest(digest)) {
             return Ok(false);
         }
         self.ask(|view| {
@@ -66,7 +66,7 @@ impl Witness<'_> {
     }
 
     fn blob_is_evicted(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, SourceError> {
-        if !self.is_cache || !self.record.has(repository, Entry::Blob(digest)) {
+        if !self.is_cache || !self.record.has(repository, RepositoryItem::Blob(digest)) {
             return Ok(false);
         }
         Ok(self.ask(|view| view.blob(repository, digest))?.is_none())
@@ -175,7 +175,7 @@ impl<'a> Sweep<'a> {
         Repository { old, own }: &Repository,
         digest: &Digest,
     ) -> Result<Option<Vec<ReferenceFact>>, SourceError> {
-        if self.witness.record.has(own, Entry::Manifest(digest))
+        if self.witness.record.has(own, RepositoryItem::Manifest(digest))
             && let Some(facts) = self.witness.ask(|view| view.facts(own, digest))?
         {
             return Ok(Some(facts.references));

@@ -15,7 +15,7 @@ use dockless_runtime::disk::link_file;
 use dockless_runtime::{BoxFuture, ProblemKind, Reporter, Runtime};
 use dockless_store::incoming_path;
 
-use crate::record::Entry;
+use crate::record::RepositoryItem;
 use crate::source::OldRegistry;
 use crate::storage::{Repository, manifest_link, tag_link};
 
@@ -193,7 +193,7 @@ impl Takeover {
         }
         let mut left = 0;
         for repository in names.into_iter().filter_map(|name| self.old.repository(name)) {
-            if self.old.record.has(&repository.own, Entry::LayersInPlace) {
+            if self.old.record.has(&repository.own, RepositoryItem::LayersInPlace) {
                 self.old.has_layers.store(true, Ordering::Relaxed);
             }
             match self.take_repository(&repository).await? {
@@ -232,7 +232,7 @@ impl Takeover {
             note(format!("{old}:{tag}"), self.take_tag(repository, &tag).await).await?;
         }
         for digest in self.old.storage.revisions(old).await? {
-            if !self.old.record.has(own, Entry::Manifest(&digest)) {
+            if !self.old.record.has(own, RepositoryItem::Manifest(&digest)) {
                 let taken = self.take_manifest(repository, &digest, DEPTH_MAX).await;
                 note(format!("{old}@{digest}"), taken).await?;
             }
@@ -244,7 +244,7 @@ impl Takeover {
         let Repository { old, own } = repository;
         let (storage, record) = (&self.old.storage, &self.old.record);
         let Some(digest) = storage.tag(old, tag).await? else { return Ok(()) };
-        if record.has(own, Entry::Tag(tag, &digest)) {
+        if record.has(own, RepositoryItem::Tag(tag, &digest)) {
             return Ok(());
         }
         // Without its manifest, the old registry does not serve the tag either.
@@ -254,7 +254,7 @@ impl Takeover {
             None if self.old.was_withdrawn(own, tag).await? => None,
             None => Some(TagCondition::Absent),
             // The old registry has run again, and moved a tag that is unchanged here.
-            Some(here) if record.has(own, Entry::Tag(tag, &here)) => {
+            Some(here) if record.has(own, RepositoryItem::Tag(tag, &here)) => {
                 Some(TagCondition::MatchOneOf(vec![here]))
             }
             Some(_) => None,
@@ -267,12 +267,12 @@ impl Takeover {
                 .import_manifest(own, manifest, Some((tag.clone(), condition)), pushed_ms)
                 .await
             {
-                Ok(()) => record.add(own, Entry::Manifest(&digest)),
+                Ok(()) => record.add(own, RepositoryItem::Manifest(&digest)),
                 Err(Error::TagChanged) => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        record.add(own, Entry::Tag(tag, &digest));
+        record.add(own, RepositoryItem::Tag(tag, &digest));
         Ok(())
     }
 
@@ -293,7 +293,7 @@ impl Takeover {
                 let pushed_ms = self.pushed_ms(&manifest_link(old, digest)).await;
                 self.registry.import_manifest(own, manifest, None, pushed_ms).await?;
             }
-            self.old.record.add(own, Entry::Manifest(digest));
+            self.old.record.add(own, RepositoryItem::Manifest(digest));
             Ok(())
         })
     }
@@ -328,12 +328,12 @@ impl Takeover {
                 return if self.old.is_cache() { Ok(()) } else { Err(missing(digest)) };
             }
             if !self.store_blob(own, digest).await? {
-                self.old.record.add(own, Entry::LayersInPlace);
+                self.old.record.add(own, RepositoryItem::LayersInPlace);
                 self.old.has_layers.store(true, Ordering::Relaxed);
                 return Ok(());
             }
         }
-        self.old.record.add(own, Entry::Blob(digest));
+        self.old.record.add(own, RepositoryItem::Blob(digest));
         Ok(())
     }
 

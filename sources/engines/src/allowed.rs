@@ -94,9 +94,10 @@ impl Engine {
     /// With access rules, refuses to load an image under a name that differs from the listed one. The rules allowed a
     /// push to the repository in the request, but apply to the engine's repository by its listed name.
     pub(super) async fn check_pushed_name(&self, search: &Search, load: &Load) -> Result<(), LoadError> {
-        let Some(target) = search.repositories.first().filter(|_| self.access.has_rules()) else {
+        if !self.access.has_rules() {
             return Ok(());
-        };
+        }
+        let Some(target) = search.repositories.first() else { return Ok(()) };
         let [one, other] = ruled_either_way(target, search.driver.traits().names_local);
         let tagged = self.tagged_if(one != other, &search.driver).await;
         let name = tagged.map_err(|error| LoadError::Unavailable(error.to_string()))?.ruled(target);

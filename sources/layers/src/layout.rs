@@ -7,7 +7,7 @@ use std::io::Read;
 use std::ops::Range;
 
 use super::arena::{Arena, ArenaReader, ArenaWriter};
-use super::split::{Entry, SplitError, read_split};
+use super::split::{SplitEntry, SplitError, read_split};
 use super::tar::{EntryContent, Extent, HeaderParser};
 
 pub(crate) use window::WINDOW_BYTES_MAX;
@@ -216,13 +216,13 @@ impl Builder {
         }
     }
 
-    fn take(&mut self, entry: &Entry<'_>) -> Result<(), SplitError> {
+    fn take(&mut self, entry: &SplitEntry<'_>) -> Result<(), SplitError> {
         match *entry {
-            Entry::Segment(bytes) => {
+            SplitEntry::Segment(bytes) => {
                 self.walk.bytes(bytes).map_err(|lost| SplitError::Unsupported(lost.0.into()))?;
                 self.segments.append(bytes);
             }
-            Entry::File { name, size, crc } => self.file(name, size, crc)?,
+            SplitEntry::File { name, size, crc } => self.file(name, size, crc)?,
         }
         if self.bytes_with(self.files.len()) > LAYOUT_BYTES_MAX {
             return Err(SplitError::Unsupported("the layer has too many files to hold in memory".into()));

@@ -27,7 +27,7 @@ const BUFFER_BYTES: usize = 64 * 1024;
 
 /// One entry of the metadata.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Entry<'a> {
+pub(crate) enum SplitEntry<'a> {
     /// Literal bytes of the tar.
     Segment(&'a [u8]),
     /// The content of a file follows here.
@@ -79,7 +79,7 @@ struct Line<'a> {
 /// [`SplitError`], including errors of `take`.
 pub(crate) fn read_split(
     source: impl Read,
-    mut take: impl FnMut(Entry<'_>) -> Result<(), SplitError>,
+    mut take: impl FnMut(SplitEntry<'_>) -> Result<(), SplitError>,
 ) -> Result<(), SplitError> {
     let unpacked = MultiGzDecoder::new(BufReader::with_capacity(BUFFER_BYTES, source));
     let mut lines = BufReader::with_capacity(BUFFER_BYTES, unpacked.take(JSON_BYTES_MAX + 1));
@@ -113,7 +113,11 @@ fn unpack_error(error: &std::io::Error) -> SplitError {
 }
 
 /// `payload` is a buffer that the entry borrows from.
-fn parse_line<'a>(line: &'a [u8], position: u64, payload: &'a mut Vec<u8>) -> Result<Entry<'a>, SplitError> {
+fn parse_line<'a>(
+    line: &'a [u8],
+    position: u64,
+    payload: &'a mut Vec<u8>,
+) -> Result<SplitEntry<'a>, SplitError> {
     let damaged = |what: &str| SplitError::Damaged(format!("entry {position}: {what}"));
     let read: Line<'_> = serde_json::from_slice(line).map_err(|error| damaged(&error.to_string()))?;
     if read.position != position {
@@ -122,7 +126,7 @@ fn parse_line<'a>(line: &'a [u8], position: u64, payload: &'a mut Vec<u8>) -> Re
     payload.clear();
     BASE64.decode_vec(&*read.payload, payload).map_err(|error| damaged(&format!("payload: {error}")))?;
     match read.kind {
-        2 => Ok(Entry::Segment(payload)),
+        2 => Ok(SplitEntry::Segment(payload)),
         1 => {
             let crc = match <[u8; 8]>::try_from(payload.as_slice()) {
                 Ok(crc) => u64::from_be_bytes(crc),
@@ -140,7 +144,7 @@ fn parse_line<'a>(line: &'a [u8], position: u64, payload: &'a mut Vec<u8>) -> Re
             if payload.len() > NAME_BYTES_MAX {
                 return Err(SplitError::Unsupported(format!("entry {position} has a name too long to open")));
             }
-            Ok(Entry::File { name: payload, size: read.size, crc })
+            Ok(SplitEntry::File { name: payload, size: read.size, crc })
         }
         other => Err(damaged(&format!("has the unknown type {other}"))),
     }

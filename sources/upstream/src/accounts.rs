@@ -32,7 +32,7 @@ pub enum AuthFileError {
 #[serde(rename_all = "camelCase")]
 struct File {
     #[serde(default)]
-    auths: BTreeMap<String, Entry>,
+    auths: BTreeMap<String, AuthEntry>,
     /// The credential helpers for individual registries.
     #[serde(default)]
     cred_helpers: BTreeMap<String, String>,
@@ -41,13 +41,13 @@ struct File {
 }
 
 #[derive(Deserialize)]
-struct Entry {
+struct AuthEntry {
     auth: Option<String>,
     #[serde(rename = "identitytoken")]
     identity_token: Option<String>,
 }
 
-impl Entry {
+impl AuthEntry {
     fn credentials(&self) -> Option<Credentials> {
         if let Some(token) = self.identity_token.as_ref().filter(|token| !token.is_empty()) {
             return Some(Credentials::IdentityToken(token.clone()));

@@ -27,7 +27,7 @@ pub use self::images::{ImageSet, Listed, Listing};
 use self::plan::Part;
 pub use self::plan::Plan;
 use self::side::Side;
-pub use self::transfers::{Progress, Transfers, UploadJournal};
+pub use self::transfers::{CopyProgress, Transfers, UploadJournal};
 
 /// The images that are copied at once. Most of their time is spent waiting for responses.
 pub const IMAGES_AT_ONCE: usize = 32;
@@ -138,7 +138,7 @@ impl Copier {
     }
 
     /// The progress of all its copies.
-    pub fn progress(&self) -> &Progress {
+    pub fn progress(&self) -> &CopyProgress {
         &self.options.transfers.progress
     }
 

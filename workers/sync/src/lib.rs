@@ -13,7 +13,7 @@ use dockless_registry::{Error, ImagePattern, Matches, Registry, Selection};
 use dockless_runtime::{BoxFuture, Problem, ProblemKind, Runtime};
 
 pub use self::copy::{
-    Copied, Copier, IMAGES_AT_ONCE, ImageSet, Listed, Listing, Options, Plan, Progress, Route, Transfers,
+    Copied, Copier, CopyProgress, IMAGES_AT_ONCE, ImageSet, Listed, Listing, Options, Plan, Route, Transfers,
     UploadJournal,
 };
 pub use self::replication::{Direction, Replication, Rule};

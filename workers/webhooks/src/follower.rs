@@ -12,7 +12,7 @@ use serde::Deserialize as _;
 
 use crate::notification::Change;
 use crate::webhook::Filter;
-use crate::webhooks::{Progress, Request, Webhooks};
+use crate::webhooks::{DeliveryState, Request, Webhooks};
 
 /// The delays after a request that failed.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
@@ -234,15 +234,15 @@ impl Follower {
             let progress = match timeout(&**clock, TAKE_OVER_AFTER / 3, asking).await {
                 // An earlier release passes on nothing.
                 Ok(Err(JobError::Refused)) => return Ok(true),
-                Ok(Ok(answer)) => Progress::deserialize(answer).unwrap_or(Progress::Unknown),
-                _ => Progress::Unknown,
+                Ok(Ok(answer)) => DeliveryState::deserialize(answer).unwrap_or(DeliveryState::Unknown),
+                _ => DeliveryState::Unknown,
             };
-            if progress != Progress::Unknown {
+            if progress != DeliveryState::Unknown {
                 self.silent.remove(&origin);
             } else if *self.silent.entry(origin).or_insert(asked_at) + TAKE_OVER_AFTER <= clock.monotonic() {
                 return Ok(true);
             }
-            if progress == Progress::Done {
+            if progress == DeliveryState::Done {
                 return Ok(false);
             }
             clock.sleep(backoff.next_delay(&*webhooks.runtime.entropy)).await;

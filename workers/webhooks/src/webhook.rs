@@ -80,7 +80,7 @@ impl Settings {
         loop {
             let mut request =
                 http.post(url).timeout(ANSWER_MAX).body(body.clone()).header(CONTENT_TYPE, MEDIA_TYPE);
-            if let Some(authorization) = self.authorization.as_ref().filter(|_| is_own_host) {
+            if is_own_host && let Some(authorization) = self.authorization.as_ref() {
                 request = request.header(AUTHORIZATION, authorization.current(runtime).await);
             }
             let answer = request.send().await.map_err(|error| SendError::Request(error.without_url()))?;

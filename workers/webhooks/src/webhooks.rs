@@ -41,7 +41,7 @@ pub type IsMirrored = Box<dyn Fn(&RepositoryName) -> bool + Send + Sync>;
 pub(crate) enum Request {
     /// Send this change to the receiver.
     Send { job: String, change: Box<Change> },
-    /// Tell the [`Progress`] of an event of yours.
+    /// Tell the [`DeliveryState`] of an event of yours.
     Progress { job: String, id: String },
 }
 
@@ -54,7 +54,7 @@ impl Request {
 /// Whether the member that made a change has delivered it.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Progress {
+pub(crate) enum DeliveryState {
     Done,
     Pending,
     /// It does not know the webhook.
@@ -201,17 +201,17 @@ impl Webhooks {
 
     /// Only the next commands are searched. An event behind them counts as done, so that two members never wait for
     /// each other.
-    fn progress(&self, job: &str, id: &str) -> Result<Progress, LedgerError> {
+    fn progress(&self, job: &str, id: &str) -> Result<DeliveryState, LedgerError> {
         let position = self.followed(job).map_or(NO_POSITION, |one| one.position.load(Ordering::Relaxed));
         if position == NO_POSITION {
-            return Ok(Progress::Unknown);
+            return Ok(DeliveryState::Unknown);
         }
         let commands = self.ledger.view()?.changes_after(position, EVENTS_PAGE_MAX)?;
         let is_pending = commands.iter().any(|command| {
             let mut own = command.changes.iter().filter(|(_, origin)| matches!(origin, Origin::Own(_)));
             own.any(|(change, origin)| event_id(command, change, *origin) == id)
         });
-        Ok(if is_pending { Progress::Pending } else { Progress::Done })
+        Ok(if is_pending { DeliveryState::Pending } else { DeliveryState::Done })
     }
 }
 

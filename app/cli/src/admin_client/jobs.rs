@@ -9,7 +9,7 @@ use dockless_runtime::Runtime;
 
 use crate::NodeArgs;
 use crate::terminal::output;
-use crate::terminal::progress::Progress;
+use crate::terminal::progress::CopyBar;
 
 /// How often the node is asked.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ pub(crate) async fn follow<T>(
 async fn watch(node: &NodeArgs, name: &str) -> Result<(), Failure> {
     let clock = Runtime::real().clock;
     clock.sleep(LOOK_EVERY).await;
-    let (mut client, progress) = (node.connect().await?, Progress::of_text());
+    let (mut client, progress) = (node.connect().await?, CopyBar::of_text());
     loop {
         let mut answer = client.ask_optional(op::ListJobs::at()).await;
         if answer.is_err() {

@@ -21,7 +21,7 @@ use crate::NodeArgs;
 use crate::admin_client::{AdminClient, jobs};
 use crate::members::swarm::safe;
 use crate::terminal::output;
-use crate::terminal::progress::Progress;
+use crate::terminal::progress::CopyBar;
 
 /// The repositories that a note names.
 const NAMED_MAX: usize = 5;
@@ -221,7 +221,7 @@ impl Backup {
             Box::pin(others.fetch(&self.node.data()?, &mut origin, &to, self.quick)).await?;
         }
         self.store_retention(to.path()).map_err(not_written(place))?;
-        let progress = Progress::of(blobs.bytes().map_err(not_written(place))?);
+        let progress = CopyBar::of(blobs.bytes().map_err(not_written(place))?);
         let copied = origin.back_up(&disk, &blobs, &to, self.quick, move |bytes| progress.add(bytes));
         let copied = copied.map_err(not_written(place))?;
         let hint = "if a blob was deleted or still arriving, run the command again; otherwise push its image again or delete it, \

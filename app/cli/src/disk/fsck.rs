@@ -21,7 +21,7 @@ use serde::Serialize;
 use self::bucket::{Buckets, GIVE_CONFIG, InBucket};
 use crate::NodeArgs;
 use crate::terminal::output::{self, Table};
-use crate::terminal::progress::Progress;
+use crate::terminal::progress::CopyBar;
 
 /// The number of bytes that are read at once.
 const PIECE_BYTES: usize = 1 << 20;
@@ -172,7 +172,7 @@ impl Fsck {
         let blobs = origin.blobs(disk, directory.path())?;
         let unlisted = |error: io::Error| Failure::failed(format!("cannot list the blobs: {error}"));
         let (mut report, mut buckets) = (Report::default(), Buckets::new(self.node.config.clone(), None));
-        let progress = Progress::of(blobs.bytes().map_err(unlisted)?);
+        let progress = CopyBar::of(blobs.bytes().map_err(unlisted)?);
         for blob in blobs.sorted() {
             let ListedBlob { digest, size, generation } = blob.map_err(unlisted)?;
             let state = if origin.is_in_bucket(disk, &digest) {
@@ -242,7 +242,7 @@ impl Fsck {
         unknown: State,
     ) -> Result<Report, Failure> {
         let total = view.totals().map_err(|error| broken(&error))?.bytes;
-        let progress = Progress::of(total);
+        let progress = CopyBar::of(total);
         let (store, data) = (&directory.store(), directory.path());
         let mut report = Report { repaired: self.repair, ..Report::default() };
         let mut buckets =
@@ -391,7 +391,7 @@ fn look(
     path: &Path,
     digest: &Digest,
     size: u64,
-    progress: &Progress,
+    progress: &CopyBar,
 ) -> io::Result<Option<State>> {
     let file = match disk.open(path, OpenMode::Read) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Some(State::Missing)),

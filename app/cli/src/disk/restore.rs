@@ -20,7 +20,7 @@ use dockless_store::{DataDirectory, StoreError};
 use super::backup::{not_written, report};
 use crate::NodeArgs;
 use crate::terminal::output;
-use crate::terminal::progress::Progress;
+use crate::terminal::progress::CopyBar;
 
 /// `dockless restore DIR`.
 #[derive(Args)]
@@ -111,7 +111,7 @@ impl Restore {
                  deleted images back, use --repository, or restore it into another directory with --outside-swarm",
             );
         }
-        let progress = Progress::of(blobs.bytes().map_err(not_written(&data))?);
+        let progress = CopyBar::of(blobs.bytes().map_err(not_written(&data))?);
         let copied = origin.copy(&(Arc::new(RealDisk) as Arc<dyn Disk>), &blobs, &to, false, move |bytes| {
             progress.add(bytes)
         });

@@ -20,7 +20,7 @@ use super::check::finding::Confirmation;
 use super::check::node::AskedNode;
 use super::check::trials::Trials;
 use super::client_files::edit::Edits;
-use super::client_files::record::Record;
+use super::client_files::record::FileChanges;
 use super::client_files::setup::{SetupArgs, Subject};
 use super::client_files::{Machine, PlannedFile};
 use super::snapshotter::containerd::Config;
@@ -98,7 +98,7 @@ impl Setup {
             self.validate()?;
         }
         if !self.files.is_live() {
-            let plan = |record: &Record| self.plan(machine, record, None);
+            let plan = |record: &FileChanges| self.plan(machine, record, None);
             return self.files.run(machine, subject, plan, || Ok(Confirmation::default()), out);
         }
         let node = block_on(AskedNode::ask(&self.node))?;
@@ -106,7 +106,7 @@ impl Setup {
             Client::Docker => block_on(async { Ok(Docker::find().await.ok()) })?,
             _ => None,
         };
-        let plan = |record: &Record| self.plan(machine, record, docker.as_ref());
+        let plan = |record: &FileChanges| self.plan(machine, record, docker.as_ref());
         self.files.run(machine, subject, plan, || block_on(Box::pin(self.confirm(machine, &node))), out)
     }
 
@@ -146,7 +146,7 @@ impl Setup {
     fn plan(
         &self,
         machine: &Machine<'_>,
-        record: &Record,
+        record: &FileChanges,
         running: Option<&Docker>,
     ) -> Result<Vec<PlannedFile>, Failure> {
         let fallback = self.fallback.as_ref().and_then(|fallback| {

@@ -24,7 +24,7 @@ use super::check::engine::Engine;
 use super::check::finding::Confirmation;
 use super::check::node::AskedNode;
 use super::check::trials::Trials;
-use super::client_files::record::{Record, Removal};
+use super::client_files::record::{FileChanges, Removal};
 use super::client_files::setup::absolute_root;
 use super::client_files::{self, Change, Machine, PlannedFile, whose_clients};
 use super::mirror::clients::Node;
@@ -171,7 +171,7 @@ impl Trust {
         let is_live = self.root.is_none() && !self.dry_run;
         let node = if is_live { Some(block_on(AskedNode::ask(&self.node()))?) } else { None };
         let place = machine.record("trust", &self.host.to_string());
-        let record = Record::read(machine, &place)?;
+        let record = FileChanges::read(machine, &place)?;
         let clients = if self.only.is_empty() { &Client::ALL[..] } else { &self.only };
         let mirrors = MirrorFiles::read(machine)?;
         let files = files::plan(machine, &self.host, authority, clients, record.as_ref(), &mirrors)?;
@@ -231,7 +231,7 @@ impl Trust {
     /// Undoes the changes for the host.
     fn take_back(&self, machine: &Machine<'_>, out: &mut dyn Write) -> Result<(), Failure> {
         let place = machine.record("trust", &self.host.to_string());
-        let Some(record) = Record::read(machine, &place)? else {
+        let Some(record) = FileChanges::read(machine, &place)? else {
             let message = format!("nothing was written for {}", self.host);
             return Err(Failure { exit: Exit::NotFound, message, hint: None });
         };

@@ -6,10 +6,10 @@ use clap::{Args, Subcommand};
 use dockless_config::failure::Failure;
 use dockless_oci::Tag;
 use dockless_oci::target::Target;
-use dockless_rest::declaration::{NoBody, Typed};
+use dockless_rest::declaration::NoBody;
 use dockless_rest::nodes::SwarmStatus;
 use dockless_rest::operations as op;
-use dockless_rest::route::Request;
+use dockless_rest::operations::{Request, Typed};
 use dockless_rest::volumes::{
     NewSize, NewSnapshot, NewVolume, Restore, SnapshotRow, Snapshots, Status, Unmount, User, VolumeList,
 };

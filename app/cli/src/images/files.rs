@@ -6,10 +6,10 @@ use clap::Args;
 use dockless_config::failure::Failure;
 use dockless_oci::RepositoryName;
 use dockless_oci::target::Target;
-use dockless_rest::declaration::{NoBody, Typed};
+use dockless_rest::declaration::NoBody;
 use dockless_rest::images::{FileList, FileRow};
 use dockless_rest::operations as op;
-use dockless_rest::route::Request;
+use dockless_rest::operations::{Request, Typed};
 use http_body_util::BodyExt as _;
 
 use crate::NodeArgs;

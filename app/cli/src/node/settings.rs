@@ -7,9 +7,8 @@ use clap::{Args, Subcommand};
 use dockless_config::failure::Failure;
 use dockless_config::shared::{Document, TEXT_BYTES_MAX};
 use dockless_registry::access::decode_text;
-use dockless_rest::declaration::Typed;
 use dockless_rest::operations as op;
-use dockless_rest::route::Request;
+use dockless_rest::operations::{Request, Typed};
 use dockless_rest::settings::{AppliedSettings, EffectKind, NewSettings, SettingsHistory, StoredSettings};
 use dockless_runtime::disk::{RealDisk, read_file_or_pipe};
 

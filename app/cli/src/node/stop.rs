@@ -18,7 +18,7 @@ use crate::NodeArgs;
 use crate::admin_client::AdminClient;
 use crate::members::swarm::safe;
 use crate::terminal::output;
-use crate::terminal::progress::Progress;
+use crate::terminal::progress::CopyBar;
 
 /// How long a node may take, if `--wait` does not say it: 30 seconds for running requests by default, and two minutes to
 /// hand over.
@@ -121,7 +121,7 @@ impl Stop {
 
 /// Shows what a member of a swarm still hands over. It never returns.
 async fn show_hand_over(runtime: &Runtime, data: &Path) {
-    let progress = Progress::of_text();
+    let progress = CopyBar::of_text();
     loop {
         runtime.clock.sleep(ASK_EVERY).await;
         let Ok(mut client) = AdminClient::connect(data).await else { continue };

@@ -10,9 +10,9 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 pub(crate) const DRAW_EVERY: Duration = Duration::from_millis(100);
 
 /// The progress of copying, in bytes.
-pub(crate) struct Progress(ProgressBar);
+pub(crate) struct CopyBar(ProgressBar);
 
-impl Progress {
+impl CopyBar {
     /// Creates a progress bar for this number of bytes.
     pub(crate) fn of(bytes: u64) -> Self {
         let bar = ProgressBar::with_draw_target(Some(bytes), ProgressDrawTarget::stderr());
@@ -34,7 +34,7 @@ impl Progress {
         progress
     }
 
-    /// Creates a line that shows only the text of [`Progress::begin`].
+    /// Creates a line that shows only the text of [`CopyBar::begin`].
     pub(crate) fn of_text() -> Self {
         let progress = Self::of(0);
         if let Ok(style) = ProgressStyle::with_template("{elapsed} {wide_msg}") {
@@ -52,7 +52,7 @@ impl Progress {
     /// Adds the bytes that a copier sends while it does some work.
     pub(crate) async fn follow<T>(
         &self,
-        copied: &dockless_sync::Progress,
+        copied: &dockless_sync::CopyProgress,
         mut work: impl Future<Output = T> + Unpin,
     ) -> T {
         let (clock, mut shown) = (Runtime::real().clock, copied.sent.load(Ordering::Relaxed));
@@ -82,7 +82,7 @@ impl Progress {
     }
 }
 
-impl Drop for Progress {
+impl Drop for CopyBar {
     fn drop(&mut self) {
         self.0.finish_and_clear();
     }

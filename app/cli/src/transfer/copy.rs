@@ -26,7 +26,7 @@ use super::image_list::{self, ImageList};
 use crate::NodeArgs;
 use crate::admin_client::logins::{self, ClientFiles};
 use crate::terminal::output;
-use crate::terminal::progress::{DRAW_EVERY, Progress};
+use crate::terminal::progress::{CopyBar, DRAW_EVERY};
 
 /// The note after a copy from a mirror without its upstream.
 pub(super) const ONLY_CACHED: &str =
@@ -350,8 +350,7 @@ impl Run<'_> {
     /// An image that does not exist fails with `if_absent`, or is left out of the report.
     async fn copy_all(&mut self, tasks: Vec<Task>, if_absent: Option<&str>) -> Result<(), Failure> {
         let Self { command, copier, source, target, report, copied: seen } = self;
-        let (copier, clock, progress, count) =
-            (&*copier, Runtime::real().clock, Progress::of(0), tasks.len());
+        let (copier, clock, progress, count) = (&*copier, Runtime::real().clock, CopyBar::of(0), tasks.len());
         let copy = |task: Task| {
             Box::pin(async move { (copier.copy(&task.route, &task.image, task.tag.as_ref()).await, task) })
         };

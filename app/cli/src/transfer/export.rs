@@ -31,7 +31,7 @@ use crate::NodeArgs;
 use crate::admin_client::addresses::without_scheme;
 use crate::admin_client::{AdminClient, logins, missing};
 use crate::terminal::output;
-use crate::terminal::progress::Progress;
+use crate::terminal::progress::CopyBar;
 
 /// The header with which a user who may push reads what the trust policy refuses.
 const UNVERIFIED: &[(&str, &str)] = &[("dockless-unverified", "true")];
@@ -166,7 +166,7 @@ impl Export {
                 Bundle::open(&(Arc::new(RealDisk) as Arc<dyn Disk>), &self.to, None, &self.to).ok();
         }
         let files = Arc::new(LayoutFiles::new(format!("`{}`", self.to.display()), output));
-        let progress = Progress::of(content.blobs.values().map(|(size, _)| size).sum());
+        let progress = CopyBar::of(content.blobs.values().map(|(size, _)| size).sum());
         let (mut copied, saved) = content
             .write_differences(&mut client, &mut *files.state.lock().await, &self.to, &progress)
             .await?;
@@ -471,7 +471,7 @@ impl Content {
         client: &mut AdminClient,
         Written { output, digests }: &mut Written,
         path: &Path,
-        progress: &Progress,
+        progress: &CopyBar,
     ) -> Result<(u64, u64), Failure> {
         let (mut copied, mut saved) = (0, 0);
         for (digest, (size, repository)) in &self.blobs {

@@ -28,7 +28,7 @@ use super::receipt::Receipt;
 use crate::NodeArgs;
 use crate::admin_client::{AdminClient, logins};
 use crate::terminal::output;
-use crate::terminal::progress::Progress;
+use crate::terminal::progress::CopyBar;
 
 /// `dockless import PATH`.
 #[derive(Args)]
@@ -139,7 +139,7 @@ impl Import {
         let from = Origin { bundle: &bundle, node: &self.node, registry: &registry, data };
         let mut imported = Vec::new();
         let mut receipt = Receipt::new();
-        let progress = Progress::of(
+        let progress = CopyBar::of(
             images
                 .iter()
                 .flat_map(|planned| Parts::of(&bundle, &planned.image.manifest))
@@ -311,7 +311,7 @@ impl Done {
         client: &mut AdminClient,
         from: Origin<'_>,
         planned: &Planned<'_>,
-        progress: &Progress,
+        progress: &CopyBar,
     ) -> Result<Parts, Failure> {
         let (Planned { repository, image, .. }, name) = (planned, planned.name());
         let parts = Parts::of(from.bundle, &image.manifest).map_err(Failure::failed)?;
@@ -349,7 +349,7 @@ impl Done {
         from: Origin<'_>,
         Planned { repository, reference, image }: &Planned<'_>,
         steps: &[Step],
-        progress: &Progress,
+        progress: &CopyBar,
     ) -> Result<(), Failure> {
         let manifest = |step: &Step| Manifest {
             digest: step.digest.clone(),
@@ -398,7 +398,7 @@ impl Done {
         Origin { bundle, node, data, .. }: Origin<'_>,
         repository: &RepositoryName,
         step: &Step,
-        progress: &Progress,
+        progress: &CopyBar,
     ) -> Result<(), Failure> {
         for part in &step.parsed.facts.references {
             if part.kind == ReferenceKind::Manifest || part.foreign {

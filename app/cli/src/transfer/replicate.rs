@@ -12,7 +12,7 @@ use dockless_runtime::Runtime;
 use crate::NodeArgs;
 use crate::admin_client::AdminClient;
 use crate::terminal::output;
-use crate::terminal::progress::Progress;
+use crate::terminal::progress::CopyBar;
 
 /// How often the node is asked whether the run has ended.
 const POLL_EVERY: Duration = Duration::from_millis(250);
@@ -50,7 +50,7 @@ pub(super) async fn compare(client: &mut AdminClient, name: &str) -> Result<Rule
 async fn run_rule(client: &mut AdminClient, run: &RunRule) -> Result<RuleStatus, Failure> {
     let (name, RequestedRun { request }) =
         (run.name.as_str(), client.tell(op::RunReplication::at(), run).await?);
-    let (clock, progress, mut most) = (Runtime::real().clock, Progress::of_items("tags"), 0);
+    let (clock, progress, mut most) = (Runtime::real().clock, CopyBar::of_items("tags"), 0);
     loop {
         let status: Status = client.ask(op::ShowStatus::at()).await?;
         let rule = status.replication.into_iter().find(|rule| rule.name == name);

@@ -28,7 +28,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Semaphore;
 
 use self::report::Report;
-use crate::terminal::progress::{DRAW_EVERY, Progress};
+use crate::terminal::progress::{CopyBar, DRAW_EVERY};
 use crate::terminal::{exit, output};
 use crate::{Environment, NodeArgs};
 
@@ -114,7 +114,7 @@ struct Run {
     runtime: Runtime,
     handle: Handle,
     scratch: Arc<Scratch>,
-    counters: dockless_send::Progress,
+    counters: dockless_send::SendProgress,
     transfers: Semaphore,
 }
 
@@ -188,9 +188,9 @@ impl Run {
     async fn blocking<T: Send + 'static>(
         self: &Arc<Self>,
         what: &str,
-        work: impl FnOnce(&Self, &Progress) -> T + Send + 'static,
+        work: impl FnOnce(&Self, &CopyBar) -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        let (run, bar) = (self.clone(), Arc::new(Progress::of(0)));
+        let (run, bar) = (self.clone(), Arc::new(CopyBar::of(0)));
         let of_work = bar.clone();
         let mut work = std::pin::pin!(self.runtime.blocking("send", move || work(&run, &of_work)));
         let follow = async {
@@ -225,7 +225,7 @@ impl Run {
     }
 
     /// Gives the images to each machine, or else to this one, and reports each result when it is known. Blocks.
-    fn deliver_all(&self, images: &[ImageSource], bar: &Progress) -> Result<(), Failure> {
+    fn deliver_all(&self, images: &[ImageSource], bar: &CopyBar) -> Result<(), Failure> {
         let mut hosts = Vec::from_iter(self.command.targets.iter().map(Some));
         if hosts.is_empty() {
             hosts.push(None);

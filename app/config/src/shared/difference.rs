@@ -6,7 +6,7 @@ use toml::Value;
 use super::edit::covers_some;
 use super::identity::{patterns, without_name};
 use super::keys::{KEYS, SharedKey};
-use super::{Document, Entry};
+use super::{Document, SettingValue};
 use crate::FileOrText;
 
 /// The keys whose entries protect something.
@@ -51,7 +51,7 @@ impl Document {
             Some(Value::Array(names)) => names.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
             name => Vec::from_iter(name.and_then(Value::as_str).map(str::to_owned)),
         };
-        let ended = |new: &Entry| {
+        let ended = |new: &SettingValue| {
             // The first rule that matches applies. One without conditions keeps all tags.
             let old = self.entries(key).iter().find(|old| covers_some(&old.value, &new.value))?;
             new.value.as_table()?.keys().find(|field| field.starts_with("keep_"))?;
@@ -72,9 +72,9 @@ impl Document {
         let mut changes = Vec::new();
         for key in &KEYS {
             let (before, after) = (self.entries(key), after.entries(key));
-            let find = |entries: &[Entry], id: &str| entries.iter().position(|entry| entry.id == id);
-            let mut note = |kind, before: Option<&Entry>, after: Option<&Entry>| {
-                let shown = |entry: &Entry| summary(key, &entry.value);
+            let find = |entries: &[SettingValue], id: &str| entries.iter().position(|entry| entry.id == id);
+            let mut note = |kind, before: Option<&SettingValue>, after: Option<&SettingValue>| {
+                let shown = |entry: &SettingValue| summary(key, &entry.value);
                 let (before, after) = (before.map(shown), after.map(shown));
                 add(&mut changes, Change { key: key.name.to_owned(), kind, before, after });
             };

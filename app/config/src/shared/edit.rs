@@ -7,7 +7,7 @@ use toml::{Table, Value};
 
 use super::identity::{free_id, patterns, without_name};
 use super::keys::{KEYS, SharedKey};
-use super::{Document, Entry, NAME, OwnEdit, invalid};
+use super::{Document, NAME, OwnEdit, SettingValue, invalid};
 use crate::{ConfigError, organisation};
 
 /// A change of the settings, which can be made to whatever is stored.
@@ -96,7 +96,8 @@ impl Edit {
             return Document::default();
         };
         let keys = KEYS.iter().filter(|key| !key.destination.is_empty()).map(|key| {
-            let is_named = |entry: &&Entry| named.entries(key).iter().any(|other| other.id == entry.id);
+            let is_named =
+                |entry: &&SettingValue| named.entries(key).iter().any(|other| other.id == entry.id);
             (key.name, Vec::from_iter(outcome.entries(key).iter().filter(is_named).cloned()))
         });
         Document { keys: keys.collect(), ..Document::default() }
@@ -126,14 +127,14 @@ impl Document {
 
     /// The settings with only the entry of this id.
     pub fn only(&self, StoredRule { key, id, .. }: &StoredRule) -> Self {
-        let is_meant = |entry: &&Entry| entry.id.is_empty() || entry.id == *id;
+        let is_meant = |entry: &&SettingValue| entry.id.is_empty() || entry.id == *id;
         let keys = SharedKey::named(key)
             .map(|key| (key.name, self.entries(key).iter().filter(is_meant).cloned().collect()));
         Self { keys: keys.into_iter().collect(), ..Self::default() }
     }
 
     /// Refuses a rule that would take the place of one with another name.
-    fn check_addable(&self, key: &SharedKey, new: &Entry) -> Result<(), ConfigError> {
+    fn check_addable(&self, key: &SharedKey, new: &SettingValue) -> Result<(), ConfigError> {
         let entries = self.entries(key);
         if !key.is_rule
             || entries
@@ -157,7 +158,7 @@ impl Document {
         }
         let mut written = Vec::new();
         for mut entry in new.entries(key).iter().cloned() {
-            let is_free = |old: &Entry| !written.contains(&old.id);
+            let is_free = |old: &SettingValue| !written.contains(&old.id);
             let named = entries
                 .iter()
                 .position(|old| key.is_rule && entry.name().is_some() && old.name() == entry.name());
@@ -205,7 +206,7 @@ impl Document {
         };
         let old = entries.remove(at);
         for mut entry in new.iter().flat_map(|new| new.entries(key)).cloned() {
-            let is_alike = |other: &Entry| {
+            let is_alike = |other: &SettingValue| {
                 key.id_of(&other.value) == entry.id
                     || (entry.name().is_some() && other.name() == entry.name())
             };
@@ -222,7 +223,7 @@ impl Document {
 }
 
 /// Whether a new entry takes the place of an old one that does not have its name.
-fn is_replaced_by(key: &SharedKey, old: &Entry, new: &Entry) -> bool {
+fn is_replaced_by(key: &SharedKey, old: &SettingValue, new: &SettingValue) -> bool {
     if !key.is_rule {
         return old.id == new.id;
     }

@@ -23,7 +23,7 @@ const PART_BYTES: usize = 200 << 10;
 
 /// The value of a row `TIME-ID`.
 #[derive(Serialize, Deserialize)]
-struct Record {
+struct HistoryRow {
     version: u32,
     change: PastChange,
     /// The size of the replaced rows.
@@ -41,7 +41,7 @@ struct Replaced {
 }
 
 /// The changes with the names of their rows, the latest first.
-pub struct History(Vec<(String, Record)>);
+pub struct History(Vec<(String, HistoryRow)>);
 
 /// Owners must neither displace the history of administrators, nor get in the way of their undo.
 fn is_of_owners(change: &PastChange) -> bool {
@@ -57,7 +57,7 @@ impl History {
     pub fn read(view: &View) -> Result<Self, LedgerError> {
         let rows = view.rows_below(RowKind::SettingsChange.prefix())?.into_iter().rev();
         let records =
-            rows.filter_map(|(name, text)| Some((name, serde_json::from_str::<Record>(&text).ok()?)));
+            rows.filter_map(|(name, text)| Some((name, serde_json::from_str::<HistoryRow>(&text).ok()?)));
         Ok(Self(records.filter(|(_, record)| record.version == 1).collect()))
     }
 
@@ -118,7 +118,7 @@ impl History {
             rest = more;
         }
         let name = format!("{}{order:015}-{}", RowKind::SettingsChange.prefix(), change.id);
-        let record = Record { version: 1, change, bytes: text.len(), removed_upstreams };
+        let record = HistoryRow { version: 1, change, bytes: text.len(), removed_upstreams };
         rows.push((name, serde_json::to_string(&record).expect("it has only texts")));
         rows.into_iter().map(|(key, text)| AccountChange { key, before: None, after: Some(text) }).collect()
     }

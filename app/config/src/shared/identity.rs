@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use toml::Value;
 
 use super::keys::{KEYS, SharedKey};
-use super::{Document, Entry, NAME, short_hash};
+use super::{Document, NAME, SettingValue, short_hash};
 
 /// The fields that unrelated rules often share.
 const COMMON_FIELDS: [&str; 4] = [NAME, "actions", "mode", "each"];
@@ -55,7 +55,7 @@ fn traits(rule: &Value) -> BTreeSet<(&str, String)> {
 pub(super) fn free_id<'a>(
     key: &SharedKey,
     value: &Value,
-    taken: impl Iterator<Item = &'a Entry> + Clone,
+    taken: impl Iterator<Item = &'a SettingValue> + Clone,
 ) -> String {
     let mut id = key.id_of(value);
     while taken.clone().any(|entry| entry.id == id) {
@@ -80,7 +80,7 @@ impl Document {
 }
 
 /// For each rule, the position of the stored one: with its name, else with its content, else the most similar.
-fn origins(rules: &[Entry], stored: &[Entry]) -> Vec<Option<usize>> {
+fn origins(rules: &[SettingValue], stored: &[SettingValue]) -> Vec<Option<usize>> {
     let (mut origins, mut free) = (vec![None; rules.len()], BTreeSet::from_iter(0..stored.len()));
     let [contents, stored_contents] =
         [rules, stored].map(|all| Vec::from_iter(all.iter().map(|rule| without_name(&rule.value))));

@@ -5,7 +5,7 @@ use dockless_meta::RowKind;
 use serde::{Deserialize, Serialize};
 use toml::Value;
 
-use super::Entry;
+use super::SettingValue;
 use super::identity::{may_overlap, without_name};
 use super::keys::SharedKey;
 
@@ -25,7 +25,7 @@ pub(super) fn row_name(key: &SharedKey) -> String {
 }
 
 /// The row of a writer with these rules.
-pub(super) fn encode(rules: &[Entry]) -> String {
+pub(super) fn encode(rules: &[SettingValue]) -> String {
     let text = |list| {
         serde_json::to_string(&Orders { version: 1, lists: vec![list] }).expect("TOML has only string keys")
     };

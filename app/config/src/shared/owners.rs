@@ -4,7 +4,7 @@ use dockless_rest::settings::StoredRule;
 use toml::Value;
 
 use super::keys::{KEYS, SharedKey};
-use super::{Document, Entry, check_entry, check_names, invalid};
+use super::{Document, SettingValue, check_entry, check_names, invalid};
 use crate::ConfigError;
 use crate::organisation::{PREFIX, RULES_MAX, owner_of};
 
@@ -32,10 +32,10 @@ impl OwnEdit {
         })?;
         let mut document = stored.clone();
         let entries = document.keys.entry(key.name).or_default();
-        let is_own = |entry: &Entry| owner_of(&entry.value) == Some(organisation);
+        let is_own = |entry: &SettingValue| owner_of(&entry.value) == Some(organisation);
         let value = self.value.as_ref().map(|value| self.checked(key, value)).transpose()?;
         let name = value.as_ref().and_then(|value| value.get(super::NAME)?.as_str());
-        let is_meant = |entry: &Entry| match &self.id {
+        let is_meant = |entry: &SettingValue| match &self.id {
             Some(id) => entry.id == *id || entry.name() == Some(id),
             None => (name.is_some() && entry.name() == name) || Some(&entry.value) == value.as_ref(),
         };
@@ -45,7 +45,7 @@ impl OwnEdit {
             (Some(at), None) => drop(entries.remove(at)),
             (None, value) => {
                 let id = value.as_ref().map(|value| super::identity::free_id(key, value, entries.iter()));
-                entries.extend(id.zip(value).map(|(id, value)| Entry { id, value }));
+                entries.extend(id.zip(value).map(|(id, value)| SettingValue { id, value }));
             }
         }
         let own = Vec::from_iter(entries.iter().filter(|entry| is_own(entry)).cloned());

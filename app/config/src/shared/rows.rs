@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
 use super::keys::{KEYS, SharedKey};
-use super::{Document, Edit, Entry, NAME, check_entry, order, short_hash, typed};
+use super::{Document, Edit, NAME, SettingValue, check_entry, order, short_hash, typed};
 use crate::Settings;
 use crate::patterns::Patterns;
 use crate::trust::refusing_rule;
@@ -137,9 +137,10 @@ impl Rows {
 
     /// The settings as they were written.
     pub fn document(&self) -> Document {
-        let entries = |key: &SharedKey| -> Vec<Entry> {
+        let entries = |key: &SharedKey| -> Vec<SettingValue> {
             let rows = self.of(key).into_iter();
-            rows.filter_map(|(id, row)| Some(Entry { id: id.to_owned(), value: row?.entry() })).collect()
+            rows.filter_map(|(id, row)| Some(SettingValue { id: id.to_owned(), value: row?.entry() }))
+                .collect()
         };
         Document {
             keys: KEYS
@@ -242,7 +243,7 @@ impl Rows {
             }
             let last_stored = entries.iter().rposition(|entry| stored.contains_key(entry.id.as_str()));
             let mut previous = 0_u64;
-            for (at, Entry { id, value }) in entries.iter().enumerate() {
+            for (at, SettingValue { id, value }) in entries.iter().enumerate() {
                 let row = stored.get(id.as_str());
                 let step = if last_stored.is_some_and(|last| at < last) { 1 } else { POSITION_STEP };
                 // Merged entries may share a position; their ids then order them.

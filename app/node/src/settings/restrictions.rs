@@ -116,7 +116,10 @@ async fn check_tags(
         {
             names[0].push(tag.to_string());
         }
-        for rule in rules.iter().filter(|_| signature_subject(&tag).is_none()) {
+        if signature_subject(&tag).is_some() {
+            continue;
+        }
+        for rule in &rules {
             if !live.registry.policy().would_meet(rule, repository, &digest).await? {
                 names[if rule.mode == PolicyMode::Enforce { 1 } else { 2 }].push(tag.to_string());
                 break;

@@ -1,6 +1,6 @@
 //! Merges the rows that the members of a swarm share, without a leader, a clock or I/O.
 //!
-//! Each shared row has a [`Record`], with the versions of its fields. Records are merged, and rows are derived from
+//! Each shared row has a [`VersionedRow`], with the versions of its fields. Records are merged, and rows are derived from
 //! them by a [`Table`]. Members with the same records have the same rows, in whatever order they got them.
 //!
 //! That holds because a record also knows which writes it has seen. In a merge, a version goes only if the other record
@@ -29,7 +29,7 @@ mod tests;
 
 pub use account::NameConflict;
 pub use adoption::{Findings, OwnState};
-pub use record::{Record, Stamp};
+pub use record::{Stamp, VersionedRow};
 pub use table::{BUCKETS, Table};
 
 use dockless_meta::{LedgerError, RowKind, View};

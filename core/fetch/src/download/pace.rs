@@ -68,7 +68,7 @@ pub(crate) struct Pace {
 }
 
 /// What one download has received from its current sender.
-pub(super) struct Progress {
+pub(super) struct SenderProgress {
     sender: Arc<str>,
     is_exchange: bool,
     began: Duration,
@@ -101,7 +101,7 @@ pub(super) enum Outcome {
     Void,
 }
 
-impl Progress {
+impl SenderProgress {
     pub(super) fn new(now: Duration, sender: Arc<str>, is_exchange: bool) -> Self {
         let served = (now, 0);
         let judged_from = now + WINDOW;
@@ -123,7 +123,13 @@ impl Progress {
 impl Pace {
     /// Records bytes of a download, and those that its neighbours in an exchange have received on average. While these
     /// make progress, the turn of this node is coming.
-    pub(super) fn record(&mut self, now: Duration, download: &mut Progress, own: u64, of_neighbours: u64) {
+    pub(super) fn record(
+        &mut self,
+        now: Duration,
+        download: &mut SenderProgress,
+        own: u64,
+        of_neighbours: u64,
+    ) {
         download.bytes += own;
         self.total += own + of_neighbours;
         match self.received.back_mut() {
@@ -144,7 +150,7 @@ impl Pace {
     }
 
     /// Whether a download should try other senders now.
-    pub(super) fn begin(&mut self, now: Duration, download: &Progress) -> Option<Trial> {
+    pub(super) fn begin(&mut self, now: Duration, download: &SenderProgress) -> Option<Trial> {
         let all = self.rate(now);
         let (since, before) = download.served;
         let turn = if download.is_exchange { TURN_IN_EXCHANGE } else { TURN };
@@ -168,7 +174,13 @@ impl Pace {
     }
 
     /// Ends the trials of a download.
-    pub(super) fn end(&mut self, now: Duration, download: &mut Progress, trial: Trial, outcome: Outcome) {
+    pub(super) fn end(
+        &mut self,
+        now: Duration,
+        download: &mut SenderProgress,
+        trial: Trial,
+        outcome: Outcome,
+    ) {
         self.trial_until = now;
         download.was_tried = true;
         if trial.is_measured {
@@ -205,7 +217,7 @@ impl Pace {
 
 impl Trial {
     /// Whether a sender with the rate `other` is better than the current one.
-    pub(super) fn is_won(self, now: Duration, download: &Progress, other: u64) -> bool {
+    pub(super) fn is_won(self, now: Duration, download: &SenderProgress, other: u64) -> bool {
         let passed = now.saturating_sub(download.began);
         let beats = |rate: u64| other > rate.saturating_mul(WINNING_FACTOR);
         let beats_average = beats(rate(download.bytes, passed));

@@ -18,7 +18,7 @@ use tokio::sync::Mutex;
 use super::Downloads;
 use super::delta::{DeltaSwitch, Offer, Status};
 use super::failover::Failover;
-use super::pace::{Outcome, Progress, Trial, rate};
+use super::pace::{Outcome, SenderProgress, Trial, rate};
 use crate::source::{ArrivingFile, BlobSender, BlobStream, SourceError, SourceKind};
 
 /// How often the rate of a waiting download is checked.
@@ -64,7 +64,7 @@ struct Trials {
     downloads: Arc<Downloads>,
     source: usize,
     name: Arc<str>,
-    progress: Progress,
+    progress: SenderProgress,
     /// As in [`StreamedBlob`](crate::source::StreamedBlob), while the first sender is the current one.
     arrived: Option<Arc<AtomicU64>>,
     file: Option<Weak<dyn ArrivingFile>>,
@@ -121,7 +121,7 @@ impl Race {
             downloads,
             source,
             name: sender.name.clone(),
-            progress: Progress::new(now, sender.name.clone(), file.is_some()),
+            progress: SenderProgress::new(now, sender.name.clone(), file.is_some()),
             recorded: (arrived.as_ref().map_or(0, |bytes| bytes.load(Ordering::Relaxed)), 0),
             arrived,
             file: file.as_ref().map(Arc::downgrade),
@@ -219,7 +219,8 @@ impl Race {
         let trials = &mut self.trials;
         trials.failover.attempts.note_successor(&next.sender.name);
         (trials.source, trials.name) = (next.source, next.sender.name.clone());
-        trials.progress = Progress::new(trials.failover.clock.monotonic(), next.sender.name.clone(), false);
+        trials.progress =
+            SenderProgress::new(trials.failover.clock.monotonic(), next.sender.name.clone(), false);
         (trials.arrived, trials.file) = (None, None);
         match &mut trials.delta {
             // What crosses the link is measured, not what is rebuilt from it.

@@ -15,7 +15,7 @@ use proptest::prelude::*;
 
 use super::apply_batch;
 use crate::account::AccountChange;
-use crate::command::{Command, Entry, PutManifest, TagCondition};
+use crate::command::{Command, JournalEntry, PutManifest, TagCondition};
 use crate::conformance::sample::{self, digest, repository, tag};
 use crate::event::Applied;
 use crate::record;
@@ -122,12 +122,12 @@ fn command() -> impl Strategy<Value = Command> {
     ]
 }
 
-fn entries(commands: Vec<Command>) -> Vec<Entry> {
+fn entries(commands: Vec<Command>) -> Vec<JournalEntry> {
     let numbered = (1..).zip(commands);
-    numbered.map(|(index, command)| Entry { index, time_ms: 1_000 + index, command }).collect()
+    numbered.map(|(index, command)| JournalEntry { index, time_ms: 1_000 + index, command }).collect()
 }
 
-fn run(tables: &dyn Tables, entries: &[Entry]) -> Vec<Applied> {
+fn run(tables: &dyn Tables, entries: &[JournalEntry]) -> Vec<Applied> {
     let mut applied = Vec::new();
     tables
         .write(&mut |tables| {
@@ -173,9 +173,9 @@ fn a_tag_contains_the_time_of_its_last_change() {
     let pushes = [sample::put("a", "one", &["v1"]), sample::put("a", "one", &["v1"])];
     run(&tables, &entries(pushes.into()));
     assert_eq!(since("one"), Some(1_002), "a repeated push counts");
-    run(&tables, &[Entry { index: 3, time_ms: 500, command: sample::put("a", "one", &["v1"]) }]);
+    run(&tables, &[JournalEntry { index: 3, time_ms: 500, command: sample::put("a", "one", &["v1"]) }]);
     assert_eq!(since("one"), Some(1_002), "the time never goes back");
-    let moved = Entry { index: 4, time_ms: 2_000, command: sample::put("a", "two", &["v1"]) };
+    let moved = JournalEntry { index: 4, time_ms: 2_000, command: sample::put("a", "two", &["v1"]) };
     run(&tables, &[moved]);
     assert_eq!((since("one"), since("two")), (None, Some(2_000)));
 }
@@ -229,7 +229,7 @@ fn objects_are_listed_by_name_as_long_as_they_have_their_tag() {
     assert_eq!(dump_of_truth(&restored), dump_of_truth(&live));
     let removals =
         [sample::delete_tag("s3/b", &tag("object", "a")), sample::delete("s3/b", &manifest("b/2", "new"))];
-    run(&restored, &removals.map(|command| Entry { index: 8, time_ms: 1, command }));
+    run(&restored, &removals.map(|command| JournalEntry { index: 8, time_ms: 1, command }));
     assert_eq!(list(&restored, "object", "", b""), [pair("\u{e9}", "")]);
 }
 

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::apply::apply_batch;
-use crate::command::{Command, Entry};
+use crate::command::{Command, JournalEntry};
 use crate::error::LedgerError;
 use crate::event::{Applied, Event};
 use crate::ledger::Ledger;
@@ -72,7 +72,7 @@ impl Ledger for MemoryLedger {
         }
         let index = state.newest + 1;
         let time_ms = time_ms.unwrap_or_else(|| self.clock.as_ref().map_or(index, |clock| clock.unix_ms()));
-        let entry = Entry { index, time_ms, command };
+        let entry = JournalEntry { index, time_ms, command };
         let mut applied = Vec::new();
         self.tables.write(&mut |tables| {
             applied = apply_batch(tables, std::slice::from_ref(&entry))?;

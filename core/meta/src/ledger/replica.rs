@@ -19,7 +19,7 @@ use self::unsaved::{Change, Unsaved};
 use super::local::open::{OpenError, TABLES, TABLES_UNFINISHED, upgrade};
 use crate::answer::OrphanBlob;
 use crate::apply::{load, trim_events};
-use crate::command::{Command, Entry};
+use crate::command::{Command, JournalEntry};
 use crate::error::LedgerError;
 use crate::event::Applied;
 use crate::rows::{self, meta};
@@ -116,7 +116,12 @@ impl Replica {
     /// # Errors
     /// After [`LedgerError::Full`], nothing was applied, and the call can be repeated. After any other error the tables
     /// must be opened again.
-    pub fn apply(&self, entries: &[Entry], last: u64, progress: &[u8]) -> Result<Vec<Applied>, LedgerError> {
+    pub fn apply(
+        &self,
+        entries: &[JournalEntry],
+        last: u64,
+        progress: &[u8],
+    ) -> Result<Vec<Applied>, LedgerError> {
         self.change(Change::Agreed { entries: entries.to_vec(), last, progress: progress.to_vec() })
     }
 

@@ -15,7 +15,7 @@ use proptest::prelude::*;
 use super::line::{Line, LineError};
 use super::{SnapshotError, list, load, prune, write};
 use crate::apply::apply_batch;
-use crate::command::{Command, Entry};
+use crate::command::{Command, JournalEntry};
 use crate::conformance::sample;
 use crate::tables::memory::MemoryTables;
 use crate::tables::{Row, Table, TableError, TableRead, Tables};
@@ -31,8 +31,10 @@ fn sample_view() -> View {
         sample::link("a/b", "x"),
         Command::ExpectBlob { digest: sample::digest("y") },
     ];
-    let entries: Vec<_> =
-        (1..).zip(commands).map(|(index, command)| Entry { index, time_ms: 10 + index, command }).collect();
+    let entries: Vec<_> = (1..)
+        .zip(commands)
+        .map(|(index, command)| JournalEntry { index, time_ms: 10 + index, command })
+        .collect();
     let tables = MemoryTables::new();
     tables.write(&mut |tables| apply_batch(tables, &entries).map(drop)).unwrap();
     View::new(tables.read().unwrap()).unwrap()
@@ -143,7 +145,7 @@ fn writing_a_snapshot_reads_few_manifests_at_once() {
     let tables = MemoryTables::new();
     let commands = (0..20).map(|number| sample::put("a", &format!("manifest {number}"), &[]));
     let entries: Vec<_> =
-        (1..).zip(commands).map(|(index, command)| Entry { index, time_ms: 1, command }).collect();
+        (1..).zip(commands).map(|(index, command)| JournalEntry { index, time_ms: 1, command }).collect();
     tables.write(&mut |tables| apply_batch(tables, &entries).map(drop)).unwrap();
     let watched = Arc::new(Watched { tables: tables.read().unwrap(), contents_max: AtomicUsize::new(0) });
     let disk = SimDisk::new();
@@ -314,8 +316,10 @@ fn a_snapshot_of_a_swarm_member_contains_its_changes() {
         sample::put("a/b", "one", &["v1", "v2"]),
         sample::delete_tag("a/b", "v2"),
     ];
-    let entries: Vec<_> =
-        (1..).zip(commands).map(|(index, command)| Entry { index, time_ms: 10 + index, command }).collect();
+    let entries: Vec<_> = (1..)
+        .zip(commands)
+        .map(|(index, command)| JournalEntry { index, time_ms: 10 + index, command })
+        .collect();
     let tables = MemoryTables::new();
     tables.write(&mut |tables| apply_batch(tables, &entries).map(drop)).unwrap();
     let view = View::new(tables.read().unwrap()).unwrap();

@@ -5,14 +5,14 @@ use proptest::prelude::*;
 use super::recorder::ChainRecorder;
 use super::*;
 use crate::conformance::content;
-use crate::progress::Progress;
+use crate::progress::RunningHashes;
 
 fn hex(state: &[u8]) -> String {
     state.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn list_of(bytes: &[u8]) -> Option<ChainList> {
-    let mut progress = Progress::new(None);
+    let mut progress = RunningHashes::new(None);
     progress.update(bytes, |_| ());
     progress.chain()
 }
@@ -116,7 +116,7 @@ proptest! {
         let bytes = content(seed, size);
         let mut cuts: Vec<_> = cuts.iter().map(|cut| cut.index(size + 1)).chain([0, size]).collect();
         cuts.sort_unstable();
-        let mut progress = Progress::new(None);
+        let mut progress = RunningHashes::new(None);
         for cut in cuts.windows(2) {
             // The state is saved and restored, as after a restart.
             let saved = Sha256State::from_bytes(&progress.sha256().to_bytes()).unwrap();
@@ -140,7 +140,7 @@ proptest! {
 fn the_list_so_far_is_the_beginning_of_the_whole_one() {
     // Its pieces are longer than those of its first half would be.
     let size = 256 * PIECE_BYTES_MIN;
-    let mut progress = Progress::new(None);
+    let mut progress = RunningHashes::new(None);
     let mut beginnings = Vec::new();
     for part in 0..=u8::MAX {
         progress.update(&vec![part; usize::try_from(PIECE_BYTES_MIN).unwrap()], |_| {});

@@ -17,7 +17,7 @@ use super::reading::each_chunk;
 use crate::blob_store::VerifiedFile;
 use crate::chain::ChainList;
 use crate::error::StoreError;
-use crate::progress::Progress;
+use crate::progress::RunningHashes;
 use crate::upload::UploadId;
 
 impl FilesystemStore {
@@ -31,7 +31,7 @@ impl FilesystemStore {
         let digest = digest.clone();
         let job = move || {
             let _alone = alone;
-            let mut progress = Progress::new(Some(digest.algorithm()));
+            let mut progress = RunningHashes::new(Some(digest.algorithm()));
             progress.update(&bytes, |_| {});
             let computed = progress.digest(digest.algorithm()).ok_or(StoreError::NotSealed)?;
             if computed != digest {
@@ -177,7 +177,7 @@ fn hash(context: &Context, digest: &Digest) -> Result<Option<(Stat, Option<Chain
         file => file?,
     };
     let found = file.stat()?;
-    let mut progress = Progress::new(Some(digest.algorithm()));
+    let mut progress = RunningHashes::new(Some(digest.algorithm()));
     each_chunk(&*file, 0, found.size, |bytes| {
         progress.update(bytes, |_| {});
         Ok(())

@@ -102,7 +102,7 @@ pub enum ProviderAddress {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Entry {
+struct ProviderEntry {
     cmd: Option<Command>,
     grpc: Option<String>,
     #[serde(rename = "grpc-tls")]
@@ -129,14 +129,16 @@ pub fn provider_address(file: &[u8], name: &str) -> Result<ProviderAddress, KeyE
         invalid(format!("has no provider {name:?}, only {}", names.join(", ")))
     })?;
     let wrong = |why: &str| invalid(format!("has a provider {name:?} that cannot be used: {why}"));
-    match Entry::deserialize(entry).map_err(|error| wrong(&error.to_string()))? {
-        Entry { cmd: Some(Command { path, args }), .. } if !path.is_empty() => {
+    match ProviderEntry::deserialize(entry).map_err(|error| wrong(&error.to_string()))? {
+        ProviderEntry { cmd: Some(Command { path, args }), .. } if !path.is_empty() => {
             Ok(ProviderAddress::Command { path, arguments: args.unwrap_or_default() })
         }
-        Entry { grpc_tls: Some(_), .. } => {
+        ProviderEntry { grpc_tls: Some(_), .. } => {
             Err(wrong("\"grpc-tls\" is not supported; use a Unix socket or \"cmd\""))
         }
-        Entry { grpc: Some(address), .. } if !address.is_empty() => Ok(ProviderAddress::Grpc(address)),
+        ProviderEntry { grpc: Some(address), .. } if !address.is_empty() => {
+            Ok(ProviderAddress::Grpc(address))
+        }
         _ => Err(wrong("it needs \"cmd\" with a \"path\", or \"grpc\"")),
     }
 }

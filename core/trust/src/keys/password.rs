@@ -9,9 +9,9 @@ use base64::engine::general_purpose::STANDARD;
 use des::cipher::{BlockDecrypt, KeyInit, KeyIvInit, StreamCipher};
 use md5::{Digest, Md5};
 
+use super::pem::PemBlock;
 use super::{KeyError, invalid};
 use crate::der::{OCTET_STRING, OID, Reader, SEQUENCE};
-use crate::text::PemBlock;
 
 /// Ten times what is recommended today; a few seconds of work.
 const MAX_PBKDF2_ITERATIONS: u32 = 6_000_000;

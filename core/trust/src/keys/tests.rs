@@ -9,7 +9,7 @@ macro_rules! file {
 }
 
 fn to_der(pem: &[u8]) -> Vec<u8> {
-    text::pem_blocks(&text::decode(pem)).unwrap().pop().unwrap().bytes
+    pem_blocks(&text::decode(pem)).unwrap().pop().unwrap().bytes
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dockless_meta::{LedgerError, NodeId, RowKind};
 use dockless_peers::{PeerError, Peers, Response, post, request};
-use dockless_registry::access::merge::{Record, Table};
+use dockless_registry::access::merge::{Table, VersionedRow};
 use dockless_runtime::timeout;
 use dockless_transport::Member;
 use futures_util::future::join_all;
@@ -58,7 +58,7 @@ const LOGGED_MAX: usize = 100;
 #[serde(default)]
 struct Notice {
     checksum: u64,
-    records: BTreeMap<String, Record>,
+    records: BTreeMap<String, VersionedRow>,
     /// Whether the receiver must fetch the change from the sender.
     is_too_large: bool,
     /// The beginnings of the ids of members that need not be told again.
@@ -91,7 +91,7 @@ struct PageRequest {
 /// The response to a [`PageRequest`].
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Page {
-    pub(crate) records: BTreeMap<String, Record>,
+    pub(crate) records: BTreeMap<String, VersionedRow>,
     next: Option<String>,
     pub(crate) is_current: bool,
     #[serde(default)]
@@ -219,7 +219,7 @@ impl Exchange {
     ) -> Option<(Bytes, Duration)> {
         let mut notice = Notice { told, wait_ms: wait.as_millis() as u64, ..Notice::default() };
         if keys.len() <= PAGE_RECORDS {
-            let records = |table: &Table| -> BTreeMap<String, Record> {
+            let records = |table: &Table| -> BTreeMap<String, VersionedRow> {
                 keys.iter().filter_map(|key| Some((key.clone(), table.record(key)?.clone()))).collect()
             };
             notice.records = self.accounts.store.read(records).await?;
@@ -364,7 +364,7 @@ impl Exchange {
     async fn merge(
         &self,
         node: &NodeId,
-        mut records: BTreeMap<String, Record>,
+        mut records: BTreeMap<String, VersionedRow>,
         sources: Sources,
         has_more: bool,
     ) -> Result<BTreeSet<String>, LedgerError> {

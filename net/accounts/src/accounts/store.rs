@@ -14,7 +14,9 @@ use dockless_meta::{
     ACCOUNT_CHANGES_MAX, AccountChange, Command, Ledger, LedgerError, NodeId, RowKind, View,
 };
 use dockless_oci::Digest;
-use dockless_registry::access::merge::{self, NameConflict, OwnState, Record, Stamp, TOKEN_KEY_ROWS, Table};
+use dockless_registry::access::merge::{
+    self, NameConflict, OwnState, Stamp, TOKEN_KEY_ROWS, Table, VersionedRow,
+};
 use dockless_registry::{Access, Principal};
 use dockless_runtime::Runtime;
 use parking_lot::Mutex;
@@ -365,7 +367,7 @@ impl Store {
         let mut table = Table::default();
         let mut stored_rows = BTreeMap::new();
         for (key, text) in records(&view)? {
-            let stored: Stored<Record> = parse(&key, &text)?;
+            let stored: Stored<VersionedRow> = parse(&key, &text)?;
             table.merge(&key, &stored.record);
             table.note_own_stamps(&key, stored.own);
             stored_rows.insert(key, stored.rows);

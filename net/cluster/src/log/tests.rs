@@ -42,16 +42,16 @@ fn open(simulation: &Simulation, local: &mut Vec<Vec<u8>>) -> RaftLog {
         .unwrap()
 }
 
-fn entry(term: u64, index: u64, bytes: usize) -> Entry {
+fn entry(term: u64, index: u64, bytes: usize) -> RaftEntry {
     let proposal = Proposal { ticket: index, record: vec![7; bytes].into() };
-    Entry { log_id: id(term, index), payload: EntryPayload::Normal(proposal) }
+    RaftEntry { log_id: id(term, index), payload: EntryPayload::Normal(proposal) }
 }
 
 fn id(term: u64, index: u64) -> LogId {
     Position { term, leader: 1, index }.into()
 }
 
-async fn append(log: &mut RaftLog, entries: Vec<Entry>) {
+async fn append(log: &mut RaftLog, entries: Vec<RaftEntry>) {
     let (told, done) = oneshot::channel();
     let mut records: Vec<_> =
         log.state.lock().committed.map(|id| mark_record(&Mark::Committed(id.into()))).into_iter().collect();
@@ -62,7 +62,7 @@ async fn append(log: &mut RaftLog, entries: Vec<Entry>) {
 }
 
 /// Everything that the log knows.
-async fn all(log: &mut RaftLog) -> (Vec<Entry>, Option<Vote>, LogState<Types>, Option<LogId>) {
+async fn all(log: &mut RaftLog) -> (Vec<RaftEntry>, Option<Vote>, LogState<Types>, Option<LogId>) {
     let entries = log.try_get_log_entries(0..).await.unwrap();
     let vote = log.read_vote().await.unwrap();
     let committed = log.read_committed().await.unwrap();

@@ -7,7 +7,7 @@ use dockless_transport::Secret;
 use openraft::EntryPayload;
 
 use super::*;
-use crate::entry::{self, Entry, Position, Proposal, Vote, encode_entry};
+use crate::entry::{self, Position, Proposal, RaftEntry, Vote, encode_entry};
 use crate::member::Member;
 use crate::message::{Phase, Proposed, Request};
 use crate::profile::Versions;
@@ -81,7 +81,7 @@ async fn a_record_is_used_only_when_all_members_understand_it() {
     // A follower keeps it out of its log, and its raft goes on.
     let previous = Position::from(follower.log.last().unwrap());
     let next = Position { index: previous.index + 1, ..previous };
-    let entry = encode_entry(&Entry { log_id: next.into(), payload: EntryPayload::Normal(proposal) });
+    let entry = encode_entry(&RaftEntry { log_id: next.into(), payload: EntryPayload::Normal(proposal) });
     let vote = Vote { leader_id: term, committed: true }.into();
     let append = Request::Append { vote, previous: Some(previous), committed: Some(next) };
     leader.peers.ask(&follower.node, &append, &[entry.into()], LIMIT).await.unwrap();

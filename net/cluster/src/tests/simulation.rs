@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex, split};
 
 use crate::Token;
-use crate::entry::{Members, Node, Position, Progress, to_json};
+use crate::entry::{AppliedLog, Members, Node, Position, to_json};
 use crate::identity::Identity;
 use crate::keyring::Keyring;
 use crate::ledger::RaftLedger;
@@ -213,7 +213,7 @@ impl World {
             let position = Some(Position { term: 1, leader: 1, index: 0 });
             let nodes = (1..=NODES).map(|id| (id, node(id))).collect();
             let members = Members { voters: vec![(1..=NODES).collect()], nodes };
-            let progress = Progress { applied: position, members_since: position, members };
+            let progress = AppliedLog { applied: position, members_since: position, members };
             replica.apply(&[], 0, &to_json(&progress)).unwrap();
             replica.checkpoint().unwrap();
             replica.close().unwrap();

@@ -20,7 +20,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, Snapsh
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::entry::{FormatError, LogId, Progress, StoredMembership, Types, from_json, to_json};
+use crate::entry::{AppliedLog, FormatError, LogId, StoredMembership, Types, from_json, to_json};
 use crate::machine::{State, Tickets};
 
 const FILE: &str = "state";
@@ -64,7 +64,7 @@ impl Saved {
             this.engine.sync_files()?;
             // Replaced chunks are deleted only after this.
             this.runtime.budget.release_ballast();
-            let progress = to_json(&Progress::new(meta.last_log_id, &meta.last_membership));
+            let progress = to_json(&AppliedLog::new(meta.last_log_id, &meta.last_membership));
             let length = u32::try_from(progress.len()).map_err(io::Error::other)?.to_le_bytes();
             write_file_durable(
                 &*this.runtime.disk,
@@ -92,7 +92,7 @@ fn decode(bytes: &Bytes) -> Result<(Meta, Bytes), FormatError> {
     let (length, rest) = bytes.split_first_chunk().ok_or(FormatError(what))?;
     let (progress, state) =
         rest.split_at_checked(u32::from_le_bytes(*length) as usize).ok_or(FormatError(what))?;
-    let progress: Progress = from_json(progress, what)?;
+    let progress: AppliedLog = from_json(progress, what)?;
     let meta = SnapshotMeta {
         last_log_id: progress.applied.map(LogId::from),
         last_membership: progress.membership()?,

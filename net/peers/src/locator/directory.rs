@@ -15,7 +15,7 @@ use super::Locator;
 use crate::client::post;
 use crate::compat;
 use crate::message::Request;
-use crate::wire::{Entry, HandedClaim, Hint, position};
+use crate::wire::{HandedClaim, Hint, LookupAnswer, position};
 
 /// The number of closer members in an answer.
 const HINTS: usize = 8;
@@ -117,7 +117,7 @@ impl Locator {
     }
 
     /// The part of an answer that serves the lookup of a member.
-    pub fn entry_for(&self, asker: &Member, repository: &RepositoryName, request: &Request) -> Entry {
+    pub fn entry_for(&self, asker: &Member, repository: &RepositoryName, request: &Request) -> LookupAnswer {
         let query = Query {
             claim: request.get("claim").and_then(|claim| serde_json::from_value(claim.into()).ok()),
             is_read: matches!(request.get("lookup"), Some("read" | "locate")),
@@ -127,7 +127,7 @@ impl Locator {
         };
         let (listing, away) = self.consult(repository, asker.node, query);
         let hints = |nodes: &[NodeId]| nodes.iter().map(|node| Hint::of(&self.peers.member(node))).collect();
-        Entry {
+        LookupAnswer {
             status: self.peers.own_status(Some(asker)),
             claim: self.claim(repository),
             holders: listing
@@ -140,7 +140,7 @@ impl Locator {
             closer: hints(&self.closer_members(asker, position(repository), request)),
             away: away.iter().map(ToString::to_string).collect(),
             is_hot: listing.is_hot,
-            ..Entry::default()
+            ..LookupAnswer::default()
         }
     }
 

@@ -22,7 +22,7 @@ use crate::client::PeerError;
 use crate::ledger;
 use crate::locator::provider_records;
 use crate::peers::{Asked, ChangesQuery, GONE_AFTER, MemberChanges, NOTICED_WITHIN};
-use crate::wire::{Entry, Hint, position};
+use crate::wire::{Hint, LookupAnswer, position};
 
 /// How long a member may take before another one is asked in its place. On a LAN it answers in a millisecond.
 const ANSWER_USUALLY: Duration = Duration::from_millis(500);
@@ -324,7 +324,7 @@ impl Locator {
             let listing = Listing { writers: std::mem::take(&mut answer.writers), ..Listing::default() };
             return Reply { listing, change, ..Reply::default() };
         };
-        let Entry {
+        let LookupAnswer {
             status,
             claim,
             holders,

@@ -9,7 +9,7 @@ use dockless_transport::Member;
 
 use super::Peers;
 use crate::client::PeerError;
-use crate::wire::{Change, Changes, Entry};
+use crate::wire::{Change, Changes, LookupAnswer};
 
 /// Names in a page: some 170 kB, which a link of 0.5 Mbit/s carries within the time of a lookup. Earlier releases send
 /// ten times as many.
@@ -40,7 +40,7 @@ pub struct MemberChanges {
     pub(crate) writers: Vec<NodeId>,
     pub(crate) holders_away: bool,
     pub(crate) connected: usize,
-    pub(crate) entry: Option<Entry>,
+    pub(crate) entry: Option<LookupAnswer>,
 }
 
 impl Peers {

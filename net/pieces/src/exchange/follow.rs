@@ -21,7 +21,7 @@ const STATUS_EVERY: Duration = Duration::from_secs(1);
 
 /// From where a blob comes to this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Entry {
+pub(super) enum BlobOrigin {
     Neighbours,
     Upstream,
     OtherZone,
@@ -46,12 +46,12 @@ impl<P> Supply<P> {
 impl<P: Copy + Ord> Exchange<P> {
     /// This node brings the blob from an upstream registry, so it is its [`Role::Origin`].
     pub fn bring_from_upstream(&mut self) {
-        self.entry = Entry::Upstream;
+        self.entry = BlobOrigin::Upstream;
     }
 
     /// This node brings the blob from another zone. It announces no place, which the other zone would take for one of its own.
     pub fn bring_from_other_zone(&mut self) {
-        self.entry = Entry::OtherZone;
+        self.entry = BlobOrigin::OtherZone;
     }
 
     /// What the neighbours are told.
@@ -114,16 +114,16 @@ impl<P: Copy + Ord> Exchange<P> {
     /// Takes the role that the node has now. The caller does this after each [`Chain::update`].
     pub fn follow(&mut self, now: Duration, chain: &Chain<P>) {
         let role = match (chain.role(), self.entry) {
-            (_, Entry::OtherZone) => Role::Unplaced,
+            (_, BlobOrigin::OtherZone) => Role::Unplaced,
             // That the last pull had no chain says nothing about this blob.
             (Role::NoChain, _) if self.is_source => Role::Unplaced,
-            (Role::Placed(place), Entry::Upstream) => Role::Origin(place),
+            (Role::Placed(place), BlobOrigin::Upstream) => Role::Origin(place),
             (role, _) => role,
         };
         let is_new = self.neighbours.is_empty() && self.role == Role::Unplaced && !self.is_complete();
         if let Some(parent) = chain.parent()
             && is_new
-            && self.entry == Entry::Neighbours
+            && self.entry == BlobOrigin::Neighbours
         {
             self.supply = Supply::Awaited(parent, now + PARENT_AWAITED_FOR);
         }
@@ -160,7 +160,7 @@ impl<P: Copy + Ord> Exchange<P> {
 
     /// Whether the blob enters the chain at one of its nodes.
     fn has_origin(&self) -> bool {
-        self.entry == Entry::Upstream
+        self.entry == BlobOrigin::Upstream
             || self.placed().any(|(_, node, neighbour)| self.origins.contains(&node) && !neighbour.lags)
     }
 

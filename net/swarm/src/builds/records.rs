@@ -14,7 +14,7 @@ const RECORDS_MAX: usize = 2_000;
 
 /// What this node remembers of a name.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct KnownBuild {
     /// What its own engine had when it was last asked.
     pub(super) own: Option<Build>,
     /// What it has served last; `None` again once the builder has withdrawn that.
@@ -24,7 +24,7 @@ pub(super) struct Record {
 pub(super) struct Records {
     state: State,
     /// In the order of their last change.
-    records: Mutex<Vec<(RepositoryName, Tag, Record)>>,
+    records: Mutex<Vec<(RepositoryName, Tag, KnownBuild)>>,
     /// Held while the file is written, so that an earlier state cannot replace a later one.
     saving: tokio::sync::Mutex<()>,
 }
@@ -34,7 +34,7 @@ impl Records {
         Self { records: Mutex::new(state.load(FILE).await), state, saving: tokio::sync::Mutex::default() }
     }
 
-    pub(super) fn get(&self, repository: &RepositoryName, tag: &Tag) -> Option<Record> {
+    pub(super) fn get(&self, repository: &RepositoryName, tag: &Tag) -> Option<KnownBuild> {
         let records = self.records.lock();
         records.iter().find(|one| one.0 == *repository && one.1 == *tag).map(|one| one.2.clone())
     }
@@ -44,8 +44,8 @@ impl Records {
         &self,
         repository: &RepositoryName,
         tag: &Tag,
-        change: impl FnOnce(&mut Record),
-    ) -> Record {
+        change: impl FnOnce(&mut KnownBuild),
+    ) -> KnownBuild {
         let record = {
             let mut records = self.records.lock();
             let at = records.iter().position(|one| one.0 == *repository && one.1 == *tag);

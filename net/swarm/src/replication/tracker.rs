@@ -1,4 +1,13 @@
 //! Tracks the replicas of each repository, and chooses the members that get offers. No I/O.
+//!
+//! A [`Confirmation`] names a session of a member and an index of this node's ledger. It counts only while that session
+//! lasts, and only for changes up to that index. So nothing has to withdraw it: a restart of the member, which may have
+//! lost its disk, and a new push each make it outdated.
+//!
+//! Example: B confirms index 40. A push changes the repository at index 45, and B counts for none of the new content
+//! until it confirms 45. If B restarts, it counts for nothing until it has confirmed everything again.
+//!
+//! The queue has each repository at most once, at the earliest time that was asked for since its last check.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -138,7 +147,9 @@ impl Tracker {
     pub(super) fn note_change(&mut self, repository: &RepositoryName, index: u64, at: Duration) {
         let tracked = self.schedule(repository, at);
         tracked.changed = tracked.changed.max(index);
-        (tracked.is_settled, tracked.is_handed_over, tracked.is_exempt) = (false, false, false);
+        tracked.is_settled = false;
+        tracked.is_handed_over = false;
+        tracked.is_exempt = false;
     }
 
     pub(super) fn note_restamp(&mut self, repository: &RepositoryName, index: u64) {
@@ -319,5 +330,31 @@ impl Replica {
     /// Its confirmation, if that is about these blobs.
     pub(super) fn confirmation_of(&self, parts: Parts) -> Option<&Confirmation> {
         self.confirmation.as_ref().filter(|confirmation| confirmation.parts().contains(parts))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_repository_is_due_once_at_its_earliest_time() {
+        // All sequences of four changes, each of one of two repositories at one of three times.
+        for sequence in 0..6_u64.pow(4) {
+            let mut tracker = Tracker::default();
+            let mut earliest = BTreeMap::<RepositoryName, Duration>::new();
+            for step in 0..4 {
+                let choice = sequence / 6_u64.pow(step) % 6;
+                let name = RepositoryName::parse(&format!("app{}", choice % 2)).unwrap();
+                let at = Duration::from_secs(choice / 2);
+                tracker.note_change(&name, choice, at);
+                earliest.entry(name).and_modify(|time| *time = at.min(*time)).or_insert(at);
+            }
+            for now in (0..3).map(Duration::from_secs) {
+                let due = Vec::from_iter(std::iter::from_fn(|| tracker.next_due(now)));
+                let expected = earliest.iter().filter(|(_, at)| **at == now).map(|(name, _)| name.clone());
+                assert_eq!(due, Vec::from_iter(expected), "sequence {sequence}");
+            }
+        }
     }
 }

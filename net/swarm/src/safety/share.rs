@@ -33,7 +33,7 @@ impl Default for Newcomers {
 
 /// The response to `GET /peer/v1/share`.
 #[derive(Serialize, Deserialize)]
-struct Progress {
+struct ShareProgress {
     /// The repositories that the responding member still copies; `None` until it knows.
     pending: Option<usize>,
     /// One of them, with its last error.
@@ -82,7 +82,7 @@ impl Safety {
         let members =
             self.peers.connected().into_iter().filter(|one| !one.is_cache && self.peers.answers(one));
         let (pending, example) = self.replication.refilling(member);
-        Response::json(&Progress {
+        Response::json(&ShareProgress {
             pending: is_planned.then_some(pending),
             example,
             members: members.count(),
@@ -112,7 +112,7 @@ impl Safety {
         let ask = |member: &Member| {
             let node = member.node;
             let path = &path;
-            async move { self.peers.client.json::<Progress>(&node, path, HEARTBEAT_EVERY).await }
+            async move { self.peers.client.json::<ShareProgress>(&node, path, HEARTBEAT_EVERY).await }
         };
         let has_settled = clock.unix_ms() > met_ms + JOINED_WITHIN.as_millis() as u64;
         let mut pending = 0;
@@ -121,7 +121,7 @@ impl Safety {
         let mut named = None;
         for answer in join_all(members.iter().map(ask)).await {
             match answer {
-                Ok(Some(Progress { pending: Some(count), example, members })) => {
+                Ok(Some(ShareProgress { pending: Some(count), example, members })) => {
                     named = named.or(example);
                     (pending, expected) = (pending.max(count), expected.max(members));
                 }

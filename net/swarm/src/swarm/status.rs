@@ -3,14 +3,13 @@
 use dockless_oci::{Digest, RepositoryName};
 use dockless_peers::{LISTED_MAX, Response};
 use dockless_registry::{Caller, ListOf, Page, SearchTerms, TagConflict};
-use dockless_rest::declaration::Typed;
 use dockless_rest::nodes::{
     ContestedTag, Forget, Forgotten, JoinToken, Leave, Left, Membership, Merge, NameConflict, Provider,
     Providers, ReplicaCount, Resolve, Rotate, SwarmMember, SwarmMembers, SwarmRepositories, SwarmStatus,
     Transfers,
 };
 use dockless_rest::operations as op;
-use dockless_rest::operations::Operation;
+use dockless_rest::operations::{Operation, Typed};
 use dockless_rest::route::Route;
 use dockless_runtime::BoxFuture;
 use dockless_transport::{Member, PROTOCOL};

@@ -86,7 +86,7 @@ impl Actor {
             let clock = self.runtime.clock.clone();
             self.runtime.spawn("probe of a member", async move {
                 // The member counts as lost once nobody waits for it.
-                let _ = dockless_runtime::timeout(&*clock, parting::PARTED_WITHIN, reached).await;
+                let _ = dockless_runtime::timeout(&*clock, crate::shared::PARTED_WITHIN, reached).await;
             });
         }
         let members = self.shared.members();

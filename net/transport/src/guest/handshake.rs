@@ -22,10 +22,10 @@ use tokio_rustls::StartHandshake;
 
 use super::{GuestToken, Issuer};
 use crate::certificate::{CertificateError, Certificates, has_name, name_of, node_behind};
-use crate::discovery::StartError;
+use crate::error::StartError;
 use crate::identity::NodeKey;
 use crate::secret::Secret;
-use crate::transport::PeerStream;
+use crate::stream::PeerStream;
 
 /// HTTP/1.1 from a guest (ALPN).
 const PROTOCOL: &[u8] = b"dockless-guest/1";

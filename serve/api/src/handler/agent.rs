@@ -83,9 +83,9 @@ impl Handler {
         let answered = if is_for_member {
             // Commands use another prefix for the same operations.
             let target = parts.uri.path_and_query().map_or("/", |target| target.as_str());
-            let target = match target.strip_prefix("/admin/v1/").filter(|_| connection.admin) {
-                Some(rest) => format!("/api/v1/{rest}").parse().unwrap_or_default(),
-                None => parts.uri.clone(),
+            let target = match target.strip_prefix("/admin/v1/") {
+                Some(rest) if connection.admin => format!("/api/v1/{rest}").parse().unwrap_or_default(),
+                _ => parts.uri.clone(),
             };
             Box::pin(role.agent.pass_to_member(&mut call, &target, origin)).await
         } else {
@@ -135,7 +135,10 @@ impl Handler {
 
     /// Whether an agent of this node asks for images on its own behalf. It may only pull them.
     pub(super) fn is_from_agent(&self, parts: &Parts, endpoint: &Endpoint) -> bool {
-        let Some(swarm) = self.swarm.as_ref().filter(|_| self.access.required()) else { return false };
+        if !self.access.required() {
+            return false;
+        }
+        let Some(swarm) = &self.swarm else { return false };
         matches!(credentials(&parts.headers), Ok(Credentials::Bearer(token)) if swarm.api.is_agent(&token))
             && endpoint.repository().is_some_and(|name| !name.as_str().starts_with(BUCKETS_PREFIX))
     }

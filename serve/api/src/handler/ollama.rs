@@ -51,8 +51,10 @@ pub(super) fn move_token_to_header(parts: &mut Parts) {
 
 /// The key and the signature in `Authorization: KEY:SIGNATURE`, if ollama has sent the request.
 pub(super) fn signed_login(parts: &Parts) -> Option<(PublicKey, Vec<u8>)> {
-    let (key, signature) =
-        text(parts, header::AUTHORIZATION).filter(|_| is_ollama(parts))?.split_once(':')?;
+    if !is_ollama(parts) {
+        return None;
+    }
+    let (key, signature) = text(parts, header::AUTHORIZATION)?.split_once(':')?;
     Some((PublicKey::parse(key).ok()?, STANDARD.decode(signature).ok()?))
 }
 

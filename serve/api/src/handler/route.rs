@@ -74,7 +74,8 @@ impl Handler {
         if let Some(role) = self.agent_for(&path, connection) {
             return self.pass_to_agent(role, &path, query, request).await;
         }
-        if let Some(role) = self.agent.get().filter(|_| connection.admin)
+        if connection.admin
+            && let Some(role) = self.agent.get()
             && Box::pin(self.is_for_member(&path, &query, &mut request)).await?
         {
             return self.pass_to_agent(role, &path, query, request).await;
@@ -378,12 +379,12 @@ impl Handler {
             address: origin.client,
             body,
         };
-        match ollama::signed_login(parts).filter(|_| parts.method == Method::GET) {
-            Some(login) => {
+        match ollama::signed_login(parts) {
+            Some(login) if parts.method == Method::GET => {
                 let caller = Box::pin(self.ollama_caller(&login, parts, origin, &request.query)).await?;
                 request.answer_for(&caller, record)
             }
-            None => request.answer(record).await,
+            _ => request.answer(record).await,
         }
     }
 

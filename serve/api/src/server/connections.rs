@@ -28,10 +28,10 @@ pub(super) struct Connections {
     clock: Arc<dyn Clock>,
     pool: Arc<Pool>,
     /// In the order in which they were accepted.
-    open: Mutex<BTreeMap<u64, Arc<Entry>>>,
+    open: Mutex<BTreeMap<u64, Arc<OpenConnection>>>,
 }
 
-struct Entry {
+struct OpenConnection {
     consumer: Consumer,
     accepted_at: Duration,
     /// Set after the TLS handshake.
@@ -43,14 +43,14 @@ struct Entry {
 pub(super) struct Registration<'a> {
     connections: &'a Connections,
     number: u64,
-    entry: Arc<Entry>,
+    entry: Arc<OpenConnection>,
 }
 
 fn consumer_of(peer: Peer) -> Consumer {
     Consumer::at(if let Peer::Tcp(address) = peer { Some(address.ip()) } else { None })
 }
 
-fn counts(open: &BTreeMap<u64, Arc<Entry>>) -> HashMap<&Consumer, u64> {
+fn counts(open: &BTreeMap<u64, Arc<OpenConnection>>) -> HashMap<&Consumer, u64> {
     let mut counts = HashMap::new();
     open.values().for_each(|entry| *counts.entry(&entry.consumer).or_default() += 1);
     counts
@@ -64,8 +64,12 @@ impl Connections {
 
     pub(super) fn register(&self, peer: Peer) -> Registration<'_> {
         let (consumer, accepted_at) = (consumer_of(peer), self.clock.monotonic());
-        let entry =
-            Arc::new(Entry { consumer, accepted_at, activity: OnceLock::new(), close: Notify::new() });
+        let entry = Arc::new(OpenConnection {
+            consumer,
+            accepted_at,
+            activity: OnceLock::new(),
+            close: Notify::new(),
+        });
         let mut open = self.open.lock();
         let number = open.last_key_value().map_or(0, |(last, _)| last + 1);
         open.insert(number, entry.clone());
@@ -75,7 +79,7 @@ impl Connections {
     /// Closes some connections without a request, those of the address with the most first. Returns whether there were any.
     pub(super) fn close_idle(&self) -> bool {
         let (open, now) = (self.open.lock(), self.clock.monotonic());
-        let is_idle = |entry: &&Arc<Entry>| {
+        let is_idle = |entry: &&Arc<OpenConnection>| {
             entry.accepted_at + SPARED_FOR <= now
                 && entry
                     .activity
@@ -84,7 +88,7 @@ impl Connections {
         };
         let (counts, mut idle) = (counts(&open), Vec::from_iter(open.values().filter(is_idle)));
         idle.sort_by_cached_key(|entry| Reverse(counts[&entry.consumer]));
-        let Some(Entry { consumer, .. }) = idle.first().map(|entry| &***entry) else { return false };
+        let Some(OpenConnection { consumer, .. }) = idle.first().map(|entry| &***entry) else { return false };
         if self.pool.exceeds_any_share(counts[consumer]) {
             self.pool.refuse(consumer);
         }

@@ -159,7 +159,7 @@ impl TokenRequest<'_> {
     async fn reader_of_public(&self, pulled: &[RepositoryName], of_mirror: bool) -> Option<Caller> {
         let nobody = self.access.authenticate(Credentials::None).await.ok()?;
         let is_public = |name: &RepositoryName| {
-            let full = self.full_name(name).filter(|_| of_mirror);
+            let full = if of_mirror { self.full_name(name) } else { None };
             nobody.may(full.as_ref().unwrap_or(name), Action::Pull)
         };
         (!pulled.is_empty() && pulled.iter().all(is_public)).then_some(nobody)

@@ -63,7 +63,7 @@ enum Message {
 
 /// One line.
 #[derive(Debug, Default, Serialize)]
-pub struct Entry<'a> {
+pub struct AuditLine<'a> {
     /// RFC 3339, UTC.
     time: String,
     /// `done`, `refused` or `interrupted`.
@@ -103,7 +103,7 @@ pub struct Entry<'a> {
     route: &'a str,
 }
 
-impl<'a> Entry<'a> {
+impl<'a> AuditLine<'a> {
     /// An entry with what is known without the response.
     fn new(record: &'a RequestRecord, result: &'static str, status: StatusCode) -> Self {
         Self {
@@ -138,7 +138,7 @@ impl<'a> Entry<'a> {
         #[derive(Serialize)]
         struct Line<'a> {
             #[serde(flatten)]
-            entry: &'a Entry<'a>,
+            entry: &'a AuditLine<'a>,
             kind: &'static str,
             summary: String,
         }
@@ -193,7 +193,7 @@ impl AuditLog {
     }
 
     /// Adds an entry.
-    pub async fn write(&self, entry: &Entry<'_>) {
+    pub async fn write(&self, entry: &AuditLine<'_>) {
         if let Some(now) = entry.routine {
             let client = format!("{} {} {}", entry.address, entry.token.unwrap_or_default(), entry.user);
             if self.logins.get(&client).is_some_and(|logged| now < logged + LOGIN_EVERY) {
@@ -214,26 +214,26 @@ impl AuditLog {
         if record.method.is_safe() || ["member", "token", "upload"].contains(&record.route) {
             return;
         }
-        self.write_at_once(Class::Routine, &Entry::new(record, "interrupted", status));
+        self.write_at_once(Class::Routine, &AuditLine::new(record, "interrupted", status));
     }
 
     /// Adds the deletion of tags by a retention rule.
     pub fn write_expired(&self, runtime: &Runtime, repository: &RepositoryName, tags: &[Tag]) {
         let request_id = hex_id(&*runtime.entropy, 8);
-        let entry = Entry {
+        let entry = AuditLine {
             time: time(runtime.clock.unix_ms()),
             result: DONE,
             user: RETENTION,
             repository: Some(repository.as_str()),
             details: Details::of_deleted(tags, 0).0,
             request_id: &request_id,
-            ..Entry::default()
+            ..AuditLine::default()
         };
         self.write_at_once(Class::Change, &entry);
     }
 
     /// For callers that cannot wait for the disk.
-    fn write_at_once(&self, class: Class, entry: &Entry<'_>) {
+    fn write_at_once(&self, class: Class, entry: &AuditLine<'_>) {
         self.recent.iter().for_each(|recent| recent.add(class, entry.line()));
         if self.sender.as_ref().is_some_and(|sender| sender.try_send(Message::Entry(entry.line())).is_err()) {
             tracing::error!(entries = %String::from_utf8_lossy(&entry.line()), "cannot write to the audit log");
@@ -386,7 +386,7 @@ pub fn entry<'a>(
     record: &'a RequestRecord,
     headers: &HeaderMap,
     response: &'a Response<impl Sized>,
-) -> Option<Entry<'a>> {
+) -> Option<AuditLine<'a>> {
     let status = response.status();
     let (mut user, mut token) = (record.subject.as_str(), record.token.as_deref());
     let (mut in_form, mut routine) = (None, None);
@@ -412,14 +412,14 @@ pub fn entry<'a>(
         (None, None) => return None,
     };
     let digest = response.headers().get("docker-content-digest").and_then(|digest| digest.to_str().ok());
-    let mut entry = Entry {
+    let mut entry = AuditLine {
         event,
         user,
         token,
         claimed: if result == REFUSED && record.subject == "-" { claimed() } else { in_form },
         digest: digest.filter(|_| result == DONE && event.is_none()),
         routine,
-        ..Entry::new(record, result, status)
+        ..AuditLine::new(record, result, status)
     };
     match response.extensions().get() {
         Some(Concerns::Repository(name)) => entry.repository = Some(name),

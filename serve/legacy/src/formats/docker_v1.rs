@@ -15,7 +15,7 @@ use serde_json::{Map, Value};
 pub use compose::{Composed, compose};
 pub use describe::{describe, ids};
 pub use layer::{LayerError, LayerFacts, LayerReader};
-pub use pushes::{DESCRIPTION_BYTES_MAX, Progress, PushError, PushedImage};
+pub use pushes::{DESCRIPTION_BYTES_MAX, PushError, PushStage, PushedImage};
 
 /// The id of an image: 64 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

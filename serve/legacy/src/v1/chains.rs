@@ -13,7 +13,7 @@ use http::StatusCode;
 
 use super::session::Push;
 use crate::Legacy;
-use crate::formats::docker_v1::{ImageId, LayerImage, Progress, describe, ids};
+use crate::formats::docker_v1::{ImageId, LayerImage, PushStage, describe, ids};
 use crate::image::{self, StoredImage, is_absence};
 
 /// V1 knows no platforms: there was only this one.
@@ -164,7 +164,7 @@ pub(super) async fn find(
     if call.caller.may(repository, Action::Push) {
         let push = Push::of(call, repository);
         while let Some(id) = next
-            && let Progress::Complete(image) = push.progress(id)?
+            && let PushStage::Complete(image) = push.progress(id)?
         {
             // Concurrent requests can make two images each other's parents.
             if chain.iter().any(|above: &LayerImage| above.id == id) {

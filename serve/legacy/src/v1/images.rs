@@ -13,7 +13,7 @@ use serde_json::json;
 use super::session::Push;
 use super::{Answer, chains, malformed, token};
 use crate::Legacy;
-use crate::formats::docker_v1::{ImageId, LayerImage, Progress};
+use crate::formats::docker_v1::{ImageId, LayerImage, PushStage};
 
 /// `X-Docker-Size`: the bytes of the layer, for progress bars.
 const SIZE: HeaderName = HeaderName::from_static("x-docker-size");
@@ -62,7 +62,7 @@ async fn find(
         return Ok((repository, chain));
     }
     match Push::of(call, &repository).progress(image_id)? {
-        Progress::Partial(_) => Err(malformed("Image is being uploaded, retry later")),
+        PushStage::Partial(_) => Err(malformed("Image is being uploaded, retry later")),
         _ => Err(unknown()),
     }
 }

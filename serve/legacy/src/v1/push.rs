@@ -15,7 +15,7 @@ use serde_json::json;
 use super::session::Push;
 use super::{Answer, chains, images, json_reply, repositories, token};
 use crate::formats::docker_v1::{
-    DESCRIPTION_BYTES_MAX, Description, ImageId, LayerError, LayerImage, LayerReader, Progress, PushError,
+    DESCRIPTION_BYTES_MAX, Description, ImageId, LayerError, LayerImage, LayerReader, PushError, PushStage,
     PushedImage, compose,
 };
 use crate::store::{NewBlob, store};
@@ -89,9 +89,9 @@ pub(super) async fn layer(call: &mut Call<'_>, id: &str) -> Answer {
     let repository = pushed_repository(call)?;
     let push = Push::of(call, &repository);
     let json = match push.progress(id)? {
-        Progress::Partial(json) => json,
-        Progress::Complete(_) => return Err(push_error(PushError::Exists)),
-        Progress::Unknown => return Err(push_error(PushError::NotBegun)),
+        PushStage::Partial(json) => json,
+        PushStage::Complete(_) => return Err(push_error(PushError::Exists)),
+        PushStage::Unknown => return Err(push_error(PushError::NotBegun)),
     };
     let mut blob = NewBlob::begin(call, &repository).await?;
     let mut reader = LayerReader::new(&json);
@@ -162,9 +162,9 @@ pub(super) async fn tag(
     })?;
     let push = Push::of(call, repository);
     match push.progress(id)? {
-        Progress::Complete(_) => push.tag(&tag, id).await?,
-        Progress::Partial(_) => return Err(malformed("Image is being uploaded, retry later")),
-        Progress::Unknown => set_tag(legacy, call, repository, tag, id).await?,
+        PushStage::Complete(_) => push.tag(&tag, id).await?,
+        PushStage::Partial(_) => return Err(malformed("Image is being uploaded, retry later")),
+        PushStage::Unknown => set_tag(legacy, call, repository, tag, id).await?,
     }
     Ok(json_reply(StatusCode::OK, &json!(true)))
 }

@@ -6,7 +6,7 @@ use dockless_common::call::Call;
 use dockless_oci::{RepositoryName, Tag};
 use dockless_registry::{Error, Session};
 
-use crate::formats::docker_v1::{ImageId, Progress, PushedImage};
+use crate::formats::docker_v1::{ImageId, PushStage, PushedImage};
 
 /// How long a push may take: as long as an upload over `/v2` may pause by default, so that its layers still exist.
 const LIFETIME: Duration = Duration::from_secs(24 * 3600);
@@ -32,8 +32,8 @@ impl<'a> Push<'a> {
         self.0.get(&id.to_string())
     }
 
-    pub(super) fn progress(&self, id: ImageId) -> Result<Progress, Error> {
-        Ok(self.image(id)?.map_or(Progress::Unknown, PushedImage::progress))
+    pub(super) fn progress(&self, id: ImageId) -> Result<PushStage, Error> {
+        Ok(self.image(id)?.map_or(PushStage::Unknown, PushedImage::progress))
     }
 
     pub(super) async fn store(&self, id: ImageId, image: &PushedImage) -> Result<(), Error> {

@@ -46,8 +46,11 @@ pub(super) fn repository(call: &Call<'_>) -> Result<Option<RepositoryName>, ApiE
 
 /// Docker asks for the images of `app`, but then reads the tags of `library/app`. Its token tells which it means.
 pub(super) fn without_library(call: &Call<'_>, name: RepositoryName) -> RepositoryName {
+    if !call.method.is_safe() {
+        return name;
+    }
     let short = name.as_str().strip_prefix("library/").filter(|short| !short.contains('/'));
-    let granted = repository(call).ok().flatten().filter(|_| call.method.is_safe());
+    let granted = repository(call).ok().flatten();
     granted.filter(|granted| Some(granted.as_str()) == short).unwrap_or(name)
 }
 

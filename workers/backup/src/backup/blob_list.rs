@@ -18,7 +18,7 @@ const RUN_RECORDS: usize = 100_000;
 /// The temporary file of the runs. It has this name only for a moment.
 const RUNS_FILE: &str = "blobs.sorting";
 
-type Record = (Digest, BlobFact);
+type BlobRow = (Digest, BlobFact);
 
 /// A blob of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub struct BlobList {
     /// The sorted runs on the disk.
     runs: Vec<Run>,
     /// The last run, which is the only one of a small registry.
-    rest: Vec<Record>,
+    rest: Vec<BlobRow>,
 }
 
 /// A part of the temporary file.
@@ -124,7 +124,7 @@ impl Read for Run {
     }
 }
 
-fn read_record(input: &mut BufReader<Run>) -> io::Result<Option<Record>> {
+fn read_record(input: &mut BufReader<Run>) -> io::Result<Option<BlobRow>> {
     if input.fill_buf()?.is_empty() {
         return Ok(None);
     }
@@ -140,13 +140,13 @@ fn read_record(input: &mut BufReader<Run>) -> io::Result<Option<Record>> {
     Ok(Some((Digest::from_bytes(algorithm, &bytes).ok_or_else(damaged)?, fact)))
 }
 
-type Source<'a> = Box<dyn Iterator<Item = io::Result<Record>> + Send + 'a>;
+type Source<'a> = Box<dyn Iterator<Item = io::Result<BlobRow>> + Send + 'a>;
 
 /// The merge of the runs of a [`BlobList`].
 pub struct SortedBlobs<'a> {
     sources: Vec<Source<'a>>,
     /// The next record of each source, with the position of that source.
-    heads: BinaryHeap<Reverse<(Record, usize)>>,
+    heads: BinaryHeap<Reverse<(BlobRow, usize)>>,
     /// The sources whose next record is not in `heads` yet.
     unread: Vec<usize>,
 }
@@ -161,7 +161,7 @@ impl SortedBlobs<'_> {
         Ok(is_linked)
     }
 
-    fn pop_if(&mut self, accepts: impl Fn(&Digest) -> bool) -> io::Result<Option<Record>> {
+    fn pop_if(&mut self, accepts: impl Fn(&Digest) -> bool) -> io::Result<Option<BlobRow>> {
         while let Some(source) = self.unread.pop() {
             self.heads
                 .extend(self.sources[source].next().transpose()?.map(|record| Reverse((record, source))));

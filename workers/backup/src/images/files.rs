@@ -23,11 +23,11 @@ pub(crate) enum Files {
     /// The files below a directory.
     Directory { disk: Arc<dyn Disk>, root: PathBuf },
     /// The files in an archive.
-    Archive { file: Arc<dyn DiskFile>, entries: HashMap<String, Entry> },
+    Archive { file: Arc<dyn DiskFile>, entries: HashMap<String, ArchiveMember> },
 }
 
 /// An entry of an archive.
-pub(crate) enum Entry {
+pub(crate) enum ArchiveMember {
     File {
         offset: u64,
         size: u64,
@@ -78,10 +78,10 @@ impl Files {
                 let mut name = name;
                 for _ in 0..LINKS_MAX {
                     match entries.get(name) {
-                        Some(Entry::File { offset, size }) => {
+                        Some(ArchiveMember::File { offset, size }) => {
                             return Ok(Some(FileSlice::new(file.clone(), *offset, *size)));
                         }
-                        Some(Entry::Link(target)) => name = target,
+                        Some(ArchiveMember::Link(target)) => name = target,
                         None => return Ok(None),
                     }
                 }
@@ -109,7 +109,7 @@ impl Files {
 }
 
 /// Reads the positions of all files in an archive.
-fn index(whole: FileSlice) -> io::Result<HashMap<String, Entry>> {
+fn index(whole: FileSlice) -> io::Result<HashMap<String, ArchiveMember>> {
     let size = whole.size;
     let mut archive = tar::Archive::new(whole.reader());
     let mut entries = HashMap::new();
@@ -118,7 +118,7 @@ fn index(whole: FileSlice) -> io::Result<HashMap<String, Entry>> {
         let Some(name) = entry.path()?.to_str().and_then(|name| resolve("", name)) else { continue };
         let found = match entry.header().entry_type() {
             kind if kind.is_file() => {
-                let found = Entry::File { offset: entry.raw_file_position(), size: entry.size() };
+                let found = ArchiveMember::File { offset: entry.raw_file_position(), size: entry.size() };
                 if entry.raw_file_position() + entry.size() > size {
                     return Err(ErrorKind::UnexpectedEof.into());
                 }
@@ -132,7 +132,7 @@ fn index(whole: FileSlice) -> io::Result<HashMap<String, Entry>> {
                 };
                 let target = entry.link_name()?;
                 match target.as_deref().and_then(Path::to_str).and_then(|target| resolve(folder, target)) {
-                    Some(target) => Entry::Link(target),
+                    Some(target) => ArchiveMember::Link(target),
                     None => continue,
                 }
             }

@@ -31,7 +31,7 @@ const DELTA_BREAKS_MAX: usize = 2;
 
 /// An entry of the journal.
 #[derive(Serialize, Deserialize)]
-struct Entry {
+struct JournalLine {
     location: String,
     base: Option<Base>,
 }
@@ -75,7 +75,7 @@ impl<'a> Transfer<'a> {
             is_journaled: AtomicBool::new(false),
         };
         let mut held = None;
-        if let Some(Entry { location, base }) = transfer.read_journal().await {
+        if let Some(JournalLine { location, base }) = transfer.read_journal().await {
             (transfer.upload.location, transfer.base, transfer.is_journaled) = (location, base, true.into());
             held = transfer.held().await?;
         }
@@ -241,8 +241,8 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    fn entry(&self) -> Entry {
-        Entry { location: self.upload.location.clone(), base: self.base.clone() }
+    fn entry(&self) -> JournalLine {
+        JournalLine { location: self.upload.location.clone(), base: self.base.clone() }
     }
 
     fn journal(&self) -> Option<&dyn UploadJournal> {
@@ -254,11 +254,11 @@ impl<'a> Transfer<'a> {
         format!("{:.32}", Digest::sha256(name.as_bytes()).hex())
     }
 
-    async fn read_journal(&self) -> Option<Entry> {
+    async fn read_journal(&self) -> Option<JournalLine> {
         serde_json::from_str(&self.journal()?.read(&self.journal_key()).await?).ok()
     }
 
-    async fn write_journal(&self, entry: Option<Entry>) {
+    async fn write_journal(&self, entry: Option<JournalLine>) {
         if let Some(journal) = self.journal() {
             self.is_journaled.store(entry.is_some(), Ordering::Relaxed);
             journal.write(&self.journal_key(), entry.map(|entry| json!(entry).to_string())).await;

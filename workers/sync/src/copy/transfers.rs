@@ -35,7 +35,7 @@ const BURST: Duration = Duration::from_millis(50);
 
 /// The bytes of blobs that are being transferred, or were.
 #[derive(Debug, Default)]
-pub struct Progress {
+pub struct CopyProgress {
     /// Of all transfers that have begun.
     pub total: AtomicU64,
     /// Those that were sent.
@@ -56,7 +56,7 @@ pub trait UploadJournal: Send + Sync {
 
 /// The limits of the transfers between two registries, and what they have learned.
 pub struct Transfers {
-    pub(super) progress: Arc<Progress>,
+    pub(super) progress: Arc<CopyProgress>,
     /// For blobs of the target, a repository that had each. They are mounted from there.
     pub(super) holders: Lru<Digest, RepositoryName>,
     /// Locked until the first repository has the blob, so that the others can mount it.

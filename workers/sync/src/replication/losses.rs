@@ -15,7 +15,7 @@ use dockless_registry::SourceError;
 
 use super::Direction;
 use super::pass::{Pass, Task};
-use super::rows::Record;
+use super::rows::ReplicatedTag;
 
 /// The loss of more than half of the copied tags needs a confirmation from this many tags on.
 const MOST_MIN: usize = 10;
@@ -66,7 +66,7 @@ impl Pass<'_> {
     pub(super) async fn judge_deletion(
         &self,
         Task { route, tag, .. }: &Task,
-        record: &Record,
+        record: &ReplicatedTag,
     ) -> Result<Verdict, SourceError> {
         let verdict =
             self.runner.losses.lock().verdict(&(route.from.clone(), tag.clone()), record.is_unconfirmed);
@@ -98,5 +98,21 @@ mod tests {
         }
         assert_eq!(losses(1, 100).verdict(&name(0), true), Verdict::Unconfirmed);
         assert_eq!(losses(1, 100).verdict(&name(1), false), Verdict::Undecided);
+    }
+
+    #[test]
+    fn no_count_deletes_a_tag_that_waits_or_is_still_listed() {
+        let name = |number: usize| ("app".parse().unwrap(), number.to_string().parse().unwrap());
+        for copied in 1..40 {
+            for missing in 1..=copied {
+                let losses =
+                    |are_confirmed| Losses::new((0..missing).map(name).collect(), copied, are_confirmed);
+                assert_eq!(losses(false).verdict(&name(0), true), Verdict::Unconfirmed);
+                assert_eq!(losses(true).verdict(&name(0), true), Verdict::Delete);
+                for is_waiting in [false, true] {
+                    assert_ne!(losses(true).verdict(&name(missing), is_waiting), Verdict::Delete);
+                }
+            }
+        }
     }
 }

@@ -5,7 +5,7 @@ use dockless_oci::{Digest, Reference};
 use dockless_registry::SourceError;
 
 use super::pass::{Pass, Task};
-use super::rows::Record;
+use super::rows::ReplicatedTag;
 use super::{Direction, Rule};
 use crate::local::failed;
 
@@ -16,7 +16,7 @@ impl Pass<'_> {
         &self,
         Task { route, tag, .. }: &Task,
         digest: &Digest,
-        record: Option<&Record>,
+        record: Option<&ReplicatedTag>,
     ) -> Result<bool, SourceError> {
         if self.is_move() || record.is_some_and(|record| !record.is_echo) {
             return Ok(false);
@@ -50,7 +50,7 @@ impl Pass<'_> {
     pub(super) async fn lasting_deletion(
         &self,
         Task { route, tag, .. }: &Task,
-        record: &Record,
+        record: &ReplicatedTag,
     ) -> Result<Option<u64>, SourceError> {
         if self.is_thorough || self.is_move() {
             return Ok(None);
@@ -79,7 +79,7 @@ impl Pass<'_> {
     pub(super) async fn note_push_times(
         &self,
         Task { route, tag, .. }: &Task,
-        record: &mut Record,
+        record: &mut ReplicatedTag,
     ) -> Result<(), SourceError> {
         let time = |pushed: Option<(Digest, u64)>| pushed.map(|(_, pushed_ms)| pushed_ms);
         let source_ms = time(self.copier.source.ask(|source| source.pushed(&route.from, tag)).await?);
@@ -94,7 +94,7 @@ impl Pass<'_> {
     pub(super) async fn was_pushed_again(
         &self,
         Task { route, tag, .. }: &Task,
-        record: &Record,
+        record: &ReplicatedTag,
     ) -> Result<bool, SourceError> {
         let is_push = self.runner.rule.direction == Direction::Push;
         let Some(known_ms) = (if is_push { record.there_ms } else { record.here_ms }) else {
@@ -108,7 +108,7 @@ impl Pass<'_> {
     pub(super) async fn may_have_expired_by_guess(
         &self,
         task: &Task,
-        record: &Record,
+        record: &ReplicatedTag,
     ) -> Result<bool, SourceError> {
         let Task { route, tag, .. } = task;
         if self.runner.rule.direction != Direction::Push {
@@ -133,7 +133,11 @@ impl Pass<'_> {
     }
 
     /// Whether a rule that copies to this registry has such a record of a tag that this rule pushes.
-    fn any_inbound(&self, task: &Task, is: impl Fn(&Rule, &Record) -> bool) -> Result<bool, SourceError> {
+    fn any_inbound(
+        &self,
+        task: &Task,
+        is: impl Fn(&Rule, &ReplicatedTag) -> bool,
+    ) -> Result<bool, SourceError> {
         let inbound = self.runner.inbound.lock().clone();
         for (rule, rows) in inbound {
             let record = rows.record_of_target(&rule, &task.route.from, &task.tag).map_err(failed)?;

@@ -8,7 +8,7 @@ use dockless_registry::{CopyEndpoint, SourceError, deletion_placeholder, signatu
 
 use super::Direction;
 use super::losses::{Losses, Verdict};
-use super::rows::Record;
+use super::rows::ReplicatedTag;
 use super::runner::Runner;
 use crate::copy::{Copier, Listed, Options, Plan, Route, unchanged_from};
 use crate::local::{LocalRegistry, failed};
@@ -45,12 +45,12 @@ pub(super) enum Outcome {
 /// The outcome of a task, and the record of its tag from now on.
 pub(super) struct Done {
     pub(super) outcome: Outcome,
-    pub(super) record: Option<Record>,
+    pub(super) record: Option<ReplicatedTag>,
     pub(super) bytes: u64,
 }
 
 impl Done {
-    fn without_copy(outcome: Outcome, record: Option<Record>) -> Self {
+    fn without_copy(outcome: Outcome, record: Option<ReplicatedTag>) -> Self {
         Self { outcome, record, bytes: 0 }
     }
 }
@@ -126,10 +126,13 @@ impl<'a> Pass<'a> {
         }
         let unlisted: Vec<Option<&RepositoryName>> =
             listing.failures.iter().map(|(name, _)| name.as_ref()).collect();
-        for (inner, known) in recorded.into_iter().filter(|_| !unlisted.contains(&None)) {
-            let from = images.source(&inner).filter(|from| !unlisted.contains(&Some(from)));
-            if let Some(Ok(route)) = from.map(|from| images.route(&from)) {
-                former.extend(self.former(&Arc::new(route), known));
+        // A failure without a name may hide any repository, so none counts as deleted.
+        if !unlisted.contains(&None) {
+            for (inner, known) in recorded {
+                let from = images.source(&inner).filter(|from| !unlisted.contains(&Some(from)));
+                if let Some(Ok(route)) = from.map(|from| images.route(&from)) {
+                    former.extend(self.former(&Arc::new(route), known));
+                }
             }
         }
         let missing = former.iter().map(|task| (task.route.from.clone(), task.tag.clone())).collect();
@@ -202,7 +205,7 @@ impl<'a> Pass<'a> {
             plan => plan?,
         };
         let same_image = record.as_ref().filter(|record| record.digest == *plan.digest());
-        let mut new = Record {
+        let mut new = ReplicatedTag {
             digest: plan.digest().clone(),
             fingerprint: plan.fingerprint(),
             moved_ms: None,
@@ -218,7 +221,7 @@ impl<'a> Pass<'a> {
         let unchanged = || {
             Done::without_copy(
                 Outcome::Equal,
-                record.clone().map(|old| Record { selection, is_unconfirmed: false, ..old }),
+                record.clone().map(|old| ReplicatedTag { selection, is_unconfirmed: false, ..old }),
             )
         };
         if is_unchanged && !task.is_due && !task.is_unlisted && !self.is_thorough && !self.is_move() {
@@ -227,7 +230,10 @@ impl<'a> Pass<'a> {
         if same_image.is_some_and(|record| record.is_echo)
             || self.is_echo(task, &digest, record.as_ref()).await?
         {
-            return Ok(Some(Done::without_copy(Outcome::Equal, Some(Record { is_echo: true, ..new }))));
+            return Ok(Some(Done::without_copy(
+                Outcome::Equal,
+                Some(ReplicatedTag { is_echo: true, ..new }),
+            )));
         }
         // The tag of a signature is set with the content of its image.
         let current = if subject.is_some() {
@@ -240,7 +246,9 @@ impl<'a> Pass<'a> {
         if is_tagged && is_unchanged && (!self.is_thorough || self.is_move()) {
             return Ok(Some(unchanged()));
         }
-        if let Some(record) = same_image.filter(|_| current.is_none()) {
+        if current.is_none()
+            && let Some(record) = same_image
+        {
             new.deleted_ms = self.lasting_deletion(task, record).await?;
         }
         if new.deleted_ms.is_some()
@@ -291,7 +299,7 @@ impl<'a> Pass<'a> {
     }
 
     /// The record of a copy that has reached the target, although the rule was interrupted before it stored that.
-    async fn interrupted_copy(&self, task: &Task, inner: &str) -> Result<Option<Record>, SourceError> {
+    async fn interrupted_copy(&self, task: &Task, inner: &str) -> Result<Option<ReplicatedTag>, SourceError> {
         let Some(intent) = self.runner.rows.intent(inner, &task.tag).map_err(failed)? else {
             return Ok(None);
         };
@@ -304,7 +312,7 @@ impl<'a> Pass<'a> {
         &self,
         route: &Route,
         image: Digest,
-        selected: Option<&Record>,
+        selected: Option<&ReplicatedTag>,
     ) -> Result<Plan, SourceError> {
         let selected = selected.filter(|_| self.runner.rule.direction == Direction::Pull);
         for digest in selected.map(|record| record.digest.clone()).into_iter().chain([image.clone()]) {
@@ -320,7 +328,7 @@ impl<'a> Pass<'a> {
         &self,
         task: &Task,
         plan: &Plan,
-        record: &mut Record,
+        record: &mut ReplicatedTag,
     ) -> Result<Option<u64>, SourceError> {
         let mut pushed_ms = self.copier.pushed_ms(&task.route, &task.tag, plan).await?;
         if pushed_ms.is_none() && !self.is_following && self.runner.rule.direction != Direction::Push {
@@ -354,7 +362,7 @@ impl<'a> Pass<'a> {
         task: &Task,
         plan: &Plan,
         current: Option<&Digest>,
-        record: Option<&Record>,
+        record: Option<&ReplicatedTag>,
     ) -> Result<bool, SourceError> {
         let Task { route, tag, .. } = task;
         let Some(current) = current else {
@@ -383,13 +391,17 @@ impl<'a> Pass<'a> {
     }
 
     /// Deletes a tag at the target if the rule says so, and if it still has the image that was copied.
-    async fn pass_on_deletion(&self, task: &Task, record: Option<Record>) -> Result<Done, SourceError> {
+    async fn pass_on_deletion(
+        &self,
+        task: &Task,
+        record: Option<ReplicatedTag>,
+    ) -> Result<Done, SourceError> {
         let (Task { route, tag, .. }, target) = (task, &self.copier.target);
         let record = match record {
             Some(record) if self.runner.rule.deletes && !record.is_echo => record,
             // A move must still know which tags it has set.
             record => {
-                let kept = record.filter(|_| self.is_move());
+                let kept = if self.is_move() { record } else { None };
                 return Ok(Done::without_copy(Outcome::Absent, kept));
             }
         };
@@ -408,7 +420,7 @@ impl<'a> Pass<'a> {
                     Verdict::Unconfirmed => {
                         return Ok(Done::without_copy(
                             Outcome::Unconfirmed,
-                            Some(Record { is_unconfirmed: true, ..record }),
+                            Some(ReplicatedTag { is_unconfirmed: true, ..record }),
                         ));
                     }
                 }

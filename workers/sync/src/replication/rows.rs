@@ -6,9 +6,9 @@
 //! | `rule-NAME/request` | the number of the latest request for a comparison |
 //! | `rule-NAME/confirmed` | that of the latest one that confirms deletions |
 //! | `rule-NAME/upload-KEY` | an unfinished upload, for the [`UploadJournal`] |
-//! | `rule-NAME/setting-REPOSITORY:TAG` | the [`Record`] of a tag that is being set at the target, by a rule that deletes |
+//! | `rule-NAME/setting-REPOSITORY:TAG` | the [`ReplicatedTag`] of a tag that is being set at the target, by a rule that deletes |
 //! | `rule-NAME/work-MEMBER` | a number that grows whenever that member of a swarm may have changed the target |
-//! | `tags-SCOPE/REPOSITORY:TAG` | a [`Record`] |
+//! | `tags-SCOPE/REPOSITORY:TAG` | a [`ReplicatedTag`] |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +36,7 @@ const ATTEMPTS_MAX: usize = 5;
 
 /// The image that a tag had at the source when a rule last dealt with it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct ReplicatedTag {
     pub(super) digest: Digest,
     /// Of the image with its attachments.
     pub(super) fingerprint: String,
@@ -106,7 +106,7 @@ impl Rows {
     }
 
     /// `inner` is the name of the repository below the prefixes of the rule.
-    pub(super) fn record(&self, inner: &str, tag: &Tag) -> Result<Option<Record>, Error> {
+    pub(super) fn record(&self, inner: &str, tag: &Tag) -> Result<Option<ReplicatedTag>, Error> {
         self.get(&format!("{}{inner}:{tag}", self.tags_prefix()))
     }
 
@@ -116,7 +116,7 @@ impl Rows {
         rule: &Rule,
         target: &RepositoryName,
         tag: &Tag,
-    ) -> Result<Option<Record>, Error> {
+    ) -> Result<Option<ReplicatedTag>, Error> {
         let Some(source) = rule.images.source_of(target) else { return Ok(None) };
         self.record(rule.images.inner(&source).unwrap_or_default(), tag)
     }
@@ -131,12 +131,17 @@ impl Rows {
     }
 
     /// The record that a tag would have got if the rule had not been interrupted while it set the tag.
-    pub(super) fn intent(&self, inner: &str, tag: &Tag) -> Result<Option<Record>, Error> {
+    pub(super) fn intent(&self, inner: &str, tag: &Tag) -> Result<Option<ReplicatedTag>, Error> {
         self.get(&self.intent_key(inner, tag))
     }
 
     /// See [`Rows::intent`].
-    pub(super) async fn store_intent(&self, inner: &str, tag: &Tag, record: &Record) -> Result<(), Error> {
+    pub(super) async fn store_intent(
+        &self,
+        inner: &str,
+        tag: &Tag,
+        record: &ReplicatedTag,
+    ) -> Result<(), Error> {
         self.store(&Changes::from([(self.intent_key(inner, tag), Some(json!(record).to_string()))])).await
     }
 
@@ -164,7 +169,13 @@ impl Rows {
         Ok(all)
     }
 
-    pub(super) fn set_record(&self, changes: &mut Changes, inner: &str, tag: &Tag, record: Option<&Record>) {
+    pub(super) fn set_record(
+        &self,
+        changes: &mut Changes,
+        inner: &str,
+        tag: &Tag,
+        record: Option<&ReplicatedTag>,
+    ) {
         changes.insert(
             format!("{}{inner}:{tag}", self.tags_prefix()),
             record.map(|record| json!(record).to_string()),

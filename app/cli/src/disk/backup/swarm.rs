@@ -14,7 +14,7 @@ use http_body_util::BodyExt as _;
 use super::not_written;
 use crate::admin_client::AdminClient;
 use crate::terminal::output;
-use crate::terminal::progress::Progress;
+use crate::terminal::progress::CopyBar;
 
 /// The size of the node's list: that of ten million blobs.
 const LIST_BYTES_MAX: usize = 1 << 30;
@@ -58,7 +58,7 @@ impl OtherMembers {
             if blobs.is_empty() {
                 break;
             }
-            let (progress, mut client) = (Progress::of(blobs.iter().map(|blob| blob.size).sum()), None);
+            let (progress, mut client) = (CopyBar::of(blobs.iter().map(|blob| blob.size).sum()), None);
             for blob in blobs {
                 progress.begin(blob.repository.to_string());
                 let mut connected = match client.take() {
@@ -90,7 +90,7 @@ async fn fetch_blob(
     repository: &RepositoryName,
     digest: &Digest,
     to: &DataDirectory,
-    progress: &Progress,
+    progress: &CopyBar,
 ) -> Result<Result<(), String>, Failure> {
     let mut body = match client.blob(repository, digest).await {
         Ok(body) => body,

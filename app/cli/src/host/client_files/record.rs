@@ -14,7 +14,7 @@ const DIRECTORY_MODE: rustix::fs::RawMode = 0o755;
 
 /// The changes that a command made for one host or client. Stored in a separate file, called `own` below.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Record {
+pub(crate) struct FileChanges {
     /// The version of this format.
     version: u32,
     files: Vec<WrittenFile>,
@@ -65,7 +65,7 @@ impl Removal {
     }
 }
 
-impl Record {
+impl FileChanges {
     /// The record in the file `own`, if it exists.
     pub(crate) fn read(machine: &Machine<'_>, own: &Path) -> Result<Option<Self>, Failure> {
         let Some(text) = machine.text(own)? else { return Ok(None) };

@@ -8,7 +8,7 @@ use dockless_config::failure::{Exit, Failure};
 use dockless_runtime::disk::RealDisk;
 use serde::Serialize;
 
-use super::record::{Record, Removal};
+use super::record::{FileChanges, Removal};
 use super::{Change, Machine, PlannedFile, diff, whose_clients};
 use crate::host::check::finding::Confirmation;
 use crate::terminal::{consent, output};
@@ -85,7 +85,7 @@ impl SetupArgs {
         &self,
         machine: &Machine<'_>,
         subject: Subject,
-        plan: impl FnOnce(&Record) -> Result<Vec<PlannedFile>, Failure>,
+        plan: impl FnOnce(&FileChanges) -> Result<Vec<PlannedFile>, Failure>,
         confirm: impl FnOnce() -> Result<Confirmation, Failure>,
         out: &mut dyn Write,
     ) -> Result<(), Failure> {
@@ -102,11 +102,11 @@ impl SetupArgs {
         machine: &Machine<'_>,
         place: &Path,
         next_step: &str,
-        plan: impl FnOnce(&Record) -> Result<Vec<PlannedFile>, Failure>,
+        plan: impl FnOnce(&FileChanges) -> Result<Vec<PlannedFile>, Failure>,
         confirm: impl FnOnce() -> Result<Confirmation, Failure>,
         out: &mut dyn Write,
     ) -> Result<(), Failure> {
-        let record = Record::read(machine, place)?.unwrap_or_default();
+        let record = FileChanges::read(machine, place)?.unwrap_or_default();
         let files = plan(&record)?;
         let changed = files.iter().filter(|file| file.change != Change::Keep);
         let changed: Vec<_> = changed.map(|file| (&*file.path, &*file.content)).collect();
@@ -138,7 +138,7 @@ impl SetupArgs {
         Subject { client, next_step, .. }: Subject,
         out: &mut dyn Write,
     ) -> Result<(), Failure> {
-        let Some(record) = Record::read(machine, place)? else {
+        let Some(record) = FileChanges::read(machine, place)? else {
             let message = format!("nothing was written for {client}");
             return Err(Failure { exit: Exit::NotFound, message, hint: None });
         };

@@ -11,7 +11,7 @@ use dockless_store::{DataDirectory, DataDirectoryError};
 
 use super::release::{OWNER, Owner, Release};
 use super::{CHECK_EVERY, WAIT_MAX, services};
-use crate::host::client_files::record::Record;
+use crate::host::client_files::record::FileChanges;
 use crate::host::client_files::{Machine, refused};
 use crate::terminal::output;
 
@@ -85,7 +85,7 @@ pub(super) fn delete_if_abandoned(machine: &Machine<'_>, data: &Path) -> Result<
 }
 
 fn undo(machine: &Machine<'_>, place: &Path) -> Result<(), Failure> {
-    let Some(mut record) = Record::read(machine, place)? else { return Ok(()) };
+    let Some(mut record) = FileChanges::read(machine, place)? else { return Ok(()) };
     if record.paths().any(|path| path.starts_with(ROOT_IN_PODS)) {
         record = record.moved(Path::new(ROOT_IN_PODS), machine.root);
     }

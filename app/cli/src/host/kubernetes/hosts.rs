@@ -8,7 +8,7 @@ use dockless_config::failure::Failure;
 
 use super::release::Release;
 use crate::host::client_files::edit::Edits;
-use crate::host::client_files::record::Record;
+use crate::host::client_files::record::FileChanges;
 use crate::host::client_files::{Change, Machine};
 use crate::host::mirror::clients::{Node, Registry};
 use crate::host::mirror::containerd;
@@ -52,7 +52,8 @@ impl Hosts {
         data: &Path,
     ) -> Result<(), Failure> {
         let (earlier, own) = (data.with_file_name("mirror").join("containerd.json"), release.record(machine));
-        let (Some(config_path), Some(record)) = (&self.config_path, Record::read(machine, &earlier)?) else {
+        let (Some(config_path), Some(record)) = (&self.config_path, FileChanges::read(machine, &earlier)?)
+        else {
             return Ok(());
         };
         if !machine.exists(&own) {
@@ -83,7 +84,7 @@ impl Hosts {
         // Files in an earlier `config_path` are not mounted here. They wait for the uninstall.
         let is_outdated = |path: &Path| path.starts_with(&all) && !wanted.iter().any(|one| one == path);
         let mut repaired =
-            Record::read(machine, &own)?.unwrap_or_default().undo_some(machine, &own, is_outdated);
+            FileChanges::read(machine, &own)?.unwrap_or_default().undo_some(machine, &own, is_outdated);
         for (registry, fallback) in registries {
             repaired = repaired.and(self.repair_file(machine, release, &all, registry, fallback));
         }
@@ -110,7 +111,8 @@ impl Hosts {
                 machine.as_seen(&path)
             )));
         }
-        let (record, mut edits) = (Record::read(machine, &own)?.unwrap_or_default(), Edits::new(machine));
+        let (record, mut edits) =
+            (FileChanges::read(machine, &own)?.unwrap_or_default(), Edits::new(machine));
         containerd::add(&mut edits, all, (&self.node, fallback), registry, &record)?;
         let edited = edits.text(&path)?;
         // A file that leads to the agent already stays that of its author.

@@ -10,7 +10,7 @@ use toml_edit::{Array, Item, Table, Value, value};
 
 use super::clients::{Node, Registry};
 use crate::host::client_files::edit::{EditError, Edits, parse, prepend, table};
-use crate::host::client_files::record::Record;
+use crate::host::client_files::record::FileChanges;
 use crate::host::client_files::{Machine, refused};
 use crate::host::snapshotter::containerd::Config;
 
@@ -29,7 +29,7 @@ pub(crate) fn add(
     all: &Path,
     (node, fallback): (&Node, Option<&Node>),
     registry: &Registry,
-    record: &Record,
+    record: &FileChanges,
 ) -> Result<(), Failure> {
     let machine = edits.machine;
     let own = directory(machine, all, &registry.0);

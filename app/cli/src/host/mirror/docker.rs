@@ -11,7 +11,7 @@ use super::containerd;
 use crate::host::check::docker::{Docker, daemon_flag, daemon_json};
 use crate::host::client_files::Machine;
 use crate::host::client_files::edit::{EditError, Edits, prepend, table, unsupported};
-use crate::host::client_files::record::Record;
+use crate::host::client_files::record::FileChanges;
 
 /// The directory with one directory for each host.
 pub(super) const CERTIFICATES: &str = "docker/certs.d";
@@ -30,7 +30,7 @@ pub(super) fn add(
     edits: &mut Edits<'_>,
     node: &Node,
     running: Option<&Docker>,
-    record: &Record,
+    record: &FileChanges,
 ) -> Result<(), Failure> {
     let machine = edits.machine;
     if daemon_flag(machine, "--registry-mirror").is_some() {

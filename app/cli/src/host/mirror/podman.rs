@@ -11,7 +11,7 @@ use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, value};
 use super::clients::{Node, Registry};
 use crate::host::client_files::Machine;
 use crate::host::client_files::edit::{EditError, Edits, parse, strings, unsupported};
-use crate::host::client_files::record::Record;
+use crate::host::client_files::record::FileChanges;
 
 const MAIN: &str = "containers/registries.conf";
 const DROP_INS: &str = "containers/registries.conf.d";
@@ -21,7 +21,7 @@ pub(super) fn add(
     edits: &mut Edits<'_>,
     node: &Node,
     registry: &Registry,
-    record: &Record,
+    record: &FileChanges,
 ) -> Result<(), Failure> {
     let (own, paths) = files(edits.machine)?;
     let is_generated = record.original(&own, &edits.machine.text(&own)?.unwrap_or_default()) == Some("");

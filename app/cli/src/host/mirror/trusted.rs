@@ -11,18 +11,18 @@ use toml_edit::{Item, Table};
 use super::clients::Client;
 use super::{buildkit, containerd, docker};
 use crate::host::client_files::edit::{Edits, strings};
-use crate::host::client_files::record::Record;
+use crate::host::client_files::record::FileChanges;
 use crate::host::client_files::{Change, Machine, PlannedFile};
 
 /// The files of `mirror setup` that name authorities.
-pub(crate) struct MirrorFiles(Vec<(Client, PathBuf, Record)>);
+pub(crate) struct MirrorFiles(Vec<(Client, PathBuf, FileChanges)>);
 
 impl MirrorFiles {
     pub(crate) fn read(machine: &Machine<'_>) -> Result<Self, Failure> {
         let mut records = Vec::new();
         for client in [Client::Docker, Client::Containerd, Client::Buildkit] {
             let place = machine.record("mirror", client.name());
-            records.extend(Record::read(machine, &place)?.map(|record| (client, place, record)));
+            records.extend(FileChanges::read(machine, &place)?.map(|record| (client, place, record)));
         }
         Ok(Self(records))
     }

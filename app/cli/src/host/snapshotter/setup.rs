@@ -17,7 +17,7 @@ use crate::host::check::finding::{Confirmation, Finding};
 use crate::host::check::node::AskedNode;
 use crate::host::check::trials::Trials;
 use crate::host::client_files::edit::{EditError, Edits, prepend, table, unsupported};
-use crate::host::client_files::record::Record;
+use crate::host::client_files::record::FileChanges;
 use crate::host::client_files::setup::{SetupArgs, Subject};
 use crate::host::client_files::{Machine, PlannedFile};
 use crate::host::mirror::clients::{DEFAULT_NODE, Node};
@@ -124,7 +124,7 @@ impl Setup {
         let (path, out) = (machine.place(Path::new(CONFIG)), &mut std::io::stdout());
         let done =
             subject("Restart containerd, and docker if it used the snapshotter. Then stop the snapshotter.");
-        let record = Record::read(machine, &machine.record(done.command, done.client))?;
+        let record = FileChanges::read(machine, &machine.record(done.command, done.client))?;
         let text = machine.text(&path)?.unwrap_or_default();
         let original = record.as_ref().and_then(|record| record.original(&path, &text));
         let after = Config::of(machine, original.unwrap_or(&text))?;

@@ -9,7 +9,7 @@ use super::certificate::Authority;
 use super::other_clients::{self, Usage};
 use crate::admin_client::host::Host;
 use crate::host::check::engine::Kind;
-use crate::host::client_files::record::Record;
+use crate::host::client_files::record::FileChanges;
 use crate::host::client_files::{Change, Machine, PlannedFile};
 use crate::host::mirror::containerd::hosts_in_use;
 use crate::host::mirror::trusted::MirrorFiles;
@@ -74,7 +74,7 @@ pub(super) fn plan(
     host: &Host,
     authority: &Authority,
     clients: &[Client],
-    record: Option<&Record>,
+    record: Option<&FileChanges>,
     mirrors: &MirrorFiles,
 ) -> Result<Vec<PlannedFile>, Failure> {
     let mut wanted = Vec::new();
@@ -135,7 +135,7 @@ fn change(
     machine: &Machine<'_>,
     path: &Path,
     content: &str,
-    record: Option<&Record>,
+    record: Option<&FileChanges>,
 ) -> Result<Change, Failure> {
     match machine.text(path)? {
         None => Ok(Change::Create),

@@ -12,7 +12,7 @@ use dockless_runtime::Runtime;
 use super::{print, unshared, volumes};
 use crate::admin_client::Received;
 use crate::terminal::output;
-use crate::terminal::progress::Progress;
+use crate::terminal::progress::CopyBar;
 use crate::{Failure, NodeArgs};
 
 const POLL_EVERY: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ pub(super) struct Safe {
 
 impl Safe {
     pub(super) async fn run(&self) -> Result<(), Failure> {
-        let (clock, progress) = (Runtime::real().clock, Progress::of_text());
+        let (clock, progress) = (Runtime::real().clock, CopyBar::of_text());
         let until = clock.monotonic().saturating_add(self.wait.map_or(Duration::ZERO, |wait| wait.0));
         let answer = loop {
             let answer: Received<SwarmSafety> =

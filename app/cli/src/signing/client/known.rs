@@ -18,11 +18,11 @@ const FILE_BYTES_MAX: usize = 16 << 20;
 /// The file of this user, `dockless/files.json` in the directory for configuration.
 pub(super) struct Known {
     path: PathBuf,
-    repositories: BTreeMap<String, Entry>,
+    repositories: BTreeMap<String, KnownNamespace>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-struct Entry {
+struct KnownNamespace {
     /// The public key of the namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key: Option<String>,

@@ -15,7 +15,7 @@ use serde::Serialize;
 use super::source::Source;
 use super::stream::Cipher;
 use super::writer::Writer;
-use crate::terminal::progress::Progress;
+use crate::terminal::progress::CopyBar;
 
 /// Encrypts an image if there are recipients, and otherwise decrypts it.
 pub(super) struct Conversion<'a> {
@@ -64,7 +64,7 @@ impl Conversion<'_> {
             return Err(Failure::failed(format!("the image has no {what}")));
         }
         let streamed = steps.values().filter(|(.., step)| !matches!(step, Step::AddRecipients(..)));
-        let progress = Progress::of(streamed.fold(0, |sum, (_, layer, _)| layer.size.saturating_add(sum)));
+        let progress = CopyBar::of(streamed.fold(0, |sum, (_, layer, _)| layer.size.saturating_add(sum)));
         let (mut converted, mut counts) = (Converted::new(), Counts::default());
         for (identity, (image, layer, step)) in steps {
             progress.begin(format!("{:.12}", layer.digest.hex()));

@@ -16,7 +16,7 @@ use super::stream::{self, Cipher, QUEUE};
 use crate::NodeArgs;
 use crate::admin_client::registry::Upload;
 use crate::terminal::output;
-use crate::terminal::progress::Progress;
+use crate::terminal::progress::CopyBar;
 
 /// How often and how long apart a roll-back is tried. The node refuses to cancel an upload until it has noticed that
 /// the connection that wrote to it is gone.
@@ -57,7 +57,7 @@ impl<'a> Writer<'a> {
         layer: &Descriptor,
         cipher: Cipher,
         algorithm: Algorithm,
-        progress: &Progress,
+        progress: &CopyBar,
     ) -> Result<(Mac, Digest), Failure> {
         let mut client = self.node.connect().await?;
         let upload = client.begin_upload(self.target).await?;

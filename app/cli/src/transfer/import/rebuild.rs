@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use crate::admin_client::AdminClient;
 use crate::admin_client::registry::Upload;
-use crate::terminal::progress::Progress;
+use crate::terminal::progress::CopyBar;
 
 /// The repository in which the node has a blob of an earlier image: the one that is imported into, or the one that the
 /// image was exported from.
@@ -60,7 +60,7 @@ pub(super) async fn upload(
     upload: Upload,
     blob: &ReferenceFact,
     mut difference: Difference,
-    progress: &Progress,
+    progress: &CopyBar,
 ) -> Result<(), Failure> {
     let base = difference.base.clone();
     let holder = find(reader, repository, &base, &base.digest)

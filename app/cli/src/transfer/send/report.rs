@@ -8,13 +8,13 @@ use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::terminal::output;
-use crate::terminal::progress::Progress;
+use crate::terminal::progress::CopyBar;
 
 /// The results so far.
 pub(super) struct Report<'a> {
     images: &'a [ImageSource],
     is_json: bool,
-    bar: &'a Progress,
+    bar: &'a CopyBar,
     rows: Mutex<Vec<TargetRow>>,
 }
 
@@ -41,7 +41,7 @@ struct TargetRow {
 }
 
 impl<'a> Report<'a> {
-    pub(super) fn new(images: &'a [ImageSource], is_json: bool, bar: &'a Progress) -> Self {
+    pub(super) fn new(images: &'a [ImageSource], is_json: bool, bar: &'a CopyBar) -> Self {
         Self { images, is_json, bar, rows: Mutex::default() }
     }
 

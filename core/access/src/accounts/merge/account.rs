@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::ACCOUNT;
 use super::fields::{self, Fields};
-use super::record::{Record, Stamp};
+use super::record::{Stamp, VersionedRow};
 use super::table::Table;
 use crate::accounts::directory::{ORGANISATION, USER, WITHHELD};
 use crate::accounts::record::{Withheld, decode, encode};
@@ -117,7 +117,7 @@ pub struct NameConflict {
 }
 
 /// The identities in the record of a name, the earliest first.
-pub(super) fn identities(record: &Record) -> impl Iterator<Item = Identity> {
+pub(super) fn identities(record: &VersionedRow) -> impl Iterator<Item = Identity> {
     record.below(ID).filter_map(|(id, versions)| {
         let read = versions.iter().filter_map(|version| fields::read::<Identity>(&version.value));
         let removals = versions.iter().filter(|version| {
@@ -129,7 +129,7 @@ pub(super) fn identities(record: &Record) -> impl Iterator<Item = Identity> {
 }
 
 /// Deletes the fields of removed accounts, with their passwords.
-pub(super) fn drop_removed(record: &mut Record) {
+pub(super) fn drop_removed(record: &mut VersionedRow) {
     let removed: Vec<_> =
         identities(record).filter(|one| one.state >= State::Removed).map(|one| one.id).collect();
     let is_removed =

@@ -66,7 +66,7 @@ pub(super) struct Version {
 
 /// The versions of the fields of a row. A field has several if they were written concurrently.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
+pub struct VersionedRow {
     /// By writer, the time of its last write that is included or superseded here.
     seen: BTreeMap<u64, u64>,
     /// Each in the order of its stamps.
@@ -76,7 +76,7 @@ pub struct Record {
     pub(super) forget_ms: Option<u64>,
 }
 
-impl Record {
+impl VersionedRow {
     /// When its oldest present value was written, in milliseconds since 1970.
     pub fn written_ms(&self) -> Option<u64> {
         self.fields.values().flatten().map(|version| version.stamp.time_ms).min()

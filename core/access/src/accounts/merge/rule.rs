@@ -16,7 +16,7 @@ use dockless_oci::Digest;
 use serde_json::{Map, Value, json};
 
 use super::fields;
-use super::record::{Record, Stamp, Version};
+use super::record::{Stamp, Version, VersionedRow};
 use super::table::ROW;
 
 /// The lists whose entries are merged. The others have secrets, which must stay with their addresses.
@@ -82,7 +82,11 @@ fn field_values(parts: &[(String, Place, Value)]) -> BTreeMap<String, Value> {
 }
 
 /// The fields that are written with a row that was `before`. A new rule needs none.
-pub(super) fn edits(record: &Record, before: Option<&str>, after: Option<&str>) -> Vec<(String, Value)> {
+pub(super) fn edits(
+    record: &VersionedRow,
+    before: Option<&str>,
+    after: Option<&str>,
+) -> Vec<(String, Value)> {
     let (Some(before), Some(after)) = (before.and_then(parts), after.and_then(parts)) else {
         // The parts of a removed rule say nothing about one that gets its id.
         let set = record.versions().filter(|(field, version)| *field != ROW && !version.value.is_null());
@@ -114,7 +118,7 @@ struct Edit {
 /// The concurrent versions of a rule, the latest first.
 pub(super) struct Concurrent<'a> {
     list: &'a str,
-    record: &'a Record,
+    record: &'a VersionedRow,
     edits: Vec<Edit>,
 }
 
@@ -122,7 +126,7 @@ impl<'a> Concurrent<'a> {
     /// `None` unless there are several, and all can be read.
     pub(super) fn read(
         key: &'a str,
-        record: &'a Record,
+        record: &'a VersionedRow,
         versions: impl DoubleEndedIterator<Item = &'a Version>,
     ) -> Option<Self> {
         let edit = |Version { stamp, value, .. }: &Version| {

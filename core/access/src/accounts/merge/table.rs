@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::account::{self, Account, Kind};
 use super::fields::{self, Fields};
-use super::record::{Bindings, Record, Stamp, Version};
+use super::record::{Bindings, Stamp, Version, VersionedRow};
 use super::{
     ACCOUNT, FALLBACK_RULE, FALLBACK_RULE_TEXT, JOB, LOGINS_ROW, LOGOUT, RULE_ORDER, RULES, SETTINGS,
     TOKEN_KEY_ROWS, is_shared, rule, team,
@@ -32,8 +32,8 @@ const DAY_MS: u64 = 24 * 3_600_000;
 const TOMBSTONE_DAYS: u64 = 7;
 
 #[derive(Clone, Debug)]
-struct Entry {
-    record: Record,
+struct TableRow {
+    record: VersionedRow,
     checksum: u64,
     bucket: usize,
     /// The stamps of the versions that this node has written.
@@ -43,7 +43,7 @@ struct Entry {
 /// Records by their keys.
 #[derive(Clone, Debug)]
 pub struct Table {
-    entries: BTreeMap<String, Entry>,
+    entries: BTreeMap<String, TableRow>,
     buckets: [u64; BUCKETS],
     /// Names, each with the key of a record that is bound to it.
     dependents: BTreeSet<(String, String)>,
@@ -73,7 +73,7 @@ impl Default for Table {
 
 impl Table {
     /// A record by its key.
-    pub fn record(&self, key: &str) -> Option<&Record> {
+    pub fn record(&self, key: &str) -> Option<&VersionedRow> {
         self.entries.get(key).map(|entry| &entry.record)
     }
 
@@ -98,7 +98,7 @@ impl Table {
         &'a self,
         theirs: &'a [u64],
         after: &'a str,
-    ) -> impl Iterator<Item = (&'a String, &'a Record)> {
+    ) -> impl Iterator<Item = (&'a String, &'a VersionedRow)> {
         let entries = self.entries.range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
         let entries =
             entries.filter(|(_, entry)| theirs.get(entry.bucket) != Some(&self.buckets[entry.bucket]));
@@ -106,7 +106,7 @@ impl Table {
     }
 
     /// Merges a record of another member. One that this release cannot use is ignored.
-    pub fn merge(&mut self, key: &str, record: &Record) {
+    pub fn merge(&mut self, key: &str, record: &VersionedRow) {
         let is_usable = match key.strip_prefix(ACCOUNT) {
             Some(name) => is_account_name(name),
             None => is_shared(key) && Kind::of_row(key).is_none(),
@@ -118,12 +118,12 @@ impl Table {
     }
 
     /// Whether [`Table::merge`] would add a version.
-    pub fn lacks(&self, key: &str, record: &Record) -> bool {
+    pub fn lacks(&self, key: &str, record: &VersionedRow) -> bool {
         self.entries.get(key).is_none_or(|own| own.record.merge(record).checksum(key) != own.checksum)
     }
 
     /// Whether a record may take a permission away. New accounts and tokens, jobs and first pushes do not.
-    pub fn may_restrict(&self, key: &str, record: &Record) -> bool {
+    pub fn may_restrict(&self, key: &str, record: &VersionedRow) -> bool {
         let Some(own) = self.record(key) else { return key.starts_with(SETTINGS) || key.starts_with(LOGOUT) };
         let mut unseen = record.versions().filter(|(_, version)| !own.has_seen(version.stamp));
         !key.starts_with(JOB) && unseen.any(|(field, _)| !account::is_claim(field))
@@ -420,7 +420,7 @@ impl Table {
     }
 
     /// Replaces or deletes a record, and updates the indexes.
-    pub(super) fn put(&mut self, key: &str, mut record: Option<Record>) {
+    pub(super) fn put(&mut self, key: &str, mut record: Option<VersionedRow>) {
         let name = key.strip_prefix(ACCOUNT);
         if let Some(record) = &mut record {
             if name.is_some() {
@@ -433,7 +433,7 @@ impl Table {
             let written = self.entries.get(key).map(|entry| &entry.own);
             let stamps = record.versions().map(|(_, version)| version.stamp);
             let own = stamps.filter(|stamp| written.is_some_and(|own| own.contains(stamp))).collect();
-            Entry { checksum: record.checksum(key), bucket, own, record }
+            TableRow { checksum: record.checksum(key), bucket, own, record }
         });
         if new.as_ref().map(|entry| entry.checksum) == self.entries.get(key).map(|entry| entry.checksum) {
             return;
@@ -468,7 +468,7 @@ impl Table {
     }
 }
 
-fn bound_names(record: &Record) -> impl Iterator<Item = &String> {
+fn bound_names(record: &VersionedRow) -> impl Iterator<Item = &String> {
     record.versions().flat_map(|(_, version)| version.bindings.all().map(|(name, _)| name))
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::account::{self, NameConflict, id_at};
-use super::record::{Bindings, Record, Stamp, Version};
+use super::record::{Bindings, Stamp, Version, VersionedRow};
 use super::table::Table;
 
 /// Begins the mention of a team. No account has such a name, so earlier releases keep the mention and ignore it.
@@ -34,7 +34,7 @@ fn mention(creation: Stamp) -> String {
 }
 
 /// Binds the values of a write with this stamp to their teams.
-pub(super) fn bind(record: &Record, values: &mut [(String, Value, Bindings)], stamp: Stamp) {
+pub(super) fn bind(record: &VersionedRow, values: &mut [(String, Value, Bindings)], stamp: Stamp) {
     let written: BTreeSet<String> = values.iter().map(|(field, ..)| field.clone()).collect();
     for (field, _, bindings) in values.iter_mut().filter(|(_, value, _)| !value.is_null()) {
         let Some(team) = team_field(field) else { continue };
@@ -45,7 +45,7 @@ pub(super) fn bind(record: &Record, values: &mut [(String, Value, Bindings)], st
 }
 
 /// Whether a version was not written for another team than the one that has the name now.
-pub(super) fn counts(record: &Record, field: &str, version: &Version) -> bool {
+pub(super) fn counts(record: &VersionedRow, field: &str, version: &Version) -> bool {
     let Some(team) = team_field(field) else { return true };
     if version.value.is_null() {
         return true;
@@ -60,7 +60,7 @@ pub(super) fn counts(record: &Record, field: &str, version: &Version) -> bool {
 }
 
 /// Whether an organisation has concurrent teams of one name.
-pub(super) fn has_namesakes(record: &Record) -> bool {
+pub(super) fn has_namesakes(record: &VersionedRow) -> bool {
     let is_team = |field: &str| field.split('/').nth(1) == Some("team");
     record.fields.iter().any(|(field, versions)| creations(versions).nth(1).is_some() && is_team(field))
 }

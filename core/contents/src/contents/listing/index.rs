@@ -32,7 +32,7 @@ type Changes = BTreeMap<RepositoryName, BTreeSet<Tag>>;
 
 /// What is kept of a repository.
 #[derive(Default)]
-pub(super) struct Entry {
+pub(super) struct IndexedRepository {
     bytes: u64,
     /// The newest tags first, each with the time of its push or 0. Those of signatures are left out.
     newest: Vec<(u64, Tag)>,
@@ -42,7 +42,7 @@ pub(super) struct Entry {
     category: OnceCell<Option<Category>>,
 }
 
-impl Entry {
+impl IndexedRepository {
     pub(super) fn pushed_ms(&self) -> u64 {
         self.newest.first().map_or(0, |(ms, _)| *ms)
     }
@@ -68,7 +68,7 @@ impl Entry {
 pub(super) struct Index {
     /// The number of the newest command that it reflects; `None` until it is complete.
     applied: Option<u64>,
-    entries: BTreeMap<String, (RepositoryName, Entry)>,
+    entries: BTreeMap<String, (RepositoryName, IndexedRepository)>,
     by_push: BTreeSet<Place>,
     by_size: BTreeSet<Place>,
 }
@@ -102,7 +102,7 @@ impl Index {
         changed: &BTreeSet<Tag>,
         kept: usize,
     ) -> Result<(), Error> {
-        let Entry { mut newest, mut has_older, .. } = self.remove(&name).unwrap_or_default();
+        let IndexedRepository { mut newest, mut has_older, .. } = self.remove(&name).unwrap_or_default();
         let usage = view.usage(&name)?;
         if usage.manifests == 0 {
             return Ok(());
@@ -122,26 +122,29 @@ impl Index {
         has_older |= newest.len() > kept;
         newest.truncate(kept);
         newest.shrink_to_fit();
-        let entry = Entry { bytes: usage.bytes, newest, has_older, category: OnceCell::new() };
+        let entry = IndexedRepository { bytes: usage.bytes, newest, has_older, category: OnceCell::new() };
         self.by_push.insert((Reverse(entry.pushed_ms()), name.clone()));
         self.by_size.insert((Reverse(entry.bytes), name.clone()));
         self.entries.insert(name.to_string(), (name, entry));
         Ok(())
     }
 
-    fn remove(&mut self, name: &RepositoryName) -> Option<Entry> {
+    fn remove(&mut self, name: &RepositoryName) -> Option<IndexedRepository> {
         let (_, entry) = self.entries.remove(name.as_str())?;
         self.by_push.remove(&(Reverse(entry.pushed_ms()), name.clone()));
         self.by_size.remove(&(Reverse(entry.bytes), name.clone()));
         Some(entry)
     }
 
-    pub(super) fn entry(&self, name: &RepositoryName) -> Option<&Entry> {
+    pub(super) fn entry(&self, name: &RepositoryName) -> Option<&IndexedRepository> {
         self.entries.get(name.as_str()).map(|(_, entry)| entry)
     }
 
     /// The entries from the name `first` on.
-    fn starting_at<'a>(&'a self, first: &str) -> impl Iterator<Item = &'a (RepositoryName, Entry)> + use<'a> {
+    fn starting_at<'a>(
+        &'a self,
+        first: &str,
+    ) -> impl Iterator<Item = &'a (RepositoryName, IndexedRepository)> + use<'a> {
         self.entries.range::<str, _>((Bound::Included(first), Bound::Unbounded)).map(|(_, entry)| entry)
     }
 

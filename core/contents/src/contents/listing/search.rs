@@ -7,7 +7,7 @@ use dockless_meta::View;
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 
-use super::index::Entry;
+use super::index::IndexedRepository;
 
 /// Further words are ignored, as each is compared with every tag.
 const WORDS_MAX: usize = 8;
@@ -61,7 +61,7 @@ impl<'a> Search<'a> {
         &self,
         view: &View,
         name: &RepositoryName,
-        entry: &Entry,
+        entry: &IndexedRepository,
     ) -> Result<Vec<Reference>, Error> {
         let mut found = Vec::new();
         for (kind, digest) in self.content.get(name).into_iter().flatten().take(FOUND_MAX) {

@@ -10,13 +10,13 @@ const SLOW_LINK: u64 = 200_000;
 struct Node {
     now: Duration,
     pace: Pace,
-    download: Progress,
-    other: Progress,
+    download: SenderProgress,
+    other: SenderProgress,
 }
 
 impl Node {
     fn new(is_exchange: bool) -> Self {
-        let progress = |name: &str| Progress::new(Duration::ZERO, name.into(), is_exchange);
+        let progress = |name: &str| SenderProgress::new(Duration::ZERO, name.into(), is_exchange);
         Self { now: Duration::ZERO, pace: Pace::default(), download: progress("a"), other: progress("b") }
     }
 
@@ -39,7 +39,7 @@ impl Node {
     }
 
     fn next_layer(&mut self, sender: &str) {
-        self.download = Progress::new(self.now, sender.into(), false);
+        self.download = SenderProgress::new(self.now, sender.into(), false);
     }
 }
 

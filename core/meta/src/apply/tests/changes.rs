@@ -5,7 +5,7 @@ use dockless_oci::manifest::ReferenceKind;
 
 use crate::UnusedCause;
 use crate::change::{Member, NameChange, NodeId, Stamp};
-use crate::command::{Command, Entry, Rejection};
+use crate::command::{Command, JournalEntry, Rejection};
 use crate::conformance::sample::{delete, delete_tag, digest, manifest, put, repository, set_tag, tag};
 use crate::tables::Tables as _;
 use crate::tables::memory::MemoryTables;
@@ -29,7 +29,7 @@ impl Node {
 
     fn submit(&mut self, time_ms: u64, command: Command) -> Result<(), Rejection> {
         self.index += 1;
-        let entry = Entry { index: self.index, time_ms, command };
+        let entry = JournalEntry { index: self.index, time_ms, command };
         let mut outcome = None;
         let write = self.tables.write(&mut |tables| {
             outcome = super::super::apply_batch(tables, std::slice::from_ref(&entry))?.pop();

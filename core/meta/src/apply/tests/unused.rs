@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 use super::{command, entries, run, view};
 use crate::answer::{Keeper, UnusedCause};
-use crate::command::{Command, Entry, PutManifest};
+use crate::command::{Command, JournalEntry, PutManifest};
 use crate::conformance::sample::{self, digest, link, put_with_layers, repository, set_tag, tag};
 use crate::event::Event;
 use crate::tables::Tables;
@@ -36,7 +36,7 @@ fn collect(tables: &dyn Tables, mut index: u64) {
                 kind,
                 since_ms,
             };
-            let applied = run(tables, &[Entry { index, time_ms: 9_000, command }]);
+            let applied = run(tables, &[JournalEntry { index, time_ms: 9_000, command }]);
             assert!(applied[0].outcome.is_ok());
         }
     }
@@ -96,7 +96,7 @@ proptest! {
 }
 
 fn submit(tables: &dyn Tables, index: u64, command: Command) -> Vec<Event> {
-    run(tables, &[Entry { index, time_ms: index * 10, command }]).remove(0).outcome.unwrap()
+    run(tables, &[JournalEntry { index, time_ms: index * 10, command }]).remove(0).outcome.unwrap()
 }
 
 fn listed(tables: &dyn Tables) -> Vec<(Digest, u64, UnusedCause)> {

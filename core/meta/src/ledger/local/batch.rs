@@ -8,7 +8,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use super::keeper;
 use super::shared::{Shared, State};
 use crate::apply::apply_batch;
-use crate::command::{Command, Entry};
+use crate::command::{Command, JournalEntry};
 use crate::error::LedgerError;
 use crate::event::Applied;
 use crate::journal::JournalError;
@@ -108,7 +108,7 @@ fn commit(shared: &Shared, mut batch: Vec<Submission>) {
     let mut records = Vec::new();
     let mut waiting = Vec::new();
     for Submission { time_ms, command, record, reply, permit } in batch {
-        entries.push(Entry { index: 0, time_ms, command });
+        entries.push(JournalEntry { index: 0, time_ms, command });
         records.push(record);
         waiting.push((reply, permit));
     }
@@ -137,7 +137,7 @@ fn answer_all(batch: Vec<Submission>, error: &LedgerError) {
 
 fn journal_and_apply(
     shared: &Shared,
-    entries: &mut [Entry],
+    entries: &mut [JournalEntry],
     records: &[Vec<u8>],
 ) -> Result<Vec<Applied>, LedgerError> {
     if entries.is_empty() {
@@ -168,7 +168,7 @@ fn journal_and_apply(
     Ok(applied)
 }
 
-fn apply_and_show(shared: &Shared, entries: &[Entry]) -> Result<Vec<Applied>, TableError> {
+fn apply_and_show(shared: &Shared, entries: &[JournalEntry]) -> Result<Vec<Applied>, TableError> {
     let mut applied = Vec::new();
     shared.tables.write(&mut |tables| {
         applied = apply_batch(tables, entries)?;

@@ -10,7 +10,7 @@ use dockless_runtime::disk::{Disk, create_dir_durable, remove_durable, rename_du
 use super::shared::{Opened, SNAPSHOTS};
 use crate::apply::apply_batch;
 use crate::apply::upgrade::Upgrade;
-use crate::command::Entry;
+use crate::command::JournalEntry;
 use crate::journal::{self, Journal, JournalError};
 use crate::record;
 use crate::rows::{self, meta};
@@ -180,7 +180,7 @@ impl Place<'_> {
 /// Collects records and applies them in large transactions.
 pub(super) struct Replay<'a> {
     tables: &'a RedbTables,
-    entries: Vec<Entry>,
+    entries: Vec<JournalEntry>,
     bytes: usize,
 }
 

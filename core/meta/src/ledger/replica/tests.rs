@@ -23,9 +23,9 @@ fn open(runtime: Runtime, directory: &str) -> Replica {
 /// Applies commands as the next entries.
 fn apply_all(replica: &Replica, commands: &[Command]) -> Vec<Applied> {
     let first = replica.view().index() + 1;
-    let entries: Vec<Entry> = (first..)
+    let entries: Vec<JournalEntry> = (first..)
         .zip(commands)
-        .map(|(index, command)| Entry { index, time_ms: 1_000 + index, command: command.clone() })
+        .map(|(index, command)| JournalEntry { index, time_ms: 1_000 + index, command: command.clone() })
         .collect();
     let last = entries.last().unwrap().index;
     replica.apply(&entries, last, format!("up to {last}").as_bytes()).unwrap()

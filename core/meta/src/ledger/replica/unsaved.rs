@@ -2,7 +2,7 @@
 //! these.
 
 use crate::apply::{apply, apply_batch};
-use crate::command::{Command, Entry};
+use crate::command::{Command, JournalEntry};
 use crate::event::Applied;
 use crate::rows::{self, meta};
 use crate::tables::redb::RedbTables;
@@ -10,7 +10,7 @@ use crate::tables::{Table, TableError, Tables};
 
 /// One transaction.
 pub(super) enum Change {
-    Agreed { entries: Vec<Entry>, last: u64, progress: Vec<u8> },
+    Agreed { entries: Vec<JournalEntry>, last: u64, progress: Vec<u8> },
     Local { time_ms: u64, command: Box<Command> },
 }
 

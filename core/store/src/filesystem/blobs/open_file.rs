@@ -13,7 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::buffers::Buffers;
 use crate::chain::{ChainList, piece_bytes};
 use crate::filesystem::reading::each_chunk;
-use crate::progress::Progress;
+use crate::progress::RunningHashes;
 
 /// The open files of a store, so that all readers of a blob share one.
 #[derive(Default)]
@@ -205,7 +205,7 @@ impl OpenFile {
     }
 
     /// Compares the digest of the whole file, which had the identity `identity` while it was read.
-    pub(crate) fn learn(&self, identity: Stat, progress: &Progress) -> Verification {
+    pub(crate) fn learn(&self, identity: Stat, progress: &RunningHashes) -> Verification {
         let algorithm = self.digest.algorithm();
         let verified = progress.digest(algorithm).as_ref() == Some(&self.digest);
         let verdict = if verified { Verdict::Verified } else { Verdict::Damaged };
@@ -218,7 +218,7 @@ impl OpenFile {
         Verification::Verified(identity, list)
     }
 
-    fn hash(&self, size: u64) -> io::Result<Progress> {
+    fn hash(&self, size: u64) -> io::Result<RunningHashes> {
         let mut progress = self.progress();
         each_chunk(&*self.file, 0, size, |bytes| {
             progress.update(bytes, |_| ());
@@ -228,8 +228,8 @@ impl OpenFile {
     }
 
     /// A new hash for this file.
-    pub(crate) fn progress(&self) -> Progress {
-        Progress::new(Some(self.digest.algorithm()))
+    pub(crate) fn progress(&self) -> RunningHashes {
+        RunningHashes::new(Some(self.digest.algorithm()))
     }
 
     fn read_piece(

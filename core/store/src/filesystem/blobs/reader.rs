@@ -13,7 +13,7 @@ use super::files::BlobFiles;
 use super::open_file::{OpenFile, ReadResult, Verification};
 use crate::blob::{BlobRead, Sent};
 use crate::error::StoreError;
-use crate::progress::Progress;
+use crate::progress::RunningHashes;
 
 /// An unverified blob of up to this size is hashed before its first byte is returned, which takes 0.1 s. A larger one
 /// is hashed while it is read, so that the client does not wait for minutes.
@@ -31,7 +31,7 @@ struct Inner {
 /// The state of a blob that is hashed while it is read in order. The last bytes are held back.
 struct HashedRead {
     identity: Stat,
-    progress: Progress,
+    progress: RunningHashes,
 }
 
 impl Reader {

@@ -7,7 +7,7 @@ use dockless_runtime::simulation::Fault;
 use super::*;
 use crate::blob_store::VerifiedFile;
 use crate::error::StoreError;
-use crate::progress::Progress;
+use crate::progress::RunningHashes;
 
 fn put(disk: &dyn Disk, digest: &Digest, bytes: &[u8]) {
     write_file_durable(disk, &layout().incoming(digest), bytes, true).unwrap();
@@ -98,7 +98,7 @@ fn verified_file(disk: &dyn Disk, bytes: &[u8]) -> VerifiedFile {
     let path = PathBuf::from("/data/pieces/file");
     create_dir_durable(disk, path.parent().unwrap()).unwrap();
     write_file_durable(disk, &path, bytes, true).unwrap();
-    let mut progress = Progress::new(None);
+    let mut progress = RunningHashes::new(None);
     progress.update(bytes, |_| {});
     VerifiedFile { identity: disk.stat(&path).unwrap(), path, list: progress.chain().unwrap() }
 }

@@ -8,16 +8,16 @@ use dockless_runtime::{DiskFile, OpenMode};
 
 use super::marks::Marks;
 use super::standing::Standing;
-use super::state_file::{self, Record, SLOTS};
+use super::state_file::{self, SLOTS, SlotContents};
 use super::work::{Work, remove_files};
 use crate::error::StoreError;
 use crate::filesystem::context::Context;
 use crate::filesystem::reading::each_chunk;
-use crate::progress::Progress;
+use crate::progress::RunningHashes;
 use crate::upload::{UploadId, UploadStatus};
 
 /// The status in the newest record of an upload, and all of its records.
-type Found = (UploadStatus, [Option<Record>; SLOTS]);
+type Found = (UploadStatus, [Option<SlotContents>; SLOTS]);
 
 /// All uploads on the disk, without reading their data. Remains of finished uploads are deleted.
 pub(crate) fn find(context: &Context) -> Result<Vec<Found>, StoreError> {
@@ -37,7 +37,7 @@ pub(crate) fn find(context: &Context) -> Result<Vec<Found>, StoreError> {
     Ok(found)
 }
 
-fn read_slots(context: &Context, id: &UploadId) -> Result<[Option<Record>; SLOTS], StoreError> {
+fn read_slots(context: &Context, id: &UploadId) -> Result<[Option<SlotContents>; SLOTS], StoreError> {
     let file = match context.disk().open(&context.layout.state(id), OpenMode::Read) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             return Ok([None, None]);
@@ -47,11 +47,11 @@ fn read_slots(context: &Context, id: &UploadId) -> Result<[Option<Record>; SLOTS
     Ok(state_file::read_slots(&*file)?.map(|record| record.filter(|record| record.status.id == *id)))
 }
 
-fn newest(slots: &[Option<Record>; SLOTS]) -> Option<(usize, &Record)> {
+fn newest(slots: &[Option<SlotContents>; SLOTS]) -> Option<(usize, &SlotContents)> {
     records(slots).max_by_key(|(_, record)| record.sequence)
 }
 
-fn records(slots: &[Option<Record>; SLOTS]) -> impl Iterator<Item = (usize, &Record)> {
+fn records(slots: &[Option<SlotContents>; SLOTS]) -> impl Iterator<Item = (usize, &SlotContents)> {
     slots.iter().enumerate().filter_map(|(slot, record)| Some((slot, record.as_ref()?)))
 }
 
@@ -62,7 +62,7 @@ fn records(slots: &[Option<Record>; SLOTS]) -> impl Iterator<Item = (usize, &Rec
 pub(crate) fn restore(
     context: &Context,
     standing: &Standing,
-    slots: &[Option<Record>; SLOTS],
+    slots: &[Option<SlotContents>; SLOTS],
 ) -> Result<Option<Work>, StoreError> {
     let Some((last_slot, head)) = newest(slots) else { return Ok(None) };
     let data = match context.disk().open(&context.layout.data(&head.status.id), OpenMode::ReadWrite) {
@@ -93,7 +93,7 @@ pub(crate) fn restore(
 /// one still does.
 fn was_published(
     context: &Context,
-    slots: &[Option<Record>; SLOTS],
+    slots: &[Option<SlotContents>; SLOTS],
     data: &dyn DiskFile,
 ) -> io::Result<bool> {
     for (_, record) in records(slots) {
@@ -111,14 +111,14 @@ fn was_published(
 fn in_place(
     context: &Context,
     base_slot: usize,
-    base: &Record,
+    base: &SlotContents,
     head_slot: usize,
-    head: &Record,
+    head: &SlotContents,
     data: &Arc<dyn DiskFile>,
 ) -> Result<Work, StoreError> {
     let state = context.disk().open(&context.layout.state(&base.status.id), OpenMode::Read)?;
     let (chain, borders_crc) = state_file::read_borders(&*state, base).unzip();
-    let known = Progress::resume(base.sha256.clone(), chain);
+    let known = RunningHashes::resume(base.sha256.clone(), chain);
     let mut progress = known.clone();
     let mut fresh = Vec::new();
     let size = data.stat()?.size;
@@ -151,12 +151,17 @@ fn in_place(
 ///
 /// The old file cannot be used: after a power failure it may be the file of a published blob that still has its old
 /// name, and writing to it would damage the blob.
-fn copied(context: &Context, slot: usize, head: &Record, data: &dyn DiskFile) -> Result<Work, StoreError> {
+fn copied(
+    context: &Context,
+    slot: usize,
+    head: &SlotContents,
+    data: &dyn DiskFile,
+) -> Result<Work, StoreError> {
     let disk = context.disk();
     let path = context.layout.data(&head.status.id);
     let copy_path = context.layout.data_copy(&head.status.id);
     remove_tree(disk, &copy_path)?;
-    let mut progress = Progress::new(head.status.hint);
+    let mut progress = RunningHashes::new(head.status.hint);
     let mut fresh_states = Vec::new();
     if head.status.offset > 0 && head.status.offset <= data.stat()?.size {
         let copy = disk.open(&copy_path, OpenMode::CreateNewPrivate)?;
@@ -178,7 +183,7 @@ fn copied(context: &Context, slot: usize, head: &Record, data: &dyn DiskFile) ->
 }
 
 /// An upload of which no data is left.
-fn fresh(slot: usize, head: &Record) -> Work {
+fn fresh(slot: usize, head: &SlotContents) -> Work {
     let marks = Marks { sequence: head.sequence, last_slot: slot, ..Marks::new() };
-    Work::new(Progress::new(head.status.hint), marks, Vec::new())
+    Work::new(RunningHashes::new(head.status.hint), marks, Vec::new())
 }

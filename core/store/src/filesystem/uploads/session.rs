@@ -6,7 +6,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::restore;
 use super::standing::Standing;
-use super::state_file::{Record, SLOTS};
+use super::state_file::{SLOTS, SlotContents};
 use super::work::Work;
 use crate::error::StoreError;
 use crate::filesystem::context::Context;
@@ -20,7 +20,7 @@ pub(crate) struct Session {
 
 pub(crate) enum Stage {
     /// Found at the start; its data was not checked yet.
-    Dormant(Box<[Option<Record>; SLOTS]>),
+    Dormant(Box<[Option<SlotContents>; SLOTS]>),
     /// In use.
     Live(Box<Work>),
     /// Published or cancelled.
@@ -35,7 +35,7 @@ impl Session {
     }
 
     /// An upload that was found at the start.
-    pub(crate) fn dormant(status: UploadStatus, slots: [Option<Record>; SLOTS]) -> Self {
+    pub(crate) fn dormant(status: UploadStatus, slots: [Option<SlotContents>; SLOTS]) -> Self {
         let stage = Arc::new(Mutex::new(Stage::Dormant(Box::new(slots))));
         Self { standing: Standing::new(status, false), stage }
     }

@@ -47,7 +47,7 @@ const BORDERS_READ: usize = 2048;
 
 /// The contents of a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Record {
+pub(crate) struct SlotContents {
     /// Tells which of two records is newer.
     pub(crate) sequence: u64,
     /// Whether the data was synced before this was written.
@@ -62,7 +62,7 @@ pub(crate) struct Record {
     pub(crate) sealed: Option<Digest>,
 }
 
-impl Record {
+impl SlotContents {
     /// The number of hash states that this record covers.
     pub(crate) fn borders(&self) -> u64 {
         self.status.offset / PIECE_BYTES_MIN
@@ -95,7 +95,7 @@ mod v1 {
 }
 
 /// Encodes a slot; at most [`SLOT_BYTES`].
-pub(crate) fn encode(record: &Record) -> Vec<u8> {
+pub(crate) fn encode(record: &SlotContents) -> Vec<u8> {
     let stored = v1::Record {
         sequence: record.sequence,
         durable: record.durable,
@@ -121,7 +121,7 @@ pub(crate) fn encode(record: &Record) -> Vec<u8> {
 }
 
 /// Decodes a slot; `None` if it is invalid. Bytes after the record are ignored.
-pub(crate) fn decode(slot: &[u8]) -> Option<Record> {
+pub(crate) fn decode(slot: &[u8]) -> Option<SlotContents> {
     let rest = slot.strip_prefix(MAGIC)?;
     let (length, rest) = rest.split_first_chunk::<4>()?;
     let (crc, rest) = rest.split_first_chunk::<4>()?;
@@ -147,11 +147,11 @@ pub(crate) fn decode(slot: &[u8]) -> Option<Record> {
     let durable = stored.durable;
     let borders_crc = stored.borders_crc;
     let sealed = stored.sealed;
-    Some(Record { sequence, durable, status, sha256, borders_crc, sealed })
+    Some(SlotContents { sequence, durable, status, sha256, borders_crc, sealed })
 }
 
 /// Both slots of a file.
-pub(crate) fn read_slots(file: &dyn DiskFile) -> io::Result<[Option<Record>; SLOTS]> {
+pub(crate) fn read_slots(file: &dyn DiskFile) -> io::Result<[Option<SlotContents>; SLOTS]> {
     let mut bytes = vec![0; SLOT_BYTES * SLOTS];
     let mut filled = 0;
     while filled < bytes.len() {
@@ -165,7 +165,7 @@ pub(crate) fn read_slots(file: &dyn DiskFile) -> io::Result<[Option<Record>; SLO
 }
 
 /// Writes one slot; not durable.
-pub(crate) fn write_slot(file: &dyn DiskFile, slot: usize, record: &Record) -> io::Result<()> {
+pub(crate) fn write_slot(file: &dyn DiskFile, slot: usize, record: &SlotContents) -> io::Result<()> {
     assert!(slot < SLOTS, "a state file has two slots");
     write_all_at(file, &encode(record), (slot * SLOT_BYTES) as u64)
 }
@@ -182,7 +182,7 @@ pub(crate) fn write_borders(
 /// The hash states that `record` covers, and their checksum; `None` if the checksum does not match.
 pub(crate) fn read_borders(
     file: &dyn DiskFile,
-    record: &Record,
+    record: &SlotContents,
 ) -> Option<(ChainRecorder, crc32fast::Hasher)> {
     let mut chain = ChainRecorder::new();
     let mut crc = crc32fast::Hasher::new();

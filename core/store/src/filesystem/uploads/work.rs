@@ -10,12 +10,12 @@ use dockless_runtime::{DiskFile, OpenMode};
 
 use super::marks::Marks;
 use super::standing::Standing;
-use super::state_file::{self, Record};
+use super::state_file::{self, SlotContents};
 use crate::chain::{ChainList, STATE_BYTES};
 use crate::error::StoreError;
 use crate::filesystem::context::Context;
 use crate::filesystem::reading::each_chunk;
-use crate::progress::Progress;
+use crate::progress::RunningHashes;
 use crate::upload::UploadId;
 
 /// The maximum number of bytes that one job writes and hashes: a few milliseconds of work, so that a takeover of the
@@ -24,7 +24,7 @@ pub(crate) const WRITE_BYTES: usize = 1 << 20;
 
 /// The files of an upload and the hashes of its data.
 pub(crate) struct Work {
-    pub(crate) progress: Progress,
+    pub(crate) progress: RunningHashes,
     pub(crate) marks: Marks,
     /// Hash states that are not in the state file yet.
     pub(crate) fresh: Vec<[u8; STATE_BYTES]>,
@@ -38,7 +38,7 @@ pub(crate) struct Work {
 }
 
 impl Work {
-    pub(crate) fn new(progress: Progress, marks: Marks, fresh: Vec<[u8; STATE_BYTES]>) -> Self {
+    pub(crate) fn new(progress: RunningHashes, marks: Marks, fresh: Vec<[u8; STATE_BYTES]>) -> Self {
         Self { progress, marks, fresh, data: None, sealed: None, resumable: true, failed: None }
     }
 
@@ -206,7 +206,7 @@ impl Work {
             self.marks.borders += self.fresh.len() as u64;
             self.fresh.clear();
         }
-        let record = Record {
+        let record = SlotContents {
             sequence: self.marks.sequence + 1,
             durable,
             status,

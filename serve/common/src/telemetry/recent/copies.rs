@@ -33,7 +33,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_secs(1);
 const CHECKED_EVERY: Duration = Duration::from_secs(60);
 
-/// The file with the [`Progress`] of each keeper, and its largest size.
+/// The file with the [`KeeperProgress`] of each keeper, and its largest size.
 const PROGRESS_FILE: &str = "copied.json";
 const PROGRESS_BYTES_MAX: usize = 1 << 20;
 
@@ -46,7 +46,7 @@ struct Cursor {
 
 /// What a keeper has got from this node.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Progress {
+struct KeeperProgress {
     copies: Cursor,
     changes: Cursor,
     /// Whether it has got all that this node had when they met.
@@ -67,7 +67,7 @@ pub(super) struct Copier {
     directory: PathBuf,
     jobs: Arc<Jobs>,
     /// By the id of the keeper; `None` until it was read. Locked during a round.
-    progress: Mutex<Option<BTreeMap<String, Progress>>>,
+    progress: Mutex<Option<BTreeMap<String, KeeperProgress>>>,
     /// Locked while copies are written.
     keeping: Mutex<()>,
 }
@@ -126,7 +126,7 @@ impl Copier {
                 tracing::debug!(member = keeper.name, %error, "copying audit events failed; retrying later");
             }
         }
-        let has_sent = |(id, now): (&String, &Progress)| {
+        let has_sent = |(id, now): (&String, &KeeperProgress)| {
             let before = before.get(id).copied().unwrap_or_default();
             (before.changes, before.copies) != (now.changes, now.copies)
         };
@@ -139,7 +139,7 @@ impl Copier {
         }
     }
 
-    async fn send(&self, keeper: &Worker, own_name: &str, progress: &mut Progress) -> io::Result<()> {
+    async fn send(&self, keeper: &Worker, own_name: &str, progress: &mut KeeperProgress) -> io::Result<()> {
         let is_old = !progress.has_caught_up;
         let streams = [(Class::Copy, &mut progress.copies), (Class::Change, &mut progress.changes)];
         for (class, cursor) in streams.into_iter().filter(|(class, _)| is_old || *class == Class::Change) {

@@ -20,7 +20,7 @@ pub struct PushedImage {
 
 /// How much of an image has arrived.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum PushStage {
     /// Nothing.
     Unknown,
     /// Some of it. The description is needed for the checksum.
@@ -78,10 +78,10 @@ impl PushedImage {
 
     /// How much of it has arrived.
     #[must_use]
-    pub fn progress(self) -> Progress {
+    pub fn progress(self) -> PushStage {
         let Self { id, json, parent, layer, verified } = self;
         match layer.filter(|_| verified) {
-            Some(LayerFacts { layer, content, checksum }) => Progress::Complete(Box::new(LayerImage {
+            Some(LayerFacts { layer, content, checksum }) => PushStage::Complete(Box::new(LayerImage {
                 id,
                 parent,
                 json,
@@ -89,7 +89,7 @@ impl PushedImage {
                 content,
                 checksum: Some(checksum),
             })),
-            None => Progress::Partial(json),
+            None => PushStage::Partial(json),
         }
     }
 

@@ -35,10 +35,10 @@ fn push(id: ImageId, json: &str, layer: &[u8]) -> LayerImage {
     let checksum = Digest::sha256(&[json.as_bytes(), b"\n", layer].concat());
     pushed.add_layer(json, read(json, layer, 7).unwrap()).unwrap();
     let stored: PushedImage = serde_json::from_value(serde_json::json!(pushed)).unwrap();
-    assert!(matches!(stored.progress(), Progress::Partial(_)));
+    assert!(matches!(stored.progress(), PushStage::Partial(_)));
     pushed.verify(checksum.as_str()).unwrap();
     match pushed.progress() {
-        Progress::Complete(image) => *image,
+        PushStage::Complete(image) => *image,
         other => panic!("{other:?}"),
     }
 }

@@ -31,7 +31,7 @@ const REPEAT_MIN: Duration = Duration::from_millis(10);
 /// Pending Interests by name.
 #[derive(Debug, Default)]
 pub(super) struct Pending {
-    by_name: HashMap<Name, Entry>,
+    by_name: HashMap<Name, PendingInterest>,
     /// When each of them ends.
     ends: BTreeSet<(Duration, Name)>,
     /// How many accept longer names, and how many name an implicit digest. Most often there are none.
@@ -69,7 +69,7 @@ impl Nonces {
 
 /// A name that is waited for.
 #[derive(Debug)]
-pub(super) struct Entry {
+pub(super) struct PendingInterest {
     /// The first Interest.
     pub(super) interest: Interest,
     pub(super) waiting: Vec<Waiting>,
@@ -109,7 +109,7 @@ pub(super) enum Added {
     Full,
 }
 
-impl Entry {
+impl PendingInterest {
     pub(super) fn sent_to(&mut self, now: Duration, face: FaceId) {
         self.sent.retain(|sent| sent.face != face);
         self.sent.push(Sent { face, refused: None, at: now });
@@ -117,7 +117,7 @@ impl Entry {
 }
 
 impl Pending {
-    pub(super) fn get_mut(&mut self, name: &Name) -> Option<&mut Entry> {
+    pub(super) fn get_mut(&mut self, name: &Name) -> Option<&mut PendingInterest> {
         self.by_name.get_mut(name)
     }
 
@@ -133,7 +133,7 @@ impl Pending {
             self.prefixes += usize::from(interest.can_be_prefix);
             self.digests += usize::from(has_digest(&interest.name));
             self.ends.insert((waiting.until, interest.name.clone()));
-            let entry = Entry {
+            let entry = PendingInterest {
                 interest: interest.clone(),
                 until: waiting.until,
                 waiting: vec![waiting],
@@ -218,7 +218,9 @@ impl Pending {
     /// Forgets a face. Returns the names that were asked for there.
     pub(super) fn remove_face(&mut self, face: FaceId) -> Vec<Name> {
         self.by_name.values_mut().for_each(|entry| entry.waiting.retain(|waiting| waiting.face != face));
-        let asked = |entry: &Entry| entry.sent.iter().any(|sent| sent.face == face && sent.refused.is_none());
+        let asked = |entry: &PendingInterest| {
+            entry.sent.iter().any(|sent| sent.face == face && sent.refused.is_none())
+        };
         self.by_name.iter().filter(|(_, entry)| asked(entry)).map(|(name, _)| name.clone()).collect()
     }
 

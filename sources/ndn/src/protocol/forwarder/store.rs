@@ -19,14 +19,14 @@ const CANDIDATES_MAX: usize = 64;
 /// Packets by name; those that were not used lately are evicted first (CLOCK).
 #[derive(Debug)]
 pub(super) struct Store {
-    by_name: BTreeMap<Name, Entry>,
+    by_name: BTreeMap<Name, CachedData>,
     queue: VecDeque<Name>,
     bytes: usize,
     bytes_max: usize,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct CachedData {
     wire: Bytes,
     fresh_until: Duration,
     used: bool,
@@ -43,7 +43,7 @@ impl Store {
 
     /// The packet that answers an Interest.
     pub(super) fn find(&mut self, now: Duration, interest: &Interest) -> Option<Bytes> {
-        let matches = |entry: &Entry| !interest.must_be_fresh || entry.fresh_until > now;
+        let matches = |entry: &CachedData| !interest.must_be_fresh || entry.fresh_until > now;
         if let Some((parent, last)) = interest.name.split_last()
             && last.kind == kind::IMPLICIT_DIGEST
         {
@@ -52,12 +52,12 @@ impl Store {
             return right.then(|| entry.take());
         }
         if !interest.can_be_prefix {
-            return self.by_name.get_mut(&interest.name).filter(|entry| matches(entry)).map(Entry::take);
+            return self.by_name.get_mut(&interest.name).filter(|entry| matches(entry)).map(CachedData::take);
         }
         let from = (Bound::Included(&interest.name), Bound::Unbounded);
         let longer =
             self.by_name.range_mut::<Name, _>(from).take_while(|(name, _)| name.starts_with(&interest.name));
-        longer.take(CANDIDATES_MAX).map(|(_, entry)| entry).find(|entry| matches(entry)).map(Entry::take)
+        longer.take(CANDIDATES_MAX).map(|(_, entry)| entry).find(|entry| matches(entry)).map(CachedData::take)
     }
 
     /// Keeps a packet.
@@ -69,7 +69,7 @@ impl Store {
         // The packet may be a small part of a large buffer, which would stay with it.
         let wire = Bytes::copy_from_slice(&data.wire);
         let name = Name::decode(wire.slice_ref(&wire[name_range(data)])).unwrap_or_default();
-        let entry = Entry { wire, fresh_until: now.saturating_add(data.freshness), used: false };
+        let entry = CachedData { wire, fresh_until: now.saturating_add(data.freshness), used: false };
         self.bytes += cost;
         match self.by_name.insert(name.clone(), entry) {
             Some(replaced) => self.bytes -= replaced.wire.len() + ENTRY_BYTES,
@@ -98,7 +98,7 @@ fn name_range(data: &Data) -> std::ops::Range<usize> {
     start..start + data.name.value().len()
 }
 
-impl Entry {
+impl CachedData {
     fn take(&mut self) -> Bytes {
         self.used = true;
         self.wire.clone()

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 use serde_json::json;
 
-use super::{Member, Record, Role};
+use super::{Member, Role, VersionedRow};
 
 const MEMBERS: usize = 3;
 const NAMES: [&str; 2] = ["ann", "bob"];
@@ -229,7 +229,7 @@ proptest! {
         let (members, _) = run(&steps);
         let keys: BTreeSet<&String> = members.iter().flat_map(|member| member.table.keys("")).collect();
         for key in keys {
-            let [a, b, c]: [Record; 3] = [0, 1, 2].map(|at| members[at].table.record(key).cloned().unwrap_or_default());
+            let [a, b, c]: [VersionedRow; 3] = [0, 1, 2].map(|at| members[at].table.record(key).cloned().unwrap_or_default());
             prop_assert_eq!(a.merge(&b), b.merge(&a));
             prop_assert_eq!(a.merge(&b).merge(&c), a.merge(&b.merge(&c)));
             prop_assert_eq!(a.merge(&a), a);

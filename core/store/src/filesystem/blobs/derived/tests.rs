@@ -4,13 +4,13 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::conformance::content;
-use crate::progress::Progress;
+use crate::progress::RunningHashes;
 
 const FIXTURE: &[u8] = include_bytes!("../../../../fixtures/format-1/chain");
 
 fn sample() -> (Digest, Derived) {
     let bytes = content(1, 700_000);
-    let mut progress = Progress::new(None);
+    let mut progress = RunningHashes::new(None);
     progress.update(&bytes, |_| ());
     let identity =
         Stat { is_dir: false, size: 700_000, inode: 0x0102_0304_0506, changed_ns: 1_700_000_000_123_456_789 };

@@ -8,14 +8,14 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::conformance::content;
-use crate::progress::Progress;
+use crate::progress::RunningHashes;
 use crate::upload::SUBJECT_BYTES_MAX;
 
 const FIXTURE: &[u8] = include_bytes!("../../../../fixtures/format-1/state");
 
-fn sample() -> Record {
+fn sample() -> SlotContents {
     let bytes = content(1, 700_001);
-    let mut progress = Progress::new(None);
+    let mut progress = RunningHashes::new(None);
     let mut states = Vec::new();
     progress.update(&bytes, |state| states.push(state));
     let status = UploadStatus {
@@ -27,7 +27,7 @@ fn sample() -> Record {
         touched_ms: 1_700_000_000_999,
         hint: Some(Algorithm::Blake3),
     };
-    Record {
+    SlotContents {
         sequence: 7,
         durable: true,
         status,
@@ -103,7 +103,7 @@ fn each_slot_is_read_independently() {
 #[test]
 fn hash_states_are_restored_unless_one_changed() {
     let record = sample();
-    let mut progress = Progress::new(None);
+    let mut progress = RunningHashes::new(None);
     let mut states = Vec::new();
     progress.update(&content(1, 700_001), |state| states.push(state));
     let file = file(b"");
@@ -111,7 +111,7 @@ fn hash_states_are_restored_unless_one_changed() {
     assert!(read_borders(&*file, &record).is_none(), "the second is missing");
     write_borders(&*file, 1, &states[1..]).unwrap();
     let (chain, _) = read_borders(&*file, &record).unwrap();
-    assert_eq!(Progress::resume(record.sha256.clone(), Some(chain)).chain(), progress.chain());
+    assert_eq!(RunningHashes::resume(record.sha256.clone(), Some(chain)).chain(), progress.chain());
     write_all_at(&*file, b"x", BORDERS_OFFSET + 33).unwrap();
     assert!(read_borders(&*file, &record).is_none(), "one changed");
 }

@@ -1,0 +1,20 @@
+//! The error of starting the transport.
+
+use std::io;
+use std::net::SocketAddr;
+
+/// Why a node cannot join the swarm.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// It cannot listen on the address.
+    #[error("cannot listen for other nodes on {address}: {error}")]
+    Listen {
+        address: SocketAddr,
+        /// The error of the system.
+        #[source]
+        error: io::Error,
+    },
+    /// Anything else.
+    #[error("{0}")]
+    Other(String),
+}
