@@ -228,12 +228,20 @@ impl DiskFile for RealFile {
 #[cfg(target_os = "linux")]
 pub(super) fn read_cached(file: impl AsFd, buffer: &mut [u8], offset: u64) -> io::Result<Option<usize>> {
     use rustix::io::{Errno, IoSliceMut, ReadWriteFlags, preadv2};
-    match preadv2(file, &mut [IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT) {
+    match preadv2(&file, &mut [IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT) {
         Ok(read) => Ok(Some(read)),
+        // tmpfs refuses the flag, although it has no device to wait for.
+        Err(Errno::OPNOTSUPP) if is_in_memory(&file) => Ok(Some(rustix::io::pread(&file, buffer, offset)?)),
         // EOPNOTSUPP, ENOSYS and EINVAL: not supported by this file system or kernel. EINTR counts as a miss.
         Err(Errno::AGAIN | Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::INTR) => Ok(None),
         Err(error) => Err(error.into()),
     }
+}
+
+#[cfg(target_os = "linux")]
+fn is_in_memory(file: impl AsFd) -> bool {
+    const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
+    rustix::fs::fstatfs(file).is_ok_and(|stat| stat.f_type == TMPFS_MAGIC)
 }
 
 fn stat_of(metadata: &std::fs::Metadata) -> Stat {

@@ -57,6 +57,17 @@ fn written_bytes_are_read_from_memory() {
 
 #[test]
 #[cfg(target_os = "linux")]
+fn a_read_from_tmpfs_never_waits() {
+    let directory = tempfile::tempdir_in("/dev/shm").unwrap();
+    let file = RealDisk.open(&directory.path().join("f"), OpenMode::CreateNew).unwrap();
+    write_all_at(&*file, b"abc", 0).unwrap();
+    let mut buffer = [0; 2];
+    assert_eq!(file.read_cached_at(&mut buffer, 1).unwrap(), Some(2));
+    assert_eq!(&buffer, b"bc");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
 fn linux_sends_files() {
     let directory = tempfile::tempdir().unwrap();
     let file = RealDisk.open(&directory.path().join("f"), OpenMode::CreateNew).unwrap();
