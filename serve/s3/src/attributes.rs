@@ -10,7 +10,7 @@ use s3s::{Body, S3Request, S3Response, S3Result};
 use crate::bucket::limit;
 use crate::checksum::checksum_fields;
 use crate::condition::Conditions;
-use crate::record::Record;
+use crate::record::ObjectRecord;
 use crate::store::caller;
 use crate::upload::Objects;
 
@@ -56,7 +56,7 @@ impl Objects {
 }
 
 /// A page of the parts after the one with the number `after`.
-fn parts(record: &Record, after: i32, limit: usize) -> GetObjectAttributesParts {
+fn parts(record: &ObjectRecord, after: i32, limit: usize) -> GetObjectAttributesParts {
     let part = |index: usize| {
         let size = record.pieces.get(index).map_or(0, |piece| piece.size);
         let mut part = ObjectPart {

@@ -14,6 +14,7 @@ use s3s::dto::{
     ListBucketsInput, ListBucketsOutput, ListObjectsInput, ListObjectsOutput, ListObjectsV2Input,
     ListObjectsV2Output, Object, ObjectStorageClass, Owner,
 };
+use s3s::region::Region;
 use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 
 use crate::delete::AT_ONCE;
@@ -21,7 +22,7 @@ use crate::error::{of_ledger, of_registry};
 use crate::listing::{self, ITEMS_MAX, Item, Query};
 use crate::multipart::Multipart;
 use crate::name::{self, BUCKET, FRAGMENT, NAMESPACE, OBJECT, UPLOAD};
-use crate::record::{EMPTY_BYTES, Head, Record, Summary};
+use crate::record::{EMPTY_BYTES, Head, ObjectRecord, Summary};
 use crate::store::{ObjectStore, Place, caller};
 use crate::version::Versioning;
 
@@ -44,13 +45,19 @@ impl Buckets {
     ) -> S3Result<S3Response<CreateBucketOutput>> {
         let caller: Caller = caller(&request)?;
         let bucket = request.input.bucket;
+        let constraint = request.input.create_bucket_configuration.and_then(|all| all.location_constraint);
+        // Clients sign for the region that a bucket reports, and s3cmd names `US`, which no signature may have.
+        let region = match &constraint {
+            Some(named) if named.as_str().parse::<Region>().is_ok() => named.as_str(),
+            _ => "",
+        };
         // No error if it exists, as in the default region of Amazon.
-        self.ensure_bucket(&caller, &bucket).await?;
+        self.ensure_bucket(&caller, &bucket, region).await?;
         Ok(S3Response::new(CreateBucketOutput { location: Some(format!("/{bucket}")) }))
     }
 
     /// Creates a bucket; false if there is one of this name.
-    pub(crate) async fn ensure_bucket(&self, caller: &Caller, bucket: &str) -> S3Result<bool> {
+    pub(crate) async fn ensure_bucket(&self, caller: &Caller, bucket: &str, region: &str) -> S3Result<bool> {
         let repository = name::repository(bucket)?;
         if !caller.may(&repository, Action::Push) {
             let who = caller.subject();
@@ -72,9 +79,9 @@ impl Buckets {
             gathered: Arc::default(),
         };
         self.put_empty_configuration(&place).await?;
-        let head = Head { id: self.store.new_id(), ..Head::default() };
+        let head = Head { id: self.store.new_id(), region: region.to_owned(), ..Head::default() };
         let summary = Summary { time_ms: self.store.now_ms(), ..Summary::default() };
-        let record = Record { name: bucket.to_owned(), summary, head, pieces: Vec::new() };
+        let record = ObjectRecord { name: bucket.to_owned(), summary, head, pieces: Vec::new() };
         self.store.write(&place, BUCKET, "", &record, None).await?;
         Ok(true)
     }
@@ -142,13 +149,16 @@ impl Buckets {
         Ok(S3Response::new(HeadBucketOutput::default()))
     }
 
-    /// Every region is accepted. The answer is the default region of clients.
+    /// Reports the region that the bucket was created with. Requests may be signed for any region.
     pub(crate) async fn bucket_location(
         &self,
         request: &S3Request<GetBucketLocationInput>,
     ) -> S3Result<S3Response<GetBucketLocationOutput>> {
-        self.store.place(&caller(request)?, &request.input.bucket, Action::Pull).await?;
-        Ok(S3Response::new(GetBucketLocationOutput::default()))
+        let bucket = &request.input.bucket;
+        let place = self.store.place(&caller(request)?, bucket, Action::Pull).await?;
+        let found = self.store.bucket_record(&place.repository, &name::tag(BUCKET, bucket, "")).await?;
+        let region = found.map(|found| found.record.head.region).filter(|region| !region.is_empty());
+        Ok(S3Response::new(GetBucketLocationOutput { location_constraint: region.map(Into::into) }))
     }
 
     pub(crate) async fn list_buckets(

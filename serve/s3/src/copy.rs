@@ -14,7 +14,7 @@ use crate::checksum::{Checksums, Stated, checksum_fields};
 use crate::condition::Conditions;
 use crate::error::{of_body, of_registry};
 use crate::name;
-use crate::record::{Head, Piece, Record, Summary};
+use crate::record::{Head, ObjectRecord, Piece, Summary};
 use crate::store::{Found, Place, caller};
 use crate::upload::{Body, Objects, check_tags, head};
 
@@ -51,13 +51,18 @@ impl Objects {
             return Ok(());
         }
         let summary = Summary { size: piece.size, ..Summary::default() };
-        let record = Record { summary, pieces: vec![piece.clone()], ..Record::default() };
+        let record = ObjectRecord { summary, pieces: vec![piece.clone()], ..ObjectRecord::default() };
         let (_, data) = self.read(from, &record, None)?;
         let body = Body { stream: Some(data), length: None, md5: None, stated: Stated::default() };
         self.receive(to, body).await.map(drop).map_err(unread_source)
     }
 
-    async fn compute_checksum(&self, place: &Place, record: &Record, algorithm: &str) -> S3Result<Checksums> {
+    async fn compute_checksum(
+        &self,
+        place: &Place,
+        record: &ObjectRecord,
+        algorithm: &str,
+    ) -> S3Result<Checksums> {
         let stated = Stated::default().with(algorithm);
         let (mut hasher, (_, mut data)) = (stated.hasher(), self.read(place, record, None)?);
         while let Some(bytes) = data.try_next().await.map_err(|error| unread_source(of_body(&error)))? {
@@ -108,7 +113,7 @@ impl Objects {
         }
         let Summary { size, etag, .. } = source.record.summary.clone();
         let summary = Summary { size, etag, time_ms: self.store.now_ms(), ..Summary::default() };
-        let record = Record { name: input.key, summary, head, pieces: source.record.pieces };
+        let record = ObjectRecord { name: input.key, summary, head, pieces: source.record.pieces };
         let record = self.versions.write_object(&place, record, only_if).await?;
         let mut result = CopyObjectResult {
             e_tag: Some(record.summary.etag()),

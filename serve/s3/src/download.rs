@@ -17,7 +17,7 @@ use s3s::{S3Request, S3Response, S3Result, s3_error};
 use crate::checksum::{Checksums, checksum_fields};
 use crate::condition::{Conditions, range_applies};
 use crate::error::of_registry;
-use crate::record::{Piece, Record};
+use crate::record::{ObjectRecord, Piece};
 use crate::request::to_header;
 use crate::store::{Place, caller};
 use crate::upload::{Objects, http_date};
@@ -46,7 +46,7 @@ struct Span {
 /// Sets the fields that the responses to `GET` and `HEAD` share.
 macro_rules! describe {
     ($output:expr, $input:expr, $record:expr, $wanted:expr) => {{
-        let (record, wanted): (&Record, &Wanted) = ($record, $wanted);
+        let (record, wanted): (&ObjectRecord, &Wanted) = ($record, $wanted);
         $output.accept_ranges = Some("bytes".to_owned());
         $output.content_length = i64::try_from(wanted.end - wanted.first).ok();
         $output.content_range = wanted.content_range(record.summary.size);
@@ -86,7 +86,7 @@ struct Wanted {
 }
 
 impl Wanted {
-    fn new(record: &Record, range: Option<&Range>, part: Option<PartNumber>) -> S3Result<Self> {
+    fn new(record: &ObjectRecord, range: Option<&Range>, part: Option<PartNumber>) -> S3Result<Self> {
         let size = record.summary.size;
         let unsatisfiable = || s3_error!(InvalidRange, "the object has {size} bytes");
         match (range, part) {
@@ -194,7 +194,7 @@ impl Objects {
     pub(crate) fn read(
         &self,
         place: &Place,
-        record: &Record,
+        record: &ObjectRecord,
         range: Option<&Range>,
     ) -> S3Result<(u64, StreamingBlob)> {
         let wanted = Wanted::new(record, range, None)?;
@@ -204,7 +204,7 @@ impl Objects {
 }
 
 /// The header `Expires`, which need not be a date.
-fn expires(record: &Record, asked: Option<&Timestamp>) -> Option<(HeaderName, HeaderValue)> {
+fn expires(record: &ObjectRecord, asked: Option<&Timestamp>) -> Option<(HeaderName, HeaderValue)> {
     to_header("expires", &asked.map(http_date).or_else(|| record.header("expires"))?).ok()
 }
 
@@ -244,10 +244,10 @@ mod tests {
     use crate::record::Summary;
     use dockless_oci::Digest;
 
-    fn record(sizes: &[u64]) -> Record {
+    fn record(sizes: &[u64]) -> ObjectRecord {
         let piece = |size: &u64| Piece { digest: Digest::sha256(&size.to_le_bytes()), size: *size };
         let summary = Summary { size: sizes.iter().sum(), ..Summary::default() };
-        Record { summary, pieces: sizes.iter().map(piece).collect(), ..Record::default() }
+        ObjectRecord { summary, pieces: sizes.iter().map(piece).collect(), ..ObjectRecord::default() }
     }
 
     #[test]

@@ -14,7 +14,7 @@ use crate::lifecycle::{BucketRules, Rule};
 use crate::listing::ITEMS_MAX;
 use crate::multipart::Multipart;
 use crate::name::{FRAGMENT, OBJECT, UPLOAD, VERSION};
-use crate::record::{Record, Summary};
+use crate::record::{ObjectRecord, Summary};
 use crate::store::{ObjectStore, Place};
 use crate::version::Versions;
 
@@ -211,7 +211,7 @@ impl Expiry {
             Err(Error::ManifestUnknown) => return Ok(false),
             Err(error) => return Err(of_registry(error)),
         };
-        let tags: BTreeMap<String, String> = Record::parse(&manifest.bytes)?.head.tags;
+        let tags: BTreeMap<String, String> = ObjectRecord::parse(&manifest.bytes)?.head.tags;
         Ok(rules.iter().any(|rule| rule.has_tags(&tags)))
     }
 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use futures_util::{StreamExt as _, stream};
 use http::header::{CONTENT_TYPE, HOST, LOCATION};
 use http::request::Parts;
@@ -118,8 +120,7 @@ impl Form {
             None
         };
         if key.is_some() || !policy.is_empty() {
-            let policy = PostPolicy::from_base64(policy)
-                .map_err(|error| s3_error!(InvalidPolicyDocument, "the policy cannot be read: {error}"))?;
+            let policy = parse_policy(policy)?;
             self.apply(&policy, now_ms)?;
         }
         Ok(key)
@@ -245,6 +246,21 @@ impl Form {
         };
         Ok(())
     }
+}
+
+fn parse_policy(encoded: &str) -> S3Result<PostPolicy> {
+    #[derive(serde::Deserialize)]
+    struct Dated {
+        expiration: String,
+    }
+    let policy = PostPolicy::from_base64(encoded)
+        .map_err(|error| s3_error!(InvalidPolicyDocument, "the policy cannot be read: {error}"))?;
+    // `s3s` takes any character between the date and the time.
+    let json = STANDARD.decode(encoded).unwrap_or_default();
+    if !serde_json::from_slice(&json).is_ok_and(|dated: Dated| dated.expiration.contains('T')) {
+        return Err(s3_error!(InvalidPolicyDocument, "write the expiration as 2030-01-31T12:00:00Z"));
+    }
+    Ok(policy)
 }
 
 /// Reads text up to a delimiter and subtracts its length from `left`.

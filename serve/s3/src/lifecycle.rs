@@ -15,7 +15,7 @@ use s3s::{S3Request, S3Response, S3Result, s3_error};
 use serde::{Deserialize, Serialize};
 
 use crate::name::BUCKET;
-use crate::record::{Record, Summary, timestamp};
+use crate::record::{ObjectRecord, Summary, timestamp};
 use crate::store::{ObjectStore, Place, caller};
 use crate::upload::{check_tags, http_date};
 use crate::version::Versions;
@@ -115,8 +115,10 @@ impl Rule {
 
     /// When an unfinished upload is aborted.
     pub(crate) fn upload_end(&self, name: &str, begun_ms: u64) -> Option<u64> {
-        let days = self.upload_days.filter(|_| self.covers(name, None));
-        days.map(|days| after_days(begun_ms, days))
+        if !self.covers(name, None) {
+            return None;
+        }
+        self.upload_days.map(|days| after_days(begun_ms, days))
     }
 
     /// Whether it removes versions that were replaced.
@@ -304,7 +306,12 @@ impl BucketRules {
     }
 
     /// The header `x-amz-expiration` of an object that a rule will delete.
-    pub(crate) async fn expiration(&self, place: &Place, bucket: &str, record: &Record) -> Option<String> {
+    pub(crate) async fn expiration(
+        &self,
+        place: &Place,
+        bucket: &str,
+        record: &ObjectRecord,
+    ) -> Option<String> {
         // The header is only a hint, so an error does not matter.
         let rules = self.rules(place, bucket).await.unwrap_or_default();
         let rules = rules.iter().filter(|rule| rule.has_tags(&record.head.tags));

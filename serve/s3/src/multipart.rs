@@ -23,7 +23,7 @@ use crate::copy::unread_source;
 use crate::delete::AT_ONCE;
 use crate::listing::ITEMS_MAX;
 use crate::name::{self, OBJECT, PART, UPLOAD, part_version};
-use crate::record::{Head, Piece, Record, Summary};
+use crate::record::{Head, ObjectRecord, Piece, Summary};
 use crate::store::{Found, ID_BYTES, ObjectStore, Place, caller};
 use crate::upload::{Body, Objects, Received, head};
 use crate::version::Versions;
@@ -59,7 +59,7 @@ impl Multipart {
         let checksum_type = head.checksum_type.clone();
         let id = self.store.new_id();
         let summary = Summary { time_ms: self.store.now_ms(), ..Summary::default() };
-        let record = Record { name: input.key.clone(), summary, head, pieces: Vec::new() };
+        let record = ObjectRecord { name: input.key.clone(), summary, head, pieces: Vec::new() };
         self.store.write(&place, UPLOAD, &id, &record, None).await?;
         Ok(S3Response::new(CreateMultipartUploadOutput {
             bucket: Some(input.bucket),
@@ -139,12 +139,12 @@ impl Multipart {
         upload: &str,
         number: i32,
         received: Received,
-    ) -> S3Result<Record> {
+    ) -> S3Result<ObjectRecord> {
         let (size, etag) = (received.size(), received.etag());
         let summary = Summary { size, etag, time_ms: self.store.now_ms(), ..Summary::default() };
         let head = Head { id: self.store.new_id(), checksums: received.checksums, ..Head::default() };
         let pieces = received.piece.into_iter().collect();
-        let record = Record { name: upload.to_owned(), summary, head, pieces };
+        let record = ObjectRecord { name: upload.to_owned(), summary, head, pieces };
         self.store.write(place, PART, &part_version(number), &record, None).await?;
         Ok(record)
     }
@@ -167,7 +167,7 @@ impl Multipart {
         let caller: Caller = caller(&request)?;
         let input = request.input;
         let place = self.store.place(&caller, &input.bucket, Action::Push).await?;
-        let answer = |record: &Record| {
+        let answer = |record: &ObjectRecord| {
             let summary = &record.summary;
             let mut output = CompleteMultipartUploadOutput {
                 location: Some(format!("/{}/{}", input.bucket, crate::listing::encode(&input.key))),
@@ -225,7 +225,7 @@ impl Multipart {
             head.checksums = whole.map(|whole| (algorithm.clone(), whole)).into_iter().collect();
         }
         let summary = Summary { size, etag, time_ms: self.store.now_ms(), ..Summary::default() };
-        let record = Record { name: input.key.clone(), summary, head, pieces };
+        let record = ObjectRecord { name: input.key.clone(), summary, head, pieces };
         let record = self.versions.write_object(&place, record, only_if).await?;
         self.store.remove(&place, &upload.digest).await?;
         self.remove_parts(&place, &input.upload_id).await?;
@@ -238,7 +238,7 @@ impl Multipart {
         place: &Place,
         upload: &str,
         named: &[CompletedPart],
-    ) -> S3Result<Vec<Record>> {
+    ) -> S3Result<Vec<ObjectRecord>> {
         if named.is_empty() {
             return Err(s3_error!(MalformedXML, "the request names no parts"));
         }
@@ -265,7 +265,7 @@ impl Multipart {
                 )
             })
         });
-        let parts: Vec<Record> = stream::iter(finding).buffered(AT_ONCE).try_collect().await?;
+        let parts: Vec<ObjectRecord> = stream::iter(finding).buffered(AT_ONCE).try_collect().await?;
         let small = parts.iter().rev().skip(1).position(|part| part.summary.size < PART_BYTES_MIN);
         if small.is_some() {
             let least = PART_BYTES_MIN >> 20;

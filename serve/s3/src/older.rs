@@ -19,7 +19,7 @@ use crate::checksum::Stated;
 use crate::delete::{AT_ONCE, DeleteIf};
 use crate::listing::{ITEMS_MAX, Item, Query};
 use crate::name::{self, FRAGMENT, part_version};
-use crate::record::{Head, Piece, Record, Summary, timestamp};
+use crate::record::{Head, ObjectRecord, Piece, Summary, timestamp};
 use crate::service::{Data, RequestBody};
 use crate::store::{ObjectStore, Place};
 use crate::upload::{Body, Objects};
@@ -145,7 +145,7 @@ impl OlderService {
         let path = text(headers, "path")?;
         name::check_key(path)?;
         let fragment = Fragment::read(headers)?;
-        self.buckets.ensure_bucket(caller, BUCKET).await?;
+        self.buckets.ensure_bucket(caller, BUCKET, "").await?;
         let place = self.store.place(caller, BUCKET, Action::Push).await?;
         let length = i64::try_from(fragment.end - fragment.first).ok();
         let stated = Stated::default();
@@ -166,8 +166,12 @@ impl OlderService {
             ..Summary::default()
         };
         let head = Head { id: self.store.new_id(), ..Head::default() };
-        let record =
-            Record { name: path.to_owned(), summary, head, pieces: received.piece.into_iter().collect() };
+        let record = ObjectRecord {
+            name: path.to_owned(),
+            summary,
+            head,
+            pieces: received.piece.into_iter().collect(),
+        };
         self.store.write(&place, FRAGMENT, &fragment_version(fragment.index), &record, None).await?;
         self.join_fragments(&place, path).await?;
         Ok(empty(StatusCode::OK))
@@ -213,7 +217,7 @@ impl OlderService {
         let size = pieces.iter().map(|piece| piece.size).sum();
         let summary = Summary { size, etag, time_ms: self.store.now_ms(), ..Summary::default() };
         let head = Head { id: self.store.new_id(), ..Head::default() };
-        let object = Record { name: path.to_owned(), summary, head, pieces };
+        let object = ObjectRecord { name: path.to_owned(), summary, head, pieces };
         self.versions.write_object(place, object, None).await?;
         let removing =
             found.into_iter().map(|part| async move { self.store.remove(place, &part.digest).await });
@@ -271,7 +275,7 @@ impl OlderService {
         };
         match self.versions.object(&place, path, None).await {
             Ok(found) => {
-                let Record { summary, pieces, .. } = found.record;
+                let ObjectRecord { summary, pieces, .. } = found.record;
                 let mut first = 0;
                 for (index, piece) in pieces.iter().enumerate() {
                     add(index, first, piece.size, index + 1 == pieces.len(), summary.time_ms);
@@ -339,7 +343,7 @@ impl OlderService {
             let head = Head { id: self.store.new_id(), ..found.record.head };
             let summary =
                 Summary { time_ms: self.store.now_ms(), version: String::new(), ..found.record.summary };
-            let record = Record { name: to.to_owned(), summary, head, pieces: found.record.pieces };
+            let record = ObjectRecord { name: to.to_owned(), summary, head, pieces: found.record.pieces };
             self.versions.write_object(&place, record, None).await?;
             self.versions.delete_object(&place, from, None, &DeleteIf::default()).await?;
         }

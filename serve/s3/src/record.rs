@@ -33,7 +33,7 @@ const DATA: &str = "application/octet-stream";
 
 /// An object, an unfinished upload, a part of one, or a bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Record {
+pub(crate) struct ObjectRecord {
     /// The name of the object or bucket, or the id of the upload of which it is a part.
     pub(crate) name: String,
     pub(crate) summary: Summary,
@@ -102,6 +102,9 @@ pub(crate) struct Head {
     /// The checksums of its parts, by `checksum_algorithm`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) part_checksums: Vec<String>,
+    /// The region that the creator of a bucket named. It says nothing about where the data is.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) region: String,
     /// The lifecycle rules of a bucket.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) lifecycle: Vec<Rule>,
@@ -117,7 +120,7 @@ pub(crate) struct Piece {
     pub(crate) size: u64,
 }
 
-impl Record {
+impl ObjectRecord {
     pub(crate) fn to_manifest(&self) -> Bytes {
         let json = |value: Result<String, serde_json::Error>| value.expect("maps with text as keys");
         let annotations = BTreeMap::from([
@@ -132,7 +135,7 @@ impl Record {
         json(serde_json::to_string(&manifest)).into()
     }
 
-    /// Reads a manifest that [`Record::to_manifest`] wrote.
+    /// Reads a manifest that [`ObjectRecord::to_manifest`] wrote.
     pub(crate) fn parse(manifest: &[u8]) -> Result<Self, S3Error> {
         let unreadable = |what: String| {
             tracing::error!(what, "the manifest of an object cannot be read");
@@ -224,12 +227,12 @@ mod tests {
             ..Head::default()
         };
         let summary = Summary { size: 2, etag: "e".to_owned(), time_ms: 5, ..Summary::default() };
-        let record = Record { name: "a/ü b\n".to_owned(), summary, head, pieces: pieces.into() };
+        let record = ObjectRecord { name: "a/ü b\n".to_owned(), summary, head, pieces: pieces.into() };
         let manifest = record.to_manifest();
-        assert_eq!(Record::parse(&manifest).unwrap(), record);
+        assert_eq!(ObjectRecord::parse(&manifest).unwrap(), record);
         let parsed = ParsedManifest::parse(&manifest, Some(MANIFEST)).unwrap();
         assert_eq!(parsed.facts.references.len(), 3, "the data and the empty configuration are kept");
-        let empty = Record { pieces: Vec::new(), ..record };
+        let empty = ObjectRecord { pieces: Vec::new(), ..record };
         assert!(ParsedManifest::parse(&empty.to_manifest(), Some(MANIFEST)).is_ok());
     }
 }

@@ -118,9 +118,9 @@ impl S3Route for ReturnCredentials {
     }
 
     async fn call(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
-        let credentials = request.credentials.filter(|_| request.service.as_deref() == Some("s3"));
-        let credentials =
-            credentials.ok_or_else(|| s3_error!(NotImplemented, "the only service here is s3"))?;
+        let (Some(credentials), Some("s3")) = (request.credentials, request.service.as_deref()) else {
+            return Err(s3_error!(NotImplemented, "the only service here is s3"));
+        };
         let mut response = S3Response::new(Body::empty());
         response.extensions.insert(credentials);
         Ok(response)

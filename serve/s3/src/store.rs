@@ -19,7 +19,7 @@ use crate::caller::AccessKey;
 use crate::error::{of_ledger, of_registry};
 use crate::locks::ObjectLocks;
 use crate::name::{self, BUCKET};
-use crate::record::{MANIFEST, Record, Summary};
+use crate::record::{MANIFEST, ObjectRecord, Summary};
 use crate::version::Versioning;
 
 /// Random bytes that make a record unique.
@@ -78,7 +78,7 @@ impl Place {
 #[derive(Clone, Debug)]
 pub(crate) struct Found {
     pub(crate) digest: Digest,
-    pub(crate) record: Record,
+    pub(crate) record: ObjectRecord,
 }
 
 impl Found {
@@ -180,7 +180,7 @@ impl ObjectStore {
             // By its tag, because the manifest that it pointed to a moment ago may have been replaced and deleted.
             match gate.manifest(context, &reference, ClientInfo::default()).await {
                 Ok((manifest, _)) => {
-                    let record = Record::parse(&manifest.bytes)?;
+                    let record = ObjectRecord::parse(&manifest.bytes)?;
                     return Ok(Some(Found { digest: manifest.digest, record }));
                 }
                 // The same can happen at the node that has it.
@@ -191,10 +191,10 @@ impl ObjectStore {
     }
 
     /// The record of an entry of a list; `None` if it has been replaced since.
-    pub(crate) async fn record(&self, place: &Place, digest: &Digest) -> S3Result<Option<Record>> {
+    pub(crate) async fn record(&self, place: &Place, digest: &Digest) -> S3Result<Option<ObjectRecord>> {
         let reference = Reference::Digest(digest.clone());
         match place.gate(&self.registry).manifest(&place.context(), &reference, ClientInfo::default()).await {
-            Ok((manifest, _)) => Ok(Some(Record::parse(&manifest.bytes)?)),
+            Ok((manifest, _)) => Ok(Some(ObjectRecord::parse(&manifest.bytes)?)),
             Err(Error::ManifestUnknown) => Ok(None),
             Err(error) => Err(of_registry(error)),
         }
@@ -206,7 +206,7 @@ impl ObjectStore {
         place: &Place,
         class: &str,
         version: &str,
-        record: &Record,
+        record: &ObjectRecord,
         only_if: Option<TagCondition>,
     ) -> S3Result<()> {
         let tag = name::tag(class, &record.name, version);

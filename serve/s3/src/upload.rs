@@ -16,7 +16,7 @@ use crate::checksum::{Checksums, Stated, checksum_fields};
 use crate::error::{of_body, of_registry};
 use crate::lifecycle::BucketRules;
 use crate::name;
-use crate::record::{Head, Piece, Record, Summary};
+use crate::record::{Head, ObjectRecord, Piece, Summary};
 use crate::store::{ObjectStore, Place, caller};
 use crate::version::Versions;
 
@@ -121,7 +121,7 @@ impl Objects {
         let summary = Summary { size, etag, time_ms: self.store.now_ms(), ..Summary::default() };
         let head = Head { checksums: received.checksums.clone(), ..head };
         let pieces = received.piece.into_iter().collect();
-        let record = Record { name: input.key, summary, head, pieces };
+        let record = ObjectRecord { name: input.key, summary, head, pieces };
         let record = self.versions.write_object(&place, record, only_if).await?;
         let mut output = PutObjectOutput { e_tag: Some(record.summary.etag()), ..PutObjectOutput::default() };
         output.version_id = record.summary.written_id(place.versioning);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use dockless_meta::{ObjectEntry, TagCondition};
 use dockless_oci::{Digest, Reference, Tag};
 use dockless_registry::{Action, Error, PutRequest};
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue};
 use s3s::dto::{
     BucketVersioningStatus, CommonPrefix, DeleteMarkerEntry, GetBucketVersioningInput,
     GetBucketVersioningOutput, ListObjectVersionsInput, ListObjectVersionsOutput, ObjectVersion,
@@ -22,7 +22,7 @@ use crate::delete::DeleteIf;
 use crate::error::{of_ledger, of_registry};
 use crate::listing::{ITEMS_MAX, Item, Query};
 use crate::name::{self, BUCKET, OBJECT, VERSION};
-use crate::record::{Head, MANIFEST, Record, Summary};
+use crate::record::{Head, MANIFEST, ObjectRecord, Summary};
 use crate::store::{Found, ObjectStore, Place, caller};
 
 /// The id of a version that was written without versions.
@@ -169,9 +169,9 @@ impl Versions {
     pub(crate) async fn write_object(
         &self,
         place: &Place,
-        record: Record,
+        record: ObjectRecord,
         only_if: Option<TagCondition>,
-    ) -> S3Result<Record> {
+    ) -> S3Result<ObjectRecord> {
         if place.versioning == Versioning::Never {
             // In a swarm, each member checks a condition for itself.
             let needs_lock = only_if.is_some();
@@ -191,9 +191,9 @@ impl Versions {
     async fn write_version(
         &self,
         place: &Place,
-        mut record: Record,
+        mut record: ObjectRecord,
         only_if: Option<TagCondition>,
-    ) -> S3Result<Record> {
+    ) -> S3Result<ObjectRecord> {
         let enabled = place.versioning == Versioning::Enabled;
         let latest = self.store.find(place, OBJECT, &record.name, "").await?;
         // Ids are sorted by time, so a new version needs a later one.
@@ -214,9 +214,9 @@ impl Versions {
         let version = enabled.then(|| name::tag(VERSION, &record.name, &record.summary.version));
         // A condition would count for both tags, but the version is always new.
         let together = only_if.is_none();
-        let tags: Vec<Tag> = version.clone().into_iter().filter(|_| together).collect();
+        let tags: Vec<Tag> = if together { Vec::from_iter(version.clone()) } else { Vec::new() };
         let digest = self.put_record(place, &record, object, tags, only_if).await?;
-        if let Some(version) = version.filter(|_| !together) {
+        if !together && let Some(version) = version {
             self.store
                 .registry
                 .pusher()
@@ -249,7 +249,7 @@ impl Versions {
     }
 
     /// Replaces the record of one version by another one with the same data.
-    pub(crate) async fn rewrite(&self, place: &Place, old: &Found, record: &Record) -> S3Result<()> {
+    pub(crate) async fn rewrite(&self, place: &Place, old: &Found, record: &ObjectRecord) -> S3Result<()> {
         if place.keeps_versions() {
             // This node may not know the version's other tag yet.
             self.store.gather(place).await?;
@@ -265,7 +265,7 @@ impl Versions {
     async fn put_record(
         &self,
         place: &Place,
-        record: &Record,
+        record: &ObjectRecord,
         tag: Tag,
         tags: Vec<Tag>,
         only_if: Option<TagCondition>,
@@ -345,9 +345,10 @@ impl Versions {
             return Ok(Deleted::default());
         }
         // Another node of a cluster may replace the object after the check.
-        let checked = latest
-            .filter(|_| !only_if.is_empty())
-            .map(|latest| TagCondition::MatchOneOf(vec![latest.digest]));
+        let checked = match latest {
+            Some(latest) if !only_if.is_empty() => Some(TagCondition::MatchOneOf(vec![latest.digest])),
+            _ => None,
+        };
         let marker = self.write_version(place, self.marker(key), checked).await?;
         Ok(Deleted { marker: true, version: marker.summary.version_id(place.versioning) })
     }
@@ -358,14 +359,14 @@ impl Versions {
         place: &Place,
         key: &str,
         only_if: Option<TagCondition>,
-    ) -> S3Result<Record> {
+    ) -> S3Result<ObjectRecord> {
         self.write_object(place, self.marker(key), only_if).await
     }
 
-    fn marker(&self, key: &str) -> Record {
+    fn marker(&self, key: &str) -> ObjectRecord {
         let head = Head { id: self.store.new_id(), ..Head::default() };
         let summary = Summary { time_ms: self.store.now_ms(), marker: true, ..Summary::default() };
-        Record { name: key.to_owned(), summary, head, pieces: Vec::new() }
+        ObjectRecord { name: key.to_owned(), summary, head, pieces: Vec::new() }
     }
 
     /// Whether an object has other versions than the latest one.
@@ -433,7 +434,7 @@ impl Versions {
         &self,
         place: &Place,
         bucket: &str,
-        change: impl FnOnce(&mut Record) + Send,
+        change: impl FnOnce(&mut ObjectRecord) + Send,
     ) -> S3Result<()> {
         let rewrite = async {
             let found = self.store.find(place, BUCKET, bucket, "").await?;
@@ -625,19 +626,26 @@ impl VersionList {
 }
 
 fn no_such_key() -> S3Error {
-    s3_error!(NoSuchKey, "there is no object of this name")
+    let mut headers = HeaderMap::new();
+    headers.insert("x-amz-delete-marker", HeaderValue::from_static("false"));
+    no_such_key_with(headers)
+}
+
+fn no_such_key_with(mut headers: HeaderMap) -> S3Error {
+    let mut error = s3_error!(NoSuchKey, "there is no object of this name");
+    // The headers of an error replace all that `s3s` would send.
+    headers.insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/xml"));
+    error.set_headers(headers);
+    error
 }
 
 /// The error for an object whose latest version is a marker.
 fn deleted(place: &Place, marker: &Found) -> S3Error {
-    let mut error = no_such_key();
     let mut headers = HeaderMap::new();
     headers.insert("x-amz-delete-marker", HeaderValue::from_static("true"));
     let id = marker.record.summary.version_id(place.versioning);
     if let Some(id) = id.and_then(|id| HeaderValue::from_str(&id).ok()) {
         headers.insert("x-amz-version-id", id);
     }
-    error.set_headers(headers);
-    error.set_status_code(StatusCode::NOT_FOUND);
-    error
+    no_such_key_with(headers)
 }

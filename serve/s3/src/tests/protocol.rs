@@ -68,6 +68,27 @@ async fn unknown_options_are_refused_and_change_nothing() {
 }
 
 #[tokio::test]
+async fn a_bucket_reports_the_region_that_it_was_created_with() {
+    let node = Node::with_bucket().await;
+    for (bucket, named, is_kept) in [("/near", "eu-central-1", true), ("/legacy", "US", false)] {
+        let body = format!(
+            "<CreateBucketConfiguration><LocationConstraint>{named}</LocationConstraint></CreateBucketConfiguration>"
+        );
+        node.ask("PUT", bucket, &[], body).await.expect(200, "");
+        node.ask("PUT", &format!("{bucket}?versioning"), &[], VERSIONS).await.expect(200, "");
+        let location = node.get(&format!("{bucket}?location")).await.expect(200, "");
+        assert_eq!(location.text().contains(named), is_kept, "{}", location.text());
+    }
+}
+
+#[tokio::test]
+async fn an_object_that_never_existed_has_no_delete_marker() {
+    let missing = Node::with_bucket().await.get("/photos/a").await.expect(404, "NoSuchKey");
+    assert_eq!(missing.header("x-amz-delete-marker"), "false");
+    assert_eq!(missing.header("content-type"), "application/xml");
+}
+
+#[tokio::test]
 async fn conditions_count_for_every_operation() {
     let node = with_object().await;
     node.ask("PUT", "/photos/b", &[], "other").await.expect(200, "");
@@ -242,12 +263,14 @@ async fn a_form_is_parsed_in_any_frames_and_held_to_its_policy() {
             format!(r#"{{"expiration": "{year}-01-01T00:00:00Z", "conditions": {conditions}}}"#).as_bytes(),
         )
     };
+    let with_space = format!(r#"{{"expiration": "2999-01-01 00:00:00Z", "conditions": {conditions}}}"#);
     for (field, file, status, code) in [
         (("key", "a"), "1", 400, "EntityTooSmall"),
         (("key", "a"), "1234", 400, "EntityTooLarge"),
         (("key", "b"), "12", 403, "AccessDenied"),
         (("x-amz-meta-a", "b"), "12", 403, "AccessDenied"),
         (("policy", &policy(2001)), "12", 403, "AccessDenied"),
+        (("policy", &base64(with_space.as_bytes())), "12", 400, "InvalidPolicyDocument"),
         (("signature", ""), "12", 403, "SignatureDoesNotMatch"),
         (("x-ignore-a", &"x".repeat(70_000)), "12", 400, "MalformedPOSTRequest"),
     ] {
