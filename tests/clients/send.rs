@@ -412,6 +412,30 @@ fn an_image_is_fetched_from_a_server_as_a_delta() {
 }
 
 #[test]
+fn an_image_with_several_platforms_is_fetched_for_the_wanted_one() {
+    let (server, home) = (Server::docker(), Server::classic_docker());
+    let mut layout = Layout::new(server.sandbox.path("layout"));
+    let index = crate::multi_arch(&mut layout);
+    let node = Node::start();
+    node.push("app", "multi", &layout, &index);
+    let archive = server.sandbox.path("app.tar");
+    node.command("export").arg("app:multi").arg("--to").arg(&archive).ok();
+    let loaded = server.shell("docker load --quiet --input app.tar").ok();
+    let name = loaded.split_whitespace().last().unwrap();
+    let fetch = |options: &str| {
+        let send =
+            dockless(&home.sandbox).arg("send").env("DOCKER_HOST", home.docker.as_ref().unwrap().host());
+        server.with_options(send, "cat").words(&format!("--from root@server {name} {options}"))
+    };
+    let architecture = || home.shell(&format!("docker inspect -f '{{{{.Architecture}}}}' {name}")).ok();
+    fetch("--platform linux/arm64").ok();
+    assert_eq!(architecture().trim(), "arm64");
+    contains_all(&fetch("--platform linux/s390x").fails(), &["linux/riscv64", "not for linux/s390x"]);
+    fetch("--json").ok();
+    assert_eq!(home.run(name, ""), GREETING);
+}
+
+#[test]
 fn an_archive_is_offered_but_not_by_a_job_without_servers() {
     let sandbox = Sandbox::new();
     contains_all(&dockless(&sandbox).env("CI", "true").words("send app:1").fails(), &["--listen"]);

@@ -16,7 +16,7 @@ use crate::image::{Image, Layer};
 
 /// The counters of a run, over all its archives.
 #[derive(Default)]
-pub struct Progress {
+pub struct SendProgress {
     /// The bytes of the archives, before their compression.
     pub total: AtomicU64,
     /// How many of them are written.
@@ -138,7 +138,7 @@ impl<'a> Archive<'a> {
         Digest::sha256(self.files.iter().map(describe).collect::<String>().as_bytes())
     }
 
-    pub(crate) fn write_to(&self, output: &mut dyn Write, progress: &Progress) -> io::Result<()> {
+    pub(crate) fn write_to(&self, output: &mut dyn Write, progress: &SendProgress) -> io::Result<()> {
         progress.total.fetch_add(self.size(), Ordering::Relaxed);
         let mut buffer = vec![0; 128 << 10];
         for ((_, path), content) in &self.files {

@@ -11,7 +11,7 @@ use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
 use serde::Serialize;
 
-use crate::archive::{Archive, Format, Progress};
+use crate::archive::{Archive, Format, SendProgress};
 use crate::codec::Codec;
 use crate::delta::{self, Chunking};
 use crate::image::{Image, Layer};
@@ -34,7 +34,7 @@ pub struct Delivery<'a> {
     /// The platform of the image; by default that of each target.
     pub platform: Option<&'a Platform>,
     /// The counters.
-    pub progress: &'a Progress,
+    pub progress: &'a SendProgress,
 }
 
 /// The result for one machine.

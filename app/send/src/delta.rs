@@ -135,7 +135,7 @@ pub(crate) fn encode(
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> io::Result<()> {
     let places: HashMap<u64, u32> = hashes.iter().copied().zip(0..).collect();
-    let mut record = Record { output, literal: Vec::new(), copy: 0..0, last_end: 0 };
+    let mut record = DeltaRecord { output, literal: Vec::new(), copy: 0..0, last_end: 0 };
     let mut chunker = chunking.chunker(|chunk| {
         let hash = (!hashes.is_empty()).then(|| chunking.hash(chunk));
         // The next chunk of the base is the cheapest to name.
@@ -161,14 +161,14 @@ pub(crate) fn encode(
     record.write()
 }
 
-struct Record<'a> {
+struct DeltaRecord<'a> {
     output: &'a mut dyn Write,
     literal: Vec<u8>,
     copy: Range<u32>,
     last_end: u32,
 }
 
-impl Record<'_> {
+impl DeltaRecord<'_> {
     fn write(&mut self) -> io::Result<()> {
         self.output.write_all(&(self.literal.len() as u32).to_le_bytes())?;
         self.output.write_all(&self.literal)?;

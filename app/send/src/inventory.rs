@@ -90,14 +90,24 @@ fn list(target: &Target<'_>, image: &Image<'_>) -> Result<Vec<Listed>, Failure> 
     Ok(answer.lines().filter_map(parse).collect())
 }
 
-/// The layers of an image in docker's containerd image store. Only an export shows its manifest.
+/// Reads a small blob of an image in docker's containerd image store. docker shows it only in an export of the whole
+/// image, so its containerd is asked first, if this user may.
+fn read_from_docker(target: &Target<'_>, image_id: &str, digest: &Digest) -> Option<String> {
+    let engine = &target.program;
+    let locate = r#"info -f "{{.Containerd.Address}} {{.Containerd.Namespaces.Containers}}""#;
+    let direct = format!(
+        r#"set -- $({engine} {locate} 2>/dev/null); [ -w "$1" ] && ctr -a "$1" -n "$2" content get {digest} 2>/dev/null"#
+    );
+    let exported = format!("{} | tar -xOf - {}", target.export_command(image_id), blob_path(digest));
+    target.shell.run(&format!("{direct} || {exported}")).ok()
+}
+
+/// The layers of an image in docker's containerd image store.
 fn blobs_of_docker(target: &Target<'_>, image: &Image<'_>, other: &Listed) -> Option<Vec<Descriptor>> {
     fn parsed<T: DeserializeOwned>(text: &str) -> Option<T> {
         serde_json::from_str(text).ok()
     }
-    let export = target.export_command(&other.id);
-    let read =
-        |digest: &Digest| target.shell.run(&format!("{export} | tar -xOf - {}", blob_path(digest))).ok();
+    let read = |digest: &Digest| read_from_docker(target, &other.id, digest);
     let root = read(&Digest::parse(&other.id).ok()?)?;
     let manifest: ImageManifest = parsed(&root).or_else(|| {
         let index: Index = parsed(&root)?;

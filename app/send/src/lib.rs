@@ -25,7 +25,7 @@ mod ssh;
 mod store;
 mod target;
 
-pub use archive::Progress;
+pub use archive::SendProgress;
 pub use delivery::{Delivered, Delivery};
 pub use image::parse_platform;
 pub use local_engine::LocalEngines;

@@ -16,7 +16,7 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use tokio::net::TcpListener;
 
-use crate::archive::{Archive, Format, HeldLayers, Progress};
+use crate::archive::{Archive, Format, HeldLayers, SendProgress};
 use crate::codec::Codec;
 use crate::image::Image;
 use crate::scratch::{FileWriter, Scratch};
@@ -54,7 +54,7 @@ impl Offer {
         scratch: &Scratch,
         source: &ImageSource,
         platform: Option<&Platform>,
-        progress: &Progress,
+        progress: &SendProgress,
     ) -> Result<Self, Failure> {
         let image = Image::read(source, platform)?;
         if let Some(remote) = source.remote() {

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dockless_fetch::Manifest;
 use dockless_oci::{Descriptor, Digest};
 use parking_lot::Mutex;
 
@@ -27,6 +28,11 @@ impl Export {
     pub(crate) fn within(&self, script: &str) -> String {
         format!("cd {} && {{ {script}; }}", quoted(&self.folder))
     }
+
+    /// The output of a script that runs in the folder.
+    pub(crate) fn run(&self, script: &str) -> Result<Vec<u8>, CommandError> {
+        self.shell.pipe(&self.within(script), |_| Ok(()))
+    }
 }
 
 impl Drop for Export {
@@ -47,7 +53,9 @@ pub(crate) struct Tools {
 pub(crate) struct RemoteImage {
     pub(crate) export: Export,
     pub(crate) tools: Tools,
-    pub(crate) config: Bytes,
+    /// Those of all platforms.
+    pub(crate) manifests: HashMap<Digest, Manifest>,
+    pub(crate) configs: HashMap<Digest, Bytes>,
     /// The file of each layer in the folder.
     pub(crate) files: HashMap<Digest, String>,
     /// The files on this machine of those that were fetched. After a delta, they are not compressed.
@@ -71,14 +79,25 @@ pub(crate) struct Fetched {
 }
 
 impl RemoteImage {
+    pub(crate) fn new(export: Export, tools: Tools) -> Self {
+        Self {
+            export,
+            tools,
+            manifests: HashMap::new(),
+            configs: HashMap::new(),
+            files: HashMap::new(),
+            fetched: Mutex::default(),
+        }
+    }
+
     pub(crate) fn makes_deltas(&self) -> bool {
         self.tools.has_dockless
     }
 
-    /// The config, or a layer that was fetched.
+    /// A config, or a layer that was fetched.
     pub(crate) fn open(&self, digest: &Digest) -> io::Result<Option<Box<dyn Read>>> {
-        if *digest == Digest::sha256(&self.config) {
-            return Ok(Some(Box::new(io::Cursor::new(self.config.clone()))));
+        if let Some(config) = self.configs.get(digest) {
+            return Ok(Some(Box::new(io::Cursor::new(config.clone()))));
         }
         let Some(path) = self.fetched.lock().get(digest).cloned() else { return Ok(None) };
         Ok(Some(Box::new(FileReader::open(&path)?)))

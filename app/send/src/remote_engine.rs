@@ -1,15 +1,16 @@
 //! Finds images in the engines of another machine, for `--from`.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use dockless_config::failure::Failure;
 use dockless_engines::TaggedName;
 use dockless_fetch::Manifest;
-use dockless_oci::{Descriptor, Digest, media_type};
+use dockless_oci::layout::blob_path;
+use dockless_oci::{Descriptor, Digest, ImageManifest, Index, Platform, media_type};
 use serde::Deserialize;
-use serde_json::json;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 
 use crate::codec::layer_type;
 use crate::image::Config;
@@ -98,42 +99,96 @@ impl RemoteEngine {
         }))
     }
 
-    /// Unpacks the export of an image there, and describes it.
+    /// Unpacks the export of an image there, and describes it: by a manifest, or by an index if it has several platforms.
     fn export(&self, command: &str) -> Result<(Manifest, RemoteImage), CommandError> {
         let folder = self.shell.ask(NEW_FOLDER)?.trim().to_owned();
         let export = Export { shell: self.shell.clone(), folder };
-        let run = |script: &str| self.shell.pipe(&export.within(script), |_| Ok(()));
-        let invalid = |what: &str| CommandError::Failed(format!("its export has no valid {what}"));
         // The index comes last, so an export that has failed lacks it.
-        let list = run(&format!("{command} | tar -xf - && cat manifest.json"))?;
+        let list = export.run(&format!("{command} | tar -xf - && cat manifest.json"))?;
         let saved = serde_json::from_slice::<Vec<Saved>>(&list).ok().and_then(|list| list.into_iter().next());
         let saved = saved.ok_or_else(|| invalid("manifest.json"))?;
-        let config = Bytes::from(run(&format!("cat <{}", quoted(&saved.config)))?);
-        let parsed: Config = serde_json::from_slice(&config).map_err(|_| invalid("config"))?;
-        let paths = Vec::from_iter(saved.layers.iter().map(|path| quoted(path))).join(" ");
-        let rows =
-            run(&format!(r#"for f in {paths}; do echo $(wc -c <"$f") $(od -An -tu1 -N4 <"$f"); done"#))?;
-        let (rows, diff_ids) = (String::from_utf8_lossy(&rows), parsed.rootfs.diff_ids.unwrap_or_default());
-        let (mut layers, mut files) = (Vec::new(), HashMap::new());
-        for ((path, row), diff_id) in saved.layers.into_iter().zip(rows.lines()).zip(diff_ids) {
-            let (size, kind) = layer_type(row).ok_or_else(|| invalid("layer"))?;
-            let digest = if kind == media_type::OCI_LAYER {
-                diff_id
-            } else {
-                let hex = path.rsplit('/').next().unwrap_or_default();
-                Digest::parse(&format!("sha256:{hex}")).map_err(|_| invalid("name of a layer"))?
-            };
-            files.insert(digest.clone(), path);
-            layers.push(Descriptor::new(kind, digest, size));
+        let platforms = platform_images(&export)?;
+        let mut image = RemoteImage::new(export, self.tools);
+        if platforms.len() < 2 {
+            return Ok((describe(&mut image, saved)?, image));
         }
-        let described = Descriptor::new(media_type::OCI_CONFIG, Digest::sha256(&config), config.len() as u64);
-        let kind = media_type::OCI_MANIFEST;
-        let bytes = Bytes::from(
-            json!({"schemaVersion": 2, "mediaType": kind, "config": described, "layers": layers}).to_string(),
-        );
-        let manifest = Manifest { digest: Digest::sha256(&bytes), media_type: kind.to_owned(), bytes };
-        Ok((manifest, RemoteImage { export, tools: self.tools, config, files, fetched: Default::default() }))
+        let mut entries = Vec::new();
+        for (platform, saved) in platforms {
+            let Manifest { digest, media_type, bytes } = describe(&mut image, saved)?;
+            entries.push(
+                json!({"mediaType": media_type, "digest": digest, "size": bytes.len(), "platform": platform}),
+            );
+        }
+        let kind = media_type::OCI_INDEX;
+        Ok((manifest(kind, &json!({"schemaVersion": 2, "mediaType": kind, "manifests": entries})), image))
     }
+}
+
+/// The complete images in the index of an export. `manifest.json` names only the one that fits the exporting machine.
+fn platform_images(export: &Export) -> Result<Vec<(Platform, Saved)>, CommandError> {
+    let outer: Index = read_json(export, "index.json")?.unwrap_or_default();
+    let Some(root) = outer.manifests.first() else { return Ok(Vec::new()) };
+    let index: Index = read_json(export, &blob_path(&root.digest))?.unwrap_or_default();
+    let mut images = Vec::new();
+    for entry in index.manifests {
+        let Some(platform) = entry.platform.filter(|platform| platform.os != "unknown") else { continue };
+        let Some(manifest) = read_json::<ImageManifest>(export, &blob_path(&entry.digest))? else { continue };
+        let config = blob_path(&manifest.config.digest);
+        let layers = Vec::from_iter(manifest.layers.iter().map(|layer| blob_path(&layer.digest)));
+        // containerd keeps the manifests of platforms whose layers it has not pulled.
+        let missing = format!(r#"for f in {config} {}; do [ -f "$f" ] || echo; done"#, layers.join(" "));
+        if export.run(&missing)?.is_empty() {
+            images.push((platform, Saved { config, layers }));
+        }
+    }
+    Ok(images)
+}
+
+/// `None` if the export lacks the file, or the file is something else.
+fn read_json<T: DeserializeOwned>(export: &Export, path: &str) -> Result<Option<T>, CommandError> {
+    let bytes = export.run(&format!("[ ! -f {path} ] || cat {path}"))?;
+    Ok(serde_json::from_slice(&bytes).ok())
+}
+
+/// Adds the files of one platform to `image`, and returns a manifest for them.
+fn describe(image: &mut RemoteImage, saved: Saved) -> Result<Manifest, CommandError> {
+    let config = Bytes::from(image.export.run(&format!("cat <{}", quoted(&saved.config)))?);
+    let parsed: Config = serde_json::from_slice(&config).map_err(|_| invalid("config"))?;
+    let paths = Vec::from_iter(saved.layers.iter().map(|path| quoted(path))).join(" ");
+    let script = format!(r#"for f in {paths}; do echo $(wc -c <"$f") $(od -An -tu1 -N4 <"$f"); done"#);
+    let rows = image.export.run(&script)?;
+    let rows = String::from_utf8_lossy(&rows);
+    let diff_ids = parsed.rootfs.diff_ids.unwrap_or_default();
+    let mut layers = Vec::new();
+    for ((path, row), diff_id) in saved.layers.into_iter().zip(rows.lines()).zip(diff_ids) {
+        let (size, kind) = layer_type(row).ok_or_else(|| invalid("layer"))?;
+        let digest = if kind == media_type::OCI_LAYER {
+            diff_id
+        } else {
+            let hex = path.rsplit('/').next().unwrap_or_default();
+            Digest::parse(&format!("sha256:{hex}")).map_err(|_| invalid("name of a layer"))?
+        };
+        image.files.insert(digest.clone(), path);
+        layers.push(Descriptor::new(kind, digest, size));
+    }
+    let described = Descriptor::new(media_type::OCI_CONFIG, Digest::sha256(&config), config.len() as u64);
+    let kind = media_type::OCI_MANIFEST;
+    let made = manifest(
+        kind,
+        &json!({"schemaVersion": 2, "mediaType": kind, "config": described, "layers": layers}),
+    );
+    image.configs.insert(described.digest, config);
+    image.manifests.insert(made.digest.clone(), made.clone());
+    Ok(made)
+}
+
+fn manifest(media_type: &str, json: &Value) -> Manifest {
+    let bytes = Bytes::from(json.to_string());
+    Manifest { digest: Digest::sha256(&bytes), media_type: media_type.to_owned(), bytes }
+}
+
+fn invalid(what: &str) -> CommandError {
+    CommandError::Failed(format!("its export has no valid {what}"))
 }
 
 /// An image in a store.

@@ -218,6 +218,7 @@ impl Place {
                     bytes,
                 }))
             }
+            (Self::Remote(remote), Reference::Digest(digest)) => Ok(remote.manifests.get(digest).cloned()),
             (Self::Files(_) | Self::Remote(_), _) => Ok(None),
         }
     }
