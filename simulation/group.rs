@@ -31,12 +31,17 @@ pub(crate) struct Group {
     pub(crate) faults: RefCell<Vec<(usize, Fault)>>,
     /// The secret that `swarm rotate` has printed, until all members are connected again.
     pub(crate) new_secret: RefCell<Option<String>>,
+    /// How often the operator has tried to replace the secret.
+    pub(crate) rotations: Cell<usize>,
 }
 
 pub(crate) struct Machine {
     pub(crate) host: Host,
     pub(crate) is_member: Cell<bool>,
     pub(crate) backup: RefCell<Option<Arc<SimDisk>>>,
+    /// [`Group::rotations`] when it joined, and at its backup.
+    pub(crate) joined_after: Cell<usize>,
+    pub(crate) backed_up_after: Cell<usize>,
 }
 
 impl Group {
@@ -73,7 +78,13 @@ impl Group {
                 text += "[[gc.retention]]\nrepositories = '**'\nkeep_newest = 1\n";
             }
             host.configuration.replace(text);
-            Machine { host, is_member: Cell::new(number == 0), backup: RefCell::default() }
+            Machine {
+                host,
+                is_member: Cell::new(number == 0),
+                backup: RefCell::default(),
+                joined_after: Cell::new(0),
+                backed_up_after: Cell::new(0),
+            }
         };
         let machines = (0..=setup.members).map(machine).collect();
         let bucket = setup.has_bucket.then(|| Bucket::start(world, &wires, seed));
@@ -87,6 +98,7 @@ impl Group {
             wires,
             faults: RefCell::default(),
             new_secret: RefCell::default(),
+            rotations: Cell::new(0),
         };
         group.host(0).start().await?;
         group.host(0).must("POST", &group.path("create"), json!({})).await?;

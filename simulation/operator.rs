@@ -96,6 +96,7 @@ impl Group {
         }
         host.must("POST", &self.path("join"), token).await?;
         self.machines[number].is_member.set(true);
+        self.machines[number].joined_after.set(self.rotations.get());
         Ok(())
     }
 
@@ -120,7 +121,7 @@ impl Group {
 
     /// The machine loses its power and its disk.
     pub(crate) fn destroy(&self, number: usize) {
-        let Machine { host, is_member, backup } = &self.machines[number];
+        let Machine { host, is_member, backup, .. } = &self.machines[number];
         host.cut_power();
         host.replace_disk(SimDisk::new());
         is_member.set(false);
@@ -166,6 +167,7 @@ impl Group {
 
     /// The machine goes on running, with all that it has.
     pub(crate) async fn exclude(&self, number: usize) -> Checked {
+        self.rotations.update(|count| count + 1);
         let without = json!({ "without": [self.id(number).await?] });
         self.other_than(number).must("POST", "swarm/rotate", without).await?;
         self.machines[number].is_member.set(false);
@@ -179,6 +181,7 @@ impl Group {
         if self.setup.kind == Kind::Cluster {
             self.machines.iter().for_each(|machine| drop(machine.backup.take()));
         }
+        self.rotations.update(|count| count + 1);
         let rotated = self.host(number).admin("POST", &self.path("rotate"), json!({})).await;
         if rotated.status == 200 && self.setup.kind == Kind::Swarm {
             self.new_secret.replace(Some(secret(&rotated.json())));
@@ -194,7 +197,17 @@ impl Group {
             Kind::Cluster => host.disk.borrow().fork(),
         };
         backup.replace(Some(disk));
+        self.machines[number].backed_up_after.set(self.rotations.get());
         Ok(())
+    }
+
+    /// Whether the machine has a backup, and another member knows the secret in it.
+    pub(crate) fn can_restore(&self, number: usize) -> bool {
+        let machine = &self.machines[number];
+        let knows_secret = |other: usize| {
+            other != number && self.machines[other].joined_after.get() <= machine.backed_up_after.get()
+        };
+        machine.backup.borrow().is_some() && self.numbers().any(knows_secret)
     }
 
     pub(crate) async fn restore(&self, number: usize) -> Checked {

@@ -38,7 +38,7 @@ impl Run {
     pub(super) async fn maintain(&mut self, at: usize, action: Action) -> Checked {
         let is_possible = match action {
             Action::Leave => self.group.can_spare(),
-            Action::Restore => self.group.machines[at].backup.borrow().is_some(),
+            Action::Restore => self.group.can_restore(at),
             Action::Exclude => self.group.setup.kind == Kind::Swarm,
             _ => true,
         };

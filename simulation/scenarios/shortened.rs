@@ -96,3 +96,26 @@ fn a_rule_reports_deletions_that_it_holds_back_outside_a_comparison() {
     };
     replay(82_864, setup, steps);
 }
+
+/// Member 1 has a full disk, and so lacks a layer of the image that it then prunes.
+#[test]
+fn a_missing_layer_of_a_pruned_image_needs_no_replica() {
+    let steps = vec![
+        Step(1, Action::Change(push("v1", 0, Upload::Chunks))),
+        Step(1, Action::Change(push("v2", 2, Upload::Chunks))),
+        Step(0, Action::Join),
+        Step(1, Action::Fault(Fault::FullDisk { free: 307_200 })),
+        Step(0, Action::Fault(Fault::ClockAhead { seconds: -3600 })),
+        Step(3, Action::Fault(Fault::FullDisk { free: 8192 })),
+        Step(0, Action::Change(push("v1", 1, Upload::Whole))),
+        Step(1, Action::Change(Change::Prune(APP))),
+    ];
+    let setup = Setup {
+        logins: Logins::Always,
+        has_immutable_tags: true,
+        has_quota: true,
+        bytes_per_second: 100_000,
+        ..swarm(3, 3)
+    };
+    replay(931_801, setup, steps);
+}

@@ -10,7 +10,6 @@ use dockless_registry::Error;
 use dockless_transport::Member;
 
 use super::Replication;
-use super::offer::lacks;
 use super::tracker::Tracked;
 
 /// The number of names that are searched for a deletion, in a repository of which this node has no manifest.
@@ -67,7 +66,7 @@ impl Replication {
             let confirmed = tracked.confirmed(&members, tracked.changed, Parts::NONE);
             let mut lacking = confirmed.flat_map(|(_, confirmation)| &confirmation.lacking_here);
             let lacking = if tracked.is_holder && tracked.own_parts.is_none() {
-                lacking.find(|blob| lacks(&view, repository, blob))
+                lacking.find(|blob| self.lacks(&view, repository, blob))
             } else {
                 None
             };

@@ -83,7 +83,7 @@ impl Replication {
             names.extend(self.peers.registry.replicas().restored_tags(&view, repository)?);
             confirmation.full_at = earlier.full_at;
             confirmation.lacking_here = earlier.lacking_here;
-            confirmation.lacking_here.retain(|blob| lacks(&view, repository, blob));
+            confirmation.lacking_here.retain(|blob| self.lacks(&view, repository, blob));
             let manifests = images_of(&view, repository, &names, earlier.incomplete)?;
             changed = Some((manifests, latest_changes(&view, repository, names)?));
         }
@@ -205,7 +205,7 @@ impl Replication {
                     blobs_in(&self.peers.registry.stored().view()?, repository, &digest, confirmation.parts)?;
                 for blob in blobs.intersection(&receipt.blobs) {
                     if confirmation.lacking_here.len() < BATCH
-                        && lacks(&self.peers.registry.stored().view()?, repository, blob)
+                        && self.lacks(&self.peers.registry.stored().view()?, repository, blob)
                     {
                         confirmation.lacking_here.insert(blob.clone());
                     }
@@ -331,12 +331,6 @@ impl Replication {
         }
         Err(PeerError::Timeout(COPIED_WITHIN))
     }
-}
-
-/// Whether a manifest here needs a blob that this node does not have. An unreadable ledger proves no copy.
-pub(super) fn lacks(view: &View, repository: &RepositoryName, blob: &Digest) -> bool {
-    !matches!(view.blob(repository, blob), Ok(Some(_)))
-        && !matches!(view.referenced_by(repository, blob), Ok(None))
 }
 
 fn unconfirmed(digest: &Digest, receipt: &Receipt) -> ReplicationError {

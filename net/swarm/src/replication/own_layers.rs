@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use dockless_meta::View;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_peers::LocalReplicas as _;
 use dockless_peers::ledger::blobs_of;
@@ -13,6 +14,16 @@ use super::offer::BATCH;
 use super::{RETRY_MAX, RETRY_MIN, Replication};
 
 impl Replication {
+    /// Whether a blob is missing here, and belongs to an image that needs replicas. An unreadable ledger proves no copy.
+    pub(super) fn lacks(&self, view: &View, repository: &RepositoryName, blob: &Digest) -> bool {
+        if matches!(view.blob(repository, blob), Ok(Some(_))) {
+            return false;
+        }
+        let Ok(images) = view.referencing(repository, blob, BATCH) else { return true };
+        let has_expired = |image| matches!(self.offer_of(view, repository, image), Ok(None));
+        images.len() == BATCH || !images.iter().all(has_expired)
+    }
+
     /// The first layers that the images of a repository lack here. Reads all its manifests.
     pub(crate) async fn missing_layers(
         self: &Arc<Self>,
