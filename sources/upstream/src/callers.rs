@@ -157,8 +157,14 @@ impl CallerCheck {
         let _ = self.watch(asking).await;
     }
 
-    /// Ends the problem of a registry that nobody needs any more.
+    /// Makes a failure of the registry a problem again, after [`CallerCheck::forget`].
+    pub fn note_needed(&self) {
+        self.registry.is_unneeded.store(false, Ordering::Relaxed);
+    }
+
+    /// Ends the problem of a registry that nobody needs, and reports no other until it is needed.
     pub fn forget(&self) {
+        self.registry.is_unneeded.store(true, Ordering::Relaxed);
         self.registry.client.contact.set(Outcome::None);
         *self.failed_at.lock() = None;
         self.is_silent.store(false, Ordering::Relaxed);

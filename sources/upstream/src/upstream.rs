@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -67,6 +68,8 @@ pub struct UpstreamRegistry {
     is_default: bool,
     /// By repository and path, the digests that checks of clients have just seen, with their times.
     checked: Lru<(String, String), (Digest, Duration)>,
+    /// Whether no client needs the registry. The node may still ask it, but a failure is no problem then.
+    pub(crate) is_unneeded: AtomicBool,
 }
 
 impl UpstreamRegistry {
@@ -100,6 +103,7 @@ impl UpstreamRegistry {
             fresh_for,
             is_default,
             checked: Lru::default(),
+            is_unneeded: AtomicBool::new(false),
         }))
     }
 
@@ -150,6 +154,7 @@ impl UpstreamRegistry {
             fresh_for: Duration::ZERO,
             is_default: false,
             checked: Lru::default(),
+            is_unneeded: AtomicBool::new(false),
         }))
     }
 
@@ -162,6 +167,7 @@ impl UpstreamRegistry {
             fresh_for: Duration::ZERO,
             is_default: false,
             checked: Lru::default(),
+            is_unneeded: AtomicBool::new(false),
         }
     }
 
@@ -574,7 +580,9 @@ impl Source for UpstreamRegistry {
         });
         let is_unconfirmed = self.client.contact.get() == Outcome::None;
         let note = note.or_else(|| is_unconfirmed.then(|| "not asked yet".to_owned()));
-        SourceStatus { description, images: None, problem: self.client.last_problem(), note }
+        let problem =
+            if self.is_unneeded.load(Ordering::Relaxed) { None } else { self.client.last_problem() };
+        SourceStatus { description, images: None, problem, note }
     }
 }
 

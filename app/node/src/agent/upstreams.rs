@@ -147,14 +147,13 @@ impl Upstreams {
         let (runtime, settings) = (&self.runtime, Settings { via: Some(self.via.clone()), ..settings });
         let source =
             UpstreamRegistry::new(runtime.clone(), settings.clone(), &self.metrics).map_err(unusable)?;
-        let check = CallerCheck::new(runtime.clone(), settings.clone(), source.clone(), &self.metrics);
-        Ok(Arc::new(Mirrored {
-            source,
-            check: check.map_err(unusable)?,
-            settings,
-            is_on_demand,
-            wanted_at: None.into(),
-        }))
+        let check = CallerCheck::new(runtime.clone(), settings.clone(), source.clone(), &self.metrics)
+            .map_err(unusable)?;
+        // The name of an old image on the machine is enough to open it, and its registry may be long gone.
+        if is_on_demand {
+            check.forget();
+        }
+        Ok(Arc::new(Mirrored { source, check, settings, is_on_demand, wanted_at: None.into() }))
     }
 
     fn publish(&self, list: &[Arc<Mirrored>]) {
@@ -202,7 +201,10 @@ impl Upstreams {
 
     /// As [`Upstreams::owner`], for a request to it.
     pub(super) fn wanted(&self, copy: &RepositoryName) -> Option<Arc<Mirrored>> {
-        self.owner(copy).inspect(|one| *one.wanted_at.lock() = Some(self.runtime.clock.monotonic()))
+        let owner = self.owner(copy)?;
+        *owner.wanted_at.lock() = Some(self.runtime.clock.monotonic());
+        owner.check.note_needed();
+        Some(owner)
     }
 
     /// Finds out whether those answer that have failed, or were never asked.
