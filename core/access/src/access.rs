@@ -1,5 +1,13 @@
 //! Authenticates requests and issues tokens.
 
+mod audience;
+mod comparison;
+mod identity;
+mod ldap;
+mod lockout;
+mod public_key;
+mod reserved;
+
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -12,14 +20,15 @@ use dockless_oci::RepositoryName;
 use dockless_runtime::metric::Family;
 use dockless_runtime::{MetricRegistry, Runtime};
 
-use crate::accounts::{AccountError, AccountStore, Accounts};
-use crate::agent::TokenKey;
+pub use self::audience::{Audience, Reader, Visibility};
+pub use self::comparison::{AccessChange, Comparison, Difference, without_secrets};
+use crate::accounts::{AccountError, Accounts};
 use crate::caller::{Caller, Principal, TokenGrant};
 use crate::error::{OpenError, Refusal, ScopesTooLong};
 use crate::guard::Guard;
 use crate::htpasswd::Htpasswd;
 use crate::issuer::{SharedClaims, TokenServer, TokenSigner};
-use crate::jwt::Audience;
+use crate::jwt;
 use crate::last_use::LastUses;
 use crate::ldap::Ldap;
 use crate::login::Logins;
@@ -27,12 +36,13 @@ use crate::logouts::{Logouts, SESSION_LIFETIME};
 use crate::openid::IdentityProvider;
 use crate::passwords::Passwords;
 use crate::policy::{Action, Rule};
+use crate::rows::store::AccountStore;
 use crate::rules::{AccessRules, CurrentRules};
 use crate::scope::{Actions, Resource, Scope, ScopeClaim};
 use crate::secret;
 use crate::settings::Settings;
 use crate::throttle::Throttle;
-use crate::token::{KEY_BYTES, Purpose, Signer};
+use crate::token::{KEY_BYTES, Purpose, Signer, TokenKey};
 
 /// How long a link works: longer than most files are exchanged by BitTorrent.
 pub const LINK_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -406,7 +416,7 @@ impl Access {
             let claims = SharedClaims {
                 iss: signer.issuer().to_owned(),
                 sub: claims.sub.unwrap_or_default(),
-                aud: Audience::One(service.to_owned()),
+                aud: jwt::Audience::One(service.to_owned()),
                 exp: claims.exp,
                 nbf: claims.nbf,
                 iat: claims.iat,

@@ -1,22 +1,13 @@
 //! Accounts in the ledger: users, organisations with teams, tokens and robots, and public repositories.
 
 mod administrators;
-mod audience;
 mod callers;
-mod comparison;
-mod directory;
 mod expiry;
 mod groups;
-mod identity;
-mod ldap;
 mod leftovers;
-pub mod merge;
-mod name;
+pub(crate) mod name;
 mod public_key;
-mod record;
-mod reserved;
 mod robots;
-mod store;
 #[cfg(test)]
 mod tests;
 mod unreadable;
@@ -37,20 +28,16 @@ use crate::caller::Caller;
 use crate::namespace::RuleKind;
 use crate::passwords::Passwords;
 use crate::pattern::Pattern;
+use crate::rows::directory::{Directory, LINEAGE_MAX, ORGANISATION, PUBLIC, TOKEN, USER};
+use crate::rows::groups::Case;
+use crate::rows::record::{
+    self, Grant, Organisation, Role, Team, Token, User, Workload, encode, namespace_of, reached_by,
+};
+use crate::rows::store::{ATTEMPTS_MAX, AccountStore, RowChange, RowError};
 use crate::rules::CurrentRules;
 use crate::secret;
 
-pub use audience::{Audience, Reader, Visibility};
-pub use comparison::{AccessChange, Comparison, Difference, without_secrets};
-pub(crate) use directory::{Directory, ReadToken, TOKEN};
-use directory::{LINEAGE_MAX, ORGANISATION, PUBLIC, USER};
-pub use groups::GroupRules;
-pub(crate) use ldap::LdapCache;
-pub use ldap::{Namespaces, PasswordHistory};
 pub use public_key::PublicKey;
-pub use record::{Grant, Identity, Organisation, Permission, Role, Team, Token, User, Workload};
-pub(crate) use record::{decode, encode};
-pub use store::{AccountStore, RowChange, RowError, Rows};
 
 /// The most patterns with stars among the public repositories. Each request tries them all.
 pub const PUBLIC_PATTERNS_MAX: usize = 1_000;
@@ -69,9 +56,6 @@ pub const PASSWORD_CHARS_MIN: usize = 8;
 
 /// bcrypt ignores what follows.
 const PASSWORD_BYTES_MAX: usize = 72;
-
-/// How often a change is tried again when another one came first.
-pub(crate) const ATTEMPTS_MAX: usize = 10;
 
 /// The most derived tokens that are deleted together with their origin: half of what one change of the ledger holds.
 /// Further ones stay listed, but are refused as well.
@@ -114,7 +98,7 @@ impl From<RowError> for AccountError {
     }
 }
 
-type Result<T> = std::result::Result<T, AccountError>;
+pub(crate) type Result<T> = std::result::Result<T, AccountError>;
 
 /// A new token. Its secret is not stored, so it can be shown only now.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -153,7 +137,7 @@ pub struct TokenRequest {
 pub struct Accounts {
     runtime: Runtime,
     /// Set when the ledger is open.
-    store: OnceLock<Arc<dyn AccountStore>>,
+    pub(crate) store: OnceLock<Arc<dyn AccountStore>>,
     loaded: RwLock<Arc<Directory>>,
     /// Locked during a read of the rows, with the number of the last read that was kept.
     reading: Arc<tokio::sync::Mutex<u64>>,
@@ -223,7 +207,7 @@ impl Accounts {
     }
 
     /// Concurrent requests share one read of the rows (single-flight).
-    async fn try_current(&self) -> Result<Arc<Directory>> {
+    pub(crate) async fn try_current(&self) -> Result<Arc<Directory>> {
         if self.changed_store()?.is_none() {
             return Ok(self.loaded());
         }
@@ -265,7 +249,7 @@ impl Accounts {
 
     /// Like [`Accounts::update`], but concludes that nothing needs to change only from rows that are confirmed to be
     /// current. Logins do without that, so that they work without a quorum.
-    async fn update_confirmed<T>(
+    pub(crate) async fn update_confirmed<T>(
         &self,
         decide: impl Fn(&Directory) -> Result<(Vec<(String, Option<String>)>, T)>,
     ) -> Result<T> {
@@ -278,7 +262,7 @@ impl Accounts {
     }
 
     /// Makes the changes that `decide` derives from the current accounts. If others came first, it decides again.
-    async fn update<T>(
+    pub(crate) async fn update<T>(
         &self,
         decide: impl Fn(&Directory) -> Result<(Vec<(String, Option<String>)>, T)>,
     ) -> Result<T> {
@@ -434,7 +418,7 @@ impl Accounts {
     }
 
     /// Refuses a change that would revoke nothing, because the user logs in by the password file.
-    async fn check_not_in_file(&self, name: &str, consequence: &str) -> Result<()> {
+    pub(crate) async fn check_not_in_file(&self, name: &str, consequence: &str) -> Result<()> {
         match &self.passwords {
             Some(passwords) if passwords.has_now(name).await => Err(AccountError::Invalid(format!(
                 "{name} is in the password file (`access.htpasswd`), and {consequence}"
@@ -458,7 +442,7 @@ impl Accounts {
     pub async fn organisations(&self, caller: &Caller) -> Result<Vec<(String, Organisation)>> {
         let directory = self.try_current().await?;
         let user = caller.user().and_then(|name| directory.user(name));
-        let groups = user.map(|user| (self.groups_of(user), groups::Case::of(user)));
+        let groups = user.map(|user| (self.groups_of(user), Case::of(user)));
         let seen = |organisation: &Organisation| {
             let is_member = caller.user().is_some_and(|user| organisation.members.contains_key(user))
                 || groups.is_some_and(|(groups, case)| organisation.teams_of(groups, case).next().is_some());
@@ -901,12 +885,12 @@ impl Accounts {
         Ok(hashed.format_for_version(bcrypt::Version::TwoB))
     }
 
-    fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         self.runtime.clock.unix_ms()
     }
 }
 
-fn require_administrator(caller: &Caller) -> Result<()> {
+pub(crate) fn require_administrator(caller: &Caller) -> Result<()> {
     if caller.is_administrator() {
         return Ok(());
     }
@@ -915,7 +899,7 @@ fn require_administrator(caller: &Caller) -> Result<()> {
 
 /// Checks that the caller may give `user` access that does not end with the caller's own credential. No token can do that
 /// for its own user, and one that expires cannot do it for anybody.
-fn require_lasting(caller: &Caller, user: &str) -> Result<()> {
+pub(crate) fn require_lasting(caller: &Caller, user: &str) -> Result<()> {
     let what = if caller.login_token().is_some() && caller.user() == Some(user) {
         "a token cannot change how its own user logs in"
     } else if caller.login_expires_ms().is_some() {
@@ -930,7 +914,7 @@ fn require_lasting(caller: &Caller, user: &str) -> Result<()> {
 
 /// Checks that the caller may manage what belongs to a user or organisation. A token that is limited to some repositories
 /// is not enough: it could make one without limits.
-fn require_owner(directory: &Directory, caller: &Caller, name: &str) -> Result<()> {
+pub(crate) fn require_owner(directory: &Directory, caller: &Caller, name: &str) -> Result<()> {
     let owns = caller.user().is_some_and(|user| !caller.is_limited() && directory.owns(user, name));
     if caller.is_administrator() || owns {
         return Ok(());
@@ -938,7 +922,7 @@ fn require_owner(directory: &Directory, caller: &Caller, name: &str) -> Result<(
     Err(AccountError::Denied(format!("{} may not manage {name}", caller.subject())))
 }
 
-fn known_user<'a>(directory: &'a Directory, name: &str) -> Result<&'a User> {
+pub(crate) fn known_user<'a>(directory: &'a Directory, name: &str) -> Result<&'a User> {
     directory.users.get(name).ok_or_else(|| AccountError::Unknown(format!("there is no user {name}")))
 }
 
@@ -947,7 +931,7 @@ fn unknown_organisation(name: &str) -> AccountError {
 }
 
 /// Users and organisations share their names, because these begin the names of repositories.
-fn check_free(directory: &Directory, name: &str) -> Result<()> {
+pub(crate) fn check_free(directory: &Directory, name: &str) -> Result<()> {
     if directory.users.contains_key(name) {
         return Err(AccountError::Exists(format!("there is a user {name} already")));
     }
@@ -989,20 +973,9 @@ fn check_reach(directory: &Directory, caller: &Caller, owner: &str, grants: &[Gr
     }
 }
 
-/// The namespaces that the grants of a robot name.
-fn reached_by(token: &Token) -> impl Iterator<Item = &str> {
-    let grants = if token.robot { &token.grants[..] } else { &[] };
-    grants.iter().map(|grant| namespace_of(grant.repositories.as_str()))
-}
-
 /// Whether the caller manages the owner of a token, or a namespace that a robot names.
 fn may_revoke(directory: &Directory, caller: &Caller, token: &Token) -> bool {
     reached_by(token).chain([token.owner.as_str()]).any(|name| require_owner(directory, caller, name).is_ok())
-}
-
-/// The first component of a pattern; empty if it has only one, or if that has a star.
-fn namespace_of(pattern: &str) -> &str {
-    pattern.split_once('/').map(|(first, _)| first).filter(|first| !first.contains('*')).unwrap_or_default()
 }
 
 fn remove_from_teams(organisation: &mut Organisation, member: &str) {
@@ -1012,7 +985,10 @@ fn remove_from_teams(organisation: &mut Organisation, member: &str) {
 }
 
 /// The changes that delete some tokens, and those that were made with them.
-fn delete_tokens(directory: &Directory, is_meant: impl Fn(&Token) -> bool) -> Vec<(String, Option<String>)> {
+pub(crate) fn delete_tokens(
+    directory: &Directory,
+    is_meant: impl Fn(&Token) -> bool,
+) -> Vec<(String, Option<String>)> {
     let affected = directory.tokens.iter().filter(|(id, _)| directory.lineage(id).any(&is_meant));
     let (meant, derived): (Vec<_>, Vec<_>) = affected.partition(|(_, token)| is_meant(&token.record));
     let all = meant.iter().chain(derived.iter().take(DERIVED_DELETED_MAX));

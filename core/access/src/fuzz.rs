@@ -5,8 +5,8 @@
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::accounts::merge::{Stamp, Table, is_shared};
 use super::htpasswd::Htpasswd;
+use super::merge::{Stamp, Table, is_shared};
 use super::pattern::{PATTERN_BYTES_MAX, Pattern};
 use super::scope::{SCOPES_MAX, Scope};
 use super::token::{KEY_BYTES, Signer};

@@ -1,5 +1,9 @@
 //! The parts of access control: passwords, accounts, rules and the signing key.
 
+mod workload;
+
+pub(crate) mod ldap;
+
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -8,7 +12,8 @@ use dockless_runtime::entropy::hex_id;
 use dockless_runtime::metric::{Counter, Family};
 use dockless_runtime::{BoxFuture, Runtime};
 
-use super::accounts::{Accounts, Directory, Namespaces, User};
+use self::ldap::Namespaces;
+use super::accounts::Accounts;
 use super::caller::{Caller, LoginToken, TokenGrant};
 use super::error::Refusal;
 use super::htpasswd::Htpasswd;
@@ -17,12 +22,13 @@ use super::ldap::Ldap;
 use super::login::Logins;
 use super::logouts::Logouts;
 use super::passwords::Passwords;
+use super::rows::directory::Directory;
+use super::rows::record::User;
 use super::rules::CurrentRules;
 use super::scope::ScopeClaim;
 use super::secret;
 use super::throttle::Throttle;
 use super::token::{Claims, Purpose, Signer};
-use super::workload;
 
 /// Tokens issued further in the future are refused. The clock was set back, and they would live too long.
 const CLOCK_STEP_MAX: Duration = Duration::from_secs(60);
@@ -86,7 +92,7 @@ impl Guard {
             return self.login_by_token(id, password, Some(user)).await;
         }
         let has_issuers = !self.rules.load().issuers.is_empty();
-        if has_issuers && workload::is_token(password) && self.file().await.hash(user).is_none() {
+        if has_issuers && crate::workload::is_token(password) && self.file().await.hash(user).is_none() {
             return self.login_workload(user, password).await;
         }
         // A directory ignores the case of names.

@@ -1,6 +1,7 @@
 //! The client of an LDAP directory such as Active Directory (RFC 4511): finds people and their groups, and checks
-//! passwords. `accounts/ldap.rs` makes logins of its answers.
+//! passwords. `guard/ldap.rs` makes logins of its answers.
 
+mod cache;
 mod connection;
 mod error;
 mod filter;
@@ -17,12 +18,14 @@ use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+pub(crate) use self::cache::Check;
+use self::cache::LdapCache;
 use self::connection::Server;
 use self::error::ServerError;
 pub use self::error::SettingsError;
 pub(crate) use self::person::{Continuity, Person, is_name, mark_after_absence};
-use crate::accounts::{GroupRules, LdapCache};
 use crate::error::Refusal;
+use crate::rows::groups::GroupRules;
 use crate::secret_file::SecretSource;
 
 /// The most connections at once. Each serves one request, and takes some milliseconds.

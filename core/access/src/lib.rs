@@ -4,7 +4,6 @@
 
 mod access;
 mod accounts;
-mod agent;
 mod caller;
 mod error;
 pub mod fuzz;
@@ -17,12 +16,14 @@ mod last_use;
 pub mod ldap;
 mod login;
 mod logouts;
+pub mod merge;
 mod namespace;
 pub mod openid;
 mod passwords;
 mod pattern;
 mod policy;
 mod public;
+mod rows;
 mod rules;
 mod scope;
 pub mod seal;
@@ -37,16 +38,14 @@ mod token;
 mod workload;
 
 pub use access::{Access, Credentials, IssuedToken, LINK_LIFETIME};
-pub use accounts::merge;
-pub use accounts::{AccessChange, Comparison, Difference, without_secrets};
+pub use access::{AccessChange, Audience, Comparison, Difference, Reader, Visibility, without_secrets};
 pub use accounts::{
-    AccountError, AccountStore, Accounts, Audience, Grant, GroupRules, Identity, Namespaces, NewToken,
-    Organisation, PASSWORD_CHARS_MIN, PUBLIC_PATTERNS_MAX, PasswordHistory, Permission, PublicKey, Reader,
-    Role, RowChange, RowError, Rows, TOKENS_MAX, Team, Token, TokenRequest, User, Visibility, Workload,
+    AccountError, Accounts, NewToken, PASSWORD_CHARS_MIN, PUBLIC_PATTERNS_MAX, PublicKey, TOKENS_MAX,
+    TokenRequest,
 };
-pub use agent::TokenKey;
 pub use caller::{Caller, Principal};
 pub use error::{OpenError, Refusal, ScopesTooLong};
+pub use guard::ldap::{Namespaces, PasswordHistory};
 pub use htpasswd::{Htpasswd, HtpasswdError};
 pub use issuer::{NoSigningKey, TokenServer, TokenSigner, VerifyingKey};
 pub use key::{KeyError, TOKEN_KEY_FILE, open_or_create_key};
@@ -56,10 +55,13 @@ pub use namespace::{Namespace, RuleKind};
 pub use openid::{BegunLogin, IdentityProvider, NameProof, ProvenUser, ProviderError};
 pub use pattern::{PATTERN_BYTES_MAX, Pattern, PatternError};
 pub use policy::{ANONYMOUS, AUTHENTICATED, Action, Policy, PolicyError, RULES_MAX, Rule};
+pub use rows::groups::GroupRules;
+pub use rows::record::{Grant, Identity, Organisation, Permission, Role, Team, Token, User, Workload};
+pub use rows::store::{AccountStore, RowChange, RowError, Rows};
 pub use rules::AccessRules;
 pub use scope::{Actions, Resource, SCOPES_MAX, Scope, ScopeError};
 pub use secret_file::{NotText, SecretSource, decode_text, read_secret_file};
 pub use settings::{Settings, TOKEN_LIFETIME_MIN};
 pub use swarm_keys::{is_exposed_key, token_key_row};
-pub use token::{KEY_BYTES, TOKEN_BYTES_MAX};
+pub use token::{KEY_BYTES, TOKEN_BYTES_MAX, TokenKey};
 pub use workload::{IssuerKeys, IssuerSettings, WorkloadIssuer};

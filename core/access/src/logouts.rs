@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::accounts::{ATTEMPTS_MAX, AccountStore, RowChange, RowError, decode, encode};
+use crate::rows::record::{decode, encode};
+use crate::rows::store::{ATTEMPTS_MAX, AccountStore, RowChange, RowError};
 use crate::token::Claims;
 
 /// How long a browser stays logged in: a working day.

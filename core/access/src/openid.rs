@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 
 use dockless_runtime::async_trait;
 
-use crate::accounts::Identity;
+use crate::rows::record::Identity;
 pub use error::ProviderError;
 pub use provider::{OpenIdProvider, Settings};
 pub(crate) use provider::{answer, check_encrypted, client, is_on_this_machine};

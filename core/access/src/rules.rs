@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 
-use crate::accounts::{GroupRules, User};
 use crate::error::OpenError;
 use crate::ldap::Ldap;
 use crate::openid::IdentityProvider;
 use crate::policy::{Action, Policy, Rule};
+use crate::rows::groups::GroupRules;
+use crate::rows::record::User;
 use crate::settings::Settings;
 use crate::workload::WorkloadIssuer;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::accounts::GroupRules;
 use crate::issuer::TokenServer;
+use crate::rows::groups::GroupRules;
 
 /// The shortest `token_lifetime`: containers/image uses each token for at least this long.
 pub const TOKEN_LIFETIME_MIN: Duration = Duration::from_secs(60);

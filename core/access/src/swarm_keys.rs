@@ -6,8 +6,9 @@ use dockless_runtime::entropy::hex_id;
 use serde::{Deserialize, Serialize};
 
 use crate::access::Access;
-use crate::accounts::merge::TOKEN_KEY_ROWS;
-use crate::accounts::{TOKEN, Token, decode, encode};
+use crate::merge::TOKEN_KEY_ROWS;
+use crate::rows::directory::TOKEN;
+use crate::rows::record::{Token, decode, encode};
 use crate::token::KEY_BYTES;
 
 /// The most keys whose tokens are accepted. A wrong token is checked against each. A member creates a key only if it

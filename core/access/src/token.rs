@@ -3,13 +3,15 @@
 //! Only tokens in the exact format written here or in `agent.rs` are accepted: a fixed header, so that a token cannot choose how it is
 //! verified. The signature is checked before anything is parsed.
 
+mod agent;
+
 use dockless_oci::hex;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 
-use super::agent::{self, TokenKey};
+pub use self::agent::TokenKey;
 use super::jwt::{self, Jwt};
 use super::scope::ScopeClaim;
 

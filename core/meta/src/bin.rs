@@ -17,13 +17,11 @@ use dockless_oci::{Digest, RepositoryName, Tag};
 use serde::{Deserialize, Serialize};
 
 use crate::command::Command;
-use crate::error::LedgerError;
-use crate::record::RecordError;
+use crate::field::RecordError;
 use crate::row_kind::RowKind;
 use crate::rows::object::is_object_tag;
 use crate::rows::{self, ManifestRow, key};
 use crate::tables::{RANGE_ROWS_MAX, Table, TableError, TableRead, TableWrite};
-use crate::view::View;
 use crate::{history, scan_marks};
 
 /// The repositories of object storage. Objects have their own versions, and get no entries.
@@ -116,15 +114,15 @@ pub(crate) fn forgotten_until(since_ms: u64) -> Option<u64> {
     (OF_BIN..2 * OF_BIN).contains(&since_ms).then(|| since_ms - OF_BIN)
 }
 
-fn entries_prefix(repository: &RepositoryName, digest: &Digest) -> String {
+pub(crate) fn entries_prefix(repository: &RepositoryName, digest: &Digest) -> String {
     format!("{}{repository} {digest} ", RowKind::BinEntry.prefix())
 }
 
-fn text_key(repository: &RepositoryName, digest: &Digest) -> String {
+pub(crate) fn text_key(repository: &RepositoryName, digest: &Digest) -> String {
     format!("{}{repository} {digest}", RowKind::BinManifest.prefix())
 }
 
-fn blob_prefix(digest: &Digest) -> String {
+pub(crate) fn blob_prefix(digest: &Digest) -> String {
     format!("{}{digest} ", RowKind::BinBlob.prefix())
 }
 
@@ -142,7 +140,7 @@ impl BinEntry {
         }
     }
 
-    fn decode(value: &[u8]) -> Result<Self, RecordError> {
+    pub(crate) fn decode(value: &[u8]) -> Result<Self, RecordError> {
         serde_json::from_slice(value).map_err(|_| RecordError::Invalid("entry of the bin"))
     }
 }
@@ -342,86 +340,5 @@ pub(crate) fn forget(
             Some(last) if page.len() == RANGE_ROWS_MAX => from = key::successor(&last.key),
             _ => return Ok(()),
         }
-    }
-}
-
-/// Which entries are read.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum BinScope {
-    /// Those of all repositories.
-    All,
-    /// Those of the repositories below a first component.
-    Namespace(String),
-    /// Those of one repository.
-    Repository(RepositoryName),
-}
-
-/// Reads the bin. For errors, see [`View`].
-#[derive(Clone, Copy)]
-pub struct BinView<'a>(&'a View);
-
-impl View {
-    /// What was deleted, and can be restored.
-    #[must_use]
-    pub fn bin(&self) -> BinView<'_> {
-        BinView(self)
-    }
-}
-
-#[expect(clippy::missing_errors_doc, reason = "they are those of every view")]
-impl BinView<'_> {
-    /// Up to `limit` entries after the one with the [key](BinEntry::key) `after`.
-    pub fn entries(
-        self,
-        scope: &BinScope,
-        after: Option<&str>,
-        limit: usize,
-    ) -> Result<Vec<BinEntry>, LedgerError> {
-        let prefix = RowKind::BinEntry.prefix();
-        let prefix = match scope {
-            BinScope::All => prefix.to_owned(),
-            BinScope::Namespace(name) => format!("{prefix}{name}/"),
-            BinScope::Repository(name) => format!("{prefix}{name} "),
-        };
-        let after = after.filter(|after| after.starts_with(&prefix));
-        let rows = self.0.accounts(&prefix, after, limit)?;
-        Ok(rows.iter().map(|(_, value)| BinEntry::decode(value.as_bytes())).collect::<Result<_, _>>()?)
-    }
-
-    /// The media type and the text of a deleted manifest.
-    pub fn manifest(
-        self,
-        repository: &RepositoryName,
-        digest: &Digest,
-    ) -> Result<Option<(String, String)>, LedgerError> {
-        let Some(BinContent::Manifest { media_type, .. }) = self.content(repository, digest, "manifest")?
-        else {
-            return Ok(None);
-        };
-        Ok(self.0.row(&text_key(repository, digest))?.map(|text| (media_type, text)))
-    }
-
-    /// The size of a blob that a repository had when it, or one of its manifests, was deleted.
-    pub fn blob(self, repository: &RepositoryName, digest: &Digest) -> Result<Option<u64>, LedgerError> {
-        match self.content(repository, digest, "blob")? {
-            Some(BinContent::Blob { size }) => Ok(Some(size)),
-            _ => Ok(None),
-        }
-    }
-
-    /// Whether any repository has an entry for a blob.
-    pub fn keeps_file(self, digest: &Digest) -> Result<bool, LedgerError> {
-        Ok(rows::any_with(self.0.tables(), Table::Accounts, blob_prefix(digest).as_bytes())?)
-    }
-
-    fn content(
-        self,
-        repository: &RepositoryName,
-        digest: &Digest,
-        kind: &str,
-    ) -> Result<Option<BinContent>, LedgerError> {
-        let row = self.0.row(&(entries_prefix(repository, digest) + kind))?;
-        Ok(row.map(|row| BinEntry::decode(row.as_bytes())).transpose()?.map(|entry| entry.content))
     }
 }

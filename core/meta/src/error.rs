@@ -1,6 +1,6 @@
 //! Errors of the ledger.
 
-use crate::record::RecordError;
+use crate::field::RecordError;
 use crate::tables::TableError;
 
 /// Errors of the ledger.

@@ -3,8 +3,8 @@
 use dockless_oci::digest::Digest;
 use dockless_oci::name::{RepositoryName, Tag};
 
+use crate::change::Stamp;
 use crate::command::Rejection;
-use crate::origin::CommandChanges;
 
 /// The maximum number of events that one call of [`Ledger::events`](crate::ledger::Ledger::events) returns, to bound
 /// its memory.
@@ -89,6 +89,28 @@ pub struct Applied {
     pub index: u64,
     /// The changes, empty if there was nothing to change; or why the command was refused.
     pub outcome: Result<Vec<Event>, Rejection>,
+}
+
+/// Where a push or deletion was made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// On this node or in its cluster, outside a swarm.
+    Ledger,
+    /// On this member of a swarm.
+    Own(Stamp),
+    /// On another member, or on this one before it was restored from a backup.
+    Merged(Stamp),
+}
+
+/// The pushes and deletions by one command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CommandChanges {
+    /// Its number in the journal.
+    pub index: u64,
+    /// When it was submitted, in milliseconds since 1970; `None` if an older release applied it.
+    pub time_ms: Option<u64>,
+    /// Without the results of scans, and the copies that a member of a swarm stores and drops.
+    pub changes: Vec<(ImageChange, Origin)>,
 }
 
 /// A part of the history of a ledger, newest first.

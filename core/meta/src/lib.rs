@@ -14,12 +14,12 @@ pub mod conformance;
 mod cursor;
 mod error;
 pub mod event;
+mod field;
 mod follower;
 pub mod fuzz;
 mod history;
 pub mod journal;
 pub mod ledger;
-mod origin;
 pub mod record;
 mod row_kind;
 mod rows;
@@ -34,23 +34,22 @@ pub use account::{ACCOUNT_BYTES_MAX, ACCOUNT_CHANGES_MAX, AccountChange};
 pub use answer::{
     Keeper, ManifestHead, ManifestRecord, ObjectEntry, OrphanBlob, Totals, Unused, UnusedCause, Usage,
 };
-pub use bin::{BinContent, BinEntry, BinScope, BinView, DeletionTime};
+pub use bin::{BinContent, BinEntry, DeletionTime};
 pub use change::{
     CHANGES_MAX, Member, NameChange, NewStamp, NodeId, NodeIdError, Restamp, SIGNATURE_BYTES, Stamp,
 };
 pub use command::{Command, JournalEntry, PutManifest, Rejection, TagCondition};
 pub use cursor::WebhookCursor;
 pub use error::LedgerError;
-pub use event::{Applied, Event, ImageChange, PastCommands};
+pub use event::{Applied, CommandChanges, Event, ImageChange, Origin, PastCommands};
 pub use follower::{EventFollower, MissedEvents};
 pub use history::EarlierTarget;
 pub use ledger::Ledger;
 pub use ledger::local::{LocalLedger, OpenError, Statistics};
 pub use ledger::memory::MemoryLedger;
 pub use ledger::replica::Replica;
-pub use origin::{CommandChanges, Origin};
 pub use row_kind::RowKind;
 pub use rows::object::{KEY as OBJECT_KEY, SUMMARY as OBJECT_SUMMARY, is_object_tag};
 pub use settings::Settings;
 pub use shared_blob::{RETIRED_MAX, SharedBlob, SharedChange};
-pub use view::{ImageParts, View};
+pub use view::{BinScope, BinView, ImageParts, View};

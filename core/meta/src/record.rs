@@ -4,7 +4,6 @@
 //! version never changes: a new version is added, and the old one is still read. Tests compare golden bytes and the
 //! files under `fixtures/`.
 
-pub(crate) mod field;
 #[cfg(test)]
 mod tests;
 pub mod v1;
@@ -15,11 +14,10 @@ pub mod v5;
 pub mod v6;
 pub mod v7;
 
-pub use field::RecordError;
-
 use crate::account::{ACCOUNT_BYTES_MAX, ACCOUNT_CHANGES_MAX, AccountChange};
 use crate::change::CHANGES_MAX;
 use crate::command::{Command, JournalEntry, PULLS_MAX, Rejection, TAGS_MAX};
+pub use crate::field::RecordError;
 use crate::shared_blob::{RETIRED_MAX, SharedChange};
 
 /// The maximum length of a record: a manifest of 4 MiB, what was parsed from it (which is shorter), and tags.

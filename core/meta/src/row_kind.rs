@@ -1,17 +1,6 @@
 //! The kinds of rows in the table of accounts. The format of the journal is frozen, so all small state of a registry
 //! is text in this one table. The ledger does not read the values.
 
-use std::collections::BTreeMap;
-use std::fmt::Write as _;
-
-use crate::error::LedgerError;
-use crate::rows;
-use crate::tables::{Table, TableError, TableRead, TableWrite};
-use crate::view::View;
-
-/// The number of rows that are read at once.
-const PAGE: usize = 1_000;
-
 /// Who has a row.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Sharing {
@@ -24,7 +13,7 @@ enum Sharing {
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $kind:ident = $prefix:literal, $sharing:ident;)*) => {
-        /// What a row is, by the beginning of its key. Each kind has its own [revision](View::revision).
+        /// What a row is, by the beginning of its key. Each kind has its own [revision](crate::View::revision).
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum RowKind {
             $($(#[$doc])* $kind,)*
@@ -142,104 +131,14 @@ impl RowKind {
     }
 }
 
-/// Records that the command `index` has changed these rows.
-///
-/// The row of the revisions is `ALL UNKNOWN PREFIX=NUMBER...`. Earlier releases keep only the revision of all rows, and
-/// carry this one along unchanged. So it counts only while `ALL` is that revision, and no kind is known to be older
-/// than `UNKNOWN`.
-pub(crate) fn note_changes<'a>(
-    tables: &mut dyn TableWrite,
-    index: u64,
-    keys: impl Iterator<Item = &'a str>,
-) -> Result<(), TableError> {
-    let (unknown, text) = read_revisions(tables)?;
-    let mut revisions: BTreeMap<&str, u64> = revisions_in(&text).collect();
-    revisions.extend(keys.filter_map(RowKind::of).map(|kind| (kind.prefix(), index)));
-    let mut row = format!("{index} {unknown}");
-    for (prefix, revision) in revisions {
-        let _infallible = write!(row, " {prefix}={revision}");
-    }
-    tables.put(Table::Accounts, RowKind::Revisions.prefix().as_bytes(), row.as_bytes())?;
-    tables.put(Table::Accounts, rows::ACCOUNTS_REVISION, index.to_string().as_bytes())
-}
-
-/// The last command that may have changed any kind, and the words with the later revisions.
-fn read_revisions(tables: &dyn TableRead) -> Result<(u64, String), TableError> {
-    let Some(all) = tables.get(Table::Accounts, rows::ACCOUNTS_REVISION)? else {
-        return Ok((0, String::new()));
-    };
-    let all = rows::text(&all)?;
-    let row = tables.get(Table::Accounts, RowKind::Revisions.prefix().as_bytes())?.unwrap_or_default();
-    let row = rows::text(&row)?;
-    let rest = row.split_once(' ').filter(|(first, _)| *first == all).map_or(all.as_str(), |(_, rest)| rest);
-    let (unknown, words) = rest.split_once(' ').unwrap_or((rest, ""));
-    let unknown = unknown.parse().map_err(|_| crate::record::RecordError::Invalid("revision of rows"))?;
-    Ok((unknown, words.to_owned()))
-}
-
-fn revisions_in(words: &str) -> impl Iterator<Item = (&str, u64)> {
-    let pairs = words.split(' ').filter_map(|word| word.rsplit_once('='));
-    pairs.filter_map(|(prefix, revision)| Some((prefix, revision.parse().ok()?)))
-}
-
-impl View {
-    /// A number that changes whenever [`Command::ChangeAccounts`](crate::Command::ChangeAccounts) changes a row of
-    /// these kinds: that of a command after which none has.
-    pub fn revision(&self, kinds: &[RowKind]) -> Result<u64, LedgerError> {
-        let (unknown, words) = read_revisions(self.tables())?;
-        let own =
-            revisions_in(&words).filter(|(prefix, _)| kinds.iter().any(|kind| kind.prefix() == *prefix));
-        Ok(own.map(|(_, revision)| revision).fold(unknown, u64::max))
-    }
-
-    /// The value of one row.
-    pub fn row(&self, key: &str) -> Result<Option<String>, LedgerError> {
-        let value = self.tables().get(Table::Accounts, key.as_bytes())?;
-        Ok(value.map(|value| rows::text(&value)).transpose()?)
-    }
-
-    /// All rows whose keys begin with `prefix`.
-    pub fn rows_below(&self, prefix: &str) -> Result<BTreeMap<String, String>, LedgerError> {
-        let mut rows = BTreeMap::<String, String>::new();
-        loop {
-            let page = self.accounts(prefix, rows.last_key_value().map(|(key, _)| key.as_str()), PAGE)?;
-            let is_last = page.len() < PAGE;
-            rows.extend(page);
-            if is_last {
-                return Ok(rows);
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tables::Tables as _;
-    use crate::tables::memory::MemoryTables;
 
     #[test]
     fn every_kind_is_found_by_its_prefix() {
         for kind in RowKind::ALL {
             assert_eq!(RowKind::of(kind.prefix()), Some(*kind));
         }
-    }
-
-    #[test]
-    fn a_kind_keeps_its_revision_until_an_earlier_release_writes() {
-        let tables = MemoryTables::default();
-        let change = |index: u64, key: &str| {
-            tables.write(&mut |tables| note_changes(tables, index, [key].into_iter())).unwrap();
-        };
-        let of_accounts = || View::new(tables.read().unwrap()).unwrap().revision(&RowKind::ACCOUNTS).unwrap();
-        change(3, "user/alice");
-        change(5, "webhook/https://example.com/?a=b c");
-        assert_eq!(of_accounts(), 3);
-        tables.write(&mut |tables| tables.put(Table::Accounts, rows::ACCOUNTS_REVISION, b"8")).unwrap();
-        assert_eq!(of_accounts(), 8);
-        change(9, "settings/ldap");
-        assert_eq!(of_accounts(), 8);
-        change(11, "token/1");
-        assert_eq!(of_accounts(), 11);
     }
 }

@@ -4,6 +4,8 @@
 //! of a repository, or of a manifest in it, are one range, sorted by name. The tables can always be rebuilt from a
 //! snapshot and the journal, so a change of the layout only needs another [`FORMAT`].
 
+pub(crate) mod revision;
+
 pub(crate) mod change;
 pub(crate) mod event;
 pub(crate) mod key;
@@ -18,8 +20,8 @@ use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::name::{RepositoryName, Tag};
 
 use crate::answer::{OrphanBlob, Totals, Unused, UnusedCause, Usage};
-use crate::record::RecordError;
-use crate::record::field::{FieldReader, FieldWriter};
+use crate::field::RecordError;
+use crate::field::{FieldReader, FieldWriter};
 use crate::tables::{RANGE_ROWS_MAX, Row, Table, TableError, TableRead};
 
 /// The version of the layout. Tables with another one are rebuilt.

@@ -8,7 +8,7 @@ use dockless_oci::{Digest, Reference, RepositoryName};
 
 use crate::command::Command;
 use crate::event::ImageChange;
-use crate::record::field::FieldReader;
+use crate::field::FieldReader;
 use crate::record::v1::read_facts;
 use crate::rows::{self, key};
 use crate::tables::{Table, TableError, TableRead, TableWrite};

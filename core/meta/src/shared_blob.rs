@@ -6,15 +6,14 @@
 use dockless_oci::digest::Digest;
 use dockless_oci::name::RepositoryName;
 
-use crate::record::RecordError;
+use crate::field::RecordError;
 use crate::tables::{Table, TableError, TableRead};
-use crate::{LedgerError, View};
 
 /// The maximum number of objects in one [`SharedChange::Retire`]: about 40 KiB of journal.
 pub const RETIRED_MAX: usize = 1_000;
 
 /// Sorts after the rows that are read as accounts.
-const ROWS: &str = crate::RowKind::SharedBlob.prefix();
+pub(crate) const ROWS: &str = crate::RowKind::SharedBlob.prefix();
 
 /// The object that holds a blob, or is about to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,33 +93,12 @@ impl SharedBlob {
         format!("{} {} {} {}", self.generation, self.size, u8::from(self.is_stored), self.claimed_ms)
     }
 
-    fn decode(text: &str) -> Result<Self, RecordError> {
+    pub(crate) fn decode(text: &str) -> Result<Self, RecordError> {
         match text.split(' ').map(str::parse).collect::<Result<Vec<u64>, _>>().as_deref() {
             Ok(&[generation, size, stored, claimed_ms]) => {
                 Ok(Self { generation, size, is_stored: stored == 1, claimed_ms })
             }
             _ => Err(RecordError::Invalid("row of a shared blob")),
         }
-    }
-}
-
-impl View {
-    /// The object of a blob in the shared bucket.
-    pub fn shared_blob(&self, digest: &Digest) -> Result<Option<SharedBlob>, LedgerError> {
-        Ok(SharedBlob::find(self.tables(), digest)?)
-    }
-
-    /// The blobs that have an object in the shared bucket.
-    pub fn shared_blobs(
-        &self,
-        after: Option<&Digest>,
-        limit: usize,
-    ) -> Result<Vec<(Digest, SharedBlob)>, LedgerError> {
-        let read = |(key, value): (String, String)| -> Result<_, TableError> {
-            let digest = Digest::parse(&key[ROWS.len()..]).map_err(|_| RecordError::Invalid("digest"))?;
-            Ok((digest, SharedBlob::decode(&value)?))
-        };
-        let rows = self.accounts(ROWS, after.map(SharedBlob::key).as_deref(), limit)?;
-        Ok(rows.into_iter().map(read).collect::<Result<_, _>>()?)
     }
 }

@@ -23,7 +23,7 @@ use stream::{DiskReader, DiskWriter};
 use crate::answer::OrphanBlob;
 use crate::apply::{change, load};
 use crate::change::{Member, Stamp};
-use crate::record::field::FieldReader;
+use crate::field::FieldReader;
 use crate::record::v1::read_facts;
 use crate::rows::change::ChangeRow;
 use crate::rows::{self, ManifestRow, key, meta};

@@ -1,8 +1,13 @@
-//! Truth at one moment, and every question that may be asked of it.
+//! A snapshot of the tables, and all queries of it.
 
+mod bin;
+mod history;
 mod image;
 mod job;
+mod row;
+mod shared_blob;
 
+pub use self::bin::{BinScope, BinView};
 pub use self::image::ImageParts;
 
 use std::collections::BTreeSet;
@@ -16,13 +21,12 @@ use dockless_oci::manifest::{ManifestFacts, ReferenceKind};
 use dockless_oci::name::{RepositoryName, Tag};
 
 use crate::answer::{Keeper, ManifestHead, ManifestRecord, ObjectEntry, OrphanBlob, Totals, Unused, Usage};
-use crate::apply::{change, object, unused};
+use crate::apply::{change, object, origin, unused};
 use crate::change::{Member, NameChange};
 use crate::error::LedgerError;
-use crate::event::{EVENTS_PAGE_MAX, Event, PastCommands};
-use crate::origin::{self, CommandChanges};
-use crate::record::RecordError;
-use crate::record::field::FieldReader;
+use crate::event::{CommandChanges, EVENTS_PAGE_MAX, Event, PastCommands};
+use crate::field::FieldReader;
+use crate::field::RecordError;
 use crate::record::v1::read_facts;
 use crate::rows::change::ChangeRow;
 use crate::rows::event::EventsRow;

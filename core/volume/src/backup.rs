@@ -55,7 +55,7 @@ impl VolumeStorage for Engine {
 
     fn problems(&self) -> Vec<String> {
         let storage = &self.storage;
-        let stuck = storage.devices().into_iter().filter_map(|device| Some((device.backlog().1?, device)));
+        let stuck = self.devices.all().into_iter().filter_map(|device| Some((device.backlog().1?, device)));
         let mut problems: Vec<_> = stuck
             .map(|(why, device)| {
                 format!("the log of the volume {} is not compacted: {why}", device.fence.name)

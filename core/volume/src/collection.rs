@@ -11,8 +11,7 @@ use crate::catalog::{Catalog, CatalogEntry};
 use crate::chunk::{ChunkId, FILE_BYTES_MAX, Root};
 use crate::error::Error;
 use crate::lease_file::{LeaseFile, directories_in, lock_directory};
-use crate::name::VolumeName;
-use crate::storage::{Storage, read_catalog};
+use crate::storage::{Lacking, Storage, read_catalog};
 use crate::store::{Pin, ReadError};
 
 /// Lacking files that one collection returns.
@@ -23,15 +22,6 @@ const WHOLE_FILE: &str = "catalog.whole";
 
 /// With less free space, a member may be unable to save its catalog.
 const SAVE_BYTES: u64 = 4 * FILE_BYTES_MAX as u64;
-
-/// The files of volumes that are missing or damaged on this node.
-#[derive(Default)]
-pub(crate) struct Lacking {
-    /// Their number, for each volume that has any. Files of a missing page count once it has arrived.
-    pub(crate) by_volume: BTreeMap<VolumeName, u64>,
-    /// The [`State::new_roots`](crate::storage::State::new_roots) that they were counted for.
-    pub(crate) new_roots: u64,
-}
 
 /// A running collection. Files that are used meanwhile stay.
 struct Collection {

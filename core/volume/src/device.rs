@@ -3,6 +3,7 @@
 mod keeper;
 mod space;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +21,7 @@ use crate::chunk::CHUNK_BLOCKS;
 use crate::error::Error;
 use crate::lease_file::{LeaseFile, lock_directory};
 use crate::log::Log;
+use crate::name::VolumeName;
 use crate::storage::Storage;
 use crate::store::Pin;
 
@@ -76,6 +78,23 @@ pub(crate) struct OpenVolume {
     space: LogSpace,
 }
 
+/// The volumes that this node has open.
+#[derive(Default)]
+pub(crate) struct OpenVolumes(Mutex<BTreeMap<VolumeName, Arc<OpenVolume>>>);
+
+impl OpenVolumes {
+    /// The device of a volume, unless it has ended.
+    pub(crate) fn get(&self, name: &VolumeName) -> Option<Arc<OpenVolume>> {
+        self.0.lock().get(name).filter(|device| !device.has_ended()).cloned()
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<OpenVolume>> {
+        let mut open = self.0.lock();
+        open.retain(|_, device| !device.has_ended());
+        open.values().cloned().collect()
+    }
+}
+
 /// How a log is opened.
 pub(crate) enum Opening {
     /// The kernel relies on every answered write, so the log must be complete.
@@ -88,12 +107,13 @@ impl OpenVolume {
     /// Opens the log of a lease of this node. `pin` has its base and `tail`.
     pub(crate) async fn open(
         storage: &Arc<Storage>,
+        devices: &OpenVolumes,
         lease: LeaseFile,
         tail: Tail,
         pin: Pin,
         opening: Opening,
     ) -> Result<Arc<Self>, Error> {
-        if let Some(previous) = storage.device(&lease.fence.name) {
+        if let Some(previous) = devices.get(&lease.fence.name) {
             previous.lose();
         }
         let base = lease.base.sequence;
@@ -143,7 +163,7 @@ impl OpenVolume {
             space,
         });
         drop(pin);
-        storage.add_device(device.clone());
+        devices.0.lock().insert(device.fence.name.clone(), device.clone());
         storage.runtime.spawn("volume keeper", device.clone().keep());
         Ok(device)
     }

@@ -15,7 +15,7 @@ use tokio::sync::OwnedMutexGuard;
 use crate::api::{CALL_BYTES_MAX, Device, HolderService, Volumes};
 use crate::catalog::{CatalogEntry, Claim, Command, Lease, Tail};
 use crate::chunk::Root;
-use crate::device::{Handle, OpenVolume, Opening};
+use crate::device::{Handle, OpenVolume, OpenVolumes, Opening};
 use crate::error::Error;
 use crate::lease_file::LeaseFile;
 use crate::name::VolumeName;
@@ -34,6 +34,7 @@ const LEASE_EXPIRY: Duration = Duration::from_secs(10);
 /// The volumes of a node: alone, or as a member of a cluster after [`Engine::join`].
 pub struct Engine {
     pub(crate) storage: Arc<Storage>,
+    pub(crate) devices: Arc<OpenVolumes>,
     pub(crate) service: Mutex<Option<Arc<dyn HolderService>>>,
     /// Has the snapshots and the quotas.
     registry: OnceLock<InternalRegistry>,
@@ -75,6 +76,7 @@ impl Engine {
             runtime.blocking("volumes-open", move || Storage::open(within, settings, is_member)).await??;
         let engine = Arc::new(Self {
             storage: Arc::new(storage),
+            devices: Arc::default(),
             service: Mutex::default(),
             registry: OnceLock::new(),
             swarm: OnceLock::new(),
@@ -171,7 +173,7 @@ impl Engine {
         let Some(lease) = &entry.lease else { return Ok(self.claim_of(&entry, None)) };
         let held = || Error::Held { name: name.clone(), node: lease.node.name.clone() };
         if self.is_own(lease) {
-            let is_in_use = storage.device(name).is_some_and(|device| device.is_in_use());
+            let is_in_use = self.devices.get(name).is_some_and(|device| device.is_in_use());
             return if is_in_use { Err(held()) } else { Ok(self.claim_of(&entry, None)) };
         }
         if lease.is_local {
@@ -218,7 +220,7 @@ impl Engine {
         let own = entry.lease.as_ref().filter(|lease| self.is_own(lease)).zip(LeaseFile::of(&entry));
         let (lease, file) = own.ok_or_else(|| Error::LeaseLost(name.clone()))?;
         let opening = Opening::Acquire { is_local: lease.is_local };
-        OpenVolume::open(&self.storage, file, entry.tail, pin, opening).await
+        OpenVolume::open(&self.storage, &self.devices, file, entry.tail, pin, opening).await
     }
 
     /// The blocks of a volume with all that was synced, and the pins that keep them.
@@ -226,7 +228,7 @@ impl Engine {
         let storage = &self.storage;
         let locked = self.lock_volume(name).await;
         match storage.entry(name)?.lease {
-            Some(lease) if lease.is_local && self.is_own(&lease) => match storage.device(name) {
+            Some(lease) if lease.is_local && self.is_own(&lease) => match self.devices.get(name) {
                 Some(device) => {
                     drop(locked);
                     match device.compact_all().await {
@@ -382,7 +384,7 @@ impl Volumes for Engine {
         let storage = &self.storage;
         let lost = || Error::LeaseLost(name.clone());
         let _locked = self.lock_volume(name).await;
-        if storage.device(name).is_some_and(|device| device.is_in_use() && device.fence.token == token) {
+        if self.devices.get(name).is_some_and(|device| device.is_in_use() && device.fence.token == token) {
             return Err(Error::Held { name: name.clone(), node: storage.node().name });
         }
         let disk = storage.runtime.disk.clone();
@@ -404,7 +406,9 @@ impl Volumes for Engine {
             let tail = entry.map_or_else(Tail::default, |entry| entry.tail.clone());
             (tail, storage.store.pin(file.base.root.clone(), Vec::new()))
         };
-        Ok(Arc::new(Handle(OpenVolume::open(storage, file, tail, pin, Opening::Resume).await?)))
+        Ok(Arc::new(Handle(
+            OpenVolume::open(storage, &self.devices, file, tail, pin, Opening::Resume).await?,
+        )))
     }
 
     async fn snapshot(&self, name: &VolumeName, tag: &Tag) -> Result<Snapshot, Error> {
@@ -424,7 +428,7 @@ impl Volumes for Engine {
         self.check_quota(name, source.size.saturating_sub(size)).await?;
         let claim = self.claim(name).await?;
         // Its last compaction would take the place of the root that is staged here.
-        self.storage.device(name).inspect(|device| device.lose());
+        self.devices.get(name).inspect(|device| device.lose());
         let restore = Command::Restore { claim, root: source.root.clone(), size: source.size };
         let mut _pin = self.import_snapshot(&source, name).await?;
         match self.storage.submit(restore.clone()).await? {
@@ -450,7 +454,7 @@ impl Volumes for Engine {
             )));
         }
         // The device may be resumed before the catalog has its lease.
-        if self.storage.device(name).is_none_or(|device| device.fence.token != token) {
+        if self.devices.get(name).is_none_or(|device| device.fence.token != token) {
             let lease = self.holder_of(name, token).await?;
             if let Some((replicas, member)) = self.storage.replicas().zip(lease.member)
                 && !self.is_own(&lease)

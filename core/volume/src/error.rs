@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 
 use dockless_runtime::TaskLost;
 
-use crate::name::VolumeName;
+use crate::name::{InvalidVolumeName, VolumeName};
 
 /// Errors of volumes. Each message names the cause and the fix, and is meant for the user.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -61,6 +61,12 @@ impl From<io::Error> for Error {
             ),
             _ => Self::Failed(format!("the files of volumes: {error}")),
         }
+    }
+}
+
+impl From<InvalidVolumeName> for Error {
+    fn from(error: InvalidVolumeName) -> Self {
+        Self::Invalid(error.to_string())
     }
 }
 

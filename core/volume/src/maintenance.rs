@@ -171,7 +171,7 @@ impl Engine {
                 .iter()
                 .filter(|(_, entry)| entry.lease.as_ref().is_some_and(|lease| self.is_own(lease)));
             let closed = own
-                .filter(|(name, _)| storage.device(name).is_none())
+                .filter(|(name, _)| self.devices.get(name).is_none())
                 .map(|(name, entry)| (name.clone(), entry.token));
             closed_since = closed
                 .map(|lease| (lease.clone(), closed_since.get(&lease).copied().unwrap_or(now)))
@@ -195,7 +195,7 @@ impl Engine {
 
     async fn release_closed(&self, name: &VolumeName, token: u64) -> Result<(), Error> {
         let _locked = self.lock_volume(name).await;
-        if self.storage.device(name).is_some() || self.storage.entry(name)?.token != token {
+        if self.devices.get(name).is_some() || self.storage.entry(name)?.token != token {
             return Ok(());
         }
         let device = Handle(self.open_own(name).await?);

@@ -1,33 +1,15 @@
 //! Metrics of volumes.
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
 use dockless_runtime::MetricRegistry;
+use dockless_runtime::metric::Gauge;
 use dockless_runtime::metric::collector::Collector;
 use dockless_runtime::metric::encoding::{DescriptorEncoder, EncodeMetric as _};
-use dockless_runtime::metric::{Counter, Gauge, Histogram, exponential_buckets};
 
+use crate::device::OpenVolumes;
 use crate::engine::Engine;
-use crate::storage::Storage;
-
-pub(crate) struct Counters {
-    pub(crate) written_bytes: Counter,
-    pub(crate) compacted_bytes: Counter,
-    pub(crate) fetched_bytes: Counter,
-    pub(crate) sync_seconds: Histogram,
-}
-
-impl Default for Counters {
-    fn default() -> Self {
-        Self {
-            written_bytes: Counter::default(),
-            compacted_bytes: Counter::default(),
-            fetched_bytes: Counter::default(),
-            // From 250 µs to 16 s.
-            sync_seconds: Histogram::new(exponential_buckets(0.000_25, 4.0, 9)),
-        }
-    }
-}
+use crate::storage::{Counters, Storage};
 
 impl Engine {
     /// Registers the metrics of volumes.
@@ -53,17 +35,24 @@ impl Engine {
             "The time until a sync of a volume was durable",
             sync_seconds.clone(),
         );
-        metrics.register_collector(Box::new(Totals(std::sync::Arc::downgrade(&self.storage))));
+        metrics.register_collector(Box::new(Totals {
+            storage: Arc::downgrade(&self.storage),
+            devices: Arc::downgrade(&self.devices),
+        }));
     }
 }
 
 /// Reads the catalog when the metrics are requested.
 #[derive(Debug)]
-struct Totals(Weak<Storage>);
+struct Totals {
+    storage: Weak<Storage>,
+    devices: Weak<OpenVolumes>,
+}
 
 impl Collector for Totals {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let Some(storage) = self.0.upgrade() else { return Ok(()) };
+        let Some(storage) = self.storage.upgrade() else { return Ok(()) };
+        let Some(devices) = self.devices.upgrade() else { return Ok(()) };
         let sizes: Vec<_> = storage
             .state
             .borrow()
@@ -72,7 +61,7 @@ impl Collector for Totals {
             .values()
             .map(|entry| (entry.volume.size, entry.base.root.used))
             .collect();
-        let devices = storage.devices();
+        let devices = devices.all();
         for (name, help, value) in [
             ("volumes", "Volumes", sizes.len() as u64),
             (

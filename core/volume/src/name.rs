@@ -7,8 +7,6 @@ use dockless_registry::access::Namespace;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::error::Error;
-
 /// The longest name that CSI may send.
 const NAME_BYTES_MAX: usize = 128;
 
@@ -17,22 +15,21 @@ const NAME_BYTES_MAX: usize = 128;
 #[serde(try_from = "String", into = "String")]
 pub struct VolumeName(String);
 
+/// The beginning of a text that is no [`VolumeName`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{0:?} is not a volume name: use up to {NAME_BYTES_MAX} letters, digits, '_', '.' and '-', and begin with a letter or digit"
+)]
+pub struct InvalidVolumeName(String);
+
 impl VolumeName {
-    /// Parses a name.
-    ///
-    /// # Errors
-    /// [`Error::Invalid`] with the grammar.
-    pub fn parse(text: &str) -> Result<Self, Error> {
+    pub fn parse(text: &str) -> Result<Self, InvalidVolumeName> {
         let allowed = |letter: char| letter.is_ascii_alphanumeric() || "_.-".contains(letter);
         let begins_well = text.starts_with(|letter: char| letter.is_ascii_alphanumeric());
         if begins_well && text.len() <= NAME_BYTES_MAX && text.chars().all(allowed) {
             return Ok(Self(text.to_owned()));
         }
-        let shown: String = text.chars().take(NAME_BYTES_MAX).collect();
-        Err(Error::Invalid(format!(
-            "{shown:?} is not a volume name: use up to {NAME_BYTES_MAX} letters, digits, '_', '.' and '-', and begin \
-             with a letter or digit"
-        )))
+        Err(InvalidVolumeName(text.chars().take(NAME_BYTES_MAX).collect()))
     }
 
     /// The name as text.
@@ -62,17 +59,17 @@ impl fmt::Display for VolumeName {
 }
 
 impl std::str::FromStr for VolumeName {
-    type Err = Error;
+    type Err = InvalidVolumeName;
 
-    fn from_str(text: &str) -> Result<Self, Error> {
+    fn from_str(text: &str) -> Result<Self, InvalidVolumeName> {
         Self::parse(text)
     }
 }
 
 impl TryFrom<String> for VolumeName {
-    type Error = Error;
+    type Error = InvalidVolumeName;
 
-    fn try_from(text: String) -> Result<Self, Error> {
+    fn try_from(text: String) -> Result<Self, InvalidVolumeName> {
         Self::parse(&text)
     }
 }

@@ -1,28 +1,14 @@
-//! Volumes in a cluster: what the engine needs from the members ([`Replicas`]), and what it does for them.
-
-use std::io;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
+//! What the engine needs from the members of a cluster.
 
 use bytes::Bytes;
 use dockless_runtime::async_trait;
-use dockless_runtime::disk::remove_durable;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use crate::catalog::{Catalog, CatalogEntry, Command, Outcome};
+use crate::catalog::Outcome;
 use crate::chunk::ChunkId;
-use crate::compaction::Policy;
-use crate::engine::Engine;
-use crate::envelope;
 use crate::error::Error;
 use crate::name::VolumeName;
-use crate::storage::{CATALOG_FILE, CHUNKS_AT_ONCE, Need};
 
-/// How often a part of a tail is written again while the disk is full.
-const FULL_RETRY: Duration = Duration::from_secs(1);
-
-/// The members of a cluster, which agree on one order of commands. Each passes them to [`Engine::apply`].
+/// The members of a cluster, which agree on one order of commands. Each passes them to [`Engine::apply`](crate::Engine::apply).
 ///
 /// Without a quorum, the methods that need one end with [`Error::Unavailable`] within a second.
 #[async_trait]
@@ -39,7 +25,7 @@ pub trait Replicas: Send + Sync {
     /// Whether the cluster has a catalog of which this node has applied nothing.
     fn lacks_catalog(&self) -> bool;
 
-    /// Makes the [`Engine::state`] durable on this node, with every command that it has begun to apply. Needs no quorum.
+    /// Makes the [`Engine::state`](crate::Engine::state) durable on this node, with every command that it has begun to apply. Needs no quorum.
     async fn save_state(&self) -> Result<(), Error>;
 
     /// Gets a command onto the disks of a quorum, and waits until this node has applied it. It may be applied more than
@@ -49,253 +35,12 @@ pub trait Replicas: Send + Sync {
     /// Waits until this node has applied all commands that were acknowledged. `nothing` is a command without effect.
     async fn catch_up(&self, nothing: Bytes) -> Result<(), Error>;
 
-    /// Waits until a quorum has applied what this node has, and has then [held](Engine::hold) these files.
+    /// Waits until a quorum has applied what this node has, and has then [held](crate::Engine::hold) these files.
     async fn spread(&self, files: &[ChunkId]) -> Result<(), Error>;
 
     /// A file from another member, verified.
     async fn fetch(&self, file: ChunkId) -> Result<Bytes, Error>;
 
-    /// Passes a request to [`Engine::answer_call`] of another member, at most once.
+    /// Passes a request to [`Engine::answer_call`](crate::Engine::answer_call) of another member, at most once.
     async fn call(&self, member: u64, name: &VolumeName, token: u64, request: Bytes) -> Result<Bytes, Error>;
-}
-
-fn unreadable(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("{what} of volumes is damaged, or of a later release"))
-}
-
-impl Engine {
-    /// Makes the volumes those of a cluster. This node's own are imported once it has a quorum.
-    pub async fn join(&self, replicas: Arc<dyn Replicas>) -> Result<(), Error> {
-        let storage = self.storage.clone();
-        let switch = move || {
-            let _writing = storage.writing.lock();
-            let is_empty = storage.state.borrow().own.as_ref().is_some_and(|own| own.volumes.is_empty());
-            let disk = &*storage.runtime.disk;
-            let path = storage.settings.directory.join(CATALOG_FILE);
-            if is_empty && disk.stat(&path).is_ok() {
-                remove_durable(disk, &path)?;
-            }
-            storage.is_current.store(false, Ordering::SeqCst);
-            storage.state.send_modify(|state| {
-                state.replicas = Some(replicas);
-                state.own.take_if(|_| is_empty);
-            });
-            Ok(())
-        };
-        self.storage.runtime.blocking("volumes-join", switch).await?
-    }
-
-    /// Ends all leases of a node that was removed from its cluster. Its copies are set aside: if they stayed in use,
-    /// each volume would have two writers.
-    pub async fn leave(&self) -> Result<(), Error> {
-        let storage = self.storage.clone();
-        let switch = move || {
-            let _writing = storage.writing.lock();
-            if storage.state.borrow().own.is_some() {
-                // The cluster never got them.
-                storage
-                    .state
-                    .send_modify(|state| (state.replicas, state.shared) = (None, Catalog::default()));
-                return Ok(());
-            }
-            storage.devices().iter().for_each(|device| device.lose());
-            let shared = storage.state.borrow().shared.clone();
-            storage.set_aside(Some(shared))?;
-            storage.state.send_modify(|state| {
-                (state.replicas, state.shared, state.own) =
-                    (None, Catalog::default(), Some(Catalog::default()));
-            });
-            Ok(())
-        };
-        self.storage.runtime.blocking("volumes-leave", switch).await?
-    }
-
-    /// Whether there are volumes.
-    #[must_use]
-    pub fn has_volumes(&self) -> bool {
-        !self.storage.state.borrow().catalog().volumes.is_empty()
-    }
-
-    /// Whether patches are written, so that a new member must read them.
-    #[must_use]
-    pub fn writes_patches(&self) -> bool {
-        self.storage.common_policy() != Policy::WholeChunks
-    }
-
-    /// The files that this member has to copy: at least 1 while it has not counted those of the newest roots, and
-    /// while the founder has volumes or writes that it has not handed to the cluster.
-    #[must_use]
-    pub fn chunks_to_copy(&self) -> u64 {
-        let (new_roots, has_local) = {
-            let state = self.storage.state.borrow();
-            let mut leases = state.shared.volumes.values().filter_map(|entry| entry.lease.as_ref());
-            let has_own = state.own.as_ref().is_some_and(|own| !own.volumes.is_empty());
-            (state.new_roots, has_own || leases.any(|lease| lease.is_local))
-        };
-        let lacks_catalog = self.storage.replicas().is_some_and(|replicas| replicas.lacks_catalog());
-        let lacking = self.storage.lacking.lock();
-        let is_unknown = has_local || lacks_catalog || lacking.new_roots != new_roots;
-        lacking.by_volume.values().sum::<u64>().max(is_unknown.into())
-    }
-
-    /// Whether this node is in a cluster that has volumes, and has not reached a quorum since it started.
-    pub async fn lacks_first_quorum(&self) -> bool {
-        let Some(replicas) = self.storage.replicas() else { return false };
-        // The saved catalog may be from before the first volume.
-        (self.has_volumes() || replicas.has_catalog())
-            && !self.storage.is_current()
-            && self.storage.catch_up().await.is_err()
-    }
-
-    /// Whether this node has the lease of a volume that is not open, as after a power cut.
-    #[must_use]
-    pub fn has_interrupted_lease(&self) -> bool {
-        let id = self.storage.node().id;
-        let held: Vec<_> =
-            self.storage.state.borrow().catalog().volumes.values().map(CatalogEntry::describe).collect();
-        held.iter().any(|volume| {
-            volume.holder.as_ref().is_some_and(|holder| holder.node.id == id)
-                && self.storage.device(&volume.name).is_none()
-        })
-    }
-
-    /// The volumes that a member writes, or of which it alone may have writes.
-    #[must_use]
-    pub fn held_by(&self, member: u64) -> Vec<VolumeName> {
-        let state = self.storage.state.borrow();
-        let leases =
-            state.catalog().volumes.iter().filter_map(|(name, entry)| Some((name, entry.lease.as_ref()?)));
-        let held =
-            leases.filter(|(_, lease)| lease.is_local || !lease.is_released && lease.member == Some(member));
-        held.map(|(name, _)| name.clone()).collect()
-    }
-
-    /// Applies the next command that the members have agreed on. Waits while the disk is full.
-    ///
-    /// # Errors
-    /// If the command is not understood, or the disk fails. No later command may be applied then.
-    pub async fn apply(&self, command: &Bytes) -> io::Result<Outcome> {
-        let (command, raw) = envelope::decode::<Command>(command).ok_or_else(|| unreadable("a command"))?;
-        let storage = &self.storage;
-        let appended = if let Command::Append(fence) = &command { Some(fence.name.clone()) } else { None };
-        let mut outcome = Ok(());
-        let mut due = None;
-        let is_of_interest = !matches!(command, Command::Append(_) | Command::Nothing);
-        let sets_root = matches!(
-            command,
-            Command::Checkpoint { .. }
-                | Command::Create { .. }
-                | Command::Restore { .. }
-                | Command::Import { .. }
-        );
-        storage.state.send_if_modified(|state| {
-            state.new_roots += u64::from(sets_root);
-            outcome = state.shared.apply(command, raw);
-            due = appended.and_then(|name| Some((state.shared.due_to_seal(&name)?, name)));
-            is_of_interest
-        });
-        let Some((records, name)) = due else { return Ok(outcome) };
-        let pin = storage.store.pin(Default::default(), Vec::new());
-        let file = loop {
-            let within = storage.clone();
-            let records = records.clone();
-            let pin = pin.clone();
-            let seal = move || {
-                within
-                    .store
-                    .add(&records.concat(), &pin)
-                    .inspect_err(|_| within.runtime.budget.release_ballast())
-            };
-            match storage.runtime.blocking("volumes-seal", seal).await.map_err(io::Error::other)? {
-                Err(error) if matches!(Error::from(io::Error::from(error.kind())), Error::Full(_)) => {
-                    tracing::error!(
-                        "the disk is full: this node stops replicating volumes until it has room"
-                    );
-                    storage.runtime.clock.sleep(FULL_RETRY).await;
-                }
-                sealed => break sealed?,
-            }
-        };
-        storage.state.send_if_modified(|state| {
-            state.shared.seal(&name, file);
-            false
-        });
-        Ok(outcome)
-    }
-
-    /// The state after the applied commands. It stands for them once [`Engine::sync_files`] has returned.
-    #[must_use]
-    pub fn state(&self) -> Bytes {
-        Catalog { keeps_files: true, ..self.storage.state.borrow().shared.clone() }.encode()
-    }
-
-    /// Makes the files durable that applied commands have written. Blocks.
-    pub fn sync_files(&self) -> io::Result<()> {
-        self.storage.store.sync()
-    }
-
-    /// Continues from an [`Engine::state`], or from the beginning.
-    ///
-    /// # Errors
-    /// If the state is not understood.
-    pub fn install(&self, state: Option<&Bytes>) -> io::Result<()> {
-        let catalog =
-            state.map(|state| Catalog::decode(state).ok_or_else(|| unreadable("the state"))).transpose()?;
-        self.storage.state.send_modify(|state| {
-            state.new_roots += u64::from(catalog.is_some());
-            state.shared = catalog.unwrap_or_default();
-        });
-        Ok(())
-    }
-
-    /// Makes sure that files are durable here, and fetches those that are not.
-    ///
-    /// # Errors
-    /// If no member has one of them, or the disk fails.
-    pub async fn hold(&self, files: &[ChunkId]) -> Result<(), Error> {
-        let storage = &self.storage;
-        let fetching = stream::iter(files.to_vec()).map(|file| storage.obtain(file, Need::Copy));
-        fetching.buffer_unordered(CHUNKS_AT_ONCE).try_collect::<()>().await?;
-        storage.sync_files().await
-    }
-
-    /// Makes sure that this node has all files of all volumes.
-    ///
-    /// # Errors
-    /// As [`Engine::hold`], and without a quorum.
-    pub async fn hold_all(&self) -> Result<(), Error> {
-        self.storage.catch_up().await?;
-        loop {
-            let lacking = self.storage.collect().await?;
-            if lacking.is_empty() {
-                return Ok(());
-            }
-            self.hold(&lacking).await?;
-        }
-    }
-
-    /// A file for another member; `None` if it is missing or damaged here.
-    pub async fn file(&self, file: ChunkId) -> Option<Bytes> {
-        let storage = self.storage.clone();
-        self.storage.runtime.blocking("volumes-send", move || storage.store.get(file).ok()).await.ok()?
-    }
-
-    /// Answers a request for the holder of a lease.
-    ///
-    /// # Errors
-    /// [`Error::LeaseLost`] if the lease has ended, [`Error::Unavailable`] if its device is not open here.
-    pub async fn answer_call(&self, name: &VolumeName, token: u64, request: Bytes) -> Result<Bytes, Error> {
-        let is_open =
-            self.storage.device(name).is_some_and(|device| device.is_in_use() && device.fence.token == token);
-        let service = self.service.lock().clone();
-        if let Some(service) = service
-            && is_open
-        {
-            return Ok(service.call(name, token, request).await);
-        }
-        self.holder_of(name, token).await?;
-        Err(Error::Unavailable(format!(
-            "the lease holder of the volume {name} is starting: try again in a moment"
-        )))
-    }
 }

@@ -18,17 +18,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use dockless_runtime::disk::{create_dir_durable, read_file, remove_durable, write_file_durable};
+use dockless_runtime::metric::{Counter, Histogram, exponential_buckets};
 use dockless_runtime::{Disk, Priority, Runtime};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::catalog::{Catalog, CatalogEntry, Command, Fence, Outcome, Refusal, VOLUMES_MAX};
 use crate::chunk::{ChunkId, FILE_BYTES_MAX, Root};
-use crate::collection::Lacking;
-use crate::device::OpenVolume;
 use crate::envelope;
 use crate::error::Error;
-use crate::metrics::Counters;
 use crate::name::VolumeName;
 use crate::replicas::Replicas;
 use crate::settings::Settings;
@@ -84,6 +82,34 @@ impl State {
     }
 }
 
+pub(crate) struct Counters {
+    pub(crate) written_bytes: Counter,
+    pub(crate) compacted_bytes: Counter,
+    pub(crate) fetched_bytes: Counter,
+    pub(crate) sync_seconds: Histogram,
+}
+
+impl Default for Counters {
+    fn default() -> Self {
+        Self {
+            written_bytes: Counter::default(),
+            compacted_bytes: Counter::default(),
+            fetched_bytes: Counter::default(),
+            // From 250 µs to 16 s.
+            sync_seconds: Histogram::new(exponential_buckets(0.000_25, 4.0, 9)),
+        }
+    }
+}
+
+/// The files of volumes that are missing or damaged on this node.
+#[derive(Default)]
+pub(crate) struct Lacking {
+    /// Their number, for each volume that has any. Files of a missing page count once it has arrived.
+    pub(crate) by_volume: BTreeMap<VolumeName, u64>,
+    /// The [`State::new_roots`] that they were counted for.
+    pub(crate) new_roots: u64,
+}
+
 pub(crate) struct Storage {
     pub(crate) runtime: Runtime,
     pub(crate) settings: Settings,
@@ -101,7 +127,6 @@ pub(crate) struct Storage {
     pub(crate) lacking: Mutex<Lacking>,
     /// Held by a garbage collection.
     pub(crate) collecting: Arc<tokio::sync::Mutex<()>>,
-    open: Mutex<BTreeMap<VolumeName, Arc<OpenVolume>>>,
     /// Concurrent reads of a lacking file share one fetch. One lock for each first byte of a hash.
     fetching: Vec<tokio::sync::Mutex<()>>,
 }
@@ -152,7 +177,6 @@ impl Storage {
             counters: Counters::default(),
             lacking: Mutex::default(),
             collecting: Arc::default(),
-            open: Mutex::default(),
             fetching: (0..=u8::MAX).map(|_| tokio::sync::Mutex::default()).collect(),
             runtime,
             settings,
@@ -221,21 +245,6 @@ impl Storage {
         let state = self.state.borrow();
         let entry = state.catalog().volumes.get(name).ok_or_else(|| Error::Unknown(name.clone()))?;
         Ok((entry.clone(), self.store.pin(entry.base.root.clone(), entry.tail.files())))
-    }
-
-    /// The device of a volume, unless it has ended.
-    pub(crate) fn device(&self, name: &VolumeName) -> Option<Arc<OpenVolume>> {
-        self.open.lock().get(name).filter(|device| !device.has_ended()).cloned()
-    }
-
-    pub(crate) fn devices(&self) -> Vec<Arc<OpenVolume>> {
-        let mut open = self.open.lock();
-        open.retain(|_, device| !device.has_ended());
-        open.values().cloned().collect()
-    }
-
-    pub(crate) fn add_device(&self, device: Arc<OpenVolume>) {
-        self.open.lock().insert(device.fence.name.clone(), device);
     }
 
     /// Whether the catalog has everything that is in use on this node.

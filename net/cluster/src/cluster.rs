@@ -1,5 +1,7 @@
 //! A node's way into a cluster, and its state there.
 
+mod registry;
+
 use dockless_runtime::disk::write_file_durable;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -33,7 +35,7 @@ use crate::raft_member::Content;
 use crate::roster::Exclusion;
 use crate::settings::Settings;
 use crate::volumes::forget_group;
-use crate::{Token, TokenError, server};
+use crate::{Token, TokenError, listener};
 
 /// The empty file beside the directory of the raft that a node keeps after its removal.
 const REMOVED_FILE: &str = "removed-from-cluster";
@@ -704,7 +706,7 @@ impl Cluster {
         };
         let member = Member::start(parts).await?;
         for listener in listeners {
-            self.runtime.spawn("cluster listener", server::run(member.clone(), listener));
+            self.runtime.spawn("cluster listener", listener::run(member.clone(), listener));
         }
         member.keyring.publish_login_key();
         self.runtime.spawn("cluster membership", member.changes.clone().keep_membership());

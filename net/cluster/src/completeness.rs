@@ -10,7 +10,8 @@ use dockless_transport::PeerStream;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 
-use crate::copies::{BlobCopies, has_no_blobs, linked_since};
+use crate::backlog::has_no_blobs;
+use crate::copies::{BlobCopies, linked_since};
 use crate::entry::{Members, Node};
 use crate::member_error::MemberError;
 use crate::message::{self, Answer, REPORT_EVERY, Request};

@@ -1,6 +1,10 @@
 //! Copies of blobs: every member holds every blob, and a push is acknowledged when a majority does.
 
+mod confirmation;
+mod file_check;
+
 use std::collections::{BTreeSet, HashSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,10 +18,10 @@ use dockless_store::Sharing;
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt as _, StreamExt as _};
 
-use crate::confirmation::Confirmations;
+pub(crate) use self::confirmation::{Confirmations, lacking};
+use self::file_check::FileCheck;
+use crate::backlog::has_no_blobs;
 use crate::entry::{Members, Node};
-use crate::file_check::{self, FileCheck};
-use crate::member::Member;
 use crate::member_error::MemberError;
 use crate::message::{APPLIED_WITHIN, Request};
 use crate::raft_member::RaftMember;
@@ -50,7 +54,8 @@ enum Held {
 }
 
 /// Copies the blobs of each push, and those that a [`file_check`] has left.
-pub(crate) async fn run(member: Arc<Member>) {
+pub(crate) async fn run(copies: Arc<BlobCopies>) {
+    let member = &copies.member;
     while member.content.get().is_none() {
         member.pause(Duration::from_millis(50)).await;
         if member.stopping.is_requested() {
@@ -65,26 +70,23 @@ pub(crate) async fn run(member: Arc<Member>) {
         let view = member.replica.view();
         let until = view.index();
         match after.and_then(|after| linked_since(&view, after)) {
-            Some(linked) => missing.extend(linked.into_iter().filter(|digest| !member.copies.shares(digest))),
+            Some(linked) => missing.extend(linked.into_iter().filter(|digest| !copies.shares(digest))),
             // The events do not tell what was linked so far.
             None => {
-                member.compared.store(0, Ordering::Relaxed);
-                check = (!has_no_blobs(&view)).then(|| file_check::begin(&member));
+                member.backlog.compared.store(0, Ordering::Relaxed);
+                check = (!has_no_blobs(&view)).then(|| file_check::begin(&copies));
             }
         }
         drop(view);
         after = Some(until);
-        missing.extend(member.copies.damaged().into_iter().filter(|digest| member.copies.is_needed(digest)));
-        member.missing.store(missing.len() as u64, Ordering::Relaxed);
-        missing = member.copies.copy_all(missing, None).await;
-        member
-            .filling
-            .lacks_only_lost_blobs
-            .store(missing.is_subset(&member.copies.damaged()), Ordering::Relaxed);
-        member.missing.store(missing.len() as u64, Ordering::Relaxed);
-        member.copies.note_uncopied(&missing);
+        missing.extend(copies.damaged().into_iter().filter(|digest| copies.is_needed(digest)));
+        member.backlog.missing.store(missing.len() as u64, Ordering::Relaxed);
+        missing = copies.copy_all(missing, None).await;
+        member.filling.lacks_only_lost_blobs.store(missing.is_subset(&copies.damaged()), Ordering::Relaxed);
+        member.backlog.missing.store(missing.len() as u64, Ordering::Relaxed);
+        copies.note_uncopied(&missing);
         if check.is_none() {
-            member.compared.store(until, Ordering::Relaxed);
+            member.backlog.compared.store(until, Ordering::Relaxed);
         }
         tokio::select! {
             () = member.stopping.requested() => {}
@@ -106,10 +108,6 @@ async fn end_of(check: &mut Option<FileCheck>) -> Option<BTreeSet<Digest>> {
     left
 }
 
-pub(crate) fn has_no_blobs(view: &View) -> bool {
-    view.blobs(None, 1).is_ok_and(|blobs| blobs.is_empty())
-}
-
 /// The blobs that were linked after a command; `None` if that is no longer known.
 pub(crate) fn linked_since(view: &View, after: u64) -> Option<Vec<Digest>> {
     let mut wanted = Vec::new();
@@ -128,6 +126,8 @@ pub(crate) struct BlobCopies {
     pub(crate) volume_raft: Arc<VolumeRaft>,
     /// When a slow check of all files ended, and the last entry that it covered.
     pub(crate) slow_check: tokio::sync::Mutex<Option<(Duration, u64)>>,
+    /// The file with the last blob of an unfinished check after a start.
+    pub(crate) check_cursor: PathBuf,
     pub(crate) confirmations: Confirmations,
     pub(crate) acknowledge: Acknowledge,
 }
@@ -160,7 +160,7 @@ impl BlobCopies {
     fn note_uncopied(&self, uncopied: &BTreeSet<Digest>) {
         let damaged = self.damaged();
         let lacks_layers = uncopied.difference(&damaged).any(|digest| self.is_needed(digest));
-        let mut since = self.member.lacks_layers_since.lock();
+        let mut since = self.member.backlog.lacks_layers_since.lock();
         if lacks_layers {
             since.get_or_insert(self.member.runtime.clock.monotonic());
         } else {

@@ -1,20 +1,13 @@
 //! The members of a cluster as workers for jobs. Their offers are part of their profiles.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
 
-use dockless_registry::jobs::{JobError, JobPeers, Rank, Topology, Worker, Workers};
-use dockless_runtime::async_trait;
+use dockless_registry::jobs::JobError;
 use serde_json::Value;
 
-use crate::cluster::Cluster;
 use crate::member_error::MemberError;
-use crate::message::{Answer, Request};
+use crate::message::Answer;
 use crate::raft_member::RaftMember;
-
-/// The time limit of a query. Its sender may give up earlier.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 /// After this many failed surveys in a row, the jobs of a member go to the next. Joining or an election takes fewer.
 const LOST_AFTER: u8 = 3;
@@ -35,7 +28,7 @@ impl FailedSurveys {
         self.0.get(&id).is_some_and(|failures| *failures >= LOST_AFTER)
     }
 
-    fn was_surveyed(&self, id: u64) -> bool {
+    pub(crate) fn was_surveyed(&self, id: u64) -> bool {
         self.0.contains_key(&id)
     }
 }
@@ -55,51 +48,6 @@ pub(crate) async fn answer_query(
         Err(JobError::Refused) => Answer::Query(None),
         Err(error) => Answer::Refused { why: error.to_string() },
     })
-}
-
-#[async_trait]
-impl JobPeers for Cluster {
-    async fn query(&self, id: &str, kind: &str, body: Value) -> Result<Value, JobError> {
-        let member = self.member().ok_or_else(|| JobError::failed("this node is in no cluster"))?;
-        let id = id.parse().map_err(JobError::failed)?;
-        let request = Request::Query { kind: kind.to_owned(), body };
-        let node = if member.understands(id, &request) { member.others().get(&id).cloned() } else { None };
-        match member.peers.ask(&node.ok_or(JobError::Refused)?, &request, &[], ANSWER_MAX).await {
-            Ok(Answer::Query(answer)) => answer.ok_or(JobError::Refused),
-            _ => Err(JobError::failed("the member has not answered")),
-        }
-    }
-
-    fn workers(&self) -> Option<Workers> {
-        let member = self.member()?;
-        let leader = member.leader().map(|leader| leader.node_id);
-        let failed = member.survey.failed_surveys.lock().clone();
-        let nodes = member.members().nodes;
-        let worker = |id: u64| Worker {
-            name: nodes.get(&id).map_or_else(|| id.to_string(), |node| node.label(id)),
-            id: id.to_string(),
-            rank: if leader == Some(id) { Rank::Leader } else { Rank::Storage },
-            is_reachable: id == member.id || leader == Some(id) || !failed.is_lost(id),
-            shares_state: true,
-            offers: member
-                .roster
-                .get()
-                .profiles
-                .get(&id)
-                .and_then(|profile| profile.jobs.clone())
-                .map(Arc::new),
-        };
-        let others: BTreeMap<u64, Worker> = member.others().keys().map(|id| (*id, worker(*id))).collect();
-        let follows = leader.is_some_and(|leader| leader != member.id) && member.check().is_ok();
-        // The leader ranks first, but a follower must know which jobs the others offer.
-        let knows_all = others.iter().all(|(id, one)| one.offers.is_some() || failed.was_surveyed(*id));
-        Some(Workers {
-            topology: Topology::Cluster,
-            own: worker(member.id),
-            others: others.into_values().collect(),
-            is_settled: member.leads() || follows && knows_all,
-        })
-    }
 }
 
 #[cfg(test)]

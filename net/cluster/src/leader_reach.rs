@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use crate::entry::Members;
 use crate::message::Seen;
-use crate::raft_member::RaftMember;
 
 /// The number of surveys in a row that the leader must miss. A dead one is replaced sooner.
 const MISSED_SURVEYS: u32 = 5;
@@ -28,15 +28,20 @@ struct State {
 }
 
 impl LeaderReach {
-    /// Takes the answers of the other members.
-    pub(crate) fn on_survey(&self, member: &RaftMember, answers: &BTreeMap<u64, &Seen>) {
-        let reached = BTreeSet::from_iter(answers.keys().copied().chain([member.id]));
-        let leader = member.leader().map(|leader| leader.node_id);
-        let missed = leader.filter(|id| !reached.contains(id) && member.members().is_quorum(&reached));
+    /// Takes the answers of the other members to the survey of the member `own`.
+    pub(crate) fn on_survey(
+        &self,
+        own: u64,
+        leader: Option<u64>,
+        members: &Members,
+        answers: &BTreeMap<u64, &Seen>,
+    ) {
+        let reached = BTreeSet::from_iter(answers.keys().copied().chain([own]));
+        let missed = leader.filter(|id| !reached.contains(id) && members.is_quorum(&reached));
         let mut state = self.0.lock();
         let before = state.missed.filter(|(id, _)| Some(*id) == missed).map_or(0, |(_, count)| count);
         state.missed = missed.map(|id| (id, before.saturating_add(1)));
-        state.is_missed = answers.values().any(|seen| seen.unreachable_leader == Some(member.id));
+        state.is_missed = answers.values().any(|seen| seen.unreachable_leader == Some(own));
     }
 
     pub(crate) fn unreachable_leader(&self) -> Option<u64> {

@@ -5,15 +5,15 @@
 //! apply the same commands. Blobs are copied to every node; until they have arrived, [`ClusterSource`] gives them to the
 //! registry. Volumes have a raft group of their own.
 
+mod backlog;
 mod batches;
 mod cluster;
 mod completeness;
-mod confirmation;
+mod contact;
 mod copies;
 mod disk_faults;
 mod entry;
 mod expected_files;
-mod file_check;
 mod filling;
 mod founding;
 pub mod fuzz;
@@ -23,6 +23,7 @@ mod jobs;
 mod keyring;
 mod leader_reach;
 mod ledger;
+mod listener;
 mod log;
 mod log_hold;
 mod machine;
@@ -40,6 +41,7 @@ mod proposer;
 mod protection;
 mod providers;
 mod raft_member;
+mod raft_requests;
 mod raft_runtime;
 mod ranges;
 mod recovery;
@@ -50,12 +52,13 @@ mod rules;
 mod server;
 mod settings;
 mod source;
+mod step_down;
 mod survey;
 #[cfg(test)]
 mod tests;
 mod uploads;
 mod uses;
-mod visible;
+mod volume_group;
 mod volumes;
 mod wanted;
 
@@ -68,4 +71,4 @@ pub use node_ledger::NodeLedger;
 pub use profile::Policy;
 pub use settings::{Acknowledge, Settings};
 pub use source::ClusterSource;
-pub use volumes::saved_volumes;
+pub use volume_group::saved_volumes;

@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dockless_runtime::DiskFile;
+use openraft::alias::SnapshotMetaOf;
 use parking_lot::Mutex;
 
-use crate::entry::LogId;
-use crate::machine::WrittenState;
+use crate::entry::{LogId, Types};
 
 /// How long the log is kept after the last progress of a member that is behind.
 const HELD_FOR: Duration = Duration::from_secs(30);
@@ -19,6 +20,16 @@ const RESUMED_WITHIN: Duration = Duration::from_secs(600);
 
 /// Bytes of commands in memory beyond which the log is cut anyway: at 200 changes a second, those of about an hour.
 const HELD_BYTES_MAX: usize = 512 << 20;
+
+/// The state as the leader sends it.
+pub(crate) struct WrittenState {
+    /// See [`Transfer::id`](crate::message::Transfer::id).
+    pub(crate) id: u64,
+    pub(crate) meta: SnapshotMetaOf<Types>,
+    /// It has no name, and ends with its last user.
+    pub(crate) file: Arc<dyn DiskFile>,
+    pub(crate) bytes: u64,
+}
 
 /// Whether a member needs old entries of the log. Times are those of the monotonic clock.
 #[derive(Default)]

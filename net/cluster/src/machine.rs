@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dockless_meta::snapshot::SnapshotError;
 use dockless_meta::{Applied, LedgerError, Replica, View, record};
-use dockless_runtime::{DiskFile, Runtime};
+use dockless_runtime::Runtime;
 use futures_util::{Stream, StreamExt as _};
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -18,7 +18,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::disk_faults::until_room;
 use crate::entry::{AppliedLog, LogId, RaftEntry, StoredMembership, Types, from_json, to_json};
-use crate::log_hold::LogHold;
+use crate::log_hold::{LogHold, WrittenState};
 
 /// Most entries that one transaction applies.
 const BATCH_ENTRIES: usize = 512;
@@ -87,16 +87,6 @@ pub(crate) enum State {
     File(u64),
     /// That of the raft of volumes.
     Volumes(Bytes),
-}
-
-/// The state as the leader sends it.
-pub(crate) struct WrittenState {
-    /// See [`Transfer::id`](crate::message::Transfer::id).
-    pub(crate) id: u64,
-    pub(crate) meta: SnapshotMetaOf<Types>,
-    /// It has no name, and ends with its last user.
-    pub(crate) file: Arc<dyn DiskFile>,
-    pub(crate) bytes: u64,
 }
 
 /// The state at one moment, with what belongs to it.

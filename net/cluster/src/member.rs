@@ -3,16 +3,16 @@
 use std::io;
 use std::ops::Deref;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use dockless_meta::{LedgerError, Replica};
 use dockless_runtime::{Runtime, shutdown};
 use parking_lot::Mutex;
 
-use crate::batches::Batches;
-use crate::confirmation::Confirmations;
-use crate::copies::BlobCopies;
+use crate::backlog::Backlog;
+use crate::contact::Contact;
+use crate::copies::{BlobCopies, Confirmations};
 use crate::entry::Node;
 use crate::expected_files::ExpectedFiles;
 use crate::filling::Filling;
@@ -25,14 +25,14 @@ use crate::network::Network;
 use crate::peers::Peers;
 use crate::profile::Profile;
 use crate::protection::Protection;
-use crate::raft_member::{Content, RaftMember, config};
+use crate::raft_member::{Content, Proposals, RaftMember, Visible, config};
 use crate::rollback::ElectionFloor;
 use crate::roster::RosterFile;
 use crate::server::Responder;
 use crate::settings::Acknowledge;
 use crate::survey::Survey;
-use crate::visible::Visible;
-use crate::volumes::{MemberVolumes, VolumeRaft};
+use crate::volume_group::MemberVolumes;
+use crate::volumes::VolumeRaft;
 
 /// The parts of a member.
 pub(crate) struct Parts {
@@ -125,23 +125,15 @@ impl Member {
                 .map_err(io::Error::other)?;
         }
         let member = Arc::new(RaftMember {
-            agreed: Mutex::default(),
-            sees_leader: AtomicBool::new(false),
+            contact: Contact::default(),
             leader_reach: LeaderReach::default(),
-            surveys_behind: AtomicU64::new(0),
-            has_surveyed: AtomicBool::new(false),
             is_duplicate: AtomicBool::new(false),
-            is_outdated: AtomicBool::new(false),
-            check_cursor: directory.join("check-cursor"),
             changing_members: tokio::sync::Mutex::default(),
-            missing: AtomicU64::new(0),
-            lacks_layers_since: Mutex::default(),
-            compared: AtomicU64::new(0),
+            backlog: Backlog::default(),
             filling: Filling::default(),
             visible: Visible::default(),
-            volumes: MemberVolumes::new(directory.join(crate::volumes::DIRECTORY)),
-            proposed: Mutex::default(),
-            offers: Batches::default(),
+            volumes: MemberVolumes::new(directory.join(crate::volume_group::DIRECTORY)),
+            proposals: Proposals::default(),
             runtime,
             id,
             node,
@@ -167,12 +159,14 @@ impl Member {
             member: member.clone(),
             seeds: Mutex::new(seeds),
             failed_surveys: Mutex::default(),
+            is_outdated: AtomicBool::new(false),
         });
-        let volume_raft = Arc::new(VolumeRaft { member: member.clone() });
+        let volume_raft = VolumeRaft::new(member.clone());
         let copies = Arc::new(BlobCopies {
             member: member.clone(),
             volume_raft: volume_raft.clone(),
             slow_check: tokio::sync::Mutex::default(),
+            check_cursor: directory.join("check-cursor"),
             confirmations: Confirmations::default(),
             acknowledge,
         });
@@ -197,10 +191,10 @@ impl Member {
         runtime.spawn("cluster survey", survey.clone().keep_surveying());
         runtime.spawn("cluster visibility", member.clone().watch_visible());
         runtime.spawn("cluster tables", member.clone().keep_tables());
-        runtime.spawn("cluster disk", crate::disk_faults::step_down_when_stuck(volume_raft.clone()));
+        runtime.spawn("cluster disk", crate::step_down::step_down_when_stuck(volume_raft.clone()));
         let member =
             Arc::new(Self { core: member, survey, volume_raft, copies, protection, changes, responder });
-        member.runtime.spawn("cluster copies", crate::copies::run(member.clone()));
+        member.runtime.spawn("cluster copies", crate::copies::run(member.copies.clone()));
         Ok(member)
     }
 

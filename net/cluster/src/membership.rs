@@ -14,11 +14,11 @@ use crate::completeness::SLOW;
 use crate::copies::BlobCopies;
 use crate::entry::{Members, Node};
 use crate::member_error::MemberError;
-use crate::message::Request;
+use crate::message::{Request, VolumeRequest};
 use crate::profile::Versions;
 use crate::raft_member::{ANSWERED_WITHIN, RaftMember};
 use crate::survey::Survey;
-use crate::volumes::{VolumeRaft, VolumeRequest};
+use crate::volumes::VolumeRaft;
 
 /// How long a new member may take to get the state of the cluster until it has to ask again.
 const CATCH_UP_MAX: Duration = Duration::from_secs(40);

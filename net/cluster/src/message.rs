@@ -15,6 +15,7 @@ use dockless_registry::gc::uses::Uses;
 use dockless_registry::{LayerPart, PartRequest};
 use dockless_store::shared_uploads::HeldUpload;
 use dockless_transport::SECRET_BYTES;
+use dockless_volume::{ChunkId, VolumeName};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -22,7 +23,6 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use crate::entry::{AppliedLog, Ballot, Node, Position, from_json, to_json};
 use crate::profile::{Announcement, Versions};
 use crate::roster::Exclusion;
-use crate::volumes::VolumeRequest;
 
 /// The name of the protocol between the nodes (ALPN).
 pub(crate) const PROTOCOL: &[u8] = b"dockless-cluster/1";
@@ -159,6 +159,28 @@ impl Request {
             Self::Query { .. } => 6,
         }
     }
+}
+
+/// A request about volumes.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum VolumeRequest {
+    /// For the raft of volumes. The state of [`Request::Install`] is in the parts.
+    Raft(Box<Request>),
+    /// For the leader of the ledger: found the group.
+    Found,
+    /// For the leader of the group: make these nodes its voters.
+    SetMembers(Vec<(u64, Node)>),
+    /// For the leader of the group: remove this node.
+    RemoveMember(u64),
+    /// For the leader of the group: put the command in the parts into the log, and answer once it is applied.
+    Propose { ticket: u64 },
+    /// Copy these files, once the entries up to `applied` are applied; answered when they are on the disk.
+    Hold { files: Vec<ChunkId>, applied: u64 },
+    /// Send a file in the parts.
+    Fetch(ChunkId),
+    /// Pass the request in the parts to the holder of a lease, and send its response in the parts.
+    Call { name: VolumeName, token: u64 },
 }
 
 /// Lets the transfer of a snapshot resume.

@@ -41,7 +41,7 @@ impl Collector for ClusterCollector {
             (
                 "cluster_proposal_batches",
                 "Messages in which the node sent changes to its leader",
-                &member.offers.sent,
+                &member.proposals.offers.sent,
             ),
             (
                 "cluster_blob_checks",

@@ -22,13 +22,12 @@ use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt as _;
 
 use crate::entry::{AppliedLog, Node, Types, Vote, encode_entry};
-use crate::log_hold::LogHold;
-use crate::machine::{State, WrittenState};
+use crate::log_hold::{LogHold, WrittenState};
+use crate::machine::State;
 use crate::member_error::MemberError;
-use crate::message::{self, Answer, Appended, Request, Transfer};
+use crate::message::{self, Answer, Appended, Request, Transfer, VolumeRequest};
 use crate::peers::{Peers, exchange};
 use crate::rollback::ElectionFloor;
-use crate::volumes::VolumeRequest;
 
 /// How long a node may take to store entries.
 const APPEND_MAX: Duration = Duration::from_secs(10);

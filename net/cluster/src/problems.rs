@@ -59,10 +59,11 @@ impl Cluster {
             problems
                 .push(FILLING.with("this new member is still copying the blobs and volumes of its cluster"));
         }
-        let lacks_layers_since = *member.lacks_layers_since.lock();
+        let lacks_layers_since = *member.backlog.lacks_layers_since.lock();
         if lacks_layers_since.is_some_and(|since| member.runtime.clock.monotonic() >= since + LACKING_AFTER) {
             problems.push(
-                LACKING.with(format!("blobs left to copy: {}", member.missing.load(Ordering::Relaxed))),
+                LACKING
+                    .with(format!("blobs left to copy: {}", member.backlog.missing.load(Ordering::Relaxed))),
             );
         }
         let failed = member.survey.failed_surveys.lock().clone();

@@ -138,6 +138,7 @@ impl Proposer<'_> {
                 .boxed()
         };
         member
+            .proposals
             .offers
             .ask(&member.runtime, (term, leader), proposal, send_all)
             .await

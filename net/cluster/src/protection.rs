@@ -1,17 +1,13 @@
 //! A member deletes nothing that the settings of another member protect. Its own settings are enforced by its registry.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_meta::{Command, Event, LedgerError, Rejection, UnusedCause, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName, Tag};
-use dockless_registry::Membership;
 use dockless_registry::access::Pattern;
-use dockless_runtime::BoxFuture;
 
-use crate::cluster::Cluster;
 use crate::profile::Policy;
 use crate::raft_member::RaftMember;
 
@@ -28,7 +24,7 @@ pub(crate) struct Protection {
 
 impl Protection {
     /// The policies of other members that are not this node's; `None` for one that is unknown.
-    fn other_policies(&self) -> Vec<Option<Policy>> {
+    pub(crate) fn other_policies(&self) -> Vec<Option<Policy>> {
         let others = self.member.others();
         let roster = self.member.roster.get();
         let own = self.member.profile();
@@ -123,53 +119,5 @@ impl ImmutableTags {
             }
         }
         Ok(None)
-    }
-}
-
-impl Membership for Cluster {
-    fn is_member(&self) -> bool {
-        self.is_joined()
-    }
-
-    fn name(&self) -> Option<String> {
-        let member = self.member()?;
-        member.members().nodes.get(&member.id).map(|node| node.name.clone())
-    }
-
-    fn leads(&self) -> bool {
-        self.delivers()
-    }
-
-    fn shares_retention(&self) -> bool {
-        let Some(member) = self.member() else { return true };
-        let own = &member.profile().policy;
-        let agrees = |other: Policy| other.retention == own.retention && other.immutable == own.immutable;
-        member.protection.other_policies().into_iter().all(|other| other.is_some_and(agrees))
-    }
-
-    fn is_left_behind(&self) -> bool {
-        self.member().is_some_and(|member| member.is_left_behind())
-    }
-
-    fn wanted_elsewhere<'a>(
-        &'a self,
-        content: Vec<(RepositoryName, Digest)>,
-        absent: &'a mut HashSet<u64>,
-    ) -> BoxFuture<'a, HashSet<(RepositoryName, Digest)>> {
-        Box::pin(async move {
-            match self.member() {
-                Some(member) => member.protection.wanted_elsewhere(content, absent).await,
-                None => HashSet::new(),
-            }
-        })
-    }
-
-    fn catch_up(&self) -> BoxFuture<'_, Result<(), LedgerError>> {
-        Box::pin(async move {
-            match self.member() {
-                Some(member) => member.reach_leader().await,
-                None => Ok(()),
-            }
-        })
     }
 }

@@ -1,8 +1,10 @@
 //! This node in the raft group of its cluster: what it knows of the leader and the members. All other parts use it.
 
-use std::collections::{BTreeMap, HashSet, VecDeque};
-use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+mod proposals;
+mod visible;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -13,28 +15,27 @@ use dockless_store::BlobStore;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::errors::ClientWriteError;
-use openraft::impls::ProgressResponder;
 use openraft::{Config, Instant as _, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::batches::Batches;
-use crate::copies;
-use crate::entry::{AppliedLog, LeaderId, Members, Node, Proposal, from_json};
-use crate::filling::Filling;
+pub(crate) use self::proposals::Proposals;
+pub(crate) use self::visible::{SHOWN_WITHIN, Visible};
+use crate::backlog::{Backlog, has_no_blobs};
+use crate::contact::{AGREED_WITHIN, Contact, Following};
+use crate::entry::{AppliedLog, LeaderId, Members, Node, from_json};
+use crate::filling::{Filling, Goal};
 use crate::keyring::Keyring;
 use crate::leader_reach::LeaderReach;
 use crate::log::RaftLog;
 use crate::log_hold::LogHold;
 use crate::machine::{Raft, Tickets};
-use crate::message::{Answer, Proposed, Request, Seen};
+use crate::message::{Answer, Request, Seen};
 use crate::peers::Peers;
 use crate::profile::Profile;
 use crate::rollback::ElectionFloor;
 use crate::roster::{Exclusion, RosterFile};
-use crate::visible::Visible;
-use crate::volumes::MemberVolumes;
+use crate::volume_group::MemberVolumes;
 
 /// The interval of the leader's heartbeats, and how long the others wait for one before they elect another leader.
 const HEARTBEAT_MS: u64 = 100;
@@ -52,13 +53,8 @@ const KEPT_ENTRIES_MIN: u64 = 16;
 /// A leader that no majority answered for this time refuses writes.
 pub(crate) const ANSWERED_WITHIN: Duration = Duration::from_millis(1_500);
 
-/// How often a node finds out whether a majority agrees, and after which time without one it refuses writes: an election
-/// takes about a second.
+/// How often a node finds out whether a majority agrees.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
-const AGREED_WITHIN: Duration = Duration::from_secs(3);
-
-/// After so many surveys, it is no coincidence of timing that others still follow a quorum.
-const OVERTAKEN_AFTER_SURVEYS: u64 = 4;
 
 /// How often changes become durable in the tables.
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(1);
@@ -69,9 +65,6 @@ const RECOVERY_MAX: Duration = Duration::from_secs(5);
 /// The polling interval while waiting for a state of the raft.
 const POLL_EVERY: Duration = Duration::from_millis(10);
 
-/// How long after a proposal the same one may come again, on another connection.
-const REPEATED_WITHIN: Duration = Duration::from_secs(60);
-
 /// How long the old leader waits for the next one when it stops.
 const HAND_OVER_MAX: Duration = Duration::from_secs(2);
 
@@ -79,34 +72,6 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(2);
 pub(crate) struct Content {
     pub(crate) registry: InternalRegistry,
     pub(crate) blobs: Arc<dyn BlobStore>,
-}
-
-/// The tickets of the latest proposals that this node got as the leader of a term. One that was lost with its term may
-/// come again in the next.
-#[derive(Default)]
-pub(crate) struct ProposedTickets {
-    term: u64,
-    known: HashSet<u64>,
-    latest: VecDeque<(Duration, u64)>,
-}
-
-impl ProposedTickets {
-    /// Returns whether the ticket is new in this term.
-    fn note(&mut self, term: u64, ticket: u64, now: Duration) -> bool {
-        if self.term != term {
-            *self = Self { term, ..Self::default() };
-        }
-        while let Some((_, old)) =
-            self.latest.pop_front_if(|(at, _)| now.saturating_sub(*at) > REPEATED_WITHIN)
-        {
-            self.known.remove(&old);
-        }
-        let is_new = self.known.insert(ticket);
-        if is_new {
-            self.latest.push_back((now, ticket));
-        }
-        is_new
-    }
 }
 
 /// This node in its cluster.
@@ -122,40 +87,22 @@ pub(crate) struct RaftMember {
     pub(crate) tickets: Arc<Tickets>,
     /// The term of the last applied entry.
     pub(crate) term: watch::Receiver<u64>,
-    /// The file with the last blob of an unfinished check after a start.
-    pub(crate) check_cursor: PathBuf,
     pub(crate) content: Arc<OnceLock<Content>>,
     pub(crate) profile: Mutex<Arc<Profile>>,
     pub(crate) keyring: Arc<Keyring>,
-    /// Blobs that this node still has to copy.
-    pub(crate) missing: AtomicU64,
-    /// Since when each round of copying has left a blob of an image behind.
-    pub(crate) lacks_layers_since: Mutex<Option<Duration>>,
-    /// The number of the last entry whose blobs are counted in `missing`.
-    pub(crate) compared: AtomicU64,
+    pub(crate) backlog: Backlog,
     pub(crate) filling: Filling,
     pub(crate) visible: Visible,
     pub(crate) volumes: MemberVolumes,
-    pub(crate) proposed: Mutex<ProposedTickets>,
-    /// The proposals of this node, by the term and the id of their leader.
-    pub(crate) offers: Batches<(u64, u64), Proposal, Proposed>,
-    /// When this node last had everything that a leader with a majority had.
-    pub(crate) agreed: Mutex<Option<Duration>>,
-    /// Whether a leader with a majority answered the last look.
-    pub(crate) sees_leader: AtomicBool,
+    pub(crate) proposals: Proposals,
+    pub(crate) contact: Contact,
     pub(crate) leader_reach: LeaderReach,
-    /// The surveys in a row in which another member took changes, and this one did not.
-    pub(crate) surveys_behind: AtomicU64,
     /// Held by the leader while it changes the members or the secret.
     pub(crate) changing_members: tokio::sync::Mutex<()>,
     pub(crate) roster: RosterFile,
     pub(crate) election_floor: Arc<ElectionFloor>,
-    /// Whether the other members were asked since the start.
-    pub(crate) has_surveyed: AtomicBool,
-    /// Whether they know another running node by this one's key.
+    /// Whether the other members know another running node by this one's key.
     pub(crate) is_duplicate: AtomicBool,
-    /// Whether the leader sent a record of a later release.
-    pub(crate) is_outdated: AtomicBool,
     pub(crate) stop: ShutdownTrigger,
     pub(crate) stopping: Shutdown,
 }
@@ -255,6 +202,31 @@ impl RaftMember {
         admitted
     }
 
+    /// Whether this member has not had all blobs and volumes of its cluster yet, except those that no member has.
+    pub(crate) fn is_filling(&self) -> bool {
+        if !self.roster.get().is_filling {
+            return false;
+        }
+        let Goal { entries, lacked_by_all } = self.filling.goal();
+        let entries = entries.or_else(|| self.others().is_empty().then_some((self.applied(), 0)));
+        let Some((ledger, volumes)) = entries else { return true };
+        if !self.is_admitted() {
+            return true;
+        }
+        // In this order, so that the files are counted for all entries up to the goal.
+        let engine = self.volumes.engine();
+        let has_entries = self.backlog.compared.load(Ordering::Relaxed) >= ledger
+            && (engine.is_none() || self.volumes.applied() >= volumes);
+        let blobs = self.backlog.missing.load(Ordering::Relaxed);
+        let files = blobs + engine.map_or(0, |engine| engine.chunks_to_copy());
+        let are_lost = files <= lacked_by_all
+            && (blobs == 0 || self.filling.lacks_only_lost_blobs.load(Ordering::Relaxed));
+        if has_entries && are_lost {
+            self.roster.update(|roster| roster.is_filling = false);
+        }
+        !(has_entries && are_lost)
+    }
+
     /// Refuses until this node has had the state of its cluster.
     pub(crate) fn check_admitted(&self) -> Result<(), LedgerError> {
         match self.is_admitted() {
@@ -282,12 +254,7 @@ impl RaftMember {
     pub(crate) fn is_left_behind(&self) -> bool {
         !self.is_admitted()
             || self.exclusion().is_some()
-            || (self.sees_leader.load(Ordering::Relaxed) || self.is_overtaken()) && self.check().is_err()
-    }
-
-    /// Whether other members have taken changes for some seconds, while this one could not.
-    pub(crate) fn is_overtaken(&self) -> bool {
-        self.surveys_behind.load(Ordering::Relaxed) >= OVERTAKEN_AFTER_SURVEYS
+            || self.contact.others_take_changes() && self.check().is_err()
     }
 
     /// Whether this node leads and a majority answered it a moment ago.
@@ -307,10 +274,10 @@ impl RaftMember {
     pub(crate) fn look(&self) -> Seen {
         let applied = self.applied();
         let is_compared = match self.content.get() {
-            Some(_) => self.compared.load(Ordering::Relaxed) >= applied,
-            None => copies::has_no_blobs(&self.replica.view()),
+            Some(_) => self.backlog.compared.load(Ordering::Relaxed) >= applied,
+            None => has_no_blobs(&self.replica.view()),
         };
-        let missing = self.missing.load(Ordering::Relaxed);
+        let missing = self.backlog.missing.load(Ordering::Relaxed);
         // In this order, so that the chunks are counted for all entries that are reported as applied.
         let volumes_applied = self.volumes.applied();
         let chunks = self.volumes.engine().map_or(0, |engine| engine.chunks_to_copy());
@@ -347,21 +314,17 @@ impl RaftMember {
         }
         self.check_admitted()?;
         self.runtime.disk_watch.check()?;
-        let agreed = *self.agreed.lock();
-        let is_recent = |at: Duration| self.runtime.clock.monotonic().saturating_sub(at) <= AGREED_WITHIN;
-        if agreed.is_some_and(is_recent) && self.has_surveyed.load(Ordering::Relaxed) {
-            return Ok(());
-        }
-        let why = match self.sees_leader.load(Ordering::Relaxed) || self.is_overtaken() {
-            true => "this node is behind its cluster: try another node, or again later",
-            false => "the cluster takes no changes, because it has no quorum: try again later",
+        let why = match self.contact.following(self.runtime.clock.monotonic()) {
+            Following::Current => return Ok(()),
+            Following::Behind => "this node is behind its cluster: try another node, or again later",
+            Following::NoQuorum => "the cluster takes no changes, because it has no quorum: try again later",
         };
         Err(LedgerError::Unavailable(why.to_owned()))
     }
 
     /// Notes that this node follows a majority now.
     pub(crate) fn note_agreement(&self) {
-        *self.agreed.lock() = Some(self.runtime.clock.monotonic());
+        self.contact.note_agreement(self.runtime.clock.monotonic());
     }
 
     /// The last entry that the leader has committed, if it has a majority and counts this node as a member.
@@ -406,7 +369,7 @@ impl RaftMember {
                 Some(leader) => self.leader_progress(leader).await.map(|index| (leader.term, index)),
                 None => None,
             };
-            self.sees_leader.store(goal.is_some(), Ordering::Relaxed);
+            self.contact.note_look(goal.is_some());
             // A new leader has all acknowledged changes only after the first entry of its own term.
             if let Some((term, index)) = goal
                 && self
@@ -501,30 +464,6 @@ impl RaftMember {
         }
     }
 
-    /// Appends a proposal to the log if this node is still the leader of the term `leader`. Since no node leads again in
-    /// the same term after a restart, its memory is enough to do so once.
-    pub(crate) async fn propose(&self, leader: LeaderId, proposal: Proposal) -> Proposed {
-        if !self.leads() || self.check_record(&proposal.record).is_err() {
-            return Proposed::Refused;
-        }
-        let ticket = proposal.ticket;
-        if !self.proposed.lock().note(leader.term, ticket, self.runtime.clock.monotonic()) {
-            return Proposed::Unknown;
-        }
-        let (responder, outcome) = ProgressResponder::complete_only();
-        if self.raft.write(proposal).with_leader(leader).responder(responder).await.is_err() {
-            return Proposed::Unknown;
-        }
-        match outcome.await {
-            Ok(Ok(_)) => Proposed::Taken,
-            Ok(Err(ClientWriteError::ForwardToLeader(_))) => {
-                self.proposed.lock().known.remove(&ticket);
-                Proposed::Refused
-            }
-            _ => Proposed::Unknown,
-        }
-    }
-
     /// Makes the running voter with the longest log the leader.
     pub(crate) async fn hand_over(&self) {
         let members = self.members();
@@ -546,20 +485,5 @@ impl RaftMember {
         // Otherwise the others elect one.
         self.wait_until(HAND_OVER_MAX, || self.leader().is_some_and(|leader| leader.node_id != self.id))
             .await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_proposal_is_taken_once_in_each_term() {
-        let mut tickets = ProposedTickets::default();
-        let at = Duration::from_secs;
-        assert!(tickets.note(1, 7, at(0)) && !tickets.note(1, 7, at(1)));
-        // It was lost with the first term.
-        assert!(tickets.note(3, 7, at(2)) && !tickets.note(3, 7, at(3)));
-        assert!(tickets.note(3, 8, at(3) + REPEATED_WITHIN) && tickets.known.len() == 1);
     }
 }

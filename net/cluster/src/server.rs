@@ -1,7 +1,6 @@
 //! Answers the other nodes of the cluster.
 
 use std::io;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,183 +8,28 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_runtime::{Listener, timeout};
+use dockless_runtime::timeout;
 use dockless_store::READ_BYTES_MAX;
-use dockless_store::shared_uploads::UploadRequest;
-use dockless_transport::{PeerStream, Secret, SecureChannel};
+use dockless_transport::{PeerStream, Secret};
 use futures_util::future::join_all;
 use openraft::EntryPayload;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
-use openraft::storage::RaftStateMachine;
 use tokio::io::AsyncWriteExt as _;
-use tokio::sync::Semaphore;
 
-use crate::confirmation::lacking;
-use crate::copies::BlobCopies;
-use crate::entry::{LeaderId, LogId, Proposal, RaftEntry, Types, decode_entry};
-use crate::member::Member;
+use crate::copies::{BlobCopies, lacking};
+use crate::entry::{LeaderId, LogId, Proposal, RaftEntry, decode_entry};
 use crate::member_error::MemberError;
 use crate::membership::MemberChanges;
-use crate::message::{self, APPLIED_WITHIN, Answer, Appended, Greeting, Request};
+use crate::message::{self, APPLIED_WITHIN, Answer, Greeting, Request};
 use crate::profile::Versions;
 use crate::protection::Protection;
-use crate::raft_member::RaftMember;
-use crate::rollback::ElectionFloor;
+use crate::raft_member::{RaftMember, SHOWN_WITHIN};
+use crate::raft_requests::answer_raft;
 use crate::roster::Exclusion;
 use crate::survey::Survey;
-use crate::visible::SHOWN_WITHIN;
-
-/// Connections of other nodes at the same time: those of the raft, and some hundred transfers.
-const CONNECTIONS_MAX: usize = 1_024;
 
 /// How long a node may take no bytes of a blob.
 const STALL_MAX: Duration = Duration::from_secs(20);
-
-/// Accepts connections until the node leaves the cluster or stops.
-pub(crate) async fn run(member: Arc<Member>, listener: Box<dyn Listener>) {
-    let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    loop {
-        let Ok(permit) = connections.clone().acquire_owned().await else { return };
-        let accepted = tokio::select! {
-            () = member.stopping.requested() => return,
-            accepted = listener.accept() => accepted,
-        };
-        let (socket, from) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                // Such as too many open files: others may be closed in a moment.
-                tracing::warn!(%error, "cannot accept a connection from another member; retrying");
-                member.pause(Duration::from_millis(100)).await;
-                continue;
-            }
-        };
-        let member = member.clone();
-        member.runtime.clone().spawn("cluster connection", async move {
-            let _permit = permit;
-            let stopping = member.stopping.clone();
-            let served = serve(&member, socket, from);
-            tokio::select! {
-                () = stopping.requested() => {}
-                served = served => match served {
-                    Ok(()) => {}
-                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
-                    Err(error) => tracing::debug!(%error, "the connection of another node ended"),
-                },
-            }
-        });
-    }
-}
-
-async fn serve(member: &Member, socket: PeerStream, from: SocketAddr) -> io::Result<()> {
-    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the handshake took too long");
-    let accepted =
-        timeout(&*member.runtime.clock, SecureChannel::HANDSHAKE_MAX, member.keyring.accept(socket, from));
-    let Some((key, secret, stream)) = accepted.await.map_err(late)?? else { return Ok(()) };
-    answer_all(member, &key, &secret, stream).await
-}
-
-/// Answers the node with `key` until it closes the connection, or the secret of its handshake is replaced.
-pub(crate) async fn answer_all(
-    member: &Member,
-    key: &str,
-    secret: &Secret,
-    mut stream: PeerStream,
-) -> io::Result<()> {
-    loop {
-        let (request, parts) = message::receive(&mut stream).await?;
-        if !member.keyring.accepts(secret) {
-            return Ok(());
-        }
-        match request {
-            Request::Read { digest, offset } => {
-                member.responder.send_blob(&mut stream, &digest, offset).await?
-            }
-            Request::ReadUpload { id } => {
-                member.copies.serve_upload(&mut stream, UploadRequest::Read { id }).await?
-            }
-            Request::WriteUpload { id, at } => {
-                member.copies.serve_upload(&mut stream, UploadRequest::Write { id, at }).await?
-            }
-            Request::CancelUpload { id } => {
-                member.copies.serve_upload(&mut stream, UploadRequest::Cancel { id }).await?
-            }
-            Request::LayerPart(request) => {
-                message::send(
-                    &mut stream,
-                    &Answer::Done,
-                    &Box::pin(member.copies.answer_layer_part(&request)).await,
-                )
-                .await?;
-            }
-            Request::Volumes(request) => {
-                let answered = Box::pin(member.volume_raft.answer_volumes(request, parts)).await;
-                let (answer, parts) = answered.unwrap_or_else(|error| (error.into(), Vec::new()));
-                message::send(&mut stream, &answer, &parts).await?;
-            }
-            request => {
-                let answer = member
-                    .responder
-                    .answer(key, &mut stream, request, parts)
-                    .await
-                    .unwrap_or_else(Answer::from);
-                message::send(&mut stream, &answer, &[]).await?;
-            }
-        }
-    }
-}
-
-/// Passes a request to the raft of the ledger or of volumes. `entries` are those of [`Request::Append`].
-pub(crate) async fn answer_raft<M: RaftStateMachine<Types>>(
-    raft: &openraft::Raft<Types, M>,
-    election_floor: &ElectionFloor,
-    request: Request,
-    entries: Vec<RaftEntry>,
-) -> Result<Answer, MemberError> {
-    Ok(match request {
-        Request::Append { vote, previous, committed } => {
-            let request = AppendEntriesRequest {
-                vote: vote.into(),
-                prev_log_id: previous.map(Into::into),
-                leader_commit: committed.map(Into::into),
-                entries,
-            };
-            Answer::Appended(match raft.append_entries(request).await.map_err(MemberError::raft)? {
-                AppendEntriesResponse::Success => Appended::All,
-                AppendEntriesResponse::PartialSuccess(last) => Appended::UpTo(last.map(Into::into)),
-                AppendEntriesResponse::Conflict => Appended::Conflict,
-                AppendEntriesResponse::HigherVote(vote) => Appended::HigherVote(vote.into()),
-            })
-        }
-        Request::Vote { vote, last, transfer, only_asked } => {
-            election_floor.check(last.map(Into::into))?;
-            let request = VoteRequest {
-                vote: vote.into(),
-                last_log_id: last.map(Into::into),
-                leadership_transfer: transfer,
-            };
-            let asked = match only_asked {
-                true => raft.pre_vote(request).await,
-                false => raft.vote(request).await,
-            };
-            let answer = asked.map_err(MemberError::raft)?;
-            Answer::Voted {
-                vote: answer.vote.into(),
-                granted: answer.vote_granted,
-                last: answer.last_log_id.map(Into::into),
-            }
-        }
-        Request::Lead { vote, node, last } => {
-            let request = TransferLeaderRequest::new(vote.into(), node, last.map(Into::into));
-            raft.handle_transfer_leader(request)
-                .await
-                .map_err(MemberError::raft)?
-                .map_err(MemberError::raft)?;
-            Answer::Done
-        }
-        _ => return Err(MemberError::Protocol("the request is not a raft message")),
-    })
-}
 
 /// Answers the requests of other members.
 pub(crate) struct Responder {
@@ -200,7 +44,7 @@ pub(crate) struct Responder {
 }
 
 impl Responder {
-    async fn answer(
+    pub(crate) async fn answer(
         &self,
         key: &str,
         stream: &mut PeerStream,
@@ -317,7 +161,12 @@ impl Responder {
     }
 
     /// Sends a blob, verified as it is for clients. A connection that ends early tells that it is damaged.
-    async fn send_blob(&self, stream: &mut PeerStream, digest: &Digest, mut offset: u64) -> io::Result<()> {
+    pub(crate) async fn send_blob(
+        &self,
+        stream: &mut PeerStream,
+        digest: &Digest,
+        mut offset: u64,
+    ) -> io::Result<()> {
         let Some(content) = self.member.content.get() else {
             return message::send(stream, &Answer::from(MemberError::STARTING), &[]).await;
         };
@@ -358,7 +207,7 @@ impl Responder {
             _ => false,
         };
         if entries.iter().any(is_newer) {
-            self.member.is_outdated.store(true, Ordering::Relaxed);
+            self.survey.is_outdated.store(true, Ordering::Relaxed);
             return Err(MemberError::NotAllowed("this node needs a newer release"));
         }
         Ok(())

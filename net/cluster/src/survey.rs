@@ -2,7 +2,7 @@
 //! addresses, releases and settings of the others, and whether it still belongs to the cluster.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -39,6 +39,8 @@ pub(crate) struct Survey {
     pub(crate) member: Arc<RaftMember>,
     pub(crate) seeds: Mutex<Vec<String>>,
     pub(crate) failed_surveys: Mutex<FailedSurveys>,
+    /// Whether the leader sent a record of a later release.
+    pub(crate) is_outdated: AtomicBool,
 }
 
 impl Survey {
@@ -65,15 +67,18 @@ impl Survey {
         let asking: Vec<_> = others.values().map(|node| self.announce_to(node).boxed()).collect();
         let answers = join_all(asking).await;
         let writable = answers.iter().map(|seen| seen.as_ref().is_some_and(|seen| seen.writable));
-        if self.member.check().is_err() && writable.clone().any(|is_writable| is_writable) {
-            self.member.surveys_behind.fetch_add(1, Ordering::Relaxed);
-        } else {
-            self.member.surveys_behind.store(0, Ordering::Relaxed);
-        }
+        let is_behind = self.member.check().is_err() && writable.clone().any(|is_writable| is_writable);
+        self.member.contact.note_answers(is_behind);
         let survey = others.keys().copied().zip(writable);
         self.failed_surveys.lock().record(survey);
         let answered = others.keys().zip(&answers).filter_map(|(id, seen)| Some((*id, seen.as_ref()?)));
-        self.member.leader_reach.on_survey(&self.member, &answered.collect());
+        let leader = self.member.leader().map(|leader| leader.node_id);
+        self.member.leader_reach.on_survey(
+            self.member.id,
+            leader,
+            &self.member.members(),
+            &answered.collect(),
+        );
         self.member.filling.on_survey(&answers);
         // Records the end of the filling.
         self.member.is_filling();
@@ -116,7 +121,7 @@ impl Survey {
         {
             tracing::warn!(%error, "cannot store the list of members");
         }
-        self.member.has_surveyed.store(true, Ordering::Relaxed);
+        self.member.contact.note_surveyed();
     }
 
     /// Announces this node to whoever listens at the addresses of silent members and at the seeds. That reaches members
@@ -201,7 +206,7 @@ impl Survey {
             return vec![exclusion.to_string()];
         }
         let mut problems = self.member.keyring.problems();
-        if self.member.is_outdated.load(Ordering::Relaxed) {
+        if self.is_outdated.load(Ordering::Relaxed) {
             problems.push("the cluster uses records of a newer release: upgrade this node".to_owned());
         }
         for (id, node) in self.member.others() {

@@ -163,7 +163,7 @@ async fn concurrent_changes_at_a_follower_share_messages() {
     let tags: Vec<String> = (0..CHANGES).map(|number| format!("t{number}")).collect();
     let indexes = futures_util::future::join_all(tags.iter().map(|tag| follower.set(tag, tag))).await;
     assert_eq!(std::collections::BTreeSet::from_iter(indexes).len(), tags.len());
-    let messages = member.offers.sent.get();
+    let messages = member.proposals.offers.sent.get();
     // A loaded machine may have elected this node meanwhile.
     assert!(messages < CHANGES / 2 && (messages > 0 || leads(follower)), "{messages} messages");
     for tag in &tags {

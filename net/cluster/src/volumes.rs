@@ -1,37 +1,26 @@
 //! Volumes have a second raft group, with its own log and connections, so that their writes do not queue up before
 //! the commands of the registry. A cluster founds it with its first volume. Its members follow those of the ledger.
 
-mod machine;
 mod membership;
 mod replicas;
 mod server;
 
 use std::io;
-use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use dockless_volume::{Engine, Outcome};
+use dockless_volume::Engine;
 use openraft::Config;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::watch;
 
-use self::machine::VolumeMachine;
-
-pub use self::machine::saved_volumes;
 pub(crate) use self::membership::forget_group;
-pub(crate) use self::server::VolumeRequest;
-use crate::entry::{Members, Types};
 use crate::log::RaftLog;
 use crate::machine::Tickets;
 use crate::network::Network;
-use crate::raft_member::RaftMember;
-use crate::raft_member::config;
-use crate::rollback::ElectionFloor;
-
-/// The directory of the group in that of the cluster.
-pub(crate) const DIRECTORY: &str = "volumes";
+use crate::raft_member::{RaftMember, config};
+use crate::volume_group::{Group, VolumeMachine};
 
 /// How long saving the state may take.
 const SAVE_MAX: Duration = Duration::from_secs(5);
@@ -49,74 +38,21 @@ const CUT_PAUSE: Duration = Duration::from_millis(50);
 /// How long a leader that stops waits for the next one.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 
-/// The part of a member that serves volumes.
-pub(crate) struct MemberVolumes {
-    directory: PathBuf,
-    attached: OnceLock<(Arc<Engine>, Weak<VolumeRaft>)>,
-    group: OnceCell<Group>,
-    pub(crate) election_floor: Arc<ElectionFloor>,
-}
-
-/// This node in the raft group of volumes.
-struct Group {
-    raft: openraft::Raft<Types, VolumeMachine>,
-    log: RaftLog,
-    tickets: Arc<Tickets<Outcome>>,
-    /// The number of the last applied entry.
-    applied: watch::Receiver<u64>,
-    /// The number of the last entry that the engine has, or is being given.
-    begun: Arc<AtomicU64>,
-    /// Held by the leader while it changes the members.
-    changing_members: tokio::sync::Mutex<()>,
-}
-
-impl MemberVolumes {
-    pub(crate) fn new(directory: PathBuf) -> Self {
-        let election_floor = Arc::new(ElectionFloor::unknown());
-        Self { directory, attached: OnceLock::new(), group: OnceCell::new(), election_floor }
-    }
-
-    pub(crate) fn engine(&self) -> Option<&Arc<Engine>> {
-        self.attached.get().map(|(engine, _)| engine)
-    }
-
-    /// The number of the last applied entry; 0 without a group.
-    pub(crate) fn applied(&self) -> u64 {
-        self.group.get().map_or(0, |group| *group.applied.borrow())
-    }
-
-    /// The number of the last entry in the log; 0 without a group.
-    pub(crate) fn last(&self) -> u64 {
-        self.group.get().and_then(|group| group.log.last()).map_or(0, |last| last.index)
-    }
-}
-
-impl Group {
-    fn members(&self) -> Members {
-        self.raft.metrics().borrow_watched().membership_config.membership().into()
-    }
-
-    fn leader(&self) -> Option<u64> {
-        self.raft.metrics().borrow_watched().current_leader
-    }
-
-    /// The last entry that each other node has confirmed to this leader.
-    fn replicated(&self) -> Vec<(u64, u64)> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        metrics.replication.iter().flatten().filter_map(|(id, at)| Some((*id, at.as_ref()?.index))).collect()
-    }
-}
-
 /// Runs the second raft group, which orders the changes of volumes.
 pub(crate) struct VolumeRaft {
     pub(crate) member: Arc<RaftMember>,
+    /// For the tasks that it starts.
+    this: Weak<Self>,
 }
 
 impl VolumeRaft {
+    pub(crate) fn new(member: Arc<RaftMember>) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self { member, this: this.clone() })
+    }
+
     /// Makes the volumes of this node those of its cluster.
     pub(crate) async fn attach_volumes(self: &Arc<Self>, engine: Arc<Engine>) -> io::Result<()> {
-        if self.member.volumes.attached.set((engine.clone(), Arc::downgrade(self))).is_err() {
+        if self.member.volumes.attached.set(engine.clone()).is_err() {
             return Ok(());
         }
         engine.join(replicas::of(self)).await.map_err(io::Error::other)?;
@@ -133,8 +69,7 @@ impl VolumeRaft {
 
     /// Starts the raft, unless it runs.
     async fn start_volume_group(&self) -> io::Result<&Group> {
-        let (engine, member) =
-            self.member.volumes.attached.get().ok_or_else(|| io::Error::other("the node is starting"))?;
+        let engine = self.member.volumes.engine().ok_or_else(|| io::Error::other("the node is starting"))?;
         let start = async || {
             let runtime = self.member.runtime.clone();
             let directory = self.member.volumes.directory.clone();
@@ -165,8 +100,8 @@ impl VolumeRaft {
             let begun = machine.begun.clone();
             let raft = openraft::Raft::new(self.member.id, Arc::new(config), network, log.clone(), machine);
             let raft = Box::pin(raft).await.map_err(io::Error::other)?;
-            if let Some(member) = member.upgrade() {
-                self.member.runtime.spawn("cluster volume log", member.cut_volume_log(applied.clone()));
+            if let Some(this) = self.this.upgrade() {
+                self.member.runtime.spawn("cluster volume log", this.cut_volume_log(applied.clone()));
             }
             Ok(Group { raft, log, tickets, applied, begun, changing_members: tokio::sync::Mutex::default() })
         };

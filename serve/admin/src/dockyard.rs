@@ -97,7 +97,8 @@ pub fn answer<'a>(
         let done = |()| Answer::Done {};
         let answer = match (call.method, &parts[..]) {
             (&Method::PUT, []) => {
-                let name = VolumeName::parse(&hex_id(&*call.runtime.entropy, 8)).map_err(refusal)?;
+                let name = VolumeName::parse(&hex_id(&*call.runtime.entropy, 8))
+                    .map_err(|error| refusal(error.into()))?;
                 let request = request(read(call).await?).map_err(refusal)?;
                 service.create(&name, request).await.map(|_| Answer::Created { id: name })
             }

@@ -20,7 +20,7 @@ use super::{Node, json, page, read};
 
 /// The volume in the path of a request.
 pub(super) fn named(route: &Route) -> Result<VolumeName, ApiError> {
-    VolumeName::parse(route.part("volume")).map_err(refusal)
+    VolumeName::parse(route.part("volume")).map_err(|error| refusal(error.into()))
 }
 
 /// `GET volumes?n=&after=`

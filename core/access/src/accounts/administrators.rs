@@ -1,37 +1,7 @@
-//! Whether other rules, or a change of a user, would leave the node without an administrator.
-
-use std::sync::Arc;
-
-use arc_swap::ArcSwap;
+//! Whether a change of a user would leave the node without an administrator.
 
 use super::{AccountError, Accounts, Directory, Result, User};
-use crate::access::Access;
-use crate::guard::Guard;
-use crate::rules::AccessRules;
 use crate::{Caller, Principal};
-
-impl Access {
-    /// Whether somebody can administer the node over the network now, and nobody could under `rules`.
-    pub async fn would_lock_out(&self, rules: &AccessRules) -> Result<bool> {
-        let Some(guard) = &self.prepared_guard else { return Ok(false) };
-        Ok(!has_administrator(guard, Arc::new(rules.clone())).await?
-            && has_administrator(guard, self.rules.load_full()).await?)
-    }
-}
-
-async fn has_administrator(guard: &Guard, rules: Arc<AccessRules>) -> Result<bool> {
-    if !rules.required {
-        return Ok(false);
-    }
-    let accounts = Accounts::new(guard.runtime.clone(), Arc::new(ArcSwap::new(rules.clone())), None);
-    if let Some(store) = guard.accounts.store.get() {
-        accounts.connect(store.clone());
-    }
-    let file = guard.file().await;
-    let directory = accounts.try_current().await?;
-    let in_file = rules.settings.administrators.iter().filter(|name| file.hash(name).is_some());
-    Ok(accounts.has_administrator(&directory, &Vec::from_iter(in_file.cloned()), None))
-}
 
 /// A user as it would be; `None` if it is removed.
 type Changed<'a> = (&'a str, Option<&'a User>);
@@ -94,7 +64,7 @@ impl Accounts {
             && !self.has_administrator(directory, in_file, Some(changed))
     }
 
-    fn has_administrator(
+    pub(crate) fn has_administrator(
         &self,
         directory: &Directory,
         in_file: &[String],

@@ -1,8 +1,9 @@
 //! The permissions of users, robots and anonymous clients under the rules of some accounts.
 
-use super::{Accounts, Directory, ReadToken};
+use super::Accounts;
 use crate::caller::{AccountRights, Caller, LoginToken};
 use crate::htpasswd::Htpasswd;
+use crate::rows::directory::{Directory, ReadToken};
 
 impl Accounts {
     pub(crate) fn robot_caller(

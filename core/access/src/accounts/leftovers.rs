@@ -1,7 +1,7 @@
 //! What belongs to a name rather than to its account, and so passes to the next account of that name.
 
 use super::Accounts;
-use super::directory::PUBLIC;
+use crate::rows::directory::PUBLIC;
 
 /// The most public patterns that are named.
 const NAMED_MAX: usize = 5;

@@ -1,5 +1,6 @@
 //! Names of users, organisations, teams and robots.
 
+use dockless_oci::Digest;
 use dockless_oci::RepositoryName;
 use unicode_normalization::UnicodeNormalization as _;
 use unicode_normalization::char::is_combining_mark;
@@ -7,9 +8,11 @@ use unicode_normalization::char::is_combining_mark;
 use super::AccountError;
 use crate::namespace::Namespace;
 use crate::policy::ANONYMOUS;
+use crate::rows::directory::{Directory, PUBLIC};
+use crate::rules::AccessRules;
 
 /// The longest name in characters. Enough room is left for the names of repositories, which begin with it.
-pub(super) const CHARS_MAX: usize = 64;
+pub(crate) const CHARS_MAX: usize = 64;
 
 /// Names with a meaning of their own: in rules and logs, and in paths below `/v2/`.
 const RESERVED: [&str; 3] = [ANONYMOUS, "administrator", "token"];
@@ -19,7 +22,7 @@ const HOST_ENDINGS: [&str; 9] =
     [".io", ".com", ".org", ".net", ".dev", ".aws", ".lan", ".local", ".internal"];
 
 /// Checks that a name can begin the name of a repository.
-pub(super) fn check(name: &str) -> Result<(), AccountError> {
+pub(crate) fn check(name: &str) -> Result<(), AccountError> {
     if name.contains('/') || name.len() > CHARS_MAX || RepositoryName::parse(name).is_err() {
         return Err(AccountError::Invalid(format!(
             "{:?} cannot be a name: it has 1 to {CHARS_MAX} lower-case letters and digits, with '.', '_' or '-' only \
@@ -35,7 +38,7 @@ pub(super) fn check(name: &str) -> Result<(), AccountError> {
 
 /// Checks the name of a new user, who gets all repositories below it. An organisation may have a reserved namespace, which
 /// is how an administrator delegates one.
-pub(super) fn check_user(name: &str, upstreams: &[String]) -> Result<(), AccountError> {
+pub(crate) fn check_user(name: &str, upstreams: &[String]) -> Result<(), AccountError> {
     check(name)?;
     // Hosts are written with `_` before their port.
     let host =
@@ -52,7 +55,7 @@ pub(super) fn check_user(name: &str, upstreams: &[String]) -> Result<(), Account
 }
 
 /// The valid name that is closest to what a person is called; empty if that has no Latin letter or digit.
-pub(super) fn simplified(text: &str) -> String {
+pub(crate) fn simplified(text: &str) -> String {
     let text = text.to_lowercase();
     if check(&text).is_ok() {
         return text;
@@ -78,6 +81,28 @@ pub(super) fn simplified(text: &str) -> String {
     }
     name.truncate(CHARS_MAX);
     name.trim_end_matches(['.', '_', '-']).to_owned()
+}
+
+/// The name of a new account for somebody who is called `name` elsewhere.
+pub(crate) fn account_name(name: &str, subject: &str) -> String {
+    match simplified(name) {
+        name if name.is_empty() => format!("user-{:.8}", Digest::sha256(subject.as_bytes()).hex()),
+        name => name,
+    }
+}
+
+/// Whether no first login may get this name, because its namespace has another purpose.
+pub(crate) fn is_reserved(rules: &AccessRules, directory: &Directory, name: &str) -> bool {
+    let public = format!("{PUBLIC}{name}/");
+    check_user(name, &rules.settings.upstreams).is_err()
+        || directory.rows.rows.keys().any(|key| key.starts_with(&public))
+}
+
+/// Whether a setting or an organisation mentions a name that has no account.
+pub(crate) fn is_promised(rules: &AccessRules, directory: &Directory, name: &str) -> bool {
+    rules.settings.administrators.iter().any(|user| user == name)
+        || rules.account_policy.mentions(name)
+        || directory.rights(name).is_some()
 }
 
 #[cfg(test)]

@@ -6,9 +6,6 @@ use base64::engine::general_purpose::STANDARD;
 use dockless_oci::hex;
 
 use super::{AccountError, Token};
-use crate::access::Access;
-use crate::caller::Caller;
-use crate::error::Refusal;
 
 /// What precedes the key in the format of SSH (RFC 8709, section 4).
 const SSH_HEAD: &[u8] = b"\0\0\0\x0bssh-ed25519\0\0\0\x20";
@@ -48,20 +45,5 @@ impl Token {
     #[must_use]
     pub fn has_key(&self) -> bool {
         self.hash.starts_with(STORED_PREFIX)
-    }
-}
-
-impl Access {
-    /// The caller with the token of this key, whose signature was checked. Two members of a swarm can each accept the
-    /// key for another token; then it counts for neither.
-    pub async fn holder_of_key(&self, key: &PublicKey) -> Result<Caller, Refusal> {
-        let guard = self.guard().ok_or(Refusal::Invalid)?;
-        let stored = key.stored();
-        let postpone = guard.accounts.postpone_if_unreadable();
-        let directory = guard.accounts.current().await;
-        let tokens = directory.tokens.iter().filter(|(_, token)| token.record.hash == stored);
-        let ids: Vec<String> = tokens.map(|(id, _)| id.clone()).collect();
-        let [id] = ids.as_slice() else { return Err(postpone(Refusal::Invalid)) };
-        guard.holder_of_token(id).await
     }
 }

@@ -1,10 +1,10 @@
 //! Changes the permissions of a robot, which keeps its secret.
 
-use super::record::encode;
 use super::{
     AccountError, Accounts, Grant, Result, TOKEN, Token, check_reach, require_lasting, require_owner,
 };
 use crate::caller::Caller;
+use crate::rows::record::encode;
 
 impl Accounts {
     /// Replaces the permissions of the robot with this name or id, and returns it. They apply to its next request.

@@ -10,7 +10,9 @@ use dockless_runtime::simulation::Simulation;
 
 use super::*;
 use crate::policy::{Action, Rule};
-use crate::{Access, Credentials, NameProof, ProvenUser, Refusal, Scope, Settings};
+use crate::{
+    Access, Credentials, Identity, NameProof, Permission, ProvenUser, Refusal, Rows, Scope, Settings,
+};
 
 #[derive(Default)]
 struct MemoryRows(Mutex<Rows>);

@@ -5,9 +5,9 @@ use std::fmt;
 
 use serde_json::{Map, Value};
 
-use super::record::Workload;
 use super::{AccountError, Result};
 use crate::jwt;
+use crate::rows::record::Workload;
 
 /// The most conditions of a robot, and the longest name or value in bytes.
 const CLAIMS_MAX: usize = 20;

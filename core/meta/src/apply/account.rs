@@ -3,7 +3,7 @@
 use super::Outcome;
 use crate::account::AccountChange;
 use crate::command::Rejection;
-use crate::row_kind;
+use crate::rows::revision;
 use crate::tables::{Table, TableError, TableWrite};
 
 /// `ChangeAccounts`.
@@ -25,7 +25,7 @@ pub(super) fn change(
         }
     }
     if !changes.is_empty() {
-        row_kind::note_changes(tables, index, changes.iter().map(|change| change.key.as_str()))?;
+        revision::note_changes(tables, index, changes.iter().map(|change| change.key.as_str()))?;
     }
     Ok(Ok(Vec::new()))
 }

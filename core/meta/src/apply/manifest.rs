@@ -12,7 +12,7 @@ use crate::answer::UnusedCause;
 use crate::bin::{self, Deletion, DeletionTime};
 use crate::command::{PutManifest, Rejection};
 use crate::event::Event;
-use crate::record::field::{FieldReader, FieldWriter};
+use crate::field::{FieldReader, FieldWriter};
 use crate::record::v1::{read_facts, write_facts};
 use crate::rows::{self, ManifestRow, key};
 use crate::tables::{Table, TableError, TableRead, TableWrite};

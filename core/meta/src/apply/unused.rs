@@ -12,7 +12,7 @@ use super::{Outcome, blob, change, manifest};
 use crate::answer::{Keeper, UnusedCause};
 use crate::bin::{self, Deletion};
 use crate::command::Rejection;
-use crate::record::field::FieldReader;
+use crate::field::FieldReader;
 use crate::record::v1::read_facts;
 use crate::rows::{self, key};
 use crate::tables::{Row, Table, TableError, TableRead, TableWrite};

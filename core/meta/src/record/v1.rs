@@ -7,8 +7,8 @@
 use bytes::Bytes;
 use dockless_oci::manifest::{ManifestFacts, ReferenceFact, ReferenceKind};
 
-use super::field::{FieldReader, FieldWriter, RecordError};
 use crate::command::{Command, PutManifest, TagCondition};
+use crate::field::{FieldReader, FieldWriter, RecordError};
 
 /// The first byte of these records.
 pub const VERSION: u8 = 1;

@@ -3,10 +3,10 @@
 
 use dockless_oci::Reference;
 
-use super::field::{FieldReader, FieldWriter, RecordError};
 use super::v1::{read_put, write_put};
 use crate::change::NameChange;
 use crate::command::Command;
+use crate::field::{FieldReader, FieldWriter, RecordError};
 use crate::rows::change::{ChangeRow, read_member, write_member};
 
 /// The first byte of such a record.

@@ -3,8 +3,8 @@
 
 use dockless_oci::manifest::ReferenceKind;
 
-use super::field::{FieldReader, FieldWriter, RecordError};
 use crate::command::Command;
+use crate::field::{FieldReader, FieldWriter, RecordError};
 
 /// The first byte of such a record.
 pub const VERSION: u8 = 3;

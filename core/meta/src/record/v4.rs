@@ -1,9 +1,9 @@
 //! Version 4 of a record: changes of accounts, which releases before it do not know. Frozen like version 1, whose fields it
 //! uses.
 
-use super::field::{FieldReader, FieldWriter, RecordError};
 use crate::account::AccountChange;
 use crate::command::Command;
+use crate::field::{FieldReader, FieldWriter, RecordError};
 
 /// The first byte of such a record.
 pub const VERSION: u8 = 4;

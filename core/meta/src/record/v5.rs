@@ -1,7 +1,7 @@
 //! Version 5 of a record: giving up the copy of one blob. Frozen like version 1, whose fields it uses.
 
-use super::field::{FieldReader, FieldWriter, RecordError};
 use crate::command::Command;
+use crate::field::{FieldReader, FieldWriter, RecordError};
 
 /// The first byte of such a record.
 pub const VERSION: u8 = 5;

@@ -1,7 +1,7 @@
 //! Version 6 of a record: the blobs of a shared bucket. Frozen like version 1, whose fields it uses.
 
-use super::field::{FieldReader, FieldWriter, RecordError};
 use crate::command::Command;
+use crate::field::{FieldReader, FieldWriter, RecordError};
 use crate::shared_blob::SharedChange;
 
 /// The first byte of such a record.

@@ -1,9 +1,9 @@
 //! Version 7 of a record: replacing the stamps of changes. Frozen like version 1, whose fields it uses.
 
-use super::field::{FieldReader, FieldWriter, RecordError};
 use super::v2::{read_name, write_name};
 use crate::change::{NewStamp, Restamp};
 use crate::command::Command;
+use crate::field::{FieldReader, FieldWriter, RecordError};
 
 /// The first byte of such a record.
 pub const VERSION: u8 = 7;

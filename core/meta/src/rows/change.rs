@@ -3,7 +3,7 @@
 use dockless_oci::digest::Digest;
 
 use crate::change::{Member, NodeId, SIGNATURE_BYTES, Stamp};
-use crate::record::field::{FieldReader, FieldWriter, RecordError};
+use crate::field::{FieldReader, FieldWriter, RecordError};
 
 /// The newest known change of a name.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,10 +1,9 @@
 //! The encoding of events in their table, from which readers get the events after a given command.
 
 use crate::change::{NodeId, Stamp};
-use crate::event::Event;
-use crate::origin::Origin;
-use crate::record::RecordError;
-use crate::record::field::{FieldReader, FieldWriter};
+use crate::event::{Event, Origin};
+use crate::field::RecordError;
+use crate::field::{FieldReader, FieldWriter};
 
 const MANIFEST_PUT: u8 = 1;
 const TAG_SET: u8 = 2;

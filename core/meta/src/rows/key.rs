@@ -5,8 +5,8 @@ use dockless_oci::digest::Digest;
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::name::{RepositoryName, Tag};
 
-use crate::record::RecordError;
-use crate::record::field::{FieldReader, FieldWriter};
+use crate::field::RecordError;
+use crate::field::{FieldReader, FieldWriter};
 use crate::tables::TableError;
 
 /// The end of a repository's name in a key.

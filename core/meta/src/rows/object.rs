@@ -5,8 +5,8 @@ use dockless_oci::digest::Digest;
 use dockless_oci::name::{RepositoryName, Tag};
 
 use super::key as keys;
-use crate::record::RecordError;
-use crate::record::field::{FieldReader, FieldWriter};
+use crate::field::RecordError;
+use crate::field::{FieldReader, FieldWriter};
 use crate::tables::TableError;
 
 /// The annotation with the name of an object. Manifests with it are listed by that name.

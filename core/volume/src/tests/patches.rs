@@ -34,7 +34,7 @@ async fn write(device: &dyn Device, block: u64, blocks: usize, byte: u8) -> Resu
 }
 
 async fn compact(engine: &Engine) {
-    engine.storage.device(&name("v")).unwrap().compact_all().await.unwrap();
+    engine.devices.get(&name("v")).unwrap().compact_all().await.unwrap();
 }
 
 #[test]

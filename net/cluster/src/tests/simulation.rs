@@ -29,10 +29,10 @@ use crate::entry::{AppliedLog, Members, Node, Position, to_json};
 use crate::identity::Identity;
 use crate::keyring::Keyring;
 use crate::ledger::RaftLedger;
+use crate::listener;
 use crate::member::{Member, Parts};
 use crate::peers::{Dial, Peers};
 use crate::profile::{Policy, Profile};
-use crate::server;
 use crate::settings::Acknowledge;
 
 const NODES: u64 = 3;
@@ -145,7 +145,7 @@ impl Dial for Port {
         let member = running.member.clone();
         running.member.runtime.spawn("cluster connection", async move {
             // An error ends the connection, as in the real server.
-            let _ = server::answer_all(&member, &from.to_string(), &SECRET, Box::new(far)).await;
+            let _ = listener::answer_all(&member, &from.to_string(), &SECRET, Box::new(far)).await;
         });
         Ok((to.to_string(), Box::new(near)))
     }

@@ -15,11 +15,11 @@ use futures_util::FutureExt as _;
 use futures_util::future::select_ok;
 use openraft::ChangeMembers;
 
-use super::{Group, VolumeRequest};
 use crate::entry::{Members, Node};
 use crate::member_error::MemberError;
-use crate::message::Request;
+use crate::message::{Request, VolumeRequest};
 use crate::proposer::Proposer;
+use crate::volume_group::Group;
 use crate::volumes::VolumeRaft;
 
 /// The key of the row. The record format is frozen, so it is in the table that holds the accounts.

@@ -13,11 +13,11 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use openraft::async_runtime::watch::WatchReceiver as _;
 
-use super::{Group, VolumeRequest};
 use crate::entry::{Members, Node, Proposal};
 use crate::member_error::MemberError;
-use crate::message::{APPLIED_WITHIN, Answer, Request};
+use crate::message::{APPLIED_WITHIN, Answer, Request, VolumeRequest};
 use crate::peers::Repeat;
+use crate::volume_group::Group;
 use crate::volumes::VolumeRaft;
 
 /// Work that takes longer than the first of these goes on only while a quorum answers within the second.

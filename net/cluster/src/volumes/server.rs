@@ -4,44 +4,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_runtime::timeout;
-use dockless_volume::{ChunkId, Error, Outcome, VolumeName};
+use dockless_volume::{Error, Outcome};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{Instant as _, Snapshot, SnapshotMeta};
-use serde::{Deserialize, Serialize};
 
-use super::{CUT_AT_BYTES, Group};
-use crate::entry::{LogId, Node, Proposal, decode_entry};
+use super::CUT_AT_BYTES;
+use crate::entry::{LogId, Proposal, decode_entry};
 use crate::machine::State;
 use crate::member_error::MemberError;
-use crate::message::{APPLIED_WITHIN, Answer, Request};
+use crate::message::{APPLIED_WITHIN, Answer, Request, VolumeRequest};
 use crate::raft_member::ANSWERED_WITHIN;
-use crate::server::answer_raft;
+use crate::raft_requests::answer_raft;
+use crate::volume_group::Group;
 use crate::volumes::VolumeRaft;
 
 /// A leader takes no commands while its log has this many bytes, as it may while it sends them to a slow member.
 const LOG_BYTES_MAX: usize = 3 * CUT_AT_BYTES;
-
-/// A request about volumes.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum VolumeRequest {
-    /// For the raft of volumes. The state of [`Request::Install`] is in the parts.
-    Raft(Box<Request>),
-    /// For the leader of the ledger: found the group.
-    Found,
-    /// For the leader of the group: make these nodes its voters.
-    SetMembers(Vec<(u64, Node)>),
-    /// For the leader of the group: remove this node.
-    RemoveMember(u64),
-    /// For the leader of the group: put the command in the parts into the log, and answer once it is applied.
-    Propose { ticket: u64 },
-    /// Copy these files, once the entries up to `applied` are applied; answered when they are on the disk.
-    Hold { files: Vec<ChunkId>, applied: u64 },
-    /// Send a file in the parts.
-    Fetch(ChunkId),
-    /// Pass the request in the parts to the holder of a lease, and send its response in the parts.
-    Call { name: VolumeName, token: u64 },
-}
 
 impl Group {
     /// Whether node `id` leads, and a majority answered it a moment ago.
@@ -84,7 +62,7 @@ impl VolumeRaft {
         if let Some(exclusion) = self.member.exclusion() {
             return Err(MemberError::ReceiverExcluded(exclusion));
         }
-        let (engine, member) = self.member.volumes.attached.get().ok_or(MemberError::STARTING)?;
+        let engine = self.member.volumes.engine().ok_or(MemberError::STARTING)?;
         let group = || {
             self.member
                 .volumes
@@ -115,7 +93,7 @@ impl VolumeRaft {
                 }
             },
             VolumeRequest::Found => {
-                Box::pin(member.upgrade().ok_or(MemberError::STOPPING)?.found_volume_group()).await?;
+                Box::pin(self.this.upgrade().ok_or(MemberError::STOPPING)?.found_volume_group()).await?;
                 Answer::Done
             }
             VolumeRequest::SetMembers(nodes) => {

@@ -20,7 +20,9 @@ const PAGE_MAX: usize = 1000;
 impl Driver {
     pub(super) async fn create(&self, asked: messages::CreateVolume) -> Result<OneVolume, Status> {
         let name = required("name", &asked.name)?;
-        let name = VolumeName::parse(name).or_else(|_| VolumeName::parse(&hashed(name))).map_err(status)?;
+        let name = VolumeName::parse(name)
+            .or_else(|_| VolumeName::parse(&hashed(name)))
+            .map_err(|error| status(error.into()))?;
         let request = request(&asked)?;
         let wanted = asked.accessibility.as_ref().map(|places| &places.requisite[..]).unwrap_or_default();
         if !wanted.is_empty() && !wanted.contains(&self.topology()) {

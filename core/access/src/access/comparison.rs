@@ -1,0 +1,193 @@
+//! Who would gain or lose which permissions under other rules and accounts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use dockless_meta::RowKind;
+
+use super::Access;
+use crate::accounts::Accounts;
+use crate::caller::{AccountRights, Caller};
+use crate::guard::Guard;
+use crate::htpasswd::Htpasswd;
+use crate::policy::{ANONYMOUS, AUTHENTICATED, Action};
+use crate::rows::directory::Directory;
+use crate::rows::record::{Role, Token, User, decode, encode};
+use crate::rows::store::{RowError, Rows};
+use crate::rules::AccessRules;
+
+/// The number of pairs of a user and a repository that are compared, which takes about a second.
+const PAIRS_MAX: usize = 1_000_000;
+
+/// A change of the permissions of somebody.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AccessChange {
+    /// A user or robot, [`ANONYMOUS`] for everybody, or [`AUTHENTICATED`] for all users.
+    pub who: String,
+    /// Whether it is gained, and not lost.
+    pub is_gain: bool,
+    /// What is gained or lost.
+    pub difference: Difference,
+}
+
+/// What somebody gains or loses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Difference {
+    /// Being an administrator.
+    Administrator,
+    /// Being an owner of this organisation.
+    Owner(String),
+    /// These actions in these repositories.
+    Actions(Vec<Action>, Vec<String>),
+}
+
+/// The result of [`Access::compare`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Comparison {
+    /// What holds for everybody, or for all users, is not repeated for each.
+    pub changes: Vec<AccessChange>,
+    /// The number of users with other grants whose repositories were not compared.
+    pub unchecked: usize,
+}
+
+/// Rules with their accounts.
+struct Side {
+    rules: Arc<AccessRules>,
+    accounts: Accounts,
+    directory: Directory,
+}
+
+impl Side {
+    fn new(guard: &Guard, rules: Arc<AccessRules>, rows: Rows) -> Result<Self, RowError> {
+        let directory = if rules.settings.accounts { Directory::read(rows)? } else { Directory::default() };
+        let accounts = Accounts::new(guard.runtime.clone(), Arc::new(ArcSwap::new(rules.clone())), None);
+        Ok(Self { rules, accounts, directory })
+    }
+
+    /// Whoever cannot log in is an anonymous caller.
+    fn caller(&self, file: &Htpasswd, name: &str) -> Caller {
+        let Self { rules, accounts, directory } = self;
+        let known = match name {
+            _ if !rules.required => return Caller::anonymous(),
+            ANONYMOUS => None,
+            AUTHENTICATED => {
+                let rights = AccountRights { public: directory.public(), ..AccountRights::default() };
+                Some(Caller::with_account(Some(name.into()), rules.account_policy.clone(), rights))
+            }
+            _ => match directory.robot(name, accounts.now_ms()) {
+                Some(token) => Some(accounts.robot_caller(directory, &token, None)),
+                None => accounts.user_caller(file, directory, name),
+            },
+        };
+        known.unwrap_or_else(|| accounts.anonymous_caller(directory))
+    }
+
+    fn names(&self) -> impl Iterator<Item = String> {
+        let robots = self.directory.tokens.values().filter(|token| token.record.robot);
+        self.directory.users.keys().cloned().chain(robots.map(|token| token.record.user()))
+    }
+
+    /// Each with the organisation.
+    fn owners(&self) -> BTreeSet<(&String, &String)> {
+        let members = self.directory.organisations.iter().flat_map(|(name, organisation)| {
+            organisation.members.iter().map(move |(member, role)| (*role, (member, name)))
+        });
+        members.filter(|(role, _)| *role == Role::Owner).map(|(_, owner)| owner).collect()
+    }
+}
+
+impl Access {
+    /// What would change in `repositories` under other `rules`, and with these rows of accounts written or deleted.
+    /// Blocks.
+    pub fn compare(
+        &self,
+        rules: AccessRules,
+        changed: &BTreeMap<String, Option<String>>,
+        repositories: &[String],
+    ) -> Result<Comparison, RowError> {
+        let Some(guard) = &self.prepared_guard else { return Ok(Comparison::default()) };
+        let mut rows = guard.accounts.store.get().map(|store| store.rows()).transpose()?.unwrap_or_default();
+        let before = Side::new(guard, self.rules.load_full(), rows.clone())?;
+        for (key, text) in changed {
+            match text {
+                Some(text) => rows.rows.insert(key.clone(), text.clone()),
+                None => rows.rows.remove(key),
+            };
+        }
+        let after = Side::new(guard, Arc::new(rules), rows)?;
+        let file = guard.passwords.as_ref().map_or_else(|| guard.no_file.clone(), |file| file.loaded());
+        Ok(compare(&before, &after, &file, repositories))
+    }
+}
+
+fn compare(before: &Side, after: &Side, file: &Htpasswd, repositories: &[String]) -> Comparison {
+    let mut comparison = Comparison::default();
+    let names: BTreeSet<_> =
+        before.names().chain(after.names()).chain(file.users().map(str::to_owned)).collect();
+    let mut told = BTreeSet::new();
+    let mut pairs = 0;
+    for name in [ANONYMOUS, AUTHENTICATED].into_iter().chain(names.iter().map(String::as_str)) {
+        let old = before.caller(file, name);
+        let new = after.caller(file, name);
+        let change = |is_gain, difference| AccessChange { who: name.to_owned(), is_gain, difference };
+        if old.is_administrator() != new.is_administrator() {
+            comparison.changes.push(change(new.is_administrator(), Difference::Administrator));
+            continue;
+        }
+        let is_group = [ANONYMOUS, AUTHENTICATED].contains(&name);
+        let is_alike = || {
+            old.user() == new.user()
+                && old.own_grants(&before.rules.account_policy) == new.own_grants(&after.rules.account_policy)
+        };
+        if !is_group && is_alike() {
+            continue;
+        }
+        if !is_group && pairs > PAIRS_MAX {
+            comparison.unchecked += 1;
+            continue;
+        }
+        pairs += repositories.len();
+        let mut found: BTreeMap<(bool, Vec<Action>), Vec<String>> = BTreeMap::new();
+        for repository in repositories {
+            let mut actions = [Vec::new(), Vec::new()];
+            for action in [Action::Pull, Action::Push, Action::Delete] {
+                let is_gain = new.is_entitled_by_name(repository, action);
+                let fact = (repository, action, is_gain);
+                let is_news = is_gain != old.is_entitled_by_name(repository, action)
+                    && if is_group { told.insert(fact) } else { !told.contains(&fact) };
+                actions[usize::from(is_gain)].extend(is_news.then_some(action));
+            }
+            for key in [false, true].into_iter().zip(actions).filter(|(_, actions)| !actions.is_empty()) {
+                found.entry(key).or_default().push(repository.clone());
+            }
+        }
+        let found = found.into_iter();
+        comparison.changes.extend(
+            found.map(|((is_gain, actions), all)| change(is_gain, Difference::Actions(actions, all))),
+        );
+    }
+    let old = before.owners();
+    let new = after.owners();
+    comparison.changes.extend(old.symmetric_difference(&new).map(|owner| AccessChange {
+        who: owner.0.clone(),
+        is_gain: new.contains(owner),
+        difference: Difference::Owner(owner.1.clone()),
+    }));
+    comparison
+}
+
+/// What [`Access::compare`] needs of a row, without hashes and secrets; `None` if it needs nothing.
+pub fn without_secrets(key: &str, text: &str) -> Option<String> {
+    match RowKind::of(key)? {
+        RowKind::User => {
+            let user: User = decode(key, text).ok()?;
+            Some(encode(User { password: user.password.as_ref().map(|_| String::new()), ..user }))
+        }
+        RowKind::Token => {
+            let token = decode::<Token>(key, text).ok().filter(|token| token.robot)?;
+            Some(encode(Token { hash: String::new(), signing_secret: None, parent: None, ..token }))
+        }
+        kind => RowKind::ACCOUNTS.contains(&kind).then(|| text.to_owned()),
+    }
+}

@@ -1,0 +1,37 @@
+//! What servers ask about the logins of an LDAP directory.
+
+use std::sync::Weak;
+
+use super::Access;
+use crate::guard::ldap::{HUB_TOKEN_PREFIX, Namespaces, PasswordHistory};
+use crate::secret;
+
+impl Access {
+    /// Lets first logins at the LDAP directory look for repositories. Until then, they create no accounts.
+    pub fn connect_namespaces(&self, namespaces: Weak<dyn Namespaces>) {
+        if let Some(guard) = &self.prepared_guard {
+            let _already_connected = guard.namespaces.set(namespaces);
+        }
+    }
+
+    /// Whether checking a password could count as a failed login in the LDAP directory.
+    pub async fn password_history(&self, user: &str, password: &str) -> PasswordHistory {
+        if password.starts_with(HUB_TOKEN_PREFIX) {
+            return PasswordHistory::Refused;
+        }
+        let Some(guard) = self.guard() else {
+            return PasswordHistory::Harmless;
+        };
+        if secret::id(password).is_some() {
+            return PasswordHistory::Harmless;
+        }
+        let file = guard.file().await;
+        let directory = guard.accounts.current().await;
+        let Some(ldap) = guard.ldap_for(&file, &directory, user) else { return PasswordHistory::Harmless };
+        match ldap.cache.passwords.get(&ldap.cache.key_of(user, password)) {
+            Some((Some(_), _)) => PasswordHistory::Harmless,
+            Some((None, _)) => PasswordHistory::Refused,
+            None => PasswordHistory::Untried,
+        }
+    }
+}

@@ -1,0 +1,21 @@
+//! Logins that are signed with the key of a token.
+
+use super::Access;
+use crate::accounts::PublicKey;
+use crate::caller::Caller;
+use crate::error::Refusal;
+
+impl Access {
+    /// The caller with the token of this key, whose signature was checked. Two members of a swarm can each accept the
+    /// key for another token; then it counts for neither.
+    pub async fn holder_of_key(&self, key: &PublicKey) -> Result<Caller, Refusal> {
+        let guard = self.guard().ok_or(Refusal::Invalid)?;
+        let stored = key.stored();
+        let postpone = guard.accounts.postpone_if_unreadable();
+        let directory = guard.accounts.current().await;
+        let tokens = directory.tokens.iter().filter(|(_, token)| token.record.hash == stored);
+        let ids: Vec<String> = tokens.map(|(id, _)| id.clone()).collect();
+        let [id] = ids.as_slice() else { return Err(postpone(Refusal::Invalid)) };
+        guard.holder_of_token(id).await
+    }
+}

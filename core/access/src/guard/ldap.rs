@@ -1,0 +1,341 @@
+//! The accounts of people in an LDAP directory: their logins, and the regular check that they are still there.
+//!
+//! Each member asks the directory itself, and writes what has changed into the account. An account without `groups_ms`
+//! is unconfirmed, so a removal that one member notices makes all others ask again.
+
+use std::sync::{Arc, Weak};
+
+use dockless_oci::Digest;
+use dockless_runtime::entropy::hex_id;
+use dockless_runtime::{BoxFuture, async_trait};
+
+use super::Guard;
+use crate::accounts::name::{account_name, is_promised, is_reserved};
+use crate::accounts::{AccountError, check_free, delete_tokens};
+use crate::caller::Caller;
+use crate::error::Refusal;
+use crate::ldap::{Check, Continuity, Found, Ldap, Person, Query, is_name, mark_after_absence};
+use crate::rows::directory::{Directory, USER};
+use crate::rows::groups::Case;
+use crate::rows::record::{Identity, LDAP_ISSUER, User, encode};
+
+/// Begins a subject of `dockless user link` that is a name in the directory.
+pub(crate) const LINK_PREFIX: &str = "ldap:";
+
+/// Begins the access tokens of Docker Hub, which docker sends to its mirrors.
+pub(crate) const HUB_TOKEN_PREFIX: &str = "dckr_";
+
+/// Knows which names have repositories. A new account must not get those of somebody else.
+#[async_trait]
+pub trait Namespaces: Send + Sync {
+    /// Whether clients get repositories below `name`; `None` if that cannot be found out now.
+    async fn has_repositories(&self, name: &str) -> Option<bool>;
+}
+
+/// What is known about a name and password without asking anybody.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PasswordHistory {
+    /// The node checks it itself, or the LDAP directory accepted it last time.
+    Harmless,
+    /// It would go to the directory for the first time.
+    Untried,
+    /// The directory refused it last time, or it is that of another registry.
+    Refused,
+}
+
+impl User {
+    /// Compares the person of this account with one that has its subject.
+    fn continuity(&self, person: &Person) -> Continuity {
+        self.identity.as_ref().map_or(Continuity::Same, |Identity { subject, entry, .. }| {
+            person.continuity(subject, entry.as_deref(), self.created_ms, self.groups_ms)
+        })
+    }
+
+    /// The account after the directory has confirmed its person. Sessions end if the password has changed there.
+    fn confirmed(&self, person: &Person, now_ms: u64) -> Self {
+        let with_password = |time: &String| {
+            let own = self.link_id.as_deref().and_then(|id| id.split(':').next()).unwrap_or_default();
+            format!("{own}:{:.16}", Digest::sha256(time.as_bytes()).hex())
+        };
+        Self {
+            // A subject stays as it is, because members of earlier releases may not read the id.
+            identity: Some(identity_of(person, self.ldap_subject().unwrap_or(&person.subject))),
+            link_id: person.password_time.as_ref().map(with_password).or_else(|| self.link_id.clone()),
+            groups: person.groups.clone(),
+            groups_ms: if self.groups == person.groups {
+                self.groups_ms.or(Some(now_ms))
+            } else {
+                Some(now_ms)
+            },
+            ..self.clone()
+        }
+    }
+
+    /// The account after its person has gone. Sessions end for good; tokens are refused while the person is away.
+    fn unconfirmed(&self, link_id: &str) -> Self {
+        if self.groups_ms.is_none() {
+            return self.clone();
+        }
+        Self {
+            link_id: Some(link_id.to_owned()),
+            groups: Default::default(),
+            groups_ms: None,
+            ..self.clone()
+        }
+    }
+}
+
+fn identity_of(person: &Person, subject: &str) -> Identity {
+    Identity { issuer: LDAP_ISSUER.to_owned(), subject: subject.to_owned(), entry: person.mark_for(subject) }
+}
+
+impl Directory {
+    /// The accounts in the LDAP directory on which a login depends: the user, or the owners of the token `via` and of
+    /// those with which it was made.
+    pub(crate) fn ldap_users_behind<'a>(&'a self, user: &'a str, via: Option<&str>) -> Vec<&'a str> {
+        let is_of_ldap =
+            |name: &&str| self.user(name).is_some_and(|account| account.ldap_subject().is_some());
+        match via {
+            Some(id) => self.lineage(id).map(|token| token.owner.as_str()).filter(is_of_ldap).collect(),
+            None => [user].into_iter().filter(is_of_ldap).collect(),
+        }
+    }
+
+    fn account_of(&self, person: &Person) -> Option<(&String, &User)> {
+        self.users.iter().find(|(_, account)| {
+            account.ldap_subject().is_some_and(|subject| person.has_subject(subject))
+                && account.continuity(person) != Continuity::Other
+        })
+    }
+}
+
+/// The identity of the person with this name.
+pub(crate) async fn identity_by_name(ldap: &Ldap, name: &str) -> Result<Identity, AccountError> {
+    match ldap.ask(Query::Name(name)).await {
+        Ok(Found::Person(person)) => Ok(identity_of(&person, &person.subject)),
+        Ok(_) => Err(AccountError::Unknown(format!("the LDAP directory has no enabled user {name:?}"))),
+        Err(refusal) => Err(AccountError::Unavailable(refusal.to_string())),
+    }
+}
+
+impl Guard {
+    /// Logs in with a password of the directory. The first login creates the account.
+    pub(crate) fn login_by_ldap<'a>(
+        &'a self,
+        ldap: &'a Ldap,
+        user: &'a str,
+        password: &'a str,
+    ) -> BoxFuture<'a, Result<Caller, Refusal>> {
+        Box::pin(async move {
+            let cache = &ldap.cache;
+            let now = self.runtime.clock.monotonic();
+            if password.starts_with(HUB_TOKEN_PREFIX) {
+                return Err(Refusal::Invalid);
+            }
+            let key = cache.key_of(user, password);
+            let remembered = cache
+                .passwords
+                .get(&key)
+                .filter(|(_, at)| now < at.saturating_add(ldap.settings.check_every));
+            if let Some((account, _)) = remembered {
+                let (name, before) = account.as_deref().ok_or(Refusal::Invalid)?;
+                let is_same =
+                    |account: &User| account.identity == before.identity && account.link_id == before.link_id;
+                if self.accounts.current().await.user(name).is_some_and(is_same) {
+                    return self.known_by_ldap(name).await;
+                }
+            }
+            let person = match ldap.ask(Query::Login { name: user, password }).await? {
+                Found::Person(person) => person,
+                Found::Nobody => return Err(Refusal::Invalid),
+                Found::WrongPassword => {
+                    cache.passwords.insert(key, (None, now));
+                    return Err(Refusal::Invalid);
+                }
+            };
+            let (name, account) = self.store_login(ldap, &person).await.map_err(refusal)?;
+            let subject = account.ldap_subject().unwrap_or_default();
+            *cache.check_of(subject).lock().await = Some(Check { is_present: true, at: now });
+            if !ldap.settings.groups.admit(&person.groups, Case::Ignored) {
+                return Err(refusal(excluded(&person)));
+            }
+            cache.passwords.insert(key, (Some(Arc::new((name.clone(), account))), now));
+            self.known_by_ldap(&name).await
+        })
+    }
+
+    async fn known_by_ldap(&self, name: &str) -> Result<Caller, Refusal> {
+        // `known` would give the rights of the file's user.
+        if self.file().await.hash(name).is_some() {
+            return Err(Refusal::Account(format!("there is another user {name} in the password file")));
+        }
+        self.known(name, None).await
+    }
+
+    /// Writes what the directory says into the person's account, and returns that.
+    async fn store_login(&self, ldap: &Ldap, person: &Person) -> Result<(String, User), AccountError> {
+        let new_name = account_name(person.name.split('@').next().unwrap_or_default(), &person.subject);
+        let is_admitted = ldap.settings.groups.admit(&person.groups, Case::Ignored);
+        let directory = self.accounts.current().await;
+        let is_new = directory.account_of(person).is_none() && directory.account(&new_name).is_none();
+        let mut is_in_use = self.file().await.hash(&new_name).is_some();
+        if is_new && is_admitted && !is_in_use {
+            let unknown =
+                || AccountError::Unavailable(format!("cannot look for repositories below {new_name}/"));
+            let namespaces = self.namespaces.get().and_then(Weak::upgrade).ok_or_else(unknown)?;
+            is_in_use = namespaces.has_repositories(&new_name).await.ok_or_else(unknown)?;
+        }
+        let now_ms = self.accounts.now_ms();
+        let decide = |directory: &Directory| -> Result<_, AccountError> {
+            let (name, account) = match directory.account_of(person) {
+                Some((name, account)) => (name.clone(), account.clone()),
+                None if !is_admitted => return Err(excluded(person)),
+                None => (new_name.clone(), self.first_ldap_login(directory, person, &new_name, is_in_use)?),
+            };
+            if account.disabled {
+                return Err(AccountError::Denied(format!("{name} is disabled")));
+            }
+            let is_unproven = account.continuity(person) == Continuity::Unproven;
+            let mut rows = delete_tokens(directory, |token| is_unproven && token.owner == name);
+            let account = account.confirmed(person, now_ms);
+            rows.push((format!("{USER}{name}"), Some(encode(&account))));
+            Ok((rows, (name, account)))
+        };
+        self.accounts.update(decide).await
+    }
+
+    /// The account for an unknown person: one that an administrator prepared, or a new one.
+    fn first_ldap_login(
+        &self,
+        directory: &Directory,
+        person: &Person,
+        name: &str,
+        is_in_use: bool,
+    ) -> Result<User, AccountError> {
+        let refused = |why: String| {
+            let subject = format!("{LINK_PREFIX}{}", person.name.replace('\'', r"'\''"));
+            AccountError::Denied(format!(
+                "{why}. An administrator can connect this login to an account: `dockless user link NAME \
+                 --subject='{subject}'`, for a new account after `dockless user add NAME --ldap`"
+            ))
+        };
+        // The directory assigns names, so whoever wrote this one into a rule or team meant this person. That is not so
+        // for a simplified name, to which many lead.
+        let is_meant = person.name.eq_ignore_ascii_case(name);
+        if let Some(account) = directory.account(name) {
+            if !account.is_prepared() || !is_meant || is_in_use {
+                return Err(refused(format!("there is another user {name} here")));
+            }
+            return Ok(account.clone());
+        }
+        check_free(directory, name).map_err(|error| refused(error.to_string()))?;
+        let rules = self.rules.load();
+        let is_named = rules.settings.administrators.iter().any(|user| user == name)
+            || rules.account_policy.rules().iter().any(|rule| rule.users.iter().any(|user| user == name))
+            || directory.rights(name).is_some();
+        let is_for_another = is_promised(&rules, directory, name) && !(is_meant && is_named);
+        if is_in_use || is_reserved(&rules, directory, name) || is_for_another {
+            return Err(refused(format!("the name {name} is reserved here, or has repositories already")));
+        }
+        Ok(User { created_ms: self.accounts.now_ms(), ..User::default() })
+    }
+
+    /// Checks that the person of an account is still in the directory, and updates the groups. A login
+    /// `by_token` may be of any age, so it needs more proof than the name.
+    pub(crate) fn confirm<'a>(&'a self, name: &'a str, by_token: bool) -> BoxFuture<'a, Result<(), Refusal>> {
+        Box::pin(async move {
+            let ldap = self.rules.load().ldap.clone().ok_or(Refusal::Invalid)?;
+            let directory = self.accounts.current().await;
+            let subject = directory.account(name).and_then(User::ldap_subject).ok_or(Refusal::Invalid)?;
+            let check = ldap.cache.check_of(subject);
+            let mut check = check.lock().await;
+            let now = self.runtime.clock.monotonic();
+            let is_confirmed =
+                self.accounts.current().await.account(name).is_some_and(|user| user.groups_ms.is_some());
+            let holds = |check: &Check| {
+                now < check.at.saturating_add(ldap.settings.check_every) && check.is_present == is_confirmed
+            };
+            let is_present = match check.filter(holds) {
+                Some(check) => check.is_present,
+                None => {
+                    let is_present = self.ask_and_store(&ldap, name, subject).await?;
+                    *check = Some(Check { is_present, at: now });
+                    is_present
+                }
+            };
+            if !is_present {
+                return Err(Refusal::Invalid);
+            }
+            let has_no_mark =
+                |account: &User| account.identity.as_ref().is_some_and(|one| one.entry.is_none());
+            if by_token
+                && is_name(subject)
+                && self.accounts.current().await.account(name).is_some_and(has_no_mark)
+            {
+                return Err(Refusal::Account(format!(
+                    "the LDAP directory shows no id of {name}, so a token could be that of an earlier user of this name: \
+                     log in with the password, or let `ldap.bind_dn` read `entryUUID` or `createTimestamp`"
+                )));
+            }
+            Ok(())
+        })
+    }
+
+    /// Returns whether the person is there.
+    async fn ask_and_store(&self, ldap: &Ldap, name: &str, subject: &str) -> Result<bool, Refusal> {
+        let person = match ldap.ask(Query::Subject(subject)).await? {
+            Found::Person(person) => Some(person),
+            Found::Nobody | Found::WrongPassword => None,
+        };
+        let now_ms = self.accounts.now_ms();
+        let link_id = hex_id(&*self.runtime.entropy, 8);
+        let decide = |directory: &Directory| -> Result<_, AccountError> {
+            let account = directory.account(name).filter(|account| account.ldap_subject() == Some(subject));
+            let account =
+                account.ok_or_else(|| AccountError::Denied(format!("{name} has changed meanwhile")))?;
+            let changed = match &person {
+                Some(person) if account.continuity(person) == Continuity::Same => {
+                    account.confirmed(person, now_ms)
+                }
+                Some(_) => account.unconfirmed(&link_id),
+                None => {
+                    let gone =
+                        |one: Identity| Identity { entry: mark_after_absence(subject, one.entry), ..one };
+                    User { identity: account.identity.clone().map(gone), ..account.unconfirmed(&link_id) }
+                }
+            };
+            let is_changed = changed != *account;
+            Ok((vec![(format!("{USER}{name}"), Some(encode(changed)))], is_changed))
+        };
+        let directory = self.accounts.current().await;
+        let is_same = |person: &Person| {
+            directory.account(name).is_some_and(|account| account.continuity(person) == Continuity::Same)
+        };
+        let stored = self.accounts.update(decide).await;
+        if person.as_ref().is_some_and(is_same) {
+            return stored.map(|_| true).map_err(refusal);
+        }
+        // The refusal does not depend on the ledger.
+        if stored != Ok(false) {
+            tracing::info!(
+                user = name,
+                "a user is removed, disabled or replaced in the LDAP directory; sessions and tokens are refused"
+            );
+        }
+        Ok(false)
+    }
+}
+
+fn excluded(person: &Person) -> AccountError {
+    AccountError::Denied(format!("{} is in none of `ldap.allowed_groups`", person.name))
+}
+
+fn refusal(error: AccountError) -> Refusal {
+    match error {
+        AccountError::Unavailable(reason) => {
+            tracing::warn!(reason, "cannot store what the LDAP directory says about a user, who gets 503");
+            Refusal::Unavailable("the account cannot be updated from the LDAP directory now")
+        }
+        error => Refusal::Account(error.to_string()),
+    }
+}

@@ -1,0 +1,89 @@
+//! Merges the rows that the members of a swarm share, without a leader, a clock or I/O.
+//!
+//! Each shared row has a [`VersionedRow`], with the versions of its fields. Records are merged, and rows are derived from
+//! them by a [`Table`]. Members with the same records have the same rows, in whatever order they got them.
+//!
+//! That holds because a record also knows which writes it has seen. In a merge, a version goes only if the other record
+//! has seen it and replaced it. Writes that did not know of each other both stay, and one fixed rule for each field
+//! chooses among them when the row is derived.
+//!
+//! Example: while two members are apart, one changes the password of `alice`, and the other makes her an administrator.
+//! These are two fields of the record `account/alice`, so she ends up with both changes on both members.
+//!
+//! | record | rows | fields |
+//! | --- | --- | --- |
+//! | `account/NAME` | `user/NAME`, `organisation/NAME`, `withheld/NAME` | `id/ID` for each account that had the name, and `ID/FIELD` |
+//! | `settings/LIST/ID` of a rule | the row with that key | one with the text of the row, and one for each part that was edited |
+//! | any other key | the row with that key | one, with the text of the row |
+
+mod account;
+mod adoption;
+mod fields;
+mod rebase;
+mod record;
+mod rule;
+mod table;
+mod team;
+#[cfg(test)]
+mod tests;
+
+pub use account::NameConflict;
+pub use adoption::{Findings, OwnState};
+pub use record::{Stamp, VersionedRow};
+pub use table::{BUCKETS, Table};
+
+use dockless_meta::{LedgerError, RowKind, View};
+
+use crate::rows::directory::{ORGANISATION, USER};
+
+/// The row that says whether the registry needs logins.
+pub const LOGINS_ROW: &str = "settings/access.accounts";
+
+/// The prefix of the rows with the keys that sign tokens.
+pub const TOKEN_KEY_ROWS: &str = "key/token/";
+
+const ACCOUNT: &str = "account/";
+const LOGOUT: &str = RowKind::Logout.prefix();
+const SETTINGS: &str = RowKind::Setting.prefix();
+const KEY: &str = RowKind::Key.prefix();
+const JOB: &str = RowKind::Job.prefix();
+const RULE_ORDER: &str = RowKind::RuleOrder.prefix();
+const OWN_STATE: [RowKind; 5] =
+    [RowKind::User, RowKind::Organisation, RowKind::Token, RowKind::Public, RowKind::Setting];
+const RULES: &str = "settings/access.rules/";
+
+/// An access rule that grants nothing. Its row exists while a merge has left no other rule, although no writer removed the
+/// last one: without any rule, the users of a password file may do everything.
+const FALLBACK_RULE: &str = "settings/access.rules/fallback";
+
+/// No user has a colon in the name.
+const FALLBACK_RULE_TEXT: &str =
+    r#"{"version":1,"value":{"users":[":"],"repositories":["none"],"actions":["pull"]}}"#;
+
+/// Whether the members of a swarm share the row with this key.
+pub fn is_shared(key: &str) -> bool {
+    RowKind::of(key).is_some_and(RowKind::is_shared)
+}
+
+/// Whether a node with this row has accounts or settings of its own.
+pub fn is_own_state(key: &str) -> bool {
+    RowKind::of(key).is_some_and(|kind| OWN_STATE.contains(&kind)) && key != LOGINS_ROW
+}
+
+/// Whether a ledger has accounts or settings of its own.
+pub fn has_own_state(view: &View) -> Result<bool, LedgerError> {
+    for kind in OWN_STATE {
+        if view.accounts(kind.prefix(), None, 2)?.iter().any(|(key, _)| is_own_state(key)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// The key of the record from which a row is derived.
+pub fn record_key(row: &str) -> String {
+    match [USER, ORGANISATION].iter().find_map(|prefix| row.strip_prefix(prefix)) {
+        Some(name) => format!("{ACCOUNT}{name}"),
+        None => row.to_owned(),
+    }
+}

@@ -1,0 +1,301 @@
+//! Identities: the accounts that have had a name, and which of them has it now.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::ACCOUNT;
+use super::fields::{self, Fields};
+use super::record::{Stamp, VersionedRow};
+use super::table::Table;
+use crate::rows::directory::{ORGANISATION, USER, WITHHELD};
+use crate::rows::record::{Withheld, decode, encode};
+use crate::rows::store::RowError;
+
+/// The prefix of the field that describes an identity.
+const ID: &str = "id/";
+
+/// The prefix of the fields that name the repositories to which was pushed while an account had the name.
+const REPOSITORY: &str = "repository/";
+
+/// The most repositories that are recorded for an account. Beyond that, its whole namespace is.
+const REPOSITORIES_MAX: usize = 1_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Kind {
+    User,
+    Organisation,
+}
+
+impl Kind {
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            Self::User => "user",
+            Self::Organisation => "organisation",
+        }
+    }
+
+    /// The kind and name of the account in a row.
+    pub(super) fn of_row(key: &str) -> Option<(Self, &str)> {
+        let user = key.strip_prefix(USER).map(|name| (Self::User, name));
+        user.or(key.strip_prefix(ORGANISATION).map(|name| (Self::Organisation, name)))
+    }
+}
+
+/// The life of an identity. Of concurrent states, the later one in this list wins, so none ever returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum State {
+    /// It has the name, unless an earlier active one does.
+    Active,
+    /// It lost the name to an account that is removed now.
+    Displaced,
+    Removed,
+    /// It lost the name, and an administrator has resolved the conflict.
+    Discarded,
+}
+
+/// One account that has, or had, a name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Identity {
+    /// The stamp of its creation, so earlier accounts have lower ids.
+    #[serde(skip)]
+    pub(super) id: String,
+    pub(super) kind: Kind,
+    pub(super) created_ms: u64,
+    pub(super) state: State,
+    /// The stamp of its earliest removal.
+    #[serde(skip)]
+    removed_at: Option<Stamp>,
+}
+
+impl Identity {
+    /// Whether it was removed before `other` was created. That is so whenever the creator knew of the removal.
+    fn precedes(&self, other: &Self) -> bool {
+        self.removed_at.is_some_and(|stamp| id_at(stamp) < other.id)
+    }
+}
+
+/// The id of an account that is created at `stamp`. Ids are ordered as stamps are.
+pub(super) fn id_at(stamp: Stamp) -> String {
+    format!("{:016x}{:016x}", stamp.time_ms, stamp.writer)
+}
+
+/// The content of the row of a user or organisation.
+pub(super) struct Account {
+    pub(super) kind: Kind,
+    pub(super) created_ms: u64,
+    pub(super) fields: Fields,
+}
+
+impl Account {
+    pub(super) fn read(kind: Kind, key: &str, text: &str) -> Result<Self, RowError> {
+        Ok(match kind {
+            Kind::User => {
+                let user = decode(key, text)?;
+                Self { kind, fields: fields::of_user(&user), created_ms: user.created_ms }
+            }
+            Kind::Organisation => {
+                let one = decode(key, text)?;
+                Self { kind, fields: fields::of_organisation(&one), created_ms: one.created_ms }
+            }
+        })
+    }
+}
+
+/// An account or team that is disabled because an earlier one has its name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NameConflict {
+    /// The name; for a team, `ORGANISATION/TEAM`.
+    pub name: String,
+    /// `user`, `organisation` or `team`.
+    pub kind: &'static str,
+    /// When it was created, in milliseconds since 1970.
+    pub created_ms: u64,
+    /// Its repositories, which only administrators can reach; `NAME/**` for all.
+    pub repositories: Vec<String>,
+}
+
+/// The identities in the record of a name, the earliest first.
+pub(super) fn identities(record: &VersionedRow) -> impl Iterator<Item = Identity> {
+    record.below(ID).filter_map(|(id, versions)| {
+        let read = versions.iter().filter_map(|version| fields::read::<Identity>(&version.value));
+        let removals = versions.iter().filter(|version| {
+            fields::read::<Identity>(&version.value).is_some_and(|identity| identity.state == State::Removed)
+        });
+        let removed_at = removals.map(|version| version.stamp).min();
+        Some(Identity { id: id.to_owned(), removed_at, ..read.max_by_key(|identity| identity.state)? })
+    })
+}
+
+/// Deletes the fields of removed accounts, with their passwords.
+pub(super) fn drop_removed(record: &mut VersionedRow) {
+    let removed: Vec<_> =
+        identities(record).filter(|one| one.state >= State::Removed).map(|one| one.id).collect();
+    let is_removed =
+        |field: &str| field.split_once('/').is_some_and(|(id, _)| removed.iter().any(|one| one == id));
+    record.fields.retain(|field, _| !is_removed(field));
+}
+
+/// Whether a field records a push to a repository.
+pub(super) fn is_claim(field: &str) -> bool {
+    field.split_once('/').is_some_and(|(_, rest)| rest.starts_with(REPOSITORY))
+}
+
+pub(super) fn key(name: &str) -> String {
+    format!("{ACCOUNT}{name}")
+}
+
+fn field_of(identity: &Identity) -> (String, Value) {
+    (format!("{ID}{}", identity.id), json!(identity))
+}
+
+impl Table {
+    pub(super) fn identities(&self, name: &str) -> Vec<Identity> {
+        self.record(&key(name)).map(|record| identities(record).collect()).unwrap_or_default()
+    }
+
+    /// The account that has a name.
+    pub(super) fn holder(&self, name: &str) -> Option<Identity> {
+        identities(self.record(&key(name))?).find(|identity| identity.state == State::Active)
+    }
+
+    /// Whether an account is removed, and no other one had its name at the same time, as across a partition.
+    pub(super) fn is_removed_without_namesake(&self, name: &str, id: &str) -> bool {
+        let all = self.identities(name);
+        let Some(removed) = all.iter().find(|one| one.id == id && one.state == State::Removed) else {
+            return false;
+        };
+        all.iter()
+            .filter(|other| other.id != id && matches!(other.state, State::Active | State::Removed))
+            .all(|other| removed.precedes(other) || other.precedes(removed))
+    }
+
+    fn losers(&self, name: &str) -> Vec<Identity> {
+        let holder = self.holder(name);
+        let mut all = self.identities(name);
+        all.retain(|identity| identity.state <= State::Displaced && Some(identity) != holder.as_ref());
+        all
+    }
+
+    pub(super) fn fields_of(&self, name: &str, identity: &Identity) -> Fields {
+        self.resolved(&key(name), &format!("{}/", identity.id))
+    }
+
+    fn repositories_of(&self, name: &str, identity: &Identity) -> Vec<String> {
+        self.resolved(&key(name), &format!("{}/{REPOSITORY}", identity.id)).into_keys().collect()
+    }
+
+    /// The rows of a name.
+    pub(super) fn account_rows(&self, name: &str) -> Vec<(String, Option<String>)> {
+        let mut user = None;
+        let mut organisation = None;
+        if let Some(holder) = self.holder(name) {
+            let values = self.fields_of(name, &holder);
+            match holder.kind {
+                Kind::User => user = Some(encode(fields::user(&values, holder.created_ms))),
+                Kind::Organisation => {
+                    organisation = Some(encode(fields::organisation(&values, holder.created_ms)))
+                }
+            }
+        }
+        let conflicts = self.conflicts_of(name);
+        let withheld =
+            Withheld { repositories: conflicts.into_iter().flat_map(|one| one.repositories).collect() };
+        vec![
+            (format!("{USER}{name}"), user),
+            (format!("{ORGANISATION}{name}"), organisation),
+            (format!("{WITHHELD}{name}"), (!withheld.repositories.is_empty()).then(|| encode(withheld))),
+        ]
+    }
+
+    /// Changes the account that has a name, or replaces it if this is another one.
+    pub(super) fn write_account(&mut self, name: &str, account: Account, now: Stamp) {
+        let holder = self.holder(name);
+        if let Some(holder) =
+            holder.filter(|one| (one.kind, one.created_ms) == (account.kind, account.created_ms))
+        {
+            return self.set_fields(&key(name), &format!("{}/", holder.id), account.fields, now);
+        }
+        self.remove_account(name, now);
+        let stamp = self.record(&key(name)).map_or(now, |record| record.next_stamp(now));
+        self.create_account(name, id_at(stamp), account, now);
+    }
+
+    pub(super) fn create_account(&mut self, name: &str, id: String, account: Account, now: Stamp) {
+        let prefix = format!("{id}/");
+        let identity = Identity {
+            id,
+            kind: account.kind,
+            created_ms: account.created_ms,
+            state: State::Active,
+            removed_at: None,
+        };
+        self.write_fields(&key(name), vec![field_of(&identity)], now);
+        self.set_fields(&key(name), &prefix, account.fields, now);
+        self.bind_dependents(name, now);
+    }
+
+    /// Removes the account that has a name. One that has lost the name does not get it.
+    pub(super) fn remove_account(&mut self, name: &str, now: Stamp) {
+        let Some(holder) = self.holder(name) else { return };
+        let displaced =
+            self.losers(name).into_iter().map(|loser| Identity { state: State::Displaced, ..loser });
+        let changed = displaced.chain([Identity { state: State::Removed, ..holder }]);
+        self.write_fields(&key(name), changed.map(|identity| field_of(&identity)).collect(), now);
+    }
+
+    /// Whether [`Table::claim`] would change anything.
+    pub fn needs_claim(&self, repository: &str) -> bool {
+        self.claim_for(repository).is_some()
+    }
+
+    /// Records a push, so that the repository is withheld if the account of its namespace loses its name.
+    pub fn claim(&mut self, repository: &str, now: Stamp) {
+        if let Some((key, field)) = self.claim_for(repository) {
+            self.write_fields(&key, vec![(field, Value::Bool(true))], now);
+        }
+    }
+
+    /// The record and the field that a push to a repository adds.
+    fn claim_for(&self, repository: &str) -> Option<(String, String)> {
+        let (name, _) = repository.split_once('/')?;
+        let record = self.record(&key(name))?;
+        let prefix = format!("{}/{REPOSITORY}", self.holder(name)?.id);
+        let one = format!("{prefix}{repository}");
+        let all = format!("{prefix}{name}/**");
+        if record.fields.contains_key(&one) || record.fields.contains_key(&all) {
+            return None;
+        }
+        let has_room = record.below(&prefix).count() < REPOSITORIES_MAX;
+        Some((key(name), if has_room { one } else { all }))
+    }
+
+    /// The accounts that have lost this name.
+    pub fn conflicts_of(&self, name: &str) -> Vec<NameConflict> {
+        let conflict = |loser: Identity| NameConflict {
+            name: name.to_owned(),
+            kind: loser.kind.as_str(),
+            created_ms: loser.created_ms,
+            repositories: self.repositories_of(name, &loser),
+        };
+        self.losers(name).into_iter().map(conflict).collect()
+    }
+
+    /// All accounts and teams that have lost their names.
+    pub fn conflicts(&self) -> Vec<NameConflict> {
+        self.contested()
+            .flat_map(|name| [self.conflicts_of(name), self.team_conflicts(name)].concat())
+            .collect()
+    }
+
+    /// Removes the accounts that have lost a name. Their repositories go to whoever has it.
+    pub fn resolve_conflict(&mut self, name: &str, now: Stamp) {
+        if let Some((organisation, team)) = name.split_once('/') {
+            return self.resolve_team_conflict(organisation, team, now);
+        }
+        let losers = self.losers(name).into_iter();
+        let discarded = losers.map(|loser| field_of(&Identity { state: State::Discarded, ..loser }));
+        self.write_fields(&key(name), discarded.collect(), now);
+    }
+}

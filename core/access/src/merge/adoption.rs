@@ -1,0 +1,190 @@
+//! Adds the accounts and settings of a node that had its own to those of its swarm.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dockless_meta::RowKind;
+use serde::{Deserialize, Serialize};
+
+use super::account::{Account, Identity, Kind, State};
+use super::fields;
+use super::record::Stamp;
+use super::table::Table;
+use super::{LOGOUT, RULE_ORDER, SETTINGS, TOKEN_KEY_ROWS};
+use crate::rows::directory::PUBLIC;
+use crate::rows::record::namespace_of;
+use crate::rows::store::RowError;
+
+/// The row that changes with all other settings, and is none itself.
+const SETTINGS_REVISION: &str = "settings/revision";
+
+/// What a node has before it shares accounts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnState {
+    /// Its rows that a swarm shares.
+    pub rows: BTreeMap<String, String>,
+    /// Its repositories, each with whether everybody may pull it.
+    pub repositories: BTreeMap<String, bool>,
+}
+
+/// What the operator should know before a node's accounts are added, as sentences.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Findings {
+    /// What is disabled, dropped, opened or handed over.
+    pub conflicts: Vec<String>,
+    /// What the swarm gains.
+    pub additions: Vec<String>,
+}
+
+impl Table {
+    /// Adds the state of a node, as if it had been written concurrently with all that the table has. The table keeps its
+    /// names and settings. The writer of `now` must be new.
+    ///
+    /// # Errors
+    /// An account is unreadable. Nothing is changed then.
+    pub fn adopt(&mut self, own: &OwnState, now: Stamp) -> Result<Findings, RowError> {
+        let newest_ms = self.differing(&[], "").map(|(_, record)| record.newest_ms()).max().unwrap_or(0);
+        let now = Stamp { time_ms: now.time_ms.max(newest_ms.saturating_add(1)), ..now };
+        let was_member =
+            own.rows.keys().any(|key| key.starts_with(TOKEN_KEY_ROWS) && self.record(key).is_some());
+        let mut added = Self::default();
+        let mut findings = Findings::default();
+        let mut others = Vec::new();
+        let mut accounts = Vec::new();
+        for (key, text) in &own.rows {
+            match Kind::of_row(key) {
+                Some((kind, name)) => accounts.push((name, Account::read(kind, key, text)?)),
+                // The rules of both sides have no order among each other, unless they are the same ones.
+                None if key.starts_with(RULE_ORDER) => {
+                    others.extend((!was_member).then(|| (key.clone(), Some(text.clone()))));
+                }
+                None if self.takes_row(key, text, &mut findings) => {
+                    others.push((key.clone(), Some(text.clone())))
+                }
+                None => {}
+            }
+        }
+        accounts.sort_by_key(|(_, account)| account.kind != Kind::User);
+        let mut lost = BTreeMap::new();
+        for (name, mut account) in accounts {
+            let kind = account.kind.as_str();
+            let same = self.same_identity(name, &account, was_member);
+            let holder = self.holder(name);
+            let gets_name = same.as_ref().map_or(holder.is_none(), |same| Some(same) == holder.as_ref());
+            if gets_name && same.is_none() {
+                let role = if account.fields.contains_key("administrator") { "administrator" } else { kind };
+                findings.additions.push(format!("the {role} {name}"));
+            }
+            match (same, holder) {
+                (Some(same), _) => {
+                    if !gets_name {
+                        findings
+                            .conflicts
+                            .push(format!("the {kind} {name} was removed or disabled, and stays so"));
+                    } else if self.differs(name, &same, &account) {
+                        findings.conflicts.push(format!(
+                            "the {kind} {name} stays as it is in the swarm, not as it is here"
+                        ));
+                    }
+                    // As concurrent writes, its old values would undo what the swarm has granted since.
+                    account.fields.clear();
+                    added.create_account(name, same.id, account, now);
+                }
+                (None, holder) => {
+                    lost.extend(holder.map(|holder| (name, (kind, holder.kind.as_str()))));
+                    added.write_account(name, account, now);
+                }
+            }
+        }
+        added.write(&others, now)?;
+        own.repositories.keys().for_each(|repository| added.claim(repository, now));
+        for (name, (kind, other)) in &lost {
+            let withheld = match own.repositories.keys().filter(|one| namespace_of(one) == *name).count() {
+                0 => String::new(),
+                count => format!(
+                    "; {count} repositories below {name}/ are withheld until `dockless swarm resolve {name}`"
+                ),
+            };
+            findings.conflicts.push(format!(
+                "the {kind} {name} is disabled with its tokens and memberships, because another {other} has the name{withheld}"
+            ));
+        }
+        findings.conflicts.extend(self.handovers(own, &added, &lost.into_keys().collect()));
+        for (key, record) in added.differing(&[], "") {
+            self.merge(key, record);
+            self.note_own_stamps(key, added.own_stamps(key));
+        }
+        Ok(findings)
+    }
+
+    /// The identity in the table of which an account is a copy, as after a restore or on a former member.
+    fn same_identity(&self, name: &str, account: &Account, was_member: bool) -> Option<Identity> {
+        self.identities(name).into_iter().find(|known| {
+            let logs_in_alike = || {
+                let fields = self.fields_of(name, known);
+                ["password", "link"].iter().all(|field| fields.get(*field) == account.fields.get(*field))
+            };
+            (known.kind, known.created_ms) == (account.kind, account.created_ms)
+                && (was_member || known.state >= State::Removed || logs_in_alike())
+        })
+    }
+
+    /// Whether a copy of an account has other permissions or another password.
+    fn differs(&self, name: &str, known: &Identity, copy: &Account) -> bool {
+        let is_compared = |(field, _): &(&String, _)| fields::is_in_row(field) && *field != "groups";
+        !self.fields_of(name, known).iter().filter(is_compared).eq(copy.fields.iter().filter(is_compared))
+    }
+
+    /// Whether a row that is no account is added.
+    fn takes_row(&self, key: &str, text: &str, findings: &mut Findings) -> bool {
+        let is_known = self.record(key).is_some();
+        // Undoing a change of the node's own settings would mean something else in the swarm.
+        if matches!(RowKind::of(key), Some(RowKind::SettingsChange | RowKind::SettingsUndo)) {
+            return false;
+        }
+        if let Some(name) = key.strip_prefix(SETTINGS)
+            && key != SETTINGS_REVISION
+        {
+            let value = |text: &str| fields::setting(&text.into());
+            // Other entries may hold secrets.
+            let what = match fields::list_of(key) {
+                Some(list @ ("access.administrators" | "access.rules")) => {
+                    format!("the entry {} of {list}", value(text))
+                }
+                Some(list) => format!("an entry of {list}"),
+                None => format!("the setting {name}"),
+            };
+            if !is_known {
+                findings.additions.push(what);
+            } else if self.row(key).is_none_or(|known| value(&known) != value(text)) {
+                findings.conflicts.push(format!("{what} is dropped, because the swarm has changed it"));
+            }
+            return !is_known;
+        }
+        if let Some(pattern) = key.strip_prefix(PUBLIC)
+            && !is_known
+        {
+            findings.additions.push(format!("public access to {pattern}"));
+        }
+        // The members of another swarm may know its key for tokens.
+        key.starts_with(LOGOUT) || !(is_known || key.starts_with(TOKEN_KEY_ROWS))
+    }
+
+    /// The private repositories of a node that accounts of the table get.
+    fn handovers(&self, own: &OwnState, added: &Self, withheld: &BTreeSet<&str>) -> Vec<String> {
+        let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+        for (repository, _) in own.repositories.iter().filter(|(_, is_public)| !**is_public) {
+            let name = namespace_of(repository);
+            if withheld.contains(name) {
+                continue;
+            }
+            if let Some(holder) = self.holder(name)
+                && added.holder(name).is_none()
+            {
+                *counts
+                    .entry(format!("below {name}/ go to the {} {name}", holder.kind.as_str()))
+                    .or_default() += 1;
+            }
+        }
+        counts.into_iter().map(|(what, count)| format!("{count} private repositories {what}")).collect()
+    }
+}

@@ -1,0 +1,192 @@
+//! The fields of users and organisations, and which of two concurrent values wins.
+
+use std::collections::BTreeMap;
+
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::{ACCOUNT, FALLBACK_RULE, JOB, KEY, LOGINS_ROW, SETTINGS};
+use crate::pattern::Pattern;
+use crate::rows::directory::{PUBLIC, TOKEN};
+use crate::rows::record::{Grant, Organisation, Permission, Team, User};
+
+/// Values by the names of their fields. None is null.
+pub(super) type Fields = BTreeMap<String, Value>;
+
+/// The fields that say how a user logs in.
+const LOGIN_FIELDS: [&str; 3] = ["password", "link", "groups"];
+
+/// The lists of settings whose entries grant or delete something.
+pub(super) const GRANTING_LISTS: [&str; 4] =
+    ["access.rules", "access.administrators", "access.issuers", "gc.retention"];
+
+/// The lists of settings whose entries refuse something.
+const RESTRICTING_LISTS: [&str; 3] = ["tags.immutable", "trust.policy", "storage.quotas"];
+
+pub(super) fn of_user(user: &User) -> Fields {
+    let User {
+        password,
+        administrator,
+        disabled,
+        created_ms: _,
+        identity,
+        link_id,
+        file_user,
+        groups,
+        groups_ms,
+    } = user;
+    let has_link = identity.is_some() || link_id.is_some() || *file_user;
+    let has_groups = !groups.is_empty() || groups_ms.is_some();
+    let fields = [
+        ("password", password.as_deref().map(Value::from)),
+        ("administrator", administrator.then_some(Value::Bool(true))),
+        ("disabled", disabled.then_some(Value::Bool(true))),
+        ("link", has_link.then(|| json!({ "identity": identity, "id": link_id, "file_user": file_user }))),
+        ("groups", has_groups.then(|| json!({ "names": groups, "time_ms": groups_ms, "link": link_id }))),
+    ];
+    fields.into_iter().filter_map(|(field, value)| Some((field.to_owned(), value?))).collect()
+}
+
+pub(super) fn user(fields: &Fields, created_ms: u64) -> User {
+    let field = |name: &str| fields.get(name).unwrap_or(&Value::Null);
+    let link = field("link");
+    // The groups of an identity that was unlinked meanwhile are not those of the next one.
+    let groups = if field("groups")["link"] == link["id"] { field("groups") } else { &Value::Null };
+    User {
+        password: read(field("password")),
+        administrator: fields.contains_key("administrator"),
+        disabled: fields.contains_key("disabled"),
+        created_ms,
+        identity: read(&link["identity"]),
+        link_id: read(&link["id"]),
+        file_user: link["file_user"] == true,
+        groups: read(&groups["names"]).unwrap_or_default(),
+        groups_ms: read(&groups["time_ms"]),
+    }
+}
+
+pub(super) fn of_organisation(organisation: &Organisation) -> Fields {
+    let Organisation { created_ms: _, members, teams, groups } = organisation;
+    let mut fields: Fields =
+        members.iter().map(|(name, role)| (format!("member/{name}"), json!(role))).collect();
+    for (team, Team { members, grants }) in teams {
+        fields.insert(format!("team/{team}"), Value::Bool(true));
+        fields.extend(members.iter().map(|name| (format!("team-member/{team}/{name}"), Value::Bool(true))));
+        let mut grants: Vec<&Grant> = grants.iter().collect();
+        // Of two grants for one pattern, the wider one counts.
+        grants.sort_by_key(|grant| grant.permission);
+        fields.extend(
+            grants.iter().map(|one| (format!("grant/{team}/{}", one.repositories), json!(one.permission))),
+        );
+        let groups = groups.get(team).into_iter().flatten();
+        fields.extend(groups.map(|group| (format!("group/{team}/{group}"), Value::Bool(true))));
+    }
+    fields
+}
+
+/// Leaves out what belongs to a team or member that was removed concurrently.
+pub(super) fn organisation(fields: &Fields, created_ms: u64) -> Organisation {
+    let mut organisation = Organisation { created_ms, ..Organisation::default() };
+    for (field, value) in fields {
+        match field.split_once('/') {
+            Some(("member", name)) => {
+                organisation.members.extend(read(value).map(|role| (name.to_owned(), role)))
+            }
+            Some(("team", name)) => drop(organisation.teams.insert(name.to_owned(), Team::default())),
+            _ => {}
+        }
+    }
+    for (field, value) in fields {
+        let Some((kind, rest)) = field.split_once('/') else { continue };
+        let Some((name, item)) = rest.split_once('/') else { continue };
+        let Some(team) = organisation.teams.get_mut(name) else { continue };
+        match kind {
+            "team-member" if organisation.members.contains_key(item) => {
+                team.members.insert(item.to_owned());
+            }
+            "grant" => {
+                let grant = Pattern::parse(item).ok().zip(read(value));
+                team.grants
+                    .extend(grant.map(|(repositories, permission)| Grant { repositories, permission }));
+            }
+            "group" => {
+                organisation.groups.entry(name.to_owned()).or_default().insert(item.to_owned());
+            }
+            _ => {}
+        }
+    }
+    organisation
+}
+
+/// Whether a field of an account is part of its row in this release. A write leaves the others as they are.
+pub(super) fn is_in_row(field: &str) -> bool {
+    let kind = field.split_once('/').map_or(field, |(kind, _)| kind);
+    LOGIN_FIELDS.contains(&kind)
+        || ["administrator", "disabled", "member", "team", "team-member", "grant", "group"].contains(&kind)
+}
+
+/// The user whom a field of an organisation names.
+pub(super) fn member_in(field: &str) -> Option<&str> {
+    match field.split_once('/')? {
+        ("member", name) => Some(name),
+        ("team-member", rest) => Some(rest.split_once('/')?.1),
+        _ => None,
+    }
+}
+
+/// Ranks concurrent values: the highest wins, and of equal ones the later. `field` is without the id of its account.
+pub(super) fn strictness(key: &str, field: &str, value: &Value) -> u8 {
+    let if_removed = u8::from(value.is_null());
+    let if_present = u8::from(!value.is_null());
+    if key.starts_with(ACCOUNT) {
+        return match field.split_once('/').map_or(field, |(kind, _)| kind) {
+            "password" | "groups" => 0,
+            "disabled" => if_present,
+            // An unlink wins over a link, and that over a first login.
+            "link" => u8::from(!value["id"].is_null()) * (1 + u8::from(value["identity"].is_null())),
+            "member" => 2 * if_removed + u8::from(value == "member"),
+            "grant" => match read(value) {
+                Some(Permission::Delete) => 0,
+                Some(Permission::Push) => 1,
+                Some(Permission::Pull) => 2,
+                None => 3,
+            },
+            _ => if_removed,
+        };
+    }
+    match list_of(key) {
+        _ if key == LOGINS_ROW => u8::from(setting(value) == true),
+        _ if key == FALLBACK_RULE => if_present,
+        Some(list) if GRANTING_LISTS.contains(&list) => if_removed,
+        Some(list) if RESTRICTING_LISTS.contains(&list) => if_present,
+        _ if [TOKEN, PUBLIC, KEY].iter().any(|prefix| key.starts_with(prefix)) => if_removed,
+        // A request that is made again while a member finishes the earlier one must not get lost.
+        _ if key.starts_with(JOB) => if_present,
+        _ => 0,
+    }
+}
+
+/// The setting of which a row is an entry.
+pub(super) fn list_of(key: &str) -> Option<&str> {
+    // The rules of owners merge like those of administrators.
+    Some(match key.strip_prefix(SETTINGS)?.split_once('/')?.0 {
+        "organisation.retention" => "gc.retention",
+        "organisation.immutable" => "tags.immutable",
+        "organisation.policy" => "trust.policy",
+        list => list,
+    })
+}
+
+/// The value in the text of a setting's row.
+pub(super) fn setting(text: &Value) -> Value {
+    parsed(text).get("value").cloned().unwrap_or_default()
+}
+
+/// The JSON in the text of a row.
+pub(super) fn parsed(text: &Value) -> Value {
+    text.as_str().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+}
+
+pub(super) fn read<T: DeserializeOwned>(value: &Value) -> Option<T> {
+    T::deserialize(value).ok()
+}

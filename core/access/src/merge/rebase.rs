@@ -1,0 +1,60 @@
+//! Takes back what a member has learned from a machine that was excluded meanwhile.
+//!
+//! A version does not tell where it was written, and its time is that of its writer's clock. So the member begins again
+//! with the records of one that it trusts, and adds only what it has written itself.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::table::{ROW, Table};
+use super::{ACCOUNT, LOGOUT, RULES, fields, rule};
+use crate::rows::directory::{PUBLIC, TOKEN};
+
+impl Table {
+    /// Replaces the records by the `trusted` ones. Of this node's own writes, those from before `excluded_ms` stay, and
+    /// revocations; the others may have been made with a login from the excluded machine. Returns the keys of the
+    /// records that have lost a version.
+    pub fn rebase(&mut self, trusted: &Self, excluded_ms: u64) -> BTreeSet<String> {
+        let keys: BTreeSet<String> = self.keys("").chain(trusted.keys("")).cloned().collect();
+        let mut discarded = BTreeSet::new();
+        for key in keys {
+            let own = self.own_stamps(&key);
+            let base = trusted.record(&key);
+            let mut record = base.cloned();
+            for (field, version) in self.record(&key).into_iter().flat_map(|record| record.versions()) {
+                if base.is_some_and(|base| base.has_seen(version.stamp)) {
+                    continue;
+                }
+                let is_harmless =
+                    version.stamp.time_ms < excluded_ms || revokes(trusted, &key, field, &version.value);
+                if own.contains(&version.stamp) && is_harmless {
+                    record.get_or_insert_default().add(field, version.clone());
+                } else {
+                    discarded.insert(key.clone());
+                }
+            }
+            self.put(&key, record);
+        }
+        discarded
+    }
+}
+
+/// Whether a version can only take permissions away, if it is concurrent with the `trusted` ones.
+fn revokes(trusted: &Table, key: &str, field: &str, value: &Value) -> bool {
+    if key.starts_with(ACCOUNT) {
+        return match field.split('/').nth(1) {
+            _ if field.starts_with("id/") => value["state"] == "removed",
+            Some("disabled") => !value.is_null(),
+            Some("password" | "link" | "groups") => false,
+            _ => value.is_null(),
+        };
+    }
+    if key.starts_with(RULES) && trusted.row(key).is_some() {
+        return rule::belongs_to_removal(field, value);
+    }
+    let grants = key.starts_with(TOKEN)
+        || key.starts_with(PUBLIC)
+        || fields::list_of(key).is_some_and(|list| fields::GRANTING_LISTS.contains(&list));
+    key.starts_with(LOGOUT) || (grants && field == ROW && value.is_null())
+}

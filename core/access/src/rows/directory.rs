@@ -1,0 +1,211 @@
+//! All accounts at one moment, with the rights that follow from them.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use super::record::{Grant, Organisation, Permission, Public, Role, Token, User, Withheld, decode};
+use super::store::{AccountStore, RowError, Rows};
+use crate::namespace::{Namespace, RuleKind};
+use crate::pattern::Pattern;
+use crate::policy::{AUTHENTICATED, Policy, Rule};
+use crate::public::PublicRepositories;
+
+pub(crate) const USER: &str = dockless_meta::RowKind::User.prefix();
+pub(crate) const ORGANISATION: &str = dockless_meta::RowKind::Organisation.prefix();
+pub(crate) const TOKEN: &str = dockless_meta::RowKind::Token.prefix();
+pub(crate) const PUBLIC: &str = dockless_meta::RowKind::Public.prefix();
+pub(crate) const WITHHELD: &str = dockless_meta::RowKind::Withheld.prefix();
+
+/// The longest chain of tokens that were made with each other. Each request checks the whole chain.
+pub(crate) const LINEAGE_MAX: usize = 8;
+
+/// All accounts at one moment.
+#[derive(Debug, Default)]
+pub(crate) struct Directory {
+    pub(crate) rows: Rows,
+    pub(crate) users: BTreeMap<String, User>,
+    pub(crate) organisations: BTreeMap<String, Organisation>,
+    pub(crate) tokens: BTreeMap<String, Arc<ReadToken>>,
+    /// What users may do in their own repositories and in those of their organisations.
+    rights: HashMap<String, Arc<Policy>>,
+    /// The same with the teams of their groups, for users who have any.
+    group_rights: HashMap<String, Arc<Policy>>,
+    /// The ids of robots' tokens by their user names.
+    robots: HashMap<String, String>,
+    pub(crate) public: Arc<PublicRepositories>,
+}
+
+/// A token with its grants as a policy.
+#[derive(Debug)]
+pub(crate) struct ReadToken {
+    pub(crate) record: Token,
+    /// `None` if it is as good as a password.
+    pub(crate) grants: Option<Arc<Policy>>,
+}
+
+impl Directory {
+    /// Reads the accounts of a store. Blocks.
+    pub(crate) fn load(store: &dyn AccountStore) -> Result<Self, RowError> {
+        Self::read(store.rows()?)
+    }
+
+    /// Reads all rows.
+    pub(crate) fn read(rows: Rows) -> Result<Self, RowError> {
+        let mut directory = Self::default();
+        let mut public = PublicRepositories::default();
+        for (key, value) in &rows.rows {
+            if let Some(name) = key.strip_prefix(USER) {
+                directory.users.insert(name.to_owned(), decode(key, value)?);
+            } else if let Some(name) = key.strip_prefix(ORGANISATION) {
+                directory.organisations.insert(name.to_owned(), decode(key, value)?);
+            } else if let Some(id) = key.strip_prefix(TOKEN) {
+                let record: Token = decode(key, value)?;
+                let grants = (record.robot || !record.grants.is_empty()).then(|| policy(&record.grants));
+                directory.tokens.insert(id.to_owned(), Arc::new(ReadToken { record, grants }));
+            } else if let Some(pattern) = key.strip_prefix(PUBLIC) {
+                decode::<Public>(key, value)?;
+                let read = Pattern::parse(pattern).map_err(|error| RowError::Pattern(key.clone(), error))?;
+                if pattern.contains('*') {
+                    public.patterns.push(read);
+                } else {
+                    public.names.insert(pattern.to_owned());
+                }
+            } else if key.starts_with(WITHHELD) {
+                public.withheld.extend(decode::<Withheld>(key, value)?.repositories);
+            }
+        }
+        directory.public = Arc::new(public);
+        (directory.rights, directory.group_rights) = rights(&directory.users, &directory.organisations);
+        let robots = directory.tokens.iter().filter(|(_, token)| token.record.robot);
+        directory.robots = robots.map(|(id, token)| (token.record.user(), id.clone())).collect();
+        directory.rows = rows;
+        Ok(directory)
+    }
+
+    /// A user, even a disabled one.
+    pub(crate) fn account(&self, name: &str) -> Option<&User> {
+        self.users.get(name)
+    }
+
+    /// A user who is not kept out.
+    pub(crate) fn user(&self, name: &str) -> Option<&User> {
+        self.users.get(name).filter(|user| !user.disabled)
+    }
+
+    pub(crate) fn rights(&self, name: &str) -> Option<Arc<Policy>> {
+        self.rights.get(name).cloned()
+    }
+
+    /// As [`Directory::rights`], with those of the user's groups.
+    pub(crate) fn rights_with_groups(&self, name: &str) -> Option<Arc<Policy>> {
+        self.group_rights.get(name).cloned().or_else(|| self.rights(name))
+    }
+
+    pub(crate) fn public(&self) -> Arc<PublicRepositories> {
+        self.public.clone()
+    }
+
+    /// A token by its id, unless it or one with which it was made has expired, was deleted or has a disabled owner.
+    pub(crate) fn token(&self, id: &str, now_ms: u64) -> Option<Arc<ReadToken>> {
+        let is_valid = |token: &&Token| {
+            token.expires_ms.is_none_or(|end| now_ms < end)
+                && self.users.get(&token.owner).is_none_or(|owner| {
+                    // A user's robot has grants only in the user's namespace.
+                    !owner.disabled && (!token.robot || gets_namespace(&token.owner))
+                })
+        };
+        let reaches_root = self.lineage(id).take_while(is_valid).any(|token| token.parent.is_none());
+        if reaches_root { self.tokens.get(id).cloned() } else { None }
+    }
+
+    /// A token, the one with which it was made, and so on, as far as they exist.
+    pub(crate) fn lineage(&self, id: &str) -> impl Iterator<Item = &Token> {
+        let chain = std::iter::successors(self.tokens.get(id), |token| {
+            self.tokens.get(token.record.parent.as_ref()?)
+        });
+        chain.take(LINEAGE_MAX).map(|token| &token.record)
+    }
+
+    /// The token of a robot with this user name.
+    pub(crate) fn robot(&self, user: &str, now_ms: u64) -> Option<Arc<ReadToken>> {
+        self.token(self.robots.get(user)?, now_ms)
+    }
+
+    /// The id of a robot's token.
+    pub(crate) fn robot_id(&self, user: &str) -> Option<&str> {
+        self.robots.get(user).map(String::as_str)
+    }
+
+    /// Whether a user may manage what belongs to a name: is that user, or owns that organisation.
+    pub(crate) fn owns(&self, user: &str, name: &str) -> bool {
+        let role = self.organisations.get(name).and_then(|organisation| organisation.members.get(user));
+        role == Some(&Role::Owner) || (user == name && self.users.contains_key(user) && gets_namespace(user))
+    }
+}
+
+/// Whether a user owns the repositories below their name. Earlier releases let users have reserved names.
+fn gets_namespace(user: &str) -> bool {
+    Namespace::named(user).is_none_or(|namespace| !namespace.must_be_named(RuleKind::UserAccess))
+}
+
+/// Grants as a policy for whoever has them.
+fn policy(grants: &[Grant]) -> Arc<Policy> {
+    Arc::new(Policy::of_rules(
+        grants.iter().map(|grant| rule(grant.repositories.clone(), grant.permission)).collect(),
+    ))
+}
+
+fn rule(repositories: Pattern, permission: Permission) -> Rule {
+    Rule {
+        users: vec![AUTHENTICATED.to_owned()],
+        repositories: vec![repositories],
+        actions: permission.actions(),
+    }
+}
+
+/// `name/**`: the repositories of a user or organisation.
+pub(crate) fn namespace(name: &str) -> Pattern {
+    Pattern::parse(&format!("{name}/**")).expect("account names can begin the names of repositories")
+}
+
+type Rights = HashMap<String, Arc<Policy>>;
+
+/// The rights of users without and with their groups.
+fn rights(
+    users: &BTreeMap<String, User>,
+    organisations: &BTreeMap<String, Organisation>,
+) -> (Rights, Rights) {
+    let mut rules: HashMap<&str, Vec<Rule>> = HashMap::new();
+    for name in users.keys() {
+        rules
+            .entry(name)
+            .or_default()
+            .extend(gets_namespace(name).then(|| rule(namespace(name), Permission::Delete)));
+    }
+    for (name, organisation) in organisations {
+        for (member, role) in &organisation.members {
+            let permission = if *role == Role::Owner { Permission::Delete } else { Permission::Pull };
+            rules.entry(member).or_default().push(rule(namespace(name), permission));
+        }
+        for team in organisation.teams.values() {
+            for member in team.members.iter().filter(|member| organisation.members.contains_key(*member)) {
+                let granted = team.grants.iter().map(|one| rule(one.repositories.clone(), one.permission));
+                rules.entry(member).or_default().extend(granted);
+            }
+        }
+    }
+    let mut with_groups: HashMap<&str, Vec<Rule>> = HashMap::new();
+    for (name, organisation) in organisations.iter().filter(|(_, one)| !one.groups.is_empty()) {
+        for (member, user) in users {
+            for team in organisation.teams_of(&user.groups, super::groups::Case::of(user)) {
+                let own = with_groups.entry(member).or_insert_with(|| rules[member.as_str()].clone());
+                own.push(rule(namespace(name), Permission::Pull));
+                own.extend(team.grants.iter().map(|one| rule(one.repositories.clone(), one.permission)));
+            }
+        }
+    }
+    let policies = |rules: HashMap<&str, Vec<Rule>>| -> Rights {
+        rules.into_iter().map(|(name, rules)| (name.to_owned(), Arc::new(Policy::of_rules(rules)))).collect()
+    };
+    (policies(rules), policies(with_groups))
+}

@@ -1,0 +1,91 @@
+//! The trait [`AccountStore`]: where accounts are kept.
+
+use std::collections::BTreeMap;
+
+use dockless_runtime::async_trait;
+
+use crate::pattern::PatternError;
+
+/// How often a change is tried again when another one came first.
+pub(crate) const ATTEMPTS_MAX: usize = 10;
+
+/// Why rows cannot be read or changed.
+#[derive(Debug, thiserror::Error)]
+pub enum RowError {
+    /// The store failed. After a change, it is unknown whether that was made.
+    #[error(transparent)]
+    Store(Box<dyn std::error::Error + Send + Sync>),
+    /// The store is not open yet.
+    #[error("the node is still starting")]
+    Starting,
+    /// Every attempt conflicted with another change.
+    #[error("too many concurrent changes of the accounts: try again")]
+    Contended,
+    /// The value of the row with this key is invalid.
+    #[error("the account {0} cannot be read: {1}")]
+    Damaged(String, #[source] serde_json::Error),
+    /// The pattern in this key is invalid.
+    #[error("the account {0}: {1}")]
+    Pattern(String, #[source] PatternError),
+    /// A later release wrote the row.
+    #[error("the account {key} has format {version}, which a later release wrote: use that one")]
+    LaterFormat {
+        /// The key of the row.
+        key: String,
+        /// The version of its format.
+        version: u32,
+    },
+}
+
+impl RowError {
+    /// Wraps the error of a store.
+    pub fn store(error: impl std::error::Error + Send + Sync + 'static) -> Self {
+        Self::Store(Box::new(error))
+    }
+}
+
+/// A change of one row.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RowChange {
+    /// The key of the row.
+    pub key: String,
+    /// What the row must be at this moment; `None` if it must not exist.
+    pub before: Option<String>,
+    /// What it becomes; `None` deletes it.
+    pub after: Option<String>,
+}
+
+/// All rows at one moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rows {
+    /// See [`AccountStore::revision`].
+    pub revision: u64,
+    /// Values by their keys.
+    pub rows: BTreeMap<String, String>,
+}
+
+/// Keeps rows of text, durably.
+#[async_trait]
+pub trait AccountStore: Send + Sync {
+    /// A number that changes with every change of [`AccountStore::rows`]. Asked for each request.
+    fn revision(&self) -> Result<u64, RowError>;
+
+    /// The rows of users, organisations, tokens and public or withheld repositories. Blocks.
+    fn rows(&self) -> Result<Rows, RowError>;
+
+    /// Waits for the changes that a cluster has acknowledged. Returns false for a store that is in none.
+    async fn catch_up(&self) -> Result<bool, RowError> {
+        Ok(false)
+    }
+
+    /// The value of one row.
+    fn row(&self, key: &str) -> Result<Option<String>, RowError> {
+        Ok(self.rows()?.rows.remove(key))
+    }
+
+    /// Makes all changes, or none: `false` if a row is not what it must be.
+    ///
+    /// # Errors
+    /// Why it is unknown whether they were made.
+    async fn change(&self, changes: Vec<RowChange>) -> Result<bool, RowError>;
+}

@@ -1,0 +1,75 @@
+//! The revision of each [`RowKind`]: the last command that has changed a row of that kind.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use crate::field::RecordError;
+use crate::row_kind::RowKind;
+use crate::rows;
+use crate::tables::{Table, TableError, TableRead, TableWrite};
+
+/// Records that the command `index` has changed these rows.
+///
+/// The row of the revisions is `ALL UNKNOWN PREFIX=NUMBER...`. Earlier releases keep only the revision of all rows, and
+/// carry this one along unchanged. So it counts only while `ALL` is that revision, and no kind is known to be older
+/// than `UNKNOWN`.
+pub(crate) fn note_changes<'a>(
+    tables: &mut dyn TableWrite,
+    index: u64,
+    keys: impl Iterator<Item = &'a str>,
+) -> Result<(), TableError> {
+    let (unknown, text) = read_revisions(tables)?;
+    let mut revisions: BTreeMap<&str, u64> = revisions_in(&text).collect();
+    revisions.extend(keys.filter_map(RowKind::of).map(|kind| (kind.prefix(), index)));
+    let mut row = format!("{index} {unknown}");
+    for (prefix, revision) in revisions {
+        let _infallible = write!(row, " {prefix}={revision}");
+    }
+    tables.put(Table::Accounts, RowKind::Revisions.prefix().as_bytes(), row.as_bytes())?;
+    tables.put(Table::Accounts, rows::ACCOUNTS_REVISION, index.to_string().as_bytes())
+}
+
+/// The last command that may have changed any kind, and the words with the later revisions.
+pub(crate) fn read_revisions(tables: &dyn TableRead) -> Result<(u64, String), TableError> {
+    let Some(all) = tables.get(Table::Accounts, rows::ACCOUNTS_REVISION)? else {
+        return Ok((0, String::new()));
+    };
+    let all = rows::text(&all)?;
+    let row = tables.get(Table::Accounts, RowKind::Revisions.prefix().as_bytes())?.unwrap_or_default();
+    let row = rows::text(&row)?;
+    let rest = row.split_once(' ').filter(|(first, _)| *first == all).map_or(all.as_str(), |(_, rest)| rest);
+    let (unknown, words) = rest.split_once(' ').unwrap_or((rest, ""));
+    let unknown = unknown.parse().map_err(|_| RecordError::Invalid("revision of rows"))?;
+    Ok((unknown, words.to_owned()))
+}
+
+pub(crate) fn revisions_in(words: &str) -> impl Iterator<Item = (&str, u64)> {
+    let pairs = words.split(' ').filter_map(|word| word.rsplit_once('='));
+    pairs.filter_map(|(prefix, revision)| Some((prefix, revision.parse().ok()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tables::Tables as _;
+    use crate::tables::memory::MemoryTables;
+    use crate::view::View;
+
+    #[test]
+    fn a_kind_keeps_its_revision_until_an_earlier_release_writes() {
+        let tables = MemoryTables::default();
+        let change = |index: u64, key: &str| {
+            tables.write(&mut |tables| note_changes(tables, index, [key].into_iter())).unwrap();
+        };
+        let of_accounts = || View::new(tables.read().unwrap()).unwrap().revision(&RowKind::ACCOUNTS).unwrap();
+        change(3, "user/alice");
+        change(5, "webhook/https://example.com/?a=b c");
+        assert_eq!(of_accounts(), 3);
+        tables.write(&mut |tables| tables.put(Table::Accounts, rows::ACCOUNTS_REVISION, b"8")).unwrap();
+        assert_eq!(of_accounts(), 8);
+        change(9, "settings/ldap");
+        assert_eq!(of_accounts(), 8);
+        change(11, "token/1");
+        assert_eq!(of_accounts(), 11);
+    }
+}

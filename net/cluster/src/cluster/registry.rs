@@ -1,0 +1,112 @@
+//! What the registry asks of its cluster: who runs jobs, and what the other members keep.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_meta::LedgerError;
+use dockless_oci::{Digest, RepositoryName};
+use dockless_registry::Membership;
+use dockless_registry::jobs::{JobError, JobPeers, Rank, Topology, Worker, Workers};
+use dockless_runtime::{BoxFuture, async_trait};
+use serde_json::Value;
+
+use super::Cluster;
+use crate::message::{Answer, Request};
+use crate::profile::Policy;
+
+/// The time limit of a query. Its sender may give up earlier.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+
+#[async_trait]
+impl JobPeers for Cluster {
+    async fn query(&self, id: &str, kind: &str, body: Value) -> Result<Value, JobError> {
+        let member = self.member().ok_or_else(|| JobError::failed("this node is in no cluster"))?;
+        let id = id.parse().map_err(JobError::failed)?;
+        let request = Request::Query { kind: kind.to_owned(), body };
+        let node = if member.understands(id, &request) { member.others().get(&id).cloned() } else { None };
+        match member.peers.ask(&node.ok_or(JobError::Refused)?, &request, &[], ANSWER_MAX).await {
+            Ok(Answer::Query(answer)) => answer.ok_or(JobError::Refused),
+            _ => Err(JobError::failed("the member has not answered")),
+        }
+    }
+
+    fn workers(&self) -> Option<Workers> {
+        let member = self.member()?;
+        let leader = member.leader().map(|leader| leader.node_id);
+        let failed = member.survey.failed_surveys.lock().clone();
+        let nodes = member.members().nodes;
+        let worker = |id: u64| Worker {
+            name: nodes.get(&id).map_or_else(|| id.to_string(), |node| node.label(id)),
+            id: id.to_string(),
+            rank: if leader == Some(id) { Rank::Leader } else { Rank::Storage },
+            is_reachable: id == member.id || leader == Some(id) || !failed.is_lost(id),
+            shares_state: true,
+            offers: member
+                .roster
+                .get()
+                .profiles
+                .get(&id)
+                .and_then(|profile| profile.jobs.clone())
+                .map(Arc::new),
+        };
+        let others: BTreeMap<u64, Worker> = member.others().keys().map(|id| (*id, worker(*id))).collect();
+        let follows = leader.is_some_and(|leader| leader != member.id) && member.check().is_ok();
+        // The leader ranks first, but a follower must know which jobs the others offer.
+        let knows_all = others.iter().all(|(id, one)| one.offers.is_some() || failed.was_surveyed(*id));
+        Some(Workers {
+            topology: Topology::Cluster,
+            own: worker(member.id),
+            others: others.into_values().collect(),
+            is_settled: member.leads() || follows && knows_all,
+        })
+    }
+}
+
+impl Membership for Cluster {
+    fn is_member(&self) -> bool {
+        self.is_joined()
+    }
+
+    fn name(&self) -> Option<String> {
+        let member = self.member()?;
+        member.members().nodes.get(&member.id).map(|node| node.name.clone())
+    }
+
+    fn leads(&self) -> bool {
+        self.delivers()
+    }
+
+    fn shares_retention(&self) -> bool {
+        let Some(member) = self.member() else { return true };
+        let own = &member.profile().policy;
+        let agrees = |other: Policy| other.retention == own.retention && other.immutable == own.immutable;
+        member.protection.other_policies().into_iter().all(|other| other.is_some_and(agrees))
+    }
+
+    fn is_left_behind(&self) -> bool {
+        self.member().is_some_and(|member| member.is_left_behind())
+    }
+
+    fn wanted_elsewhere<'a>(
+        &'a self,
+        content: Vec<(RepositoryName, Digest)>,
+        absent: &'a mut HashSet<u64>,
+    ) -> BoxFuture<'a, HashSet<(RepositoryName, Digest)>> {
+        Box::pin(async move {
+            match self.member() {
+                Some(member) => member.protection.wanted_elsewhere(content, absent).await,
+                None => HashSet::new(),
+            }
+        })
+    }
+
+    fn catch_up(&self) -> BoxFuture<'_, Result<(), LedgerError>> {
+        Box::pin(async move {
+            match self.member() {
+                Some(member) => member.reach_leader().await,
+                None => Ok(()),
+            }
+        })
+    }
+}

@@ -1,0 +1,114 @@
+//! Whether a member follows a quorum of its cluster, by what it has heard lately.
+//!
+//! A member takes changes only while it is [`Following::Current`]. That needs a proof within [`AGREED_WITHIN`], so a
+//! member that is cut off refuses changes by itself, without being told.
+//!
+//! Example: a member loses its line. Three seconds later it has `NoQuorum`. When the line returns, the leader answers,
+//! and the member is `Behind` until it has applied what the leader had committed. Then it is `Current` again.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+/// How long a member counts as current after it has had everything that its leader had. An election takes about a second.
+pub(crate) const AGREED_WITHIN: Duration = Duration::from_secs(3);
+
+/// After so many surveys, it is no coincidence of timing that others still follow a quorum.
+const OVERTAKEN_AFTER_SURVEYS: u64 = 4;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Following {
+    /// A moment ago, it had everything that a leader with a quorum had.
+    Current,
+    /// The cluster takes changes, and this member does not keep up.
+    Behind,
+    /// It knows of no member that takes changes.
+    NoQuorum,
+}
+
+/// Times are those of the monotonic clock.
+#[derive(Default)]
+pub(crate) struct Contact(Mutex<Heard>);
+
+#[derive(Default)]
+struct Heard {
+    /// When this node last had everything that a leader with a quorum had.
+    agreed_at: Option<Duration>,
+    /// Whether a leader with a quorum answered the last look.
+    sees_leader: bool,
+    /// The surveys in a row in which another member took changes, and this one did not.
+    surveys_behind: u64,
+    /// Before its first survey, a node does not know whether it was removed.
+    has_surveyed: bool,
+}
+
+impl Contact {
+    pub(crate) fn following(&self, now: Duration) -> Following {
+        let Heard { agreed_at, has_surveyed, .. } = *self.0.lock();
+        if has_surveyed && agreed_at.is_some_and(|at| now.saturating_sub(at) <= AGREED_WITHIN) {
+            Following::Current
+        } else if self.others_take_changes() {
+            Following::Behind
+        } else {
+            Following::NoQuorum
+        }
+    }
+
+    pub(crate) fn others_take_changes(&self) -> bool {
+        let sees_leader = self.0.lock().sees_leader;
+        sees_leader || self.is_overtaken()
+    }
+
+    /// Whether other members have taken changes for some seconds, while this one could not.
+    pub(crate) fn is_overtaken(&self) -> bool {
+        self.0.lock().surveys_behind >= OVERTAKEN_AFTER_SURVEYS
+    }
+
+    pub(crate) fn note_agreement(&self, now: Duration) {
+        self.0.lock().agreed_at = Some(now);
+    }
+
+    /// Records whether a leader with a quorum has answered.
+    pub(crate) fn note_look(&self, sees_leader: bool) {
+        self.0.lock().sees_leader = sees_leader;
+    }
+
+    /// Records whether another member takes changes, while this one does not.
+    pub(crate) fn note_answers(&self, is_behind: bool) {
+        let mut heard = self.0.lock();
+        heard.surveys_behind = if is_behind { heard.surveys_behind + 1 } else { 0 };
+    }
+
+    /// The member has acted on all answers to a survey.
+    pub(crate) fn note_surveyed(&self) {
+        self.0.lock().has_surveyed = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_is_current_only_after_a_survey_and_a_recent_agreement() {
+        let contact = Contact::default();
+        let at = Duration::from_secs;
+        contact.note_agreement(at(10));
+        assert_eq!(contact.following(at(10)), Following::NoQuorum);
+        contact.note_surveyed();
+        assert_eq!(contact.following(at(13)), Following::Current);
+        assert_eq!(contact.following(at(14)), Following::NoQuorum);
+        contact.note_look(true);
+        assert_eq!(contact.following(at(14)), Following::Behind);
+    }
+
+    #[test]
+    fn only_surveys_in_a_row_show_that_a_member_is_overtaken() {
+        let contact = Contact::default();
+        let overtaken = [true, true, true, false, true, true, true, true].map(|is_behind| {
+            contact.note_answers(is_behind);
+            contact.is_overtaken()
+        });
+        assert_eq!(overtaken, [false, false, false, false, false, false, false, true]);
+    }
+}

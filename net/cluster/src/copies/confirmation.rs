@@ -1,0 +1,85 @@
+//! Asks members whether they have the blobs of a manifest, in one message for all pushes that wait.
+//!
+//! Nothing is remembered, because a file can be lost or collected at any time. Nothing is copied either, so that a large
+//! layer holds up no other push.
+
+use std::collections::HashSet;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use dockless_oci::Digest;
+use dockless_runtime::timeout;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+
+use super::BlobCopies;
+use crate::batches::Batches;
+use crate::entry::Node;
+use crate::message::{APPLIED_WITHIN, Answer, Request};
+use crate::raft_member::Content;
+
+/// A manifest with more blobs is not batched, so that a batch fits into a message.
+const BLOBS_MAX: usize = 256;
+
+/// Files that are looked for at the same time.
+const AT_ONCE: usize = 16;
+
+/// How long a member may take to answer.
+const ANSWER_MAX: Duration = APPLIED_WITHIN.saturating_add(Duration::from_secs(1));
+
+/// How long a push waits for its answer. The batch before may hang on a connection that is lost.
+const WAITED_MAX: Duration = Duration::from_secs(2);
+
+/// By member: some blobs and the entry that must be applied first, and whether the member has them all.
+pub(crate) type Confirmations = Batches<u64, (Vec<Digest>, u64), bool>;
+
+impl BlobCopies {
+    /// Whether a member has these blobs on its disk after the entry `applied`. `false` also if it does not tell.
+    pub(crate) async fn confirms(&self, id: u64, node: &Node, digests: &[Digest], applied: u64) -> bool {
+        let is_own = id == self.member.id;
+        let is_understood =
+            is_own || self.member.understands(id, &Request::Has { digests: Vec::new(), applied });
+        if digests.len() > BLOBS_MAX || !is_understood {
+            return false;
+        }
+        let content = self.member.content.clone();
+        let peers = self.member.peers.clone();
+        let node = node.clone();
+        let send = move |batch: Vec<(Vec<Digest>, u64)>| {
+            let content = content.clone();
+            let peers = peers.clone();
+            let node = node.clone();
+            async move {
+                let all: HashSet<Digest> = batch.iter().flat_map(|(digests, _)| digests).cloned().collect();
+                let digests = Vec::from_iter(all);
+                let applied = batch.iter().map(|(_, applied)| *applied).max().unwrap_or(0);
+                let lacking = if is_own {
+                    lacking(&content, digests).await
+                } else {
+                    match peers.ask(&node, &Request::Has { digests, applied }, &[], ANSWER_MAX).await {
+                        Ok(Answer::Lacks(lacking)) => lacking,
+                        _ => return Vec::new(),
+                    }
+                };
+                let lacking: HashSet<Digest> = lacking.into_iter().collect();
+                batch.iter().map(|(digests, _)| !digests.iter().any(|blob| lacking.contains(blob))).collect()
+            }
+            .boxed()
+        };
+        let asking = self.confirmations.ask(&self.member.runtime, id, (digests.to_vec(), applied), send);
+        matches!(timeout(&*self.member.runtime.clock, WAITED_MAX, asking).await, Ok(Some(true)))
+    }
+}
+
+/// Those of the blobs that are not known to be on this node's disk.
+pub(crate) async fn lacking(content: &OnceLock<Content>, digests: Vec<Digest>) -> Vec<Digest> {
+    let Some(Content { registry, .. }) = content.get() else { return digests };
+    let mut checks = Vec::new();
+    for digest in digests {
+        checks.push(
+            async move { (registry.replicas().holds_blob(&digest).await != Ok(true)).then_some(digest) }
+                .boxed(),
+        );
+    }
+    let checked: Vec<_> = stream::iter(checks).buffer_unordered(AT_ONCE).collect().await;
+    checked.into_iter().flatten().collect()
+}

@@ -1,0 +1,157 @@
+//! The check after a start or a snapshot: finds the blobs of the ledger whose files this node lacks, and copies them.
+//! It runs beside the copies of new pushes, which do not wait for it.
+//!
+//! It begins where an interrupted check has ended, and wraps around. It cannot skip what that one has seen, because
+//! files may have been lost while the node was stopped. So every cursor is safe, and restarts starve no blob.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_oci::Digest;
+use dockless_runtime::disk::{read_file, remove_durable, write_file_durable};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use tokio::sync::oneshot;
+
+use super::BlobCopies;
+
+/// Blobs of the ledger that are looked at together.
+const PAGE: usize = 256;
+
+/// Files that are looked up at the same time. In a bucket, each takes a round trip.
+const AT_ONCE: usize = 32;
+
+/// The maximum number of blobs that are remembered because no member could give them. With more, the check is repeated.
+const LEFT_MAX: usize = 10_000;
+
+/// The pause before that, and after a page has failed.
+const REPEAT_AFTER: Duration = Duration::from_secs(5);
+
+/// How often the cursor is saved.
+const SAVE_EVERY: Duration = Duration::from_secs(5);
+
+/// A running check, whose result is the blobs that no member could give. Dropping it ends the check.
+pub(crate) type FileCheck = oneshot::Receiver<BTreeSet<Digest>>;
+
+/// Begins to check all blobs that the ledger has now.
+pub(crate) fn begin(copies: &Arc<BlobCopies>) -> FileCheck {
+    let (mut done, check) = oneshot::channel();
+    let own = copies.clone();
+    copies.member.runtime.spawn("cluster file check", async move {
+        let left = tokio::select! {
+            () = own.member.stopping.requested() => return,
+            () = done.closed() => return,
+            left = check_all(&own).boxed() => left,
+        };
+        // A later check may have replaced this one.
+        let _ = done.send(left);
+    });
+    check
+}
+
+async fn check_all(copies: &BlobCopies) -> BTreeSet<Digest> {
+    let member = &copies.member;
+    let job = member.runtime.job("copies of the cluster's blobs");
+    loop {
+        job.begin_step("blobs checked", member.replica.view().totals().ok().map(|totals| totals.blobs));
+        let start = read_cursor(copies).await;
+        let clock = &member.runtime.clock;
+        let mut left = BTreeSet::new();
+        let mut after = start.clone();
+        let mut saved = clock.monotonic();
+        let mut has_more_left = false;
+        let mut has_wrapped = false;
+        loop {
+            let Some(page) = copies.check_page(after.as_ref()).await else {
+                member.pause(REPEAT_AFTER).await;
+                continue;
+            };
+            let failed = copies.copy_all(page.missing.into_iter().collect(), Some(&job)).await;
+            has_more_left |= left.len() + failed.len() > LEFT_MAX;
+            if !has_more_left {
+                left.extend(failed);
+            }
+            job.advance(page.checked);
+            after = page.last;
+            match (&after, &start) {
+                (None, Some(_)) if !has_wrapped => has_wrapped = true,
+                (None, _) => break,
+                // The table and the texts need not order the algorithms alike.
+                (Some(last), Some(start))
+                    if has_wrapped && last.algorithm() == start.algorithm() && last >= start =>
+                {
+                    break;
+                }
+                _ => {}
+            }
+            if clock.monotonic() >= saved + SAVE_EVERY {
+                save_cursor(copies, after.clone()).await;
+                saved = clock.monotonic();
+            }
+        }
+        save_cursor(copies, None).await;
+        if !has_more_left {
+            return left;
+        }
+        member.pause(REPEAT_AFTER).await;
+    }
+}
+
+async fn read_cursor(copies: &BlobCopies) -> Option<Digest> {
+    let member = &copies.member;
+    let disk = member.runtime.disk.clone();
+    let path = copies.check_cursor.clone();
+    let bytes = member.runtime.blocking("read a cursor", move || read_file(&*disk, &path, 1024)).await;
+    Digest::parse(&String::from_utf8_lossy(&bytes.ok()?.ok()?)).ok()
+}
+
+async fn save_cursor(copies: &BlobCopies, cursor: Option<Digest>) {
+    let member = &copies.member;
+    let disk = member.runtime.disk.clone();
+    let path = copies.check_cursor.clone();
+    let save = move || match cursor {
+        Some(cursor) => write_file_durable(&*disk, &path, cursor.as_str().as_bytes(), false),
+        None => remove_durable(&*disk, &path),
+    };
+    if let Ok(Err(error)) = member.runtime.blocking("save a cursor", save).await {
+        tracing::debug!(%error, "cannot save how far the check of the blobs is");
+    }
+}
+
+/// The result for some blobs of the ledger.
+pub(crate) struct CheckedPage {
+    pub(crate) checked: usize,
+    pub(crate) missing: Vec<Digest>,
+    /// `None` behind the last blob.
+    pub(crate) last: Option<Digest>,
+}
+
+impl BlobCopies {
+    /// Looks for the files of the next blobs; `None` if the tables cannot be read, or the store is away.
+    pub(crate) async fn check_page(&self, after: Option<&Digest>) -> Option<CheckedPage> {
+        let blobs = &self.member.content.get()?.blobs;
+        // A view for each page, because an old one keeps the tables from reusing their space.
+        let page = self.member.replica.view().blobs(after, PAGE).ok()?;
+        let checked = page.len();
+        let last = page.last().map(|(digest, _)| digest.clone());
+        // With a shared bucket nothing below waits.
+        tokio::task::yield_now().await;
+        let mut opening = Vec::new();
+        for (digest, _) in page {
+            let open = async move {
+                let is_here = match self.shares(&digest) {
+                    true => Ok(true),
+                    false => blobs.open(&digest).await.map(|blob| blob.is_some()),
+                };
+                (digest, is_here)
+            };
+            opening.push(open.boxed());
+        }
+        let opened: Vec<_> = stream::iter(opening).buffer_unordered(AT_ONCE).collect().await;
+        if checked > 1 && opened.iter().all(|(_, is_here)| is_here.is_err()) {
+            return None;
+        }
+        let missing = opened.into_iter().filter(|(_, is_here)| *is_here != Ok(true));
+        Some(CheckedPage { checked, missing: missing.map(|(digest, _)| digest).collect(), last })
+    }
+}

@@ -1,0 +1,110 @@
+//! Accepts the connections of other nodes, and passes each request to the part that answers it.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_runtime::{Listener, timeout};
+use dockless_store::shared_uploads::UploadRequest;
+use dockless_transport::{PeerStream, Secret, SecureChannel};
+use tokio::sync::Semaphore;
+
+use crate::member::Member;
+use crate::message::{self, Answer, Request};
+
+/// Connections of other nodes at the same time: those of the raft, and some hundred transfers.
+const CONNECTIONS_MAX: usize = 1_024;
+
+/// Accepts connections until the node leaves the cluster or stops.
+pub(crate) async fn run(member: Arc<Member>, listener: Box<dyn Listener>) {
+    let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    loop {
+        let Ok(permit) = connections.clone().acquire_owned().await else { return };
+        let accepted = tokio::select! {
+            () = member.stopping.requested() => return,
+            accepted = listener.accept() => accepted,
+        };
+        let (socket, from) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                // Such as too many open files: others may be closed in a moment.
+                tracing::warn!(%error, "cannot accept a connection from another member; retrying");
+                member.pause(Duration::from_millis(100)).await;
+                continue;
+            }
+        };
+        let member = member.clone();
+        member.runtime.clone().spawn("cluster connection", async move {
+            let _permit = permit;
+            let stopping = member.stopping.clone();
+            let served = serve(&member, socket, from);
+            tokio::select! {
+                () = stopping.requested() => {}
+                served = served => match served {
+                    Ok(()) => {}
+                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
+                    Err(error) => tracing::debug!(%error, "the connection of another node ended"),
+                },
+            }
+        });
+    }
+}
+
+async fn serve(member: &Member, socket: PeerStream, from: SocketAddr) -> io::Result<()> {
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the handshake took too long");
+    let accepted =
+        timeout(&*member.runtime.clock, SecureChannel::HANDSHAKE_MAX, member.keyring.accept(socket, from));
+    let Some((key, secret, stream)) = accepted.await.map_err(late)?? else { return Ok(()) };
+    answer_all(member, &key, &secret, stream).await
+}
+
+/// Answers the node with `key` until it closes the connection, or the secret of its handshake is replaced.
+pub(crate) async fn answer_all(
+    member: &Member,
+    key: &str,
+    secret: &Secret,
+    mut stream: PeerStream,
+) -> io::Result<()> {
+    loop {
+        let (request, parts) = message::receive(&mut stream).await?;
+        if !member.keyring.accepts(secret) {
+            return Ok(());
+        }
+        match request {
+            Request::Read { digest, offset } => {
+                member.responder.send_blob(&mut stream, &digest, offset).await?
+            }
+            Request::ReadUpload { id } => {
+                member.copies.serve_upload(&mut stream, UploadRequest::Read { id }).await?
+            }
+            Request::WriteUpload { id, at } => {
+                member.copies.serve_upload(&mut stream, UploadRequest::Write { id, at }).await?
+            }
+            Request::CancelUpload { id } => {
+                member.copies.serve_upload(&mut stream, UploadRequest::Cancel { id }).await?
+            }
+            Request::LayerPart(request) => {
+                message::send(
+                    &mut stream,
+                    &Answer::Done,
+                    &Box::pin(member.copies.answer_layer_part(&request)).await,
+                )
+                .await?;
+            }
+            Request::Volumes(request) => {
+                let answered = Box::pin(member.volume_raft.answer_volumes(request, parts)).await;
+                let (answer, parts) = answered.unwrap_or_else(|error| (error.into(), Vec::new()));
+                message::send(&mut stream, &answer, &parts).await?;
+            }
+            request => {
+                let answer = member
+                    .responder
+                    .answer(key, &mut stream, request, parts)
+                    .await
+                    .unwrap_or_else(Answer::from);
+                message::send(&mut stream, &answer, &[]).await?;
+            }
+        }
+    }
+}
