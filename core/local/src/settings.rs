@@ -6,6 +6,7 @@ use dockless_access::{Namespace, Pattern, RuleKind};
 use dockless_meta::is_object_tag;
 use dockless_oci::{RepositoryName, Tag};
 use dockless_spans::IndexSettings;
+use serde_json::{Value, json};
 
 /// What a node accepts and keeps. The limits of uploads are settings of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -175,6 +176,19 @@ pub struct Retention {
 }
 
 impl Retention {
+    /// What the members of a cluster compare. A rule without the later conditions has the form of earlier releases.
+    #[must_use]
+    pub fn comparable(&self) -> Value {
+        let Keep { newest, pushed_within, pulled_within, tags, untagged_for } = &self.keep;
+        let mut tags = Vec::from_iter(tags.iter().map(Pattern::as_str));
+        tags.sort_unstable();
+        let rule = json!([self.repositories, newest, pushed_within, pulled_within, tags]);
+        match untagged_for {
+            Some(time) => json!([rule, time]),
+            None => rule,
+        }
+    }
+
     /// The rule that keeps what this one or `other` keeps. `untagged_for` is the time of a rule that names none.
     fn or(mut self, other: Self, untagged_for: Duration) -> Self {
         self.keep.newest = self.keep.newest.max(other.keep.newest);
@@ -203,4 +217,24 @@ pub struct Keep {
     pub tags: Vec<Pattern>,
     /// How long manifests without a tag are kept, instead of `gc.untagged_after`; [`Duration::MAX`] means for ever.
     pub untagged_for: Option<Duration>,
+}
+
+impl Keep {
+    /// The tags that each condition keeps, in words. `in_words` writes a time.
+    pub fn conditions(&self, in_words: fn(Duration) -> String) -> Vec<String> {
+        let Self { newest, pushed_within, pulled_within, tags, untagged_for: _ } = self;
+        let mut kept = Vec::new();
+        if *newest > 0 {
+            kept.push(format!("the {newest} newest"));
+        }
+        kept.extend(pushed_within.map(|time| format!("those pushed within {}", in_words(time))));
+        kept.extend(pulled_within.map(|time| format!("those pulled within {}", in_words(time))));
+        if !tags.is_empty() {
+            kept.push(format!(
+                "those called {}",
+                Vec::from_iter(tags.iter().map(Pattern::as_str)).join(", ")
+            ));
+        }
+        kept
+    }
 }

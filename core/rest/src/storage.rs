@@ -1,9 +1,11 @@
 //! Garbage collection, pruning, backups, and moving blobs to another backend.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_registry::access::Pattern;
+use dockless_registry::gc::retention::{Keep, Retention};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -119,6 +121,21 @@ pub struct RetentionRule {
     pub keep_tags: Vec<Pattern>,
     /// How long manifests without a tag are kept, if the rule says so. The largest number means for ever.
     pub untagged_after_ms: Option<u64>,
+}
+
+impl From<&Retention> for RetentionRule {
+    fn from(Retention { repositories, keep }: &Retention) -> Self {
+        let Keep { newest, pushed_within, pulled_within, tags, untagged_for } = keep;
+        let whole_ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        Self {
+            repositories: repositories.clone(),
+            keep_newest: *newest,
+            keep_pushed_within_ms: pushed_within.map(whole_ms),
+            keep_pulled_within_ms: pulled_within.map(whole_ms),
+            keep_tags: tags.clone(),
+            untagged_after_ms: untagged_for.map(whole_ms),
+        }
+    }
 }
 
 /// What will happen to a manifest.

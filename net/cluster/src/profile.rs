@@ -5,6 +5,7 @@ use std::time::Duration;
 use dockless_meta::record;
 use dockless_oci::RepositoryName;
 use dockless_registry::access::Pattern;
+use dockless_registry::gc::retention::Retention;
 use dockless_registry::jobs::Offers;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -87,17 +88,7 @@ impl From<&dockless_registry::StorageSettings> for Policy {
         let mut immutable: Vec<_> =
             immutable.map(|rule| (rule.repositories.to_string(), rule.tags.to_string())).collect();
         immutable.sort();
-        let retention = settings.retention.iter().map(|rule| {
-            let keep = &rule.keep;
-            let mut tags: Vec<_> = keep.tags.iter().map(Pattern::as_str).collect();
-            tags.sort_unstable();
-            let rule = json!([rule.repositories, keep.newest, keep.pushed_within, keep.pulled_within, tags]);
-            // Without it, a rule is described as by earlier releases.
-            match keep.untagged_for {
-                Some(time) => json!([rule, time]),
-                None => rule,
-            }
-        });
+        let retention = settings.retention.iter().map(Retention::comparable);
         let quotas = settings.quotas.iter().map(|quota| json!([quota.name(), quota.bytes, quota.each]));
         let has_untagged = settings.retention.iter().any(|rule| rule.keep.untagged_for.is_some());
         let untagged_rules = if has_untagged { &settings.retention[..] } else { &[] };

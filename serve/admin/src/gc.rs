@@ -9,7 +9,7 @@ use dockless_common::query::Query;
 use dockless_common::telemetry::audit::{Concerns, Preview};
 use dockless_oci::Digest;
 use dockless_registry::access::Action;
-use dockless_registry::gc::retention::{Keep, Retention};
+use dockless_registry::gc::retention::Keep;
 use dockless_registry::gc::{Cursor, Wait};
 use dockless_registry::{Error, Registry};
 use dockless_rest::operations as op;
@@ -84,16 +84,7 @@ pub(super) async fn plan(registry: &Registry, query: &Query) -> Result<Response<
         goes_at_ms: planned.goes_at_ms,
         reason: planned.reason,
     });
-    let rule = registry.retention().rule_of(&repository).as_ref().map(|Retention { repositories, keep }| {
-        RetentionRule {
-            repositories: repositories.clone(),
-            keep_newest: keep.newest,
-            keep_pushed_within_ms: keep.pushed_within.map(whole_ms),
-            keep_pulled_within_ms: keep.pulled_within.map(whole_ms),
-            keep_tags: keep.tags.clone(),
-            untagged_after_ms: keep.untagged_for.map(whole_ms),
-        }
-    });
+    let rule = registry.retention().rule_of(&repository).as_ref().map(RetentionRule::from);
     json::<op::PlanCollection>(&Plan { rule, manifests: manifests.collect() })
 }
 
@@ -131,8 +122,4 @@ pub(super) async fn remove_repository(
         blobs: removed.blobs,
         complete: removed.complete,
     })
-}
-
-fn whole_ms(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

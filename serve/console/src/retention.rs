@@ -9,7 +9,7 @@ use dockless_common::query::Query;
 use dockless_common::readable::{count, date, duration};
 use dockless_common::telemetry::audit::{Concerns, Preview};
 use dockless_oci::{Digest, ErrorCode, RepositoryName, Tag};
-use dockless_registry::access::{Action, Pattern};
+use dockless_registry::access::Action;
 use dockless_registry::gc::plan::Planned;
 use dockless_registry::gc::retention::{Keep, Pruned, Retention};
 use dockless_rest::operations as op;
@@ -131,16 +131,7 @@ fn rule(rule: Option<&Retention>) -> Markup {
     let Some(Retention { repositories, keep }) = rule else {
         return html! { p { "No retention rule applies here: all tags stay." } };
     };
-    let mut kept = Vec::new();
-    if keep.newest > 0 {
-        kept.push(format!("the {} newest", keep.newest));
-    }
-    kept.extend(keep.pushed_within.map(|time| format!("those pushed within {}", duration(time))));
-    kept.extend(keep.pulled_within.map(|time| format!("those pulled within {}", duration(time))));
-    if !keep.tags.is_empty() {
-        let names: Vec<_> = keep.tags.iter().map(Pattern::as_str).collect();
-        kept.push(format!("those called {}", names.join(", ")));
-    }
+    let kept = keep.conditions(duration);
     html! {
         p {
             "The rule for " code { (repositories.as_str()) } " keeps these tags: "

@@ -72,10 +72,7 @@ pub(super) async fn of_settings(live: &Arc<LiveSettings>, before: &InForce, afte
 
 /// What a retention rule does from now on, in words.
 fn retention(Retention { repositories, keep }: &Retention) -> Option<Effect> {
-    let mut kept = Vec::from_iter((keep.newest > 0).then(|| format!("the {} newest", keep.newest)));
-    kept.extend(keep.pushed_within.map(|time| format!("those pushed within {}", duration(time))));
-    kept.extend(keep.pulled_within.map(|time| format!("those pulled within {}", duration(time))));
-    kept.extend(keep.tags.iter().map(|name| format!("those called {name}")));
+    let kept = keep.conditions(duration);
     let text = format!(
         "from now on, this retention rule keeps of the tags in {repositories} only {}",
         kept.join(", and ")
