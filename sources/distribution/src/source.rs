@@ -10,6 +10,7 @@ use dockless_fetch::{
 };
 use dockless_meta::{BinContent, BinScope, Ledger, LedgerError};
 use dockless_oci::distribution::blob_path;
+use dockless_oci::distribution::tag_link;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::{Clock, async_trait};
 use parking_lot::Mutex;
@@ -17,7 +18,7 @@ use tokio::sync::{OnceCell, watch};
 
 use crate::files::Files;
 use crate::record::{RepositoryItem, TakeoverLog};
-use crate::storage::{Repository, Storage, tag_link};
+use crate::storage::{Repository, Storage};
 use crate::sweep::{Sweep, Witness};
 
 /// The entries of the bin that are read at once.

@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dockless_fetch::{Manifest, SourceError};
-use dockless_oci::distribution::{LINK_BYTES_MAX, blob_path};
+use dockless_oci::distribution::{
+    Folder, LINK_BYTES_MAX, blob_path, layer_link, layers_folder, manifest_link, parse_link,
+    revisions_folder, tag_link, tags_folder,
+};
 use dockless_oci::manifest::{MANIFEST_BYTES_MAX, ManifestFacts, ParsedManifest};
 use dockless_oci::{Digest, RepositoryName, Tag};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -25,26 +28,6 @@ pub(crate) struct Repository {
 /// As in the old registry, content is readable only through a repository that links it.
 pub(crate) struct Storage {
     pub(crate) files: Arc<Files>,
-}
-
-/// The folder of a tag, which also names its earlier manifests.
-pub(crate) fn tag_folder(repository: &RepositoryName, tag: &Tag) -> String {
-    format!("repositories/{repository}/_manifests/tags/{tag}")
-}
-
-/// The file that links a tag to its manifest.
-pub(crate) fn tag_link(repository: &RepositoryName, tag: &Tag) -> String {
-    format!("{}/current/link", tag_folder(repository, tag))
-}
-
-/// The file that links a blob to a repository.
-pub(crate) fn layer_link(repository: &RepositoryName, digest: &Digest) -> String {
-    format!("repositories/{repository}/_layers/{}/{}/link", digest.algorithm(), digest.hex())
-}
-
-/// The file that links a manifest to a repository.
-pub(crate) fn manifest_link(repository: &RepositoryName, digest: &Digest) -> String {
-    format!("repositories/{repository}/_manifests/revisions/{}/{}/link", digest.algorithm(), digest.hex())
 }
 
 impl Storage {
@@ -73,13 +56,13 @@ impl Storage {
             let mut lists =
                 stream::iter(std::mem::take(&mut level)).map(list).buffer_unordered(LISTED_AT_ONCE);
             while let Some((folder, names)) = lists.try_next().await? {
-                if names.iter().any(|name| name == "_manifests") {
+                if names.iter().any(|name| Folder::named(name) == Folder::Manifests) {
                     match RepositoryName::parse(folder.trim_start_matches('/')) {
                         Ok(repository) => drop(found.insert(repository)),
                         Err(_) => invalid.push(folder.clone()),
                     }
                 }
-                let inner = names.iter().filter(|name| !name.starts_with('_'));
+                let inner = names.iter().filter(|name| Folder::named(name) == Folder::Component);
                 level.extend(inner.map(|name| format!("{folder}/{name}")));
             }
         }
@@ -87,18 +70,18 @@ impl Storage {
     }
 
     pub(crate) async fn tags(&self, repository: &RepositoryName) -> Result<Vec<Tag>, SourceError> {
-        let names = self.files.folders(&format!("repositories/{repository}/_manifests/tags")).await?;
+        let names = self.files.folders(&tags_folder(repository)).await?;
         Ok(names.iter().filter_map(|name| Tag::parse(name).ok()).collect())
     }
 
     /// The digests of the manifests, including deleted ones, whose folders stay.
     pub(crate) async fn revisions(&self, repository: &RepositoryName) -> Result<Vec<Digest>, SourceError> {
-        self.digests_in(&format!("repositories/{repository}/_manifests/revisions")).await
+        self.digests_in(&revisions_folder(repository)).await
     }
 
     /// The digests of the blobs that a repository links.
     pub(crate) async fn layers(&self, repository: &RepositoryName) -> Result<Vec<Digest>, SourceError> {
-        self.digests_in(&format!("repositories/{repository}/_layers")).await
+        self.digests_in(&layers_folder(repository)).await
     }
 
     /// The digests of all blobs and manifests.
@@ -130,8 +113,9 @@ impl Storage {
     ) -> Result<Option<Digest>, SourceError> {
         let name = tag_link(repository, tag);
         let Some(text) = self.files.read(&name, LINK_BYTES_MAX).await? else { return Ok(None) };
-        let digest = Digest::parse(String::from_utf8_lossy(&text).trim());
-        digest.map(Some).map_err(|_| SourceError::Refused(format!("`{name}` does not contain a digest")))
+        parse_link(&text)
+            .map(Some)
+            .ok_or_else(|| SourceError::Refused(format!("`{name}` does not contain a digest")))
     }
 
     /// A manifest, whose digest is verified.

@@ -9,11 +9,12 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use dockless_fetch::{SourceError, Swept};
 use dockless_meta::{Ledger, LedgerError, View};
 use dockless_oci::distribution::blob_path;
+use dockless_oci::distribution::{layer_link, manifest_link, tag_folder};
 use dockless_oci::manifest::{ReferenceFact, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 
 use crate::record::{RepositoryItem, TakeoverLog};
-use crate::storage::{Repository, Storage, layer_link, manifest_link, tag_folder};
+use crate::storage::{Repository, Storage};
 
 /// For so long, a blob that was written since the node's first start may belong to a push to the old registry.
 const PUSH_MS_MAX: u64 = 3_600_000;

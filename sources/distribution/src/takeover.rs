@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use dockless_fetch::{RequestContext, Source as _, SourceError};
 use dockless_oci::distribution::blob_path;
+use dockless_oci::distribution::{manifest_link, tag_link};
 use dockless_oci::manifest::{ManifestFacts, ReferenceKind};
 use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_registry::{Error, InternalRegistry, TagCondition};
@@ -17,7 +18,7 @@ use dockless_store::incoming_path;
 
 use crate::record::RepositoryItem;
 use crate::source::OldRegistry;
-use crate::storage::{Repository, manifest_link, tag_link};
+use crate::storage::Repository;
 
 /// The pause after a failure of the node or of the bucket.
 const RETRY_AFTER: Duration = Duration::from_secs(10);

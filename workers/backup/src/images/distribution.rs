@@ -6,7 +6,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dockless_oci::distribution::{LINK_BYTES_MAX, ROOT, blob_path};
+use dockless_oci::distribution::{
+    Folder, LINK_BYTES_MAX, ROOT, blob_path, parse_link, revisions_folder, tag_link, tags_folder,
+};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::Disk;
 
@@ -33,14 +35,16 @@ pub(super) fn read(files: Files) -> Bundle {
     let mut folders = vec![String::new()];
     while let Some(folder) = folders.pop() {
         for name in list(&mut bundle, &format!("repositories{folder}")) {
-            if name == "_manifests" {
-                let name = folder.trim_start_matches('/');
-                match RepositoryName::parse(name) {
-                    Ok(repository) => add_repository(&mut bundle, &repository),
-                    Err(error) => bundle.unreadable.push((name.to_owned(), error.to_string())),
+            match Folder::named(&name) {
+                Folder::Manifests => {
+                    let name = folder.trim_start_matches('/');
+                    match RepositoryName::parse(name) {
+                        Ok(repository) => add_repository(&mut bundle, &repository),
+                        Err(error) => bundle.unreadable.push((name.to_owned(), error.to_string())),
+                    }
                 }
-            } else if !name.starts_with('_') {
-                folders.push(format!("{folder}/{name}"));
+                Folder::Component => folders.push(format!("{folder}/{name}")),
+                Folder::Other => {}
             }
         }
     }
@@ -49,7 +53,6 @@ pub(super) fn read(files: Files) -> Bundle {
 }
 
 fn add_repository(bundle: &mut Bundle, repository: &RepositoryName) {
-    let folder = format!("repositories/{repository}/_manifests");
     let mut tagged = HashSet::new();
     let image = |reference, manifest, pushed_ms| Image {
         repository: Some(repository.clone()),
@@ -57,8 +60,9 @@ fn add_repository(bundle: &mut Bundle, repository: &RepositoryName) {
         manifest,
         pushed_ms,
     };
-    for tag in list(bundle, &format!("{folder}/tags")) {
-        let (file, name) = (format!("{folder}/tags/{tag}/current/link"), format!("{repository}:{tag}"));
+    for tag in list(bundle, &tags_folder(repository)) {
+        let file = tag_link(repository, &tag);
+        let name = format!("{repository}:{tag}");
         match (Tag::parse(&tag), link(bundle, &file)) {
             (Ok(tag), Ok(Some(manifest))) => {
                 tagged.insert(manifest.clone());
@@ -70,9 +74,10 @@ fn add_repository(bundle: &mut Bundle, repository: &RepositoryName) {
             (Err(error), _) => bundle.unreadable.push((name, error.to_string())),
         }
     }
-    for algorithm in list(bundle, &format!("{folder}/revisions")) {
-        for hex in list(bundle, &format!("{folder}/revisions/{algorithm}")) {
-            match link(bundle, &format!("{folder}/revisions/{algorithm}/{hex}/link")) {
+    let revisions = revisions_folder(repository);
+    for algorithm in list(bundle, &revisions) {
+        for hex in list(bundle, &format!("{revisions}/{algorithm}")) {
+            match link(bundle, &format!("{revisions}/{algorithm}/{hex}/link")) {
                 Ok(Some(manifest)) if !tagged.contains(&manifest) => {
                     bundle.images.push(image(Reference::Digest(manifest.clone()), manifest, None));
                 }
@@ -96,6 +101,7 @@ fn list(bundle: &mut Bundle, folder: &str) -> Vec<String> {
 
 fn link(bundle: &Bundle, name: &str) -> io::Result<Option<Digest>> {
     let Some(part) = bundle.file(name)? else { return Ok(None) };
-    let digest = String::from_utf8_lossy(&part.whole(LINK_BYTES_MAX)?).trim().parse();
-    digest.map(Some).map_err(|_| io::Error::other(format!("`{name}` does not contain a digest")))
+    parse_link(&part.whole(LINK_BYTES_MAX)?)
+        .map(Some)
+        .ok_or_else(|| io::Error::other(format!("`{name}` does not contain a digest")))
 }
