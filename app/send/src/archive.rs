@@ -5,10 +5,10 @@ use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use dockless_engines::{header, layout_index, padding, saved_index};
 use dockless_fetch::Manifest;
-use dockless_oci::layout::blob_path;
+use dockless_oci::layout::{Layout, Saved, blob_path};
 use dockless_oci::{Algorithm, Descriptor, Digest, ImageManifest, media_type};
+use dockless_tar::{END, file_header, file_padding};
 use serde_json::json;
 
 use crate::codec::decompressed;
@@ -102,14 +102,11 @@ impl<'a> Archive<'a> {
         let mut indexes = Vec::new();
         if format != Format::Saved {
             add(Order::Blob, blob_path(&manifest.digest), Content::Text(manifest.bytes.clone()));
-            indexes.extend(layout_index(name, &manifest));
+            indexes.extend(Layout::of_image(name, manifest.descriptor()).files());
         }
         if format != Format::Layout {
-            indexes.push(saved_index(
-                name,
-                &config,
-                &Vec::from_iter(layers.iter().map(|blob| blob_path(&blob.digest))),
-            ));
+            let layers = Vec::from_iter(layers.iter().map(|blob| blob_path(&blob.digest)));
+            indexes.push(Saved::file(&[Saved::new(name, config, layers)]));
         }
         for (path, text) in indexes {
             add(Order::Index, path.to_owned(), Content::Text(text.into()));
@@ -148,7 +145,7 @@ impl<'a> Archive<'a> {
                 Content::Stored(layer) => self.image.source.open(&layer.blob)?,
                 Content::Unpacked(layer, _) => decompressed(self.image.source.open(&layer.blob)?)?,
             };
-            output.write_all(&header(path, size))?;
+            output.write_all(&file_header(path, size)?)?;
             while let length @ 1.. = reader.read(&mut buffer)? {
                 written += length as u64;
                 if written > size {
@@ -162,9 +159,9 @@ impl<'a> Archive<'a> {
                     "{path} does not have the {size} bytes that its manifest states"
                 )));
             }
-            output.write_all(&padding(size))?;
+            output.write_all(file_padding(size))?;
         }
-        output.write_all(&[0; 1024])
+        output.write_all(END)
     }
 }
 

@@ -6,9 +6,8 @@ use bytes::Bytes;
 use dockless_config::failure::Failure;
 use dockless_engines::TaggedName;
 use dockless_fetch::Manifest;
-use dockless_oci::layout::blob_path;
+use dockless_oci::layout::{Saved, blob_path};
 use dockless_oci::{Descriptor, Digest, ImageManifest, Index, Platform, media_type};
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -30,14 +29,6 @@ pub struct RemoteEngine {
     host: String,
     stores: Vec<Store>,
     tools: Tools,
-}
-
-/// An entry of `manifest.json`, which the exports of all engines have.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Saved {
-    config: String,
-    layers: Vec<String>,
 }
 
 impl RemoteEngine {
@@ -138,7 +129,7 @@ fn platform_images(export: &Export) -> Result<Vec<(Platform, Saved)>, CommandErr
         // containerd keeps the manifests of platforms whose layers it has not pulled.
         let missing = format!(r#"for f in {config} {}; do [ -f "$f" ] || echo; done"#, layers.join(" "));
         if export.run(&missing)?.is_empty() {
-            images.push((platform, Saved { config, layers }));
+            images.push((platform, Saved { config, repo_tags: None, layers }));
         }
     }
     Ok(images)

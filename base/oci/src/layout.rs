@@ -5,10 +5,14 @@ use serde_json::Value;
 
 use crate::descriptor::Descriptor;
 use crate::digest::Digest;
-use crate::media_type::OCI_INDEX;
+use crate::media_type::{self, OCI_INDEX};
+use crate::{ImageManifest, Index, Platform};
 
 /// The file that lists the images.
 pub const INDEX_FILE: &str = "index.json";
+
+/// The file that lists the images in the older format of `docker save`.
+pub const SAVED_FILE: &str = "manifest.json";
 
 /// The annotation with the name of an image. Depending on the program, it contains only the tag or the full name.
 pub const REF_NAME: &str = "org.opencontainers.image.ref.name";
@@ -50,6 +54,15 @@ impl Layout {
         Self { schema_version: 2, media_type: None, manifests: Vec::new() }
     }
 
+    /// A layout with one image, which containerd and docker load under `name`.
+    #[must_use]
+    pub fn of_image(name: &str, mut manifest: Descriptor) -> Self {
+        manifest.annotations = Some([(CONTAINERD_NAME.to_owned(), name.to_owned())].into());
+        let mut layout = Self::default();
+        layout.add(&manifest);
+        layout
+    }
+
     /// Adds an image. It replaces one with the same [`REF_NAME`].
     pub fn add(&mut self, manifest: &Descriptor) {
         if let Some(name) = manifest.annotations.as_ref().and_then(|annotations| annotations.get(REF_NAME)) {
@@ -74,6 +87,50 @@ impl Layout {
     pub fn files(&self) -> [(&'static str, String); 2] {
         let index = serde_json::to_value(self).expect("strings and JSON values always serialise");
         [("oci-layout", r#"{"imageLayoutVersion":"1.0.0"}"#.to_owned()), (INDEX_FILE, index.to_string())]
+    }
+}
+
+/// An image in [`SAVED_FILE`]. Its config and its layers are paths in the archive.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Saved {
+    pub config: String,
+    #[serde(default)]
+    pub repo_tags: Option<Vec<String>>,
+    #[serde(default)]
+    pub layers: Vec<String>,
+}
+
+impl Saved {
+    #[must_use]
+    pub fn new(name: &str, config: String, layers: Vec<String>) -> Self {
+        Self { config, repo_tags: Some(vec![name.to_owned()]), layers }
+    }
+
+    /// The file that lists these images, with its content.
+    #[must_use]
+    pub fn file(images: &[Self]) -> (&'static str, String) {
+        let list = serde_json::to_value(images).expect("strings always serialise");
+        (SAVED_FILE, list.to_string())
+    }
+
+    /// The entry for an image in a layout. For an index, describes the image for this machine. `None` if engines cannot run
+    /// it.
+    pub fn of<'a>(
+        name: &str,
+        manifest: &'a [u8],
+        find: impl Fn(&Digest) -> Option<&'a [u8]>,
+    ) -> Option<Self> {
+        let index: Index = serde_json::from_slice(manifest).ok()?;
+        let image = index.find("linux", Platform::own_architecture()).map_or(Some(manifest), find)?;
+        let ImageManifest { config, layers, .. } = serde_json::from_slice(image).ok()?;
+        [media_type::OCI_CONFIG, media_type::DOCKER_CONFIG].contains(&config.media_type.as_str()).then(|| {
+            Self::new(
+                name,
+                blob_path(&config.digest),
+                layers.iter().map(|layer| blob_path(&layer.digest)).collect(),
+            )
+        })
     }
 }
 

@@ -5,11 +5,15 @@
 
 mod entry;
 mod head;
+mod plain_file;
+mod whiteout;
 
 use std::ops::Range;
 
 pub use entry::{Entry, EntryError, Extensions, Kind};
 pub use head::write_head;
+pub use plain_file::{END, file_header, file_padding};
+pub use whiteout::Whiteout;
 
 /// The size of a header; content is padded to it.
 pub const BLOCK_BYTES: usize = 512;

@@ -4,6 +4,7 @@ mod overlay;
 
 use std::collections::BTreeMap;
 
+use dockless_tar::Whiteout;
 use dockless_tar::{Entry, Kind};
 
 pub use self::overlay::{OverlayLayer, OverlayLayers};
@@ -17,9 +18,6 @@ const TEXT_BYTES_MAX: usize = 128 << 20;
 const STEPS_MAX: u64 = 50_000_000;
 /// The symbolic links that Linux follows in one path.
 const LINKS_MAX: u32 = 40;
-
-const WHITEOUT: &[u8] = b".wh.";
-const OPAQUE: &[u8] = b".wh..wh..opq";
 
 /// The position of an inode in a [`Tree`]. The same layers always give the same ids.
 pub type InodeId = usize;
@@ -247,9 +245,10 @@ impl TreeBuilder {
             )));
         };
         let existing = |tree: &mut Self, name: &[u8]| tree.children(parent).get(name).copied();
-        if name == OPAQUE {
+        let whiteout = Whiteout::parse(name);
+        if whiteout == Some(Whiteout::Opaque) {
             self.hide_lower_layers(parent);
-        } else if let Some(hidden) = name.strip_prefix(WHITEOUT) {
+        } else if let Some(Whiteout::Of(hidden)) = whiteout {
             match existing(self, hidden) {
                 Some((id, layer)) if layer == self.layer => self.hide_lower_layers(id),
                 _ => drop(self.children(parent).remove(hidden)),

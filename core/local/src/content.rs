@@ -1,6 +1,7 @@
 //! What can be pulled: manifests, and blobs that are ready to be sent.
 
 use bytes::Bytes;
+use dockless_oci::Descriptor;
 use dockless_oci::Digest;
 use dockless_store::{Blob, READ_BYTES_MAX, StoreError};
 
@@ -15,6 +16,13 @@ pub struct Manifest {
     pub media_type: String,
     /// Its bytes, verified.
     pub bytes: Bytes,
+}
+
+impl Manifest {
+    #[must_use]
+    pub fn descriptor(&self) -> Descriptor {
+        Descriptor::new(&self.media_type, self.digest.clone(), self.bytes.len() as u64)
+    }
 }
 
 /// The properties of a manifest that a HEAD request returns.

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use dockless_oci::digest::Hasher;
 use dockless_oci::{Algorithm, Digest};
-use dockless_tar::{END_BYTES, Entry, Kind, padding, write_head};
+use dockless_tar::{END_BYTES, Entry, Kind, Whiteout, padding, write_head};
 use flate2::write::GzEncoder;
 use rustix::io::Errno;
 
@@ -152,12 +152,12 @@ impl<W: Write> Packer<'_, W> {
         let before = before.filter(|(before, _)| before.is_dir()).map(|(_, path)| path);
         let own = names(&path).map_err(named)?;
         for gone in before.as_deref().map(names).transpose()?.unwrap_or_default().difference(&own) {
-            let whiteout = relative.join(std::ffi::OsString::from_vec([b".wh.", &gone[..]].concat()));
+            let whiteout = relative.join(std::ffi::OsString::from_vec(Whiteout::Of(gone).name()));
             self.write(&Entry::new(whiteout.as_os_str().as_bytes(), Kind::File, 0, 0))?;
         }
         for name in own {
             let child = relative.join(std::ffi::OsStr::from_bytes(&name));
-            if name.starts_with(b".wh.") {
+            if Whiteout::parse(&name).is_some() {
                 return Err(io::Error::other(format!(
                     "`{}`: in a layer this name means a deletion",
                     child.display()

@@ -27,7 +27,6 @@ mod tests;
 
 pub use containerd::choose_namespace;
 pub use engine::Engine;
-pub use load::archive::{header, layout_index, padding, saved_index};
 pub use load::outcome::reported_failure;
 pub use load::{Load, LoadError, LoadManifest};
 pub use name::TaggedName;

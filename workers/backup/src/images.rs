@@ -24,7 +24,6 @@ use crate::error::Error;
 pub use bundle::{Bundle, Image};
 pub use difference::{Base, Difference, difference_path};
 pub use distribution::find as find_distribution;
-pub use docker::Saved;
 pub use layout::NamedImage;
 pub use output::{NewFile, Output};
 pub use slice::FileSlice;

@@ -9,9 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use dockless_backup::images::{Bundle, NamedImage, Output, Saved};
+use dockless_backup::images::{Bundle, NamedImage, Output};
 use dockless_config::failure::{Exit, Failure};
 use dockless_oci::descriptor::Descriptor;
+use dockless_oci::layout::Saved;
 use dockless_oci::layout::blob_path;
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::target::{Target, TargetError};
@@ -505,7 +506,8 @@ impl Content {
             let saved = tagged.filter_map(|image| {
                 Saved::of(&image.target.to_string(), bytes(&image.manifest.digest)?, bytes)
             });
-            output.put("manifest.json", &serde_json::to_vec(&saved.collect::<Vec<_>>())?)?;
+            let (name, list) = Saved::file(&Vec::from_iter(saved));
+            output.put(name, list.as_bytes())?;
         }
         output.finish()
     }

@@ -3,9 +3,10 @@
 //! containerd applies a layer to an empty directory. So a path never follows a link of a lower layer, and the lower
 //! layers matter only for directories that have no entry of their own.
 
+use dockless_tar::Whiteout;
 use dockless_tar::{Entry, Kind};
 
-use super::{Content, INODES_MAX, Inode, InodeId, OPAQUE, Tree, TreeBuilder, WHITEOUT, split};
+use super::{Content, INODES_MAX, Inode, InodeId, Tree, TreeBuilder, split};
 use crate::entries::{ATTRIBUTE_BYTES_MAX, Entries};
 use crate::{IndexError, quoted, refused};
 
@@ -167,12 +168,13 @@ impl TreeBuilder {
         let parent =
             self.directory(parent, true)?.ok_or_else(|| fails("below a file that is not a directory"))?;
         let existing = |tree: &mut Self, name: &[u8]| tree.children(parent).get(name).map(|(id, _)| *id);
-        if name == OPAQUE {
+        let whiteout = Whiteout::parse(name);
+        if whiteout == Some(Whiteout::Opaque) {
             let mark = (OPAQUE_ATTRIBUTE.to_owned(), b"y".to_vec());
             set_attributes(&mut self.inodes[parent], (!is_lowest).then_some(mark));
             return Ok(());
         }
-        if let Some(hidden) = name.strip_prefix(WHITEOUT) {
+        if let Some(Whiteout::Of(hidden)) = whiteout {
             if matches!(hidden, b"" | b"." | b"..") {
                 return Err(fails("with an invalid name"));
             }

@@ -5,16 +5,14 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dockless_fetch::Manifest;
-use dockless_oci::layout::{CONTAINERD_NAME, Layout, blob_path};
+use dockless_oci::Digest;
+use dockless_oci::layout::{Layout, Saved, blob_path};
 use dockless_oci::manifest::{ReferenceFact, ReferenceKind};
-use dockless_oci::{Descriptor, Digest};
 use dockless_store::{Blob, BlobStore};
-use dockless_tar::{BLOCK_BYTES, END_BYTES};
+use dockless_tar::{END, file_header, file_padding};
 use futures_util::stream::{self, Stream, StreamExt as _, TryStreamExt as _};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
-use serde_json::json;
 
 use super::super::socket::OutgoingBody;
 use super::{Load, open};
@@ -47,32 +45,17 @@ pub(crate) fn saved(name: &str, load: &Load) -> OutgoingBody {
         }
     }
     let layers: Vec<_> = load.layers.iter().map(file_name).collect();
-    let (path, text) = saved_index(name, &file_name(&load.config), &layers);
+    let (path, text) = Saved::file(&[Saved::new(name, file_name(&load.config), layers)]);
     files.push(File::text(path, text));
     body(files, load.blobs.clone())
-}
-
-/// The file that names the image in the older format, with its content. `config` and `layers` are paths in the archive.
-#[must_use]
-pub fn saved_index(name: &str, config: &str, layers: &[String]) -> (&'static str, String) {
-    ("manifest.json", json!([{"Config": config, "RepoTags": [name], "Layers": layers}]).to_string())
-}
-
-/// The files beside `blobs/` of an OCI layout with one image, the index last.
-#[must_use]
-pub fn layout_index(name: &str, target: &Manifest) -> [(&'static str, String); 2] {
-    let mut image = Descriptor::new(&target.media_type, target.digest.clone(), target.bytes.len() as u64);
-    image.annotations = Some([(CONTAINERD_NAME.to_owned(), name.to_owned())].into());
-    let mut layout = Layout::default();
-    layout.add(&image);
-    layout.files()
 }
 
 /// An OCI layout (image-spec 1.1) with all manifests unchanged, so that their digests are preserved. Contains only
 /// content with SHA-256 digests.
 pub(crate) fn layout(name: &str, load: &Load) -> OutgoingBody {
-    let [marker, index] =
-        layout_index(name, &load.target.manifest).map(|(name, text)| File::text(name, text));
+    let [marker, index] = Layout::of_image(name, load.target.manifest.descriptor())
+        .files()
+        .map(|(name, text)| File::text(name, text));
     let (mut files, mut written) = (vec![marker], HashSet::new());
     for part in load.parts() {
         if written.insert(&part.digest) {
@@ -103,7 +86,7 @@ impl File {
 /// Streams the files, reading each when the engine is ready for it.
 fn body(files: Vec<File>, blobs: Arc<dyn BlobStore>) -> OutgoingBody {
     let entries = stream::iter(files).then(move |file| entry(file, blobs.clone()));
-    let end = stream::iter([Ok(Bytes::from_static(&[0; END_BYTES]))]);
+    let end = stream::iter([Ok(Bytes::from_static(END))]);
     OutgoingBody::new(StreamBody::new(entries.try_flatten().chain(end).map_ok(Frame::data)))
 }
 
@@ -114,8 +97,9 @@ async fn entry(
 ) -> io::Result<impl Stream<Item = io::Result<Bytes>> + Send> {
     let blob = file.open(&*blobs).await?;
     Ok(stream::iter(blob).flat_map(move |blob| {
-        let (before, after) = (header(&file.name, blob.size), padding(blob.size));
-        stream::iter([Ok(before)]).chain(read(blob)).chain(stream::iter([Ok(after)]))
+        let header = file_header(&file.name, blob.size).map(|header| Bytes::copy_from_slice(&header));
+        let padding = Bytes::from_static(file_padding(blob.size));
+        stream::iter([header]).chain(read(blob)).chain(stream::iter([Ok(padding)]))
     }))
 }
 
@@ -130,37 +114,13 @@ fn read(blob: Blob) -> impl Stream<Item = io::Result<Bytes>> + Send {
     })
 }
 
-/// The ustar header of a regular file, whose name has at most 99 bytes. Sizes over 8 GiB are in base 256, as in GNU tar.
-#[must_use]
-pub fn header(name: &str, size: u64) -> Bytes {
-    let mut header = tar::Header::new_ustar();
-    header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
-    header.set_entry_type(tar::EntryType::Regular);
-    header.set_mode(0o644);
-    header.set_uid(0);
-    header.set_gid(0);
-    header.set_size(size);
-    header.set_cksum();
-    // Six digits, a NUL and a space, as Go writes the checksum.
-    let checksum = &mut header.as_old_mut().cksum;
-    checksum[0] = b' ';
-    checksum.rotate_left(1);
-    Bytes::copy_from_slice(header.as_bytes())
-}
-
-/// The zeros after the content of a file.
-#[must_use]
-pub fn padding(size: u64) -> Bytes {
-    Bytes::from_static(&[0; BLOCK_BYTES]).slice(..dockless_tar::padding(size) as usize)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn the_bytes_of_headers_are_stable() {
-        let headers = [0, (1 << 33) - 1, 1 << 33].map(|size| header("blobs/a", size)).concat();
+        let headers = [0, (1 << 33) - 1, 1 << 33].map(|size| file_header("blobs/a", size).unwrap()).concat();
         assert_eq!(
             Digest::sha256(&headers).hex(),
             "13dcf1109f5c528a80dd85e8edceabcc8d7b7466d215b36ea85bfe510ae71dd1"

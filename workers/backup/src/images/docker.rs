@@ -9,9 +9,10 @@ use std::path::Path;
 use bytes::Bytes;
 use dockless_oci::generated::{Part, image_manifest};
 use dockless_oci::layout::blob_path;
+use dockless_oci::layout::{SAVED_FILE, Saved};
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
-use dockless_oci::{Algorithm, Descriptor, Digest, ImageManifest, Index, Platform, Reference, media_type};
-use serde::{Deserialize, Serialize};
+use dockless_oci::{Algorithm, Descriptor, Digest, Reference, media_type};
+use serde::Deserialize;
 use serde_json::json;
 
 use super::bundle::{Bundle, Image};
@@ -20,17 +21,6 @@ use super::files::Files;
 use super::layout::{INDEX_BYTES_MAX, familiar};
 use super::slice::{FileSlice, digest_of};
 use crate::error::Error;
-
-/// An image in `manifest.json`.
-#[derive(Debug, Deserialize, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct Saved {
-    config: String,
-    #[serde(default)]
-    repo_tags: Option<Vec<String>>,
-    #[serde(default)]
-    layers: Vec<String>,
-}
 
 /// The parts of a config that are used here.
 #[derive(Deserialize)]
@@ -41,27 +31,6 @@ struct Config {
 #[derive(Deserialize)]
 struct RootFs {
     diff_ids: Vec<Digest>,
-}
-
-impl Saved {
-    /// The entry for `manifest.json`. For an index, describes the image for this machine. `None` if engines cannot run
-    /// it.
-    pub fn of<'a>(
-        name: &str,
-        manifest: &'a [u8],
-        find: impl Fn(&Digest) -> Option<&'a [u8]>,
-    ) -> Option<Self> {
-        let index: Index = serde_json::from_slice(manifest).ok()?;
-        let image = index.find("linux", Platform::own_architecture()).map_or(Some(manifest), find)?;
-        let ImageManifest { config, layers, .. } = serde_json::from_slice(image).ok()?;
-        [media_type::OCI_CONFIG, media_type::DOCKER_CONFIG].contains(&config.media_type.as_str()).then(|| {
-            Self {
-                config: blob_path(&config.digest),
-                repo_tags: Some(vec![name.to_owned()]),
-                layers: layers.iter().map(|layer| blob_path(&layer.digest)).collect(),
-            }
-        })
-    }
 }
 
 /// Why the file with this name in an archive cannot be used.
@@ -84,9 +53,9 @@ pub(super) fn read(scratch: Scratch<'_>, files: Files, path: &Path) -> Result<Bu
     let broken =
         |why: FileError| Error::failed(format!("cannot read the images in `{}`: {why}", path.display()));
     let mut bundle = Bundle::new(files, "archive of docker", blob_path);
-    let list = whole(&bundle, "manifest.json", INDEX_BYTES_MAX).map_err(broken)?;
+    let list = whole(&bundle, SAVED_FILE, INDEX_BYTES_MAX).map_err(broken)?;
     let list: Vec<Saved> = serde_json::from_slice(&list)
-        .map_err(|error| broken(FileError::Invalid("manifest.json".to_owned(), error)))?;
+        .map_err(|error| broken(FileError::Invalid(SAVED_FILE.to_owned(), error)))?;
     let mut layers = Layers { scratch, known: HashMap::new() };
     for saved in list {
         let name = saved.repo_tags.iter().flatten().next().unwrap_or(&saved.config).clone();

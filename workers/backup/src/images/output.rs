@@ -8,6 +8,7 @@ use dockless_oci::Digest;
 use dockless_oci::layout::{INDEX_FILE, Layout};
 use dockless_runtime::Disk;
 use dockless_runtime::disk::{DiskFile, OpenMode, read_file, write_all_at, write_file_durable};
+use dockless_tar::{END_BYTES, file_header};
 
 use super::layout::{INDEX_BYTES_MAX, NamedImage};
 use super::slice::{FileSlice, digest_of};
@@ -16,8 +17,7 @@ use crate::error::Error;
 /// The suffix of unfinished files.
 const UNFINISHED: &str = ".part";
 
-/// The block size of tar archives, which end with two empty blocks.
-const BLOCK_BYTES: u64 = 512;
+const BLOCK_BYTES: u64 = dockless_tar::BLOCK_BYTES as u64;
 
 /// An image layout that is being written.
 pub struct Output {
@@ -187,7 +187,7 @@ impl Output {
             Some(_) => {
                 self.put(index_name, index.as_bytes())?;
                 let Some((file, length)) = &self.archive else { return Ok(()) };
-                file.set_len(length + 2 * BLOCK_BYTES)?;
+                file.set_len(length + END_BYTES as u64)?;
                 file.sync_data()?;
                 self.disk.rename(&with_suffix(&self.path), &self.path)
             }
@@ -215,13 +215,7 @@ impl NewFile {
 
 /// Writes the header of a file at the end of an archive, and moves that end past the file.
 fn add_header(archive: &dyn DiskFile, length: &mut u64, name: &str, size: u64) -> io::Result<()> {
-    let mut header = tar::Header::new_gnu();
-    header.set_path(name)?;
-    header.set_size(size);
-    header.set_mode(0o644);
-    header.set_entry_type(tar::EntryType::Regular);
-    header.set_cksum();
-    write_all_at(archive, header.as_bytes(), *length)?;
+    write_all_at(archive, &file_header(name, size)?, *length)?;
     *length += BLOCK_BYTES + size.next_multiple_of(BLOCK_BYTES);
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use dockless_tar::Whiteout;
 
 use super::reader::Visitor;
 use super::write_head;
@@ -18,11 +19,6 @@ const NODE_BYTES: usize = 200;
 
 /// The size from which on headers are passed on.
 const CHUNK_BYTES: usize = 64 << 10;
-
-/// Marks a file that a layer deletes (image-spec, layer.md).
-const WHITEOUT: &[u8] = b".wh.";
-/// Marks a directory of which a layer deletes the former content.
-const OPAQUE: &[u8] = b".wh..wh..opq";
 
 /// The place of content: the layer, and the number of the entry in it.
 type Place = (usize, u64);
@@ -113,11 +109,12 @@ impl Visitor for FlatTree {
         let path = std::mem::take(&mut entry.path);
         let start = path.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1);
         let (parent, name) = (&path[..start.saturating_sub(1)], &path[start..]);
-        if name == OPAQUE {
+        let whiteout = Whiteout::parse(name);
+        if whiteout == Some(Whiteout::Opaque) {
             self.remove_below(parent, self.layer);
             return Ok(());
         }
-        if let Some(deleted) = name.strip_prefix(WHITEOUT) {
+        if let Some(Whiteout::Of(deleted)) = whiteout {
             let deleted = [&path[..start], deleted].concat();
             self.remove_below(&deleted, self.layer);
             if self.nodes.get(&deleted).is_some_and(|node| node.layer < self.layer) {
