@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dockless_oci::RepositoryName;
 use dockless_registry::access::Pattern;
-use dockless_registry::{CopyEndpoint, MOVE_IN_VIA, REPLICATION_AGENT};
+use dockless_registry::{MOVE_IN_VIA, REPLICATION_AGENT, RemoteEndpoint};
 use dockless_runtime::Disk;
 use dockless_sync::{Direction, ImageSet, Rule};
 use dockless_upstream::UpstreamAddress;
@@ -228,7 +228,7 @@ impl Replication {
     }
 
     /// The rule, with the client for the other registry.
-    pub fn rule(&self, remote: Arc<dyn CopyEndpoint>) -> Result<Rule, ConfigError> {
+    pub fn rule(&self, remote: Arc<dyn RemoteEndpoint>) -> Result<Rule, ConfigError> {
         let (direction, every) = match (&self.to, self.move_in) {
             (Some(_), _) => (Direction::Push, COMPARE_EVERY),
             (None, false) => (Direction::Pull, PULL_EVERY),

@@ -1,4 +1,11 @@
-//! The trait [`CopyEndpoint`]: a registry from or to which images are copied.
+//! The traits of what images are copied from and to. Each adds abilities to the one before it:
+//!
+//! | trait | can | is |
+//! | --- | --- | --- |
+//! | [`CopyEndpoint`] | be read | the files of an import |
+//! | [`CopyTarget`] | be written | the files of an export |
+//! | [`ReplicationEndpoint`] | delete tags, and tell their past | this registry |
+//! | [`RemoteEndpoint`] | test its login | another registry |
 
 use std::ops::Range;
 
@@ -127,12 +134,8 @@ pub fn deletion_placeholder(tag: &Tag, image: &Digest) -> Manifest {
     Manifest { digest: Digest::sha256(&bytes), media_type: media_type::OCI_INDEX.to_owned(), bytes }
 }
 
-fn unsupported<T>(endpoint: &str, what: &str) -> Result<T, SourceError> {
-    Err(SourceError::Refused(format!("{endpoint} cannot {what}")))
-}
-
-/// The source or target of a copy: this node, another registry, or files. All requests have time limits. The provided
-/// methods are those of an endpoint that lacks the ability.
+/// The source of a copy: this node, another registry, or files. All requests have time limits. The provided methods only
+/// add facts or save bytes, and a copy is right without them.
 ///
 /// Each error names the registry. [`SourceError::Unavailable`] means that the same request may work in a moment.
 #[async_trait]
@@ -145,39 +148,16 @@ pub trait CopyEndpoint: Send + Sync {
         Ok(())
     }
 
-    /// Like [`CopyEndpoint::check`], but fails unless the answer is that of a registry which can be used.
-    async fn test(&self) -> Result<(), SourceError> {
-        self.check().await
-    }
-
-    /// Tries a request that needs a permission, and changes nothing.
-    async fn test_permission(
-        &self,
-        _repository: &RepositoryName,
-        _permission: Permission,
-    ) -> Result<(), SourceError> {
-        unsupported(self.name(), "test a permission")
-    }
-
-    /// Whether it has logins and is read without one, so that its lists have only what is public.
-    async fn lists_only_public(&self) -> Result<bool, SourceError> {
-        Ok(false)
-    }
-
     /// How many of its lists have come with the warning that a member which may have more does not answer.
     fn incomplete_lists(&self) -> u64 {
         0
     }
 
     /// All repositories that it lists. Some registries accept names that the specification does not.
-    async fn repositories(&self) -> Result<Vec<String>, SourceError> {
-        unsupported(self.name(), "list repositories")
-    }
+    async fn repositories(&self) -> Result<Vec<String>, SourceError>;
 
     /// All tags of a repository; `None` if that does not exist.
-    async fn tags(&self, _repository: &RepositoryName) -> Result<Option<Vec<Tag>>, SourceError> {
-        unsupported(self.name(), "list tags")
-    }
+    async fn tags(&self, repository: &RepositoryName) -> Result<Option<Vec<Tag>>, SourceError>;
 
     /// The digest of a manifest. With `is_stored`, one that the registry only passes on from elsewhere does not count,
     /// and every refusal to tell is [`SourceError::Denied`].
@@ -195,21 +175,6 @@ pub trait CopyEndpoint: Send + Sync {
         _tag: &Tag,
     ) -> Result<Option<(Digest, u64)>, SourceError> {
         Ok(None)
-    }
-
-    /// The past of a tag, as far as the registry tells.
-    async fn past(&self, _repository: &RepositoryName, _tag: &Tag) -> Result<TagPast, SourceError> {
-        Ok(TagPast::default())
-    }
-
-    /// Whether its retention would remove a tag that it lacks, if that had been pushed at `pushed_ms`.
-    async fn would_expire(
-        &self,
-        _repository: &RepositoryName,
-        _tag: &Tag,
-        _pushed_ms: u64,
-    ) -> Result<bool, SourceError> {
-        Ok(false)
     }
 
     /// A manifest. The caller verifies its digest.
@@ -245,12 +210,10 @@ pub trait CopyEndpoint: Send + Sync {
     /// The `rest` of a blob, which ends with it; `None` if the repository lacks the blob.
     async fn read_blob(
         &self,
-        _repository: &RepositoryName,
-        _digest: &Digest,
-        _rest: Range<u64>,
-    ) -> Result<Option<BlobStream>, SourceError> {
-        unsupported(self.name(), "be read")
-    }
+        repository: &RepositoryName,
+        digest: &Digest,
+        rest: Range<u64>,
+    ) -> Result<Option<BlobStream>, SourceError>;
 
     /// The layers from which the registry may make a delta to one, the best first; `None` if it knows no deltas.
     async fn similar_layers(&self, _repository: &RepositoryName, _digest: &Digest) -> Option<Vec<Digest>> {
@@ -261,31 +224,26 @@ pub trait CopyEndpoint: Send + Sync {
     async fn delta(&self, _request: &DeltaRequest) -> Result<DeltaAnswer<BlobStream>, SourceError> {
         Ok(DeltaAnswer::Unsupported)
     }
+}
 
-    /// Appends to an upload what windows rebuild. Only for a registry that answers [`CopyEndpoint::similar_layers`].
-    async fn append_delta(&self, _upload: &mut BlobUpload, _windows: Bytes) -> Result<(), SourceError> {
-        unsupported(self.name(), "apply a delta")
-    }
-
+/// The target of a copy. It is read to find out what it has already.
+#[async_trait]
+pub trait CopyTarget: CopyEndpoint {
     /// Mounts a blob from the repository `from`, or from any; or else begins its upload.
     async fn mount_or_begin(
         &self,
-        _repository: &RepositoryName,
-        _digest: &Digest,
-        _from: Option<&RepositoryName>,
-    ) -> Result<Option<BlobUpload>, SourceError> {
-        unsupported(self.name(), "be written")
-    }
+        repository: &RepositoryName,
+        digest: &Digest,
+        from: Option<&RepositoryName>,
+    ) -> Result<Option<BlobUpload>, SourceError>;
 
     /// Sends the `rest` of a blob and finishes the upload. The registry verifies the digest.
     async fn upload(
         &self,
-        _upload: &mut BlobUpload,
-        _rest: Range<u64>,
-        _bytes: BlobStream,
-    ) -> Result<(), SourceError> {
-        unsupported(self.name(), "be written")
-    }
+        upload: &mut BlobUpload,
+        rest: Range<u64>,
+        bytes: BlobStream,
+    ) -> Result<(), SourceError>;
 
     /// The offset at which an interrupted upload continues; `None` if it cannot, and an error if that is unknown.
     async fn upload_offset(&self, _upload: &mut BlobUpload) -> Result<Option<u64>, SourceError> {
@@ -295,27 +253,58 @@ pub trait CopyEndpoint: Send + Sync {
     /// Cancels an upload. If that fails, it expires.
     async fn cancel(&self, _upload: &BlobUpload) {}
 
+    /// Appends to an upload what windows rebuild. Only for a registry that answers [`CopyEndpoint::similar_layers`].
+    async fn append_delta(&self, upload: &mut BlobUpload, windows: Bytes) -> Result<(), SourceError>;
+
     /// Stores a manifest; `false` if the tag does not meet `only_if`. A new tag gets the time `pushed_ms`. Other
     /// registries may ignore both.
     async fn put_manifest(
         &self,
-        _repository: &RepositoryName,
-        _reference: &Reference,
-        _manifest: &Manifest,
-        _only_if: Option<TagCondition>,
-        _pushed_ms: Option<u64>,
-    ) -> Result<bool, SourceError> {
-        unsupported(self.name(), "be written")
-    }
+        repository: &RepositoryName,
+        reference: &Reference,
+        manifest: &Manifest,
+        only_if: Option<TagCondition>,
+        pushed_ms: Option<u64>,
+    ) -> Result<bool, SourceError>;
+}
+
+/// Either side of a replication rule.
+#[async_trait]
+pub trait ReplicationEndpoint: CopyTarget {
+    /// Whether it has logins and is read without one, so that its lists have only what is public.
+    async fn lists_only_public(&self) -> Result<bool, SourceError>;
+
+    /// The past of a tag, as far as the registry tells.
+    async fn past(&self, repository: &RepositoryName, tag: &Tag) -> Result<TagPast, SourceError>;
+
+    /// Whether its retention would remove a tag that it lacks, if that had been pushed at `pushed_ms`.
+    async fn would_expire(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        pushed_ms: u64,
+    ) -> Result<bool, SourceError>;
 
     /// Deletes a tag that points to `digest` or its [`deletion_placeholder`], and no other tag. Deleting a missing one
     /// succeeds.
     async fn delete_tag(
         &self,
-        _repository: &RepositoryName,
-        _tag: &Tag,
-        _digest: &Digest,
-    ) -> Result<(), SourceError> {
-        unsupported(self.name(), "delete tags")
-    }
+        repository: &RepositoryName,
+        tag: &Tag,
+        digest: &Digest,
+    ) -> Result<(), SourceError>;
+}
+
+/// The other registry of a replication rule.
+#[async_trait]
+pub trait RemoteEndpoint: ReplicationEndpoint {
+    /// Like [`CopyEndpoint::check`], but fails unless the answer is that of a registry which can be used.
+    async fn test(&self) -> Result<(), SourceError>;
+
+    /// Tries a request that needs a permission, and changes nothing.
+    async fn test_permission(
+        &self,
+        repository: &RepositoryName,
+        permission: Permission,
+    ) -> Result<(), SourceError>;
 }

@@ -31,9 +31,10 @@ pub use deltas::{
     DeltaRequest, Deltas, SIMILAR_SUFFIX, whole_windows,
 };
 pub use endpoint::{
-    BlobUpload, CopyEndpoint, DELETED_HEADER, Deletion, ERROR_HEADER, EXPIRED_HEADER, MOVE_IN_VIA,
-    PUSHED_HEADER, Permission, REPLICATION_AGENT, STILL_AWAITED, STORED_HEADER, SUPERSEDED_HEADER, TagPast,
-    UNCONFIRMED_HEADER, WITH_EARLIER, deletion_placeholder,
+    BlobUpload, CopyEndpoint, CopyTarget, DELETED_HEADER, Deletion, ERROR_HEADER, EXPIRED_HEADER,
+    MOVE_IN_VIA, PUSHED_HEADER, Permission, REPLICATION_AGENT, RemoteEndpoint, ReplicationEndpoint,
+    STILL_AWAITED, STORED_HEADER, SUPERSEDED_HEADER, TagPast, UNCONFIRMED_HEADER, WITH_EARLIER,
+    deletion_placeholder,
 };
 pub use engine_image::EngineImage;
 pub use fetcher::Fetcher;

@@ -240,6 +240,9 @@ pub enum SourceError {
     /// Its content is damaged or incomplete.
     #[error("{0}")]
     Damaged(String),
+    /// It has a manifest that names this blob, but not the blob.
+    #[error("{registry} lacks the blob {digest}")]
+    BlobMissing { registry: String, digest: Digest },
 }
 
 /// The status of a source.

@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_fetch::{
-    BlobStream, BlobUpload, CopyEndpoint, DELETED_HEADER, Deletion, DeltaAnswer, DeltaRequest,
-    EXPIRED_HEADER, Manifest, PUSHED_HEADER, Permission, STORED_HEADER, SourceError, TagPast, WITH_EARLIER,
+    BlobStream, BlobUpload, CopyEndpoint, CopyTarget, DELETED_HEADER, Deletion, DeltaAnswer, DeltaRequest,
+    EXPIRED_HEADER, Manifest, PUSHED_HEADER, Permission, RemoteEndpoint, ReplicationEndpoint, STORED_HEADER,
+    SourceError, TagPast, WITH_EARLIER,
 };
 use dockless_meta::command::TagCondition;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
@@ -305,24 +306,6 @@ impl CopyEndpoint for RemoteRegistry {
         }
     }
 
-    async fn test(&self) -> Result<(), SourceError> {
-        self.try_greeting().await
-    }
-
-    async fn test_permission(
-        &self,
-        repository: &RepositoryName,
-        permission: Permission,
-    ) -> Result<(), SourceError> {
-        self.try_permission(repository, permission).await
-    }
-
-    async fn lists_only_public(&self) -> Result<bool, SourceError> {
-        let answer = self.client.greet().await.map_err(|why| self.failed(&why))?;
-        let has_partial_login = !self.client.with_each_partial_account().is_empty();
-        Ok(answer.status() == StatusCode::UNAUTHORIZED && !has_partial_login)
-    }
-
     fn incomplete_lists(&self) -> u64 {
         self.client.incomplete_lists.load(Ordering::Relaxed)
     }
@@ -404,30 +387,6 @@ impl CopyEndpoint for RemoteRegistry {
         }
         let pushed_ms = text(&answer, PUSHED_HEADER).parse::<u64>().ok().filter(|pushed_ms| *pushed_ms > 0);
         Ok(text(&answer, CONTENT_DIGEST.as_str()).parse().ok().zip(pushed_ms))
-    }
-
-    async fn past(&self, repository: &RepositoryName, tag: &Tag) -> Result<TagPast, SourceError> {
-        let answer = self.head_stored(repository, tag, WITH_EARLIER, None).await?;
-        Ok(TagPast {
-            earlier: text(&answer, STORED_HEADER)
-                .split(',')
-                .filter_map(|digest| digest.parse().ok())
-                .collect(),
-            deletion: Deletion::from_header(text(&answer, DELETED_HEADER)),
-        })
-    }
-
-    async fn would_expire(
-        &self,
-        repository: &RepositoryName,
-        tag: &Tag,
-        pushed_ms: u64,
-    ) -> Result<bool, SourceError> {
-        Ok(self
-            .head_stored(repository, tag, "true", Some(pushed_ms))
-            .await?
-            .headers()
-            .contains_key(EXPIRED_HEADER))
     }
 
     async fn manifest(
@@ -545,11 +504,10 @@ impl CopyEndpoint for RemoteRegistry {
     async fn delta(&self, request: &DeltaRequest) -> Result<DeltaAnswer<BlobStream>, SourceError> {
         crate::delta::get(&self.client, request.repository.as_str(), request).await
     }
+}
 
-    async fn append_delta(&self, upload: &mut BlobUpload, windows: Bytes) -> Result<(), SourceError> {
-        self.send_windows(upload, windows).await
-    }
-
+#[async_trait]
+impl CopyTarget for RemoteRegistry {
     async fn mount_or_begin(
         &self,
         repository: &RepositoryName,
@@ -574,6 +532,10 @@ impl CopyEndpoint for RemoteRegistry {
 
     async fn cancel(&self, upload: &BlobUpload) {
         drop(self.on_upload(Method::DELETE, upload).await);
+    }
+
+    async fn append_delta(&self, upload: &mut BlobUpload, windows: Bytes) -> Result<(), SourceError> {
+        self.send_windows(upload, windows).await
     }
 
     async fn put_manifest(
@@ -607,6 +569,39 @@ impl CopyEndpoint for RemoteRegistry {
             _ => Err(self.refusal(answer, &format!("push to {repository}")).await),
         }
     }
+}
+
+#[async_trait]
+impl ReplicationEndpoint for RemoteRegistry {
+    async fn lists_only_public(&self) -> Result<bool, SourceError> {
+        let answer = self.client.greet().await.map_err(|why| self.failed(&why))?;
+        let has_partial_login = !self.client.with_each_partial_account().is_empty();
+        Ok(answer.status() == StatusCode::UNAUTHORIZED && !has_partial_login)
+    }
+
+    async fn past(&self, repository: &RepositoryName, tag: &Tag) -> Result<TagPast, SourceError> {
+        let answer = self.head_stored(repository, tag, WITH_EARLIER, None).await?;
+        Ok(TagPast {
+            earlier: text(&answer, STORED_HEADER)
+                .split(',')
+                .filter_map(|digest| digest.parse().ok())
+                .collect(),
+            deletion: Deletion::from_header(text(&answer, DELETED_HEADER)),
+        })
+    }
+
+    async fn would_expire(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        pushed_ms: u64,
+    ) -> Result<bool, SourceError> {
+        Ok(self
+            .head_stored(repository, tag, "true", Some(pushed_ms))
+            .await?
+            .headers()
+            .contains_key(EXPIRED_HEADER))
+    }
 
     async fn delete_tag(
         &self,
@@ -615,5 +610,20 @@ impl CopyEndpoint for RemoteRegistry {
         digest: &Digest,
     ) -> Result<(), SourceError> {
         self.remove_tag(repository, tag, digest).await
+    }
+}
+
+#[async_trait]
+impl RemoteEndpoint for RemoteRegistry {
+    async fn test(&self) -> Result<(), SourceError> {
+        self.try_greeting().await
+    }
+
+    async fn test_permission(
+        &self,
+        repository: &RepositoryName,
+        permission: Permission,
+    ) -> Result<(), SourceError> {
+        self.try_permission(repository, permission).await
     }
 }

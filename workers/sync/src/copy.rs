@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_registry::{CopyEndpoint, SourceError, TagCondition, signature_tags};
+use dockless_registry::{CopyEndpoint, CopyTarget, SourceError, TagCondition, signature_tags};
 use dockless_runtime::{Lru, Runtime};
 use futures_util::stream::{self, StreamExt as _};
 
@@ -103,8 +103,8 @@ pub struct Copied {
 /// Copies images between two registries. It remembers what the target has, so it should not outlive one run.
 pub struct Copier {
     runtime: Runtime,
-    pub(crate) source: Side,
-    pub(crate) target: Side,
+    pub(crate) source: Side<dyn CopyEndpoint>,
+    pub(crate) target: Side<dyn CopyTarget>,
     options: Options,
     /// Whether a repository of the target has a blob. Locked while that is found out or changed.
     present: Lru<(RepositoryName, Digest), Arc<tokio::sync::Mutex<bool>>>,
@@ -121,7 +121,7 @@ impl Copier {
     pub fn new(
         runtime: Runtime,
         source: Arc<dyn CopyEndpoint>,
-        target: Arc<dyn CopyEndpoint>,
+        target: Arc<dyn CopyTarget>,
         options: Options,
     ) -> Self {
         Self {

@@ -8,9 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
-    BlobStream, BlobUpload, Caller, CopyEndpoint, DeltaAnswer, DeltaRequest, Error, Freshness,
-    InternalRegistry, Manifest, PutRequest, RequestContext, SourceError, TagCondition, TagPast, UploadId,
-    UploadWriter, signature_subject,
+    BlobStream, BlobUpload, Caller, CopyEndpoint, CopyTarget, DeltaAnswer, DeltaRequest, Error, Freshness,
+    InternalRegistry, Manifest, PutRequest, ReplicationEndpoint, RequestContext, SourceError, TagCondition,
+    TagPast, UploadId, UploadWriter, signature_subject,
 };
 use dockless_runtime::{Clock, async_trait, timeout};
 use futures_util::stream::{self, StreamExt as _};
@@ -183,22 +183,6 @@ impl CopyEndpoint for LocalRegistry {
         Ok(stored.and_then(|image| Some((image.digest, image.since_ms.filter(|since_ms| *since_ms > 0)?))))
     }
 
-    async fn past(&self, repository: &RepositoryName, tag: &Tag) -> Result<TagPast, SourceError> {
-        let history = self.registry.contents().tag_history(repository, tag).await.map_err(failed)?;
-        let deletion = self.registry.retention().deletion(repository, tag, &history).map_err(failed)?;
-        let earlier = history.into_iter().filter(|image| image.until_ms.is_some()).map(|image| image.digest);
-        Ok(TagPast { earlier: earlier.collect(), deletion })
-    }
-
-    async fn would_expire(
-        &self,
-        repository: &RepositoryName,
-        tag: &Tag,
-        pushed_ms: u64,
-    ) -> Result<bool, SourceError> {
-        self.registry.retention().would_expire(repository, tag, pushed_ms).await.map_err(failed)
-    }
-
     async fn manifest(
         &self,
         repository: &RepositoryName,
@@ -286,13 +270,10 @@ impl CopyEndpoint for LocalRegistry {
             },
         )
     }
+}
 
-    async fn append_delta(&self, upload: &mut BlobUpload, windows: Bytes) -> Result<(), SourceError> {
-        let (gate, context) =
-            (self.registry.gate(&self.caller), RequestContext::by_owner(&upload.repository));
-        gate.append_delta(&context, &id_of(upload)?, &windows).await.map(drop).map_err(failed)
-    }
-
+#[async_trait]
+impl CopyTarget for LocalRegistry {
     async fn mount_or_begin(
         &self,
         repository: &RepositoryName,
@@ -331,6 +312,12 @@ impl CopyEndpoint for LocalRegistry {
         }
     }
 
+    async fn append_delta(&self, upload: &mut BlobUpload, windows: Bytes) -> Result<(), SourceError> {
+        let (gate, context) =
+            (self.registry.gate(&self.caller), RequestContext::by_owner(&upload.repository));
+        gate.append_delta(&context, &id_of(upload)?, &windows).await.map(drop).map_err(failed)
+    }
+
     async fn put_manifest(
         &self,
         repository: &RepositoryName,
@@ -357,6 +344,29 @@ impl CopyEndpoint for LocalRegistry {
             Err(Error::TagChanged) => Ok(false),
             done => done.map(|_| true).map_err(failed),
         }
+    }
+}
+
+#[async_trait]
+impl ReplicationEndpoint for LocalRegistry {
+    async fn lists_only_public(&self) -> Result<bool, SourceError> {
+        Ok(false)
+    }
+
+    async fn past(&self, repository: &RepositoryName, tag: &Tag) -> Result<TagPast, SourceError> {
+        let history = self.registry.contents().tag_history(repository, tag).await.map_err(failed)?;
+        let deletion = self.registry.retention().deletion(repository, tag, &history).map_err(failed)?;
+        let earlier = history.into_iter().filter(|image| image.until_ms.is_some()).map(|image| image.digest);
+        Ok(TagPast { earlier: earlier.collect(), deletion })
+    }
+
+    async fn would_expire(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        pushed_ms: u64,
+    ) -> Result<bool, SourceError> {
+        self.registry.retention().would_expire(repository, tag, pushed_ms).await.map_err(failed)
     }
 
     async fn delete_tag(

@@ -21,7 +21,7 @@ use std::time::Duration;
 use dockless_meta::Ledger;
 use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_registry::jobs::JobHandler;
-use dockless_registry::{CopyEndpoint, Error, GuessedTimes, InternalRegistry, Source};
+use dockless_registry::{Error, GuessedTimes, InternalRegistry, RemoteEndpoint, Source};
 use dockless_rest::replication::{RuleStatus, RunRule};
 use dockless_runtime::{MetricRegistry, Runtime, ShutdownTrigger, shutdown};
 use parking_lot::Mutex;
@@ -53,7 +53,7 @@ pub struct Rule {
     /// Which way it copies.
     pub direction: Direction,
     /// The other registry.
-    pub remote: Arc<dyn CopyEndpoint>,
+    pub remote: Arc<dyn RemoteEndpoint>,
     pub images: ImageSet,
     /// Platforms such as `linux/amd64`; without any, all of them.
     pub platforms: Vec<String>,

@@ -295,7 +295,7 @@ fn unreadable(target: &Target, error: &SourceError) -> Failure {
     let message = format!("cannot export `{target}`: {error}");
     let hint = "if a mirror has only some platforms and lacks its upstream, name these with --platform";
     Failure {
-        exit: if message.contains("lacks the blob") { Exit::NotFound } else { Exit::Failed },
+        exit: if matches!(error, SourceError::BlobMissing { .. }) { Exit::NotFound } else { Exit::Failed },
         hint: matches!(error, SourceError::Unavailable(_)).then(|| hint.to_owned()),
         message,
     }

@@ -15,7 +15,7 @@ use dockless_config::failure::{Exit, Failure};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::target::Target;
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_registry::{CopyEndpoint, Manifest, signature_subject};
+use dockless_registry::{CopyTarget, Manifest, signature_subject};
 use dockless_runtime::disk::RealDisk;
 use dockless_runtime::{Disk, Runtime};
 use dockless_sync::{Copier, Options, Route};
@@ -134,7 +134,7 @@ impl Import {
         // Files can only be shared with a node on this machine.
         let data = self.node.remote.is_none().then(|| self.node.data()).transpose()?;
         let mut client = self.node.connect().await?;
-        let registry: Arc<dyn CopyEndpoint> = Arc::new(logins::open_node((&self.node, &client), None, &[])?);
+        let registry: Arc<dyn CopyTarget> = Arc::new(logins::open_node((&self.node, &client), None, &[])?);
         let data = data.as_deref().filter(|_| !self.copy && client.guest().is_none());
         let from = Origin { bundle: &bundle, node: &self.node, registry: &registry, data };
         let mut imported = Vec::new();
@@ -299,7 +299,7 @@ struct Origin<'a> {
     bundle: &'a Arc<Bundle>,
     node: &'a NodeArgs,
     /// The node as the target of copies.
-    registry: &'a Arc<dyn CopyEndpoint>,
+    registry: &'a Arc<dyn CopyTarget>,
     /// The data directory of the node, if files may be hard-linked into it instead of copied.
     data: Option<&'a Path>,
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dockless_config::failure::Failure;
 use dockless_config::shared::Document;
-use dockless_registry::CopyEndpoint as _;
+use dockless_registry::{CopyEndpoint as _, RemoteEndpoint as _};
 use dockless_rest::settings::ConnectionTest;
 use dockless_runtime::{BoxFuture, timeout};
 use dockless_swarm::Forecast as _;

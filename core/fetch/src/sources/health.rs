@@ -142,7 +142,7 @@ impl Health {
             // The source works, but not for this content.
             SourceError::Refused(_) | SourceError::Superseded(_) => return self.worked(),
             // Other content of the source may be fine, so it is not paused.
-            SourceError::Damaged(_) => false,
+            SourceError::Damaged(_) | SourceError::BlobMissing { .. } => false,
             SourceError::Unavailable(_) => true,
         };
         self.failures = self.failures.saturating_add(1);

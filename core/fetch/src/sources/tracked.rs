@@ -197,7 +197,7 @@ impl TrackedSource {
                 self.count("refused");
                 tracing::info!(source = %label, object = %what, %error, "fetching from a source failed; trying the next source, if any");
             }
-            SourceError::Damaged(_) => {
+            SourceError::Damaged(_) | SourceError::BlobMissing { .. } => {
                 self.count("damaged");
                 tracing::warn!(source = %label, object = %what, %error, "a source returned damaged content; trying the next source, if any");
             }

@@ -1,7 +1,7 @@
 //! Deletes tags in another registry. Many can only delete manifests, with all their tags.
 
 use bytes::Bytes;
-use dockless_fetch::{CopyEndpoint as _, Manifest, SourceError, deletion_placeholder};
+use dockless_fetch::{CopyEndpoint as _, CopyTarget as _, Manifest, SourceError, deletion_placeholder};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use http::{HeaderMap, Method, StatusCode};
 use reqwest::Response;

@@ -1,6 +1,6 @@
 //! Tries what a replication rule or a mirror will ask of another registry, without changing it.
 
-use dockless_fetch::{CopyEndpoint as _, Permission, SourceError};
+use dockless_fetch::{CopyTarget as _, Permission, SourceError};
 use dockless_oci::{Digest, RepositoryName};
 use http::{HeaderMap, Method, StatusCode};
 

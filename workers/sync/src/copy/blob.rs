@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
+use dockless_oci::Digest;
 use dockless_oci::manifest::ReferenceFact;
 use dockless_registry::{BlobUpload, SourceError};
 use futures_util::stream::{self, StreamExt as _};
@@ -12,6 +13,10 @@ use super::transfer::Transfer;
 use super::{Copier, Route};
 
 impl Copier {
+    fn missing_at_source(&self, digest: &Digest) -> SourceError {
+        SourceError::BlobMissing { registry: self.source.endpoint.name().to_owned(), digest: digest.clone() }
+    }
+
     /// Returns the bytes that were transferred; `None` if the repository had the blob.
     pub(super) async fn copy_blob(
         &self,
@@ -36,8 +41,7 @@ impl Copier {
         } else if !self.source_has(route, blob).await? {
             // Clients get a foreign layer from the address in its descriptor. Any other must not be mounted, or naming a
             // blob in a manifest would be enough to get it.
-            let lacks = format!("{} lacks the blob {digest}", self.source.endpoint.name());
-            return if blob.foreign { Ok(None) } else { Err(SourceError::Damaged(lacks)) };
+            return if blob.foreign { Ok(None) } else { Err(self.missing_at_source(digest)) };
         } else if self.options.is_dry_run {
             Some(if holder.is_some() { 0 } else { blob.size })
         } else {
@@ -75,9 +79,7 @@ impl Copier {
             true => Some(stream::empty().boxed()),
             false => self.source.ask(|source| source.read_blob(&route.from, &digest, rest.clone())).await?,
         };
-        let bytes = bytes.ok_or_else(|| {
-            SourceError::Damaged(format!("{} lacks the blob {digest}", self.source.endpoint.name()))
-        })?;
+        let bytes = bytes.ok_or_else(|| self.missing_at_source(&digest))?;
         let bytes = self.options.transfers.limited(bytes);
         self.progress().total.fetch_add(rest.end - rest.start, Ordering::Relaxed);
         // The target only sees that the request broke off.

@@ -22,33 +22,42 @@ const OUTAGE_HOLDS: Duration = Duration::from_secs(5);
 /// The repositories whose tag lists are remembered.
 const LISTS_MAX: usize = 100;
 
-pub(crate) struct Side {
+pub(crate) struct Side<E: ?Sized> {
     runtime: Runtime,
-    pub(crate) endpoint: Arc<dyn CopyEndpoint>,
+    pub(crate) endpoint: Arc<E>,
     /// The latest outage, and until when it holds.
     outage: Mutex<Option<(SourceError, Duration)>>,
     /// The tag lists that were read after a tag could not be; `None` if they were denied.
     lists: Lru<RepositoryName, Option<Arc<HashSet<Tag>>>>,
 }
 
-impl Side {
-    pub(super) fn new(runtime: Runtime, endpoint: Arc<dyn CopyEndpoint>) -> Self {
+impl<E: CopyEndpoint + ?Sized> Side<E> {
+    pub(super) fn new(runtime: Runtime, endpoint: Arc<E>) -> Self {
         Self { runtime, endpoint, outage: Mutex::default(), lists: Lru::new(LISTS_MAX) }
     }
 
     /// Sends a request, several times if necessary.
     pub(crate) async fn ask<'a, T>(
         &'a self,
-        request: impl Fn(&'a dyn CopyEndpoint) -> BoxFuture<'a, Result<T, SourceError>>,
+        request: impl Fn(&'a E) -> BoxFuture<'a, Result<T, SourceError>>,
     ) -> Result<T, SourceError> {
-        let (mut backoff, mut attempts) = (RETRY, 0);
+        self.repeat(|| request(&self.endpoint)).await
+    }
+
+    /// As [`Side::ask`], for a caller that knows more abilities of the endpoint.
+    pub(crate) async fn repeat<'a, T>(
+        &self,
+        request: impl Fn() -> BoxFuture<'a, Result<T, SourceError>>,
+    ) -> Result<T, SourceError> {
+        let mut backoff = RETRY;
+        let mut attempts = 0;
         loop {
             let outage = self.outage.lock().clone();
             if let Some((outage, _)) = outage.filter(|(_, until)| self.runtime.clock.monotonic() < *until) {
                 return Err(outage);
             }
             attempts += 1;
-            let error = match request(&*self.endpoint).await {
+            let error = match request().await {
                 Err(error @ SourceError::Unavailable(_)) => error,
                 answer => return answer,
             };

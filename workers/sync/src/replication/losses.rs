@@ -75,7 +75,7 @@ impl Pass<'_> {
         }
         // What this registry has seen deleted is no loss.
         let is_deleted = verdict != Verdict::Unconfirmed || {
-            let past = self.copier.source.ask(|source| source.past(&route.from, tag)).await?;
+            let past = self.copier.source.repeat(|| self.source.past(&route.from, tag)).await?;
             past.deletion.is_some_and(|deletion| deletion.digest == record.digest)
         };
         Ok(if is_deleted { Verdict::Delete } else { verdict })

@@ -29,7 +29,7 @@ impl Pass<'_> {
                 current => current?.as_ref() == Some(digest),
             };
             let is_echo = if record.is_some() {
-                is_same || source.ask(|source| source.past(original, tag)).await?.earlier.contains(digest)
+                is_same || source.repeat(|| self.source.past(original, tag)).await?.earlier.contains(digest)
             } else if is_same && originals.len() == 1 {
                 // A user may have pushed one image under both names, but not at one time. Without times, it takes a
                 // second round to tell.
@@ -57,7 +57,7 @@ impl Pass<'_> {
         }
         let mut deleted_ms = record.deleted_ms;
         if deleted_ms.is_none() {
-            let deletion = self.copier.target.ask(|target| target.past(&route.to, tag)).await?.deletion;
+            let deletion = self.copier.target.repeat(|| self.target.past(&route.to, tag)).await?.deletion;
             deleted_ms = deletion
                 .filter(|one| one.digest == record.digest && (self.runner.rule.deletes || one.has_retention))
                 .map(|one| one.at_ms);
@@ -66,7 +66,7 @@ impl Pass<'_> {
         let target_ms =
             if self.runner.rule.direction == Direction::Push { record.there_ms } else { record.here_ms };
         if let (None, Some(target_ms)) = (deleted_ms, target_ms)
-            && self.copier.target.ask(|target| target.would_expire(&route.to, tag, target_ms)).await?
+            && self.copier.target.repeat(|| self.target.would_expire(&route.to, tag, target_ms)).await?
         {
             deleted_ms = record.here_ms.max(record.there_ms);
         }
@@ -112,7 +112,7 @@ impl Pass<'_> {
     ) -> Result<bool, SourceError> {
         let Task { route, tag, .. } = task;
         if self.runner.rule.direction != Direction::Push {
-            let deletion = self.copier.source.ask(|source| source.past(&route.from, tag)).await?.deletion;
+            let deletion = self.copier.source.repeat(|| self.source.past(&route.from, tag)).await?.deletion;
             return Ok(deletion.is_some_and(|one| one.digest == record.digest && one.is_guessed));
         }
         Ok(self.runner.registry.retention().rule_of(&route.from).is_some()

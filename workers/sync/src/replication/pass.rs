@@ -4,7 +4,9 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_registry::{CopyEndpoint, SourceError, deletion_placeholder, signature_subject, signature_tags};
+use dockless_registry::{
+    ReplicationEndpoint, SourceError, deletion_placeholder, signature_subject, signature_tags,
+};
 
 use super::Direction;
 use super::losses::{Losses, Verdict};
@@ -59,6 +61,9 @@ impl Done {
 pub(super) struct Pass<'a> {
     pub(super) runner: &'a Runner,
     pub(super) copier: Copier,
+    /// The two sides of `copier`.
+    pub(super) source: Arc<dyn ReplicationEndpoint>,
+    pub(super) target: Arc<dyn ReplicationEndpoint>,
     /// Whether all content is checked at the target, also where nothing has changed.
     pub(super) is_thorough: bool,
     /// Whether the comparison before has left nothing, so that a new tag was pushed since then.
@@ -70,18 +75,18 @@ impl<'a> Pass<'a> {
     pub(super) fn new(runner: &'a Runner, is_thorough: bool, is_following: bool) -> Self {
         let (rule, runtime) = (&runner.rule, &runner.runtime);
         let is_push = rule.direction == Direction::Push;
-        let local: Arc<dyn CopyEndpoint> =
+        let local: Arc<dyn ReplicationEndpoint> =
             Arc::new(LocalRegistry::new(runtime.clock.clone(), runner.registry.clone(), !is_push));
-        let (source, target) =
-            if is_push { (local, rule.remote.clone()) } else { (rule.remote.clone(), local) };
+        let remote: Arc<dyn ReplicationEndpoint> = rule.remote.clone();
+        let (source, target) = if is_push { (local, remote) } else { (remote, local) };
         let options = Options {
             platforms: rule.platforms.clone(),
             is_target_near: !is_push,
             transfers: runner.transfers.clone(),
             ..Options::default()
         };
-        let copier = Copier::new(runtime.clone(), source, target, options);
-        Self { runner, copier, is_thorough, is_following, began_ms: runtime.clock.unix_ms() }
+        let copier = Copier::new(runtime.clone(), source.clone(), target.clone(), options);
+        Self { runner, copier, source, target, is_thorough, is_following, began_ms: runtime.clock.unix_ms() }
     }
 
     pub(super) fn is_move(&self) -> bool {
@@ -146,7 +151,7 @@ impl<'a> Pass<'a> {
         if self.is_move() {
             let source = &self.copier.source;
             if images.has_patterns() && listing.failures.is_empty() {
-                match source.ask(|source| source.lists_only_public()).await {
+                match source.repeat(|| self.source.lists_only_public()).await {
                     Ok(false) => {}
                     Ok(true) => drop(failures.insert(format!(
                         "without a login, {0} lists no private repositories: run `dockless login {0}`, or name the \
@@ -386,8 +391,8 @@ impl<'a> Pass<'a> {
         }
         // The target is ahead if it has had this image already, unless the source has gone back from the target's.
         let Copier { source, target, .. } = &self.copier;
-        Ok(target.ask(|target| target.past(&route.to, tag)).await?.earlier.contains(plan.digest())
-            && !source.ask(|source| source.past(&route.from, tag)).await?.earlier.contains(current))
+        Ok(target.repeat(|| self.target.past(&route.to, tag)).await?.earlier.contains(plan.digest())
+            && !source.repeat(|| self.source.past(&route.from, tag)).await?.earlier.contains(current))
     }
 
     /// Deletes a tag at the target if the rule says so, and if it still has the image that was copied.
@@ -424,7 +429,7 @@ impl<'a> Pass<'a> {
                         ));
                     }
                 }
-                target.ask(|target| target.delete_tag(&route.to, tag, image)).await?;
+                target.repeat(|| self.target.delete_tag(&route.to, tag, image)).await?;
                 Outcome::Deleted
             }
             Some(_) => Outcome::Kept,

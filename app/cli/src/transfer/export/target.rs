@@ -4,11 +4,14 @@ use std::collections::HashSet;
 use std::io;
 use std::ops::Range;
 
+use bytes::Bytes;
 use dockless_backup::images::Output;
 use dockless_oci::digest::Hasher;
 use dockless_oci::layout::blob_path;
-use dockless_oci::{Descriptor, Digest, Reference, RepositoryName};
-use dockless_registry::{BlobStream, BlobUpload, CopyEndpoint, Manifest, SourceError, TagCondition};
+use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
+use dockless_registry::{
+    BlobStream, BlobUpload, CopyEndpoint, CopyTarget, Manifest, SourceError, TagCondition,
+};
 use dockless_runtime::async_trait;
 use futures_util::TryStreamExt as _;
 use tokio::sync::Mutex;
@@ -64,6 +67,14 @@ impl CopyEndpoint for LayoutFiles {
         &self.name
     }
 
+    async fn repositories(&self) -> Result<Vec<String>, SourceError> {
+        Ok(Vec::new())
+    }
+
+    async fn tags(&self, _: &RepositoryName) -> Result<Option<Vec<Tag>>, SourceError> {
+        Ok(None)
+    }
+
     async fn resolve(
         &self,
         _: &RepositoryName,
@@ -88,6 +99,23 @@ impl CopyEndpoint for LayoutFiles {
 
     async fn blob_size(&self, _: &RepositoryName, digest: &Digest) -> Result<Option<u64>, SourceError> {
         Ok(self.state.lock().await.digests.contains(digest).then_some(0))
+    }
+
+    /// What has gone into an archive cannot be read again.
+    async fn read_blob(
+        &self,
+        _: &RepositoryName,
+        _: &Digest,
+        _: Range<u64>,
+    ) -> Result<Option<BlobStream>, SourceError> {
+        Ok(None)
+    }
+}
+
+#[async_trait]
+impl CopyTarget for LayoutFiles {
+    async fn append_delta(&self, _: &mut BlobUpload, _: Bytes) -> Result<(), SourceError> {
+        Err(SourceError::Refused(format!("{} cannot apply a delta", self.name)))
     }
 
     async fn mount_or_begin(

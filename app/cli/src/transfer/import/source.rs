@@ -40,6 +40,15 @@ impl CopyEndpoint for ImageFiles {
         self.bundle.format
     }
 
+    /// The command gives the image its names.
+    async fn repositories(&self) -> Result<Vec<String>, SourceError> {
+        Ok(Vec::new())
+    }
+
+    async fn tags(&self, _: &RepositoryName) -> Result<Option<Vec<Tag>>, SourceError> {
+        Ok(None)
+    }
+
     async fn resolve(
         &self,
         _: &RepositoryName,
