@@ -50,8 +50,9 @@ pub struct SharedAccounts {
     pub wake: Notify,
     /// Read while a change is sent to the members, so that a reconnect which it causes can wait for that.
     pub spreading: RwLock<()>,
-    /// Whether the node has shared accounts under another secret, which may be one of the same swarm.
-    pub is_unconfirmed: AtomicBool,
+    is_unconfirmed: AtomicBool,
+    /// Notified whenever a waiting request may be answered or refused.
+    changed: Arc<Notify>,
     differing: Mutex<BTreeSet<NodeId>>,
     runtime: Runtime,
     access: Arc<Access>,
@@ -64,29 +65,43 @@ pub struct SharedAccounts {
 impl SharedAccounts {
     /// For a node that is in no swarm yet.
     pub fn new(runtime: Runtime, access: Arc<Access>, settings: &Settings) -> Arc<Self> {
-        let store = Arc::new(Store::new(runtime.clone(), access.clone(), !settings.has_token_key));
-        let freshness = Freshness::new(runtime.clock.clone());
-        let is_agent = settings.is_agent;
-        let (wake, spreading, is_unconfirmed, differing, announced, peers) = Default::default();
+        let changed = Arc::new(Notify::new());
         Arc::new(Self {
-            store,
-            freshness,
-            wake,
-            spreading,
-            is_unconfirmed,
-            differing,
+            store: Arc::new(Store::new(
+                runtime.clone(),
+                access.clone(),
+                !settings.has_token_key,
+                changed.clone(),
+            )),
+            freshness: Freshness::new(runtime.clock.clone(), changed.clone()),
+            wake: Notify::new(),
+            spreading: RwLock::default(),
+            is_unconfirmed: AtomicBool::new(false),
+            changed,
+            differing: Mutex::default(),
             runtime,
             access,
-            is_agent,
-            announced,
-            peers,
+            is_agent: settings.is_agent,
+            announced: Mutex::default(),
+            peers: Mutex::default(),
         })
+    }
+
+    /// Whether the node has shared accounts under another secret, and has not asked yet if that was one of this swarm.
+    pub fn is_unconfirmed(&self) -> bool {
+        self.is_unconfirmed.load(Ordering::SeqCst)
+    }
+
+    pub fn set_unconfirmed(&self, is_unconfirmed: bool) {
+        self.is_unconfirmed.store(is_unconfirmed, Ordering::SeqCst);
+        self.changed.notify_waiters();
     }
 
     /// The node has connected to its swarm, and has told it `announced`.
     pub fn on_connect(&self, peers: &Arc<Peers>, announced: Announced) {
         *self.peers.lock() = Arc::downgrade(peers);
         *self.announced.lock() = Some(announced);
+        self.changed.notify_waiters();
         self.wake.notify_one();
     }
 
@@ -108,7 +123,7 @@ impl SharedAccounts {
     /// Takes the result of a comparison of checksums with a member.
     pub fn note_comparison(&self, node: NodeId, differs: bool) {
         // Only a repair tells whether the member has what this node could not store.
-        if !differs && !self.freshness.has_unstored.load(Ordering::SeqCst) {
+        if !differs && !self.freshness.has_unstored() {
             return self.freshness.note_contact();
         }
         let mut differing = self.differing.lock();

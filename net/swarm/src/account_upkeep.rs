@@ -1,7 +1,6 @@
 //! Keeps the accounts that a member shares with its swarm current.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use dockless_accounts::{ASKED_AT_ONCE, Exchange, ExchangeError, SEARCH, Search};
@@ -84,7 +83,7 @@ impl AccountUpkeep {
         }
         let store = &self.connection.accounts.store;
         let freshness = &self.connection.accounts.freshness;
-        if self.connection.accounts.is_unconfirmed.load(SeqCst) {
+        if self.connection.accounts.is_unconfirmed() {
             exchange.confirm_swarm(&self.connection.running()?.token.clone()).await;
         }
         if !store.is_sharing() {

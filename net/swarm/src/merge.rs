@@ -126,7 +126,7 @@ impl Merges {
         let is_expected = move |own: &OwnState| checksum(&described(own.clone()).rows) == expected;
         self.connection.accounts.freshness.doubt();
         self.connection.accounts.store.begin(table, swarm, is_expected).await?;
-        self.connection.accounts.is_unconfirmed.store(false, std::sync::atomic::Ordering::SeqCst);
+        self.connection.accounts.set_unconfirmed(false);
         tracing::info!("this node now shares its accounts and settings with its swarm");
         Ok(())
     }

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -281,7 +280,7 @@ impl Exchange {
             self.accounts.freshness.note_contact();
         }
         if is_saved && !receipt.has_unstored {
-            self.accounts.freshness.has_unstored.store(false, SeqCst);
+            self.accounts.freshness.set_unstored(false);
         }
         Ok((changed, receipt.is_current))
     }
@@ -387,7 +386,7 @@ impl Exchange {
             Ok(((), provenance))
         });
         merged.await.map(|changed| changed.keys).inspect_err(|error| {
-            if may_restrict && !self.accounts.freshness.has_unstored.swap(true, SeqCst) {
+            if may_restrict && self.accounts.freshness.set_unstored(true) {
                 tracing::error!(%error, "storing a change of the swarm's accounts failed; a node with logins refuses clients until that works");
             }
         })
@@ -417,7 +416,7 @@ impl Exchange {
             Err(error) => return Response::refusal(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
         }
         let checksum = self.accounts.store.checksum().unwrap_or(checksum);
-        let has_unstored = self.accounts.freshness.has_unstored.load(SeqCst);
+        let has_unstored = self.accounts.freshness.has_unstored();
         Response::json(&Receipt { checksum, is_current: self.is_current(), has_unstored })
     }
 
@@ -445,7 +444,7 @@ impl Exchange {
     }
 
     fn is_current(&self) -> bool {
-        self.accounts.freshness.pending().is_none() && !self.accounts.freshness.has_unstored.load(SeqCst)
+        self.accounts.freshness.pending().is_none() && !self.accounts.freshness.has_unstored()
     }
 
     /// Sends JSON to a member, over a new connection if necessary.

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use dockless_runtime::Clock;
+use tokio::sync::Notify;
 
 /// A process that has not run for this long was suspended. A writer waits as long for a silent member.
 const SUSPENDED_AFTER_MS: u64 = 2_000;
@@ -46,12 +47,14 @@ pub struct Freshness {
     cleared: AtomicU64,
     ticked_ms: AtomicU64,
     contact_ms: AtomicU64,
-    pub(crate) has_unstored: AtomicBool,
-    pub(crate) is_isolated: AtomicBool,
+    has_unstored: AtomicBool,
+    is_isolated: AtomicBool,
+    /// Wakes the requests that wait for a catch-up.
+    changed: Arc<Notify>,
 }
 
 impl Freshness {
-    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(clock: Arc<dyn Clock>, changed: Arc<Notify>) -> Self {
         Self {
             doubts: AtomicU64::new(0),
             cleared: AtomicU64::new(0),
@@ -59,6 +62,7 @@ impl Freshness {
             contact_ms: AtomicU64::new(0),
             has_unstored: AtomicBool::new(false),
             is_isolated: AtomicBool::new(false),
+            changed,
             clock,
         }
     }
@@ -78,6 +82,28 @@ impl Freshness {
 
     pub fn clear(&self, doubts: u64) {
         self.cleared.store(doubts, SeqCst);
+        self.changed.notify_waiters();
+    }
+
+    /// Whether the member knows of changes that it cannot store.
+    pub(crate) fn has_unstored(&self) -> bool {
+        self.has_unstored.load(SeqCst)
+    }
+
+    /// Returns whether that is news.
+    pub(crate) fn set_unstored(&self, has_unstored: bool) -> bool {
+        self.set(&self.has_unstored, has_unstored)
+    }
+
+    /// Returns whether that is news.
+    pub(crate) fn set_isolated(&self, is_isolated: bool) -> bool {
+        self.set(&self.is_isolated, is_isolated)
+    }
+
+    fn set(&self, flag: &AtomicBool, value: bool) -> bool {
+        let before = flag.swap(value, SeqCst);
+        self.changed.notify_waiters();
+        before != value
     }
 
     /// Notes that the process runs.
@@ -104,5 +130,47 @@ impl Freshness {
 
     fn was_suspended(&self) -> bool {
         self.ticked_ms.load(SeqCst).abs_diff(self.clock.unix_ms()) > SUSPENDED_AFTER_MS
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use dockless_runtime::simulation::Simulation;
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    fn freshness() -> Freshness {
+        Freshness::new(Simulation::new(1).runtime().clock, Arc::default())
+    }
+
+    #[test]
+    fn a_catch_up_clears_only_the_doubts_from_before_it() {
+        let freshness = freshness();
+        assert_eq!(freshness.pending(), None);
+        freshness.doubt();
+        let began = freshness.pending().unwrap();
+        freshness.doubt();
+        freshness.clear(began);
+        freshness.clear(freshness.pending().expect("the second doubt is left"));
+        assert_eq!(freshness.pending(), None);
+    }
+
+    #[test]
+    fn the_end_of_a_catch_up_and_each_problem_wake_waiting_requests() {
+        let changes: [fn(&Freshness); 3] = [
+            |one| one.clear(0),
+            |one| assert!(one.set_unstored(true)),
+            |one| assert!(one.set_isolated(true)),
+        ];
+        for change in changes {
+            let freshness = freshness();
+            let mut waiting = pin!(freshness.changed.notified());
+            assert!(waiting.as_mut().now_or_never().is_none());
+            change(&freshness);
+            assert!(waiting.now_or_never().is_some());
+        }
     }
 }

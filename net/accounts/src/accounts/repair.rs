@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use dockless_meta::LedgerError;
@@ -128,7 +127,7 @@ impl Exchange {
             Ok::<_, LedgerError>(true)
         };
         match confirmed.await {
-            Ok(is_decided) => self.accounts.is_unconfirmed.store(!is_decided, SeqCst),
+            Ok(is_decided) => self.accounts.set_unconfirmed(!is_decided),
             Err(error) => tracing::debug!(%error, "recording the swarm of the accounts failed; retrying"),
         }
     }
@@ -165,7 +164,7 @@ impl Exchange {
             && members
                 .iter()
                 .all(|one| !one.connected && now_ms.saturating_sub(one.seen_ms) > ISOLATED_AFTER_MS);
-        if self.accounts.freshness.is_isolated.swap(is_isolated, SeqCst) != is_isolated
+        if self.accounts.freshness.set_isolated(is_isolated)
             && let Some(problem) = self.accounts.problem()
         {
             tracing::error!("{problem}");

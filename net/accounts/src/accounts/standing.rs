@@ -8,21 +8,20 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use dockless_meta::LedgerError;
 use dockless_peers::fingerprint;
 use dockless_registry::access::merge::Table;
+use dockless_runtime::timeout;
 use dockless_transport::SwarmToken as Token;
 
 use super::SharedAccounts;
 use crate::accounts::Announced;
 use crate::accounts::freshness::NotCaughtUp;
 
-/// How long a request waits for a catch-up, and how often it checks.
+/// How long a request waits for a catch-up.
 const WAIT_MAX: Duration = Duration::from_secs(15);
-const CHECK_EVERY: Duration = Duration::from_millis(10);
 
 /// Whether a node may decide about clients by the accounts that it has, or else why not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +56,7 @@ impl SharedAccounts {
         if announced != self.to_announce() {
             return Standing::Unannounced;
         }
-        let follows_swarm = self.is_shared() || self.is_unconfirmed.load(SeqCst);
+        let follows_swarm = self.is_shared() || self.is_unconfirmed();
         if follows_swarm && self.freshness.pending().is_some() {
             return Standing::Behind;
         }
@@ -72,15 +71,21 @@ impl SharedAccounts {
         let clock = &self.runtime.clock;
         let until = clock.monotonic() + WAIT_MAX;
         self.wake.notify_one();
-        while !self.is_caught_up() {
+        loop {
+            // Before the check, so that no change after it is missed.
+            let changed = self.changed.notified();
+            if self.is_caught_up() {
+                return Ok(());
+            }
             let problem = self.problem();
-            if problem.is_some_and(|problem| problem != NotCaughtUp::Distrusted) || clock.monotonic() > until
-            {
+            // The changes of another member end the distrust, so that is waited out.
+            let is_lasting = problem.is_some_and(|problem| problem != NotCaughtUp::Distrusted);
+            let left = until.saturating_sub(clock.monotonic());
+            if is_lasting || left.is_zero() {
                 return Err(problem.unwrap_or(NotCaughtUp::Behind));
             }
-            clock.sleep(CHECK_EVERY).await;
+            let _checked_again = timeout(&**clock, left, changed).await;
         }
-        Ok(())
     }
 
     /// Why this node refuses clients for now.
@@ -104,7 +109,11 @@ impl SharedAccounts {
         let clock = &self.runtime.clock;
         let until = clock.monotonic() + WAIT_MAX;
         // The node may reconnect meanwhile, even because of this change.
-        while self.is_shared() {
+        loop {
+            let changed = self.changed.notified();
+            if !self.is_shared() {
+                return Ok(());
+            }
             let spreading = self.spreading.read().await;
             if let Some(exchange) = self.exchange()
                 && let Some(outcome) = exchange.peers.until_stopped(exchange.acknowledge(keys)).await
@@ -112,13 +121,13 @@ impl SharedAccounts {
                 return outcome;
             }
             drop(spreading);
-            if clock.monotonic() > until {
+            let left = until.saturating_sub(clock.monotonic());
+            if left.is_zero() {
                 let why = "this node is reconnecting to its swarm; the change is made here, and reaches the others later";
                 return Err(LedgerError::Unavailable(why.to_owned()));
             }
-            clock.sleep(CHECK_EVERY).await;
+            let _checked_again = timeout(&**clock, left, changed).await;
         }
-        Ok(())
     }
 
     /// Decides whether the node shares the accounts of the swarm that it is about to connect to. `before_first` runs if it
@@ -132,7 +141,7 @@ impl SharedAccounts {
     ) -> Result<(), LedgerError> {
         let store = &self.store;
         let swarm = fingerprint(token);
-        if self.is_agent || self.is_unconfirmed.load(SeqCst) {
+        if self.is_agent || self.is_unconfirmed() {
             return Ok(());
         }
         if store.is_sharing() {
@@ -150,7 +159,7 @@ impl SharedAccounts {
                     tracing::error!(%error, "loading the shared accounts failed; retrying");
                 }
             }
-            Some(_) => self.is_unconfirmed.store(true, SeqCst),
+            Some(_) => self.set_unconfirmed(true),
             None if was_member || store.has_own_state()? => {}
             None => {
                 before_first.await;
@@ -163,8 +172,8 @@ impl SharedAccounts {
     /// Ends the sharing, when the node leaves its swarm.
     pub async fn leave(&self) -> Result<(), LedgerError> {
         self.store.end().await?;
-        self.is_unconfirmed.store(false, SeqCst);
         *self.announced.lock() = None;
+        self.set_unconfirmed(false);
         Ok(())
     }
 }

@@ -21,6 +21,7 @@ use dockless_registry::{Access, Principal};
 use dockless_runtime::Runtime;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 use tokio::sync::{RwLock, oneshot};
 
 use super::provenance::{Provenance, Sources};
@@ -93,10 +94,17 @@ pub struct Store {
     is_distrusted: AtomicBool,
     needs_logins: AtomicBool,
     conflicts: Mutex<Vec<NameConflict>>,
+    /// Wakes the requests that wait for a catch-up.
+    changed: Arc<Notify>,
 }
 
 impl Store {
-    pub(crate) fn new(runtime: Runtime, access: Arc<Access>, signs_with_shared_keys: bool) -> Self {
+    pub(crate) fn new(
+        runtime: Runtime,
+        access: Arc<Access>,
+        signs_with_shared_keys: bool,
+        changed: Arc<Notify>,
+    ) -> Self {
         Self {
             runtime,
             access,
@@ -108,6 +116,7 @@ impl Store {
             is_distrusted: AtomicBool::new(false),
             needs_logins: AtomicBool::new(false),
             conflicts: Mutex::default(),
+            changed,
         }
     }
 
@@ -166,8 +175,14 @@ impl Store {
         // Only now, because many records need several commands.
         self.change(|_, _, view| Ok(((), Provenance::change(view, |own| *own = Provenance::default())?)))
             .await?;
-        self.is_distrusted.store(false, SeqCst);
+        self.set(&self.is_distrusted, false);
         Ok(discarded)
+    }
+
+    /// Sets a flag on which the standing of the node depends.
+    fn set(&self, flag: &AtomicBool, value: bool) {
+        flag.store(value, SeqCst);
+        self.changed.notify_waiters();
     }
 
     pub(crate) fn needs_logins(&self) -> bool {
@@ -345,7 +360,7 @@ impl Store {
     async fn start(&self, state: &mut Option<State>) -> Result<(), LedgerError> {
         let state = state.insert(State { table: Table::default(), writer: 0, is_stale: true });
         let loaded = self.reload(state).await;
-        self.is_sharing.store(true, SeqCst);
+        self.set(&self.is_sharing, true);
         loaded
     }
 
@@ -354,8 +369,8 @@ impl Store {
         let mut state = self.state.write().await;
         self.set_marker(None).await?;
         if state.take().is_some() {
-            self.is_sharing.store(false, SeqCst);
-            self.is_distrusted.store(false, SeqCst);
+            self.set(&self.is_sharing, false);
+            self.set(&self.is_distrusted, false);
             self.publish(&Table::default());
         }
         Ok(())
@@ -386,7 +401,7 @@ impl Store {
         let writer = self.new_writer();
         table.write(&written, self.now(writer)).map_err(unavailable)?;
         self.publish(&table);
-        self.is_distrusted.store(Provenance::read(&view)?.distrusted_ms.is_some(), SeqCst);
+        self.set(&self.is_distrusted, Provenance::read(&view)?.distrusted_ms.is_some());
         drop(view);
         *state = State { table, writer, is_stale: true };
         self.save(state, Vec::new()).await.map(drop)
@@ -467,7 +482,7 @@ impl Store {
     /// Updates what is read without the lock of the table.
     fn publish(&self, table: &Table) {
         self.checksum.store(table.checksum(), SeqCst);
-        self.needs_logins.store(table.needs_logins(), SeqCst);
+        self.set(&self.needs_logins, table.needs_logins());
         self.access.set_swarm_keys(&table.token_keys(), self.signs_with_shared_keys);
         let conflicts = table.conflicts();
         let mut known = self.conflicts.lock();
