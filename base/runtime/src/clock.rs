@@ -1,12 +1,15 @@
 //! Time: the trait [`Clock`], and time limits for futures.
 
 pub mod real;
+mod unix_time;
 
 use std::future::Future;
 use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, select};
+
+pub use self::unix_time::UnixTime;
 
 /// Gives access to time. Nothing else in the product reads a clock.
 pub trait Clock: Send + Sync {
@@ -15,6 +18,11 @@ pub trait Clock: Send + Sync {
 
     /// Milliseconds since 1970-01-01 UTC. May jump when the machine's clock is set.
     fn unix_ms(&self) -> u64;
+
+    /// The same time, for comparisons with the clocks of other machines.
+    fn now(&self) -> UnixTime {
+        UnixTime::from_ms(self.unix_ms())
+    }
 
     /// Completes once at least `duration` has passed. Dropping the future cancels it.
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;

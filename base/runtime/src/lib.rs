@@ -28,7 +28,7 @@ pub mod tcp;
 
 pub use backoff::Backoff;
 pub use budget::{Allocation, CacheEntry, DiskBudget, Evictable, Priority};
-pub use clock::{Clock, Elapsed, timeout};
+pub use clock::{Clock, Elapsed, UnixTime, timeout};
 pub use disk::{Disk, DiskEntry, DiskFile, OpenMode, Stat};
 pub use dockless_async_trait::async_trait;
 pub use entropy::Entropy;

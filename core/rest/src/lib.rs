@@ -8,7 +8,6 @@ pub mod activity;
 pub mod agents;
 pub mod bin;
 pub mod declaration;
-pub mod guests;
 pub mod images;
 pub mod node;
 pub mod nodes;
@@ -21,3 +20,5 @@ pub mod scans;
 pub mod settings;
 pub mod storage;
 pub mod volumes;
+
+pub use dockless_registry::guests;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use dockless_oci::RepositoryName;
-use dockless_rest::nodes::ReplacedTag;
+use dockless_registry::ReplacedTag;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 

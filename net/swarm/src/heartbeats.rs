@@ -11,6 +11,7 @@ use dockless_meta::NodeId;
 use dockless_peers::wire::{Heartbeat, HeartbeatReply};
 use dockless_peers::{PeerError, Peers, compat, post, request};
 use dockless_runtime::Lru;
+use dockless_runtime::UnixTime;
 use dockless_transport::Member;
 use futures_util::future::join_all;
 use http::{Method, Request};
@@ -223,7 +224,7 @@ impl Heartbeats {
         self.peers.heard(&node);
         self.echoes.insert(member.instance, reply.sequence);
         statuses.note(member, reply.status);
-        reply.now_ms.inspect(|now_ms| self.peers.note_clock(node, *now_ms));
+        reply.now_ms.inspect(|now_ms| self.peers.note_clock(node, UnixTime::from_ms(*now_ms)));
         if member.shares_accounts {
             self.accounts.note_comparison(node, reply.rows_differ);
         }

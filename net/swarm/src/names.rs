@@ -31,6 +31,7 @@ use dockless_overlay::{Claim, Findings, Leasing, Purpose};
 use dockless_peers::{ChangesQuery, LOOKUP_ANSWER_MAX, Locator, LookupRequest, Peers, Positions};
 use dockless_registry::{Error, Freshness, ListOf, NamesError};
 use dockless_runtime::Lru;
+use dockless_runtime::UnixTime;
 use dockless_transport::Member;
 
 use self::absence::{Coverage, Evidence};
@@ -47,7 +48,7 @@ const REFRESH_EVERY: Duration = Duration::from_secs(3600);
 struct NameLookup {
     freshness: Freshness,
     /// The clocks of those that answered, in milliseconds since 1970.
-    clocks: Vec<u64>,
+    clocks: Vec<UnixTime>,
     /// Whether no member was changing names, so that the next one will tell this node.
     is_reusable: bool,
     coverage: Coverage,

@@ -10,6 +10,7 @@ use dockless_overlay::{
     ASKED_MAX, Claim, DIRECTORY_MEMBERS, Findings, Leasing, Listing, Lookup, Position, Purpose, Query, Reply,
 };
 use dockless_registry::ReceivedChange;
+use dockless_runtime::UnixTime;
 use dockless_runtime::{BoxFuture, timeout};
 use dockless_transport::{Member, position_of_node};
 use futures_util::StreamExt as _;
@@ -80,7 +81,7 @@ pub struct Outcome {
     /// The changes that the members know and this node accepts.
     pub changes: Vec<ReceivedChange>,
     /// The clocks of those that answered, in milliseconds since 1970.
-    pub clocks: Vec<u64>,
+    pub clocks: Vec<UnixTime>,
     /// The ledger index of each before its answer.
     pub positions: Vec<(Member, u64)>,
     /// Those that have more names than fit into one answer.
@@ -146,7 +147,7 @@ impl Locator {
                     if subject.reads_names() {
                         outcome.changes.extend(answer.changes);
                     }
-                    outcome.clocks.extend(answer.clock);
+                    outcome.clocks.extend(answer.clock.map(UnixTime::from_ms));
                     outcome.holders_away |= answer.holders_away;
                     outcome.swarm_size = outcome.swarm_size.max(answer.connected);
                     match answer.next {
@@ -317,7 +318,7 @@ impl Locator {
             // A change from the future is not merged, so it must not pass for the announced one.
             stamps
                 .max()
-                .filter(|one| one.time_ms <= now_ms || one.time_ms <= self.peers.newest_plausible_ms())
+                .filter(|one| one.time_ms <= now_ms || one.time_ms <= self.peers.newest_plausible().as_ms())
         });
         let Some(entry) = answer.entry.take() else {
             // An earlier release, or a member that does not share the repository.

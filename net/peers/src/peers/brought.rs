@@ -2,8 +2,8 @@
 
 use dockless_meta::{NameChange, NewStamp, Restamp, View};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_registry::ReplacedTag;
 use dockless_registry::{Error, ReceivedChange};
-use dockless_rest::nodes::ReplacedTag;
 
 use super::Peers;
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use dockless_meta::{NameChange, NodeId};
 use dockless_oci::{Reference, RepositoryName};
 use dockless_registry::{Error, ReceivedChange};
+use dockless_runtime::UnixTime;
 use dockless_transport::Member;
 
 use super::Peers;
@@ -100,7 +101,7 @@ impl Peers {
         }
         let page: Option<Changes> = self.client.json(&member.node, &path, limit).await?;
         let Some(page) = page else { return Ok(MemberChanges::default()) };
-        self.note_clock(member.node, page.now_ms);
+        self.note_clock(member.node, UnixTime::from_ms(page.now_ms));
         Ok(MemberChanges {
             changes: self.accepted(member, repository, page.changes),
             clock: Some(page.now_ms),
@@ -167,7 +168,7 @@ impl Peers {
         mut changes: Vec<ReceivedChange>,
     ) -> Result<bool, Error> {
         let count = changes.len();
-        let newest_ms = self.newest_plausible_ms();
+        let newest_ms = self.newest_plausible().as_ms();
         changes.retain(|change| change.stamp.time_ms <= newest_ms);
         let is_complete = changes.len() == count;
         let manifest = |change: &ReceivedChange| match &change.name {

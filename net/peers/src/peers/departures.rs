@@ -116,7 +116,7 @@ impl Peers {
     pub fn merge_departures(&self, departed: &BTreeMap<String, u64>) {
         for (node, left_ms) in departed.iter().take(DEPARTURES_MAX) {
             if let Ok(node) = node.parse()
-                && *left_ms <= self.newest_plausible_ms()
+                && *left_ms <= self.newest_plausible().as_ms()
             {
                 self.departures.add(node, *left_ms);
             }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_rest::guests::{GuestStatus, KnownGuest};
+use dockless_registry::guests::{GuestStatus, KnownGuest};
 use dockless_runtime::{Clock, Lru, async_trait};
 use dockless_transport::{Member, NodeKey, Permit};
 use futures_util::stream::FuturesUnordered;

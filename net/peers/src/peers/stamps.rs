@@ -15,6 +15,7 @@ use std::time::Duration;
 use dockless_meta::{NameChange, NewStamp, NodeId, Restamp};
 use dockless_oci::{Reference, RepositoryName};
 use dockless_registry::Error;
+use dockless_runtime::UnixTime;
 use dockless_transport::Member;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -71,12 +72,13 @@ impl Peers {
         loop {
             self.runtime.clock.sleep(CHECK_EVERY).await;
             let latest_ms = self.stamps.latest_ms.load(Ordering::SeqCst);
-            let Some(limit_ms) = self.confirmed_limit_ms().filter(|limit_ms| latest_ms > *limit_ms) else {
+            let Some(limit) = self.confirmed_limit().filter(|limit| UnixTime::from_ms(latest_ms) > *limit)
+            else {
                 waits = 0;
                 continue;
             };
             self.stamps.latest_ms.store(0, Ordering::SeqCst);
-            match self.clone().correct_stamps(limit_ms, waits < WAITS_MAX).await {
+            match self.clone().correct_stamps(limit.as_ms(), waits < WAITS_MAX).await {
                 Ok(0) => waits += 1,
                 Ok(_) => waits = 0,
                 Err(error) => {
@@ -176,4 +178,44 @@ fn first_that_waits<'a>(
 
 fn is_same_repository(one: &NameChange, other: &NameChange) -> bool {
     one.repository == other.repository
+}
+
+#[cfg(test)]
+mod tests {
+    use dockless_meta::Stamp;
+    use dockless_oci::Digest;
+
+    use super::*;
+
+    const LIMIT_MS: u64 = 1_000;
+
+    /// The version of one tag that a member has. Members with higher numbers have later ones.
+    fn version(member: u8) -> NameChange {
+        NameChange {
+            repository: RepositoryName::parse("app").unwrap(),
+            name: Reference::parse("latest").unwrap(),
+            target: Some(Digest::sha256(&[member])),
+            stamp: Stamp { time_ms: 2 * LIMIT_MS + u64::from(member), node: NodeId([member; 32]) },
+            accounts: false,
+            signature: None,
+        }
+    }
+
+    #[test]
+    fn versions_keep_their_order_whichever_member_corrects_first() {
+        // All sequences of six turns of three members, each followed by a round of all.
+        for sequence in 0..3_usize.pow(6) {
+            let mut versions = [0, 1, 2].map(version);
+            let turns = (0..6).map(|turn| sequence / 3_usize.pow(turn) % 3).chain(0..3);
+            for (now_ms, member) in (1..).zip(turns) {
+                let own = &versions[member..=member];
+                let is_in_future = own[0].stamp.time_ms > LIMIT_MS;
+                if is_in_future && first_that_waits(own, versions.iter(), LIMIT_MS).is_none() {
+                    versions[member].stamp.time_ms = now_ms;
+                }
+                assert!(versions.is_sorted_by_key(|one| one.stamp), "sequence {sequence}");
+            }
+            assert!(versions.iter().all(|one| one.stamp.time_ms <= LIMIT_MS), "sequence {sequence}");
+        }
+    }
 }

@@ -85,7 +85,7 @@ impl NameResolver {
                 && self.peers.sharing.may_read(Some(&member), &link.repository)
         });
         // The time becomes that of a tombstone.
-        let newest_ms = self.peers.newest_plausible_ms();
+        let newest_ms = self.peers.newest_plausible().as_ms();
         links.iter_mut().for_each(|link| link.used_ms = link.used_ms.min(newest_ms - 1));
         (member, links)
     }

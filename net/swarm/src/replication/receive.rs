@@ -13,6 +13,7 @@ use dockless_peers::ledger::blobs_in;
 use dockless_peers::wire::{CopyRequest, Offer, OfferedManifest, Receipt};
 use dockless_peers::{LocalReplicas as _, Response, compat};
 use dockless_registry::{Error, Manifest, RequestContext};
+use dockless_runtime::UnixTime;
 use dockless_runtime::{BoxFuture, timeout};
 use futures_util::stream::{self, StreamExt as _};
 use http::StatusCode;
@@ -143,7 +144,7 @@ impl Replication {
         let mut digests: BTreeSet<Digest> =
             changes.iter().filter_map(|change| change.target.clone()).collect();
         digests.extend(manifests.iter().map(|manifest| manifest.digest.clone()));
-        self.peers.note_clock(sender, now_ms);
+        self.peers.note_clock(sender, UnixTime::from_ms(now_ms));
         let changes = self.peers.accepted(&self.peers.member(&sender), repository, changes);
         if self.peers.registry.is_mirrored(repository) {
             // A mirror ignores and evicts what was pushed under the names of its upstream registry.
