@@ -26,11 +26,7 @@ impl Pieces {
         }
         let Some((repository, _)) = guest.permits.own(digest) else { return false };
         let Some((manifest, _)) = ledger::stated(registry, &repository, digest) else { return false };
-        // Guests would wait for each other in a circle, unless this one has all its answers.
-        if *asker < self.peers.discovery.id()
-            && guest.is_showing_permit(digest)
-            && registry.arriving_blob(&repository, digest).is_none()
-        {
+        if registry.arriving_blob(&repository, digest).is_none() && guest.yields_to(asker, digest) {
             return false;
         }
         self.fetch(FetchRequest { repository, manifest, digest: digest.clone() });

@@ -39,6 +39,9 @@ const SILENT_MAX: usize = 1_000;
 /// The number of running requests with a permit that are remembered: the layers of an image, for all guests that are asked.
 const SHOWING_MAX: usize = 4_000;
 
+/// How often a guest asks again for one blob after it has yielded.
+const YIELDS_MAX: usize = 3;
+
 /// The members, as a guest uses them.
 #[async_trait]
 pub trait Host: Send + Sync {
@@ -67,6 +70,8 @@ pub struct Guest {
     silent: Lru<NodeId, Duration>,
     /// The latest requests with a permit. The channel closes when the request has ended.
     showing: Lru<(NodeId, Digest), watch::Receiver<()>>,
+    /// The guest to which this one has last left the download of a blob.
+    yielded: Lru<Digest, NodeId>,
 }
 
 /// The request with a permit.
@@ -91,7 +96,8 @@ impl Guest {
     pub fn new(clock: Arc<dyn Clock>, key: NodeKey, issuer: NodeId, host: Arc<dyn Host>) -> Self {
         let silent = Lru::new(SILENT_MAX);
         let showing = Lru::new(SHOWING_MAX);
-        Self { permits: Permits::new(clock, key.id(), issuer), key, host, silent, showing }
+        let yielded = Lru::new(SHOWING_MAX);
+        Self { permits: Permits::new(clock, key.id(), issuer), key, host, silent, showing, yielded }
     }
 
     /// Records the permit of another guest, and returns its blob; `None` if it is invalid.
@@ -127,20 +133,31 @@ impl Guest {
             self.showing.insert((other.node, digest.clone()), ended);
             self.clone().show_permit(peers.clone(), other, permit.clone()).inspect(|_| drop(running))
         };
-        let mut asking: FuturesUnordered<_> = others.into_iter().map(ask).collect();
-        while let Some(answer) = asking.next().await {
-            if let Some(holder) = answer {
-                peers.spawn("permits for other guests", asking.for_each(|_| std::future::ready(())));
-                return Some((holder, size));
+        let mut asking: FuturesUnordered<_> = others.iter().cloned().map(ask).collect();
+        for _ in 0..=YIELDS_MAX {
+            while let Some(answer) = asking.next().await {
+                if let Some(holder) = answer {
+                    peers.spawn("permits for other guests", asking.for_each(|_| std::future::ready(())));
+                    return Some((holder, size));
+                }
             }
+            // That guest may have said no before its own client asked, and then both would fetch the blob.
+            let fetcher = self.yielded.get(digest)?;
+            self.yielded.remove(digest);
+            asking.push(ask(others.iter().find(|other| other.node == fetcher)?.clone()));
         }
         None
     }
 
-    /// Whether a request with the permit for a blob is running.
-    #[must_use]
-    pub fn is_showing_permit(&self, digest: &Digest) -> bool {
-        self.showing.any(|(_, shown), ended| shown == digest && ended.has_changed().is_ok())
+    /// Whether this guest leaves the download of a blob to `asker`, and will ask it for the blob. It does so for a lower id
+    /// while it awaits answers itself, so that guests do not wait for each other in a circle.
+    pub fn yields_to(&self, asker: &NodeId, digest: &Digest) -> bool {
+        let is_asking = self.showing.any(|(_, shown), ended| shown == digest && ended.has_changed().is_ok());
+        let yields = is_asking && *asker < self.key.id();
+        if yields {
+            self.yielded.insert(digest.clone(), *asker);
+        }
+        yields
     }
 
     /// Waits for a running request that shows `node` the permit for a blob. Until then, it would refuse an exchange.
