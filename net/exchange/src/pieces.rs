@@ -15,6 +15,7 @@ pub(crate) mod handshake;
 mod interrupted;
 mod link;
 mod precedence;
+mod queue;
 mod review;
 mod session;
 mod shared;
@@ -38,9 +39,11 @@ use dockless_transport::PeerStream;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+use self::chain::Ticketing;
 use self::connect::{INTRODUCED_WITHIN, Links};
 use self::election::FetcherElection;
 use self::precedence::Precedence;
+use self::queue::Queues;
 use self::shared::SharedBlob;
 use self::upload_limit::UploadLimit;
 
@@ -63,6 +66,8 @@ pub struct Pieces {
     pub precedence: Precedence,
     /// Decides which agent fetches content from its registry.
     pub election: FetcherElection,
+    /// Hands out the places of chains.
+    pub queues: Queues,
     directory: PathBuf,
     blobs: Mutex<HashMap<Digest, Weak<SharedBlob>>>,
     /// Wakes the review when an exchange begins.
@@ -70,6 +75,7 @@ pub struct Pieces {
     laggards: Mutex<Laggards<NodeId>>,
     /// Locked before any blob.
     chain: Mutex<Chain<NodeId>>,
+    ticketing: Ticketing,
     /// Held while a file for pieces is opened, so that two downloads of a blob get the same one.
     opening: tokio::sync::Mutex<()>,
     links: Links,
@@ -91,6 +97,8 @@ impl Pieces {
             upload_limit: peers.sharing.settings.upload_limit.map(limit),
             precedence: Precedence::default(),
             election: FetcherElection::new(peers.clone()),
+            queues: Queues::new(peers.clone()),
+            ticketing: Ticketing::default(),
             chain: Mutex::new(Chain::new(seed(&peers))),
             peers,
             locator,

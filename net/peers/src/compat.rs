@@ -6,6 +6,7 @@
 //! | 1 and 2 | directories | `locator/provider_records.rs` |
 //! | 1 to 3 | parts of spread repositories | no further repository is spread |
 //! | 4 | literal names: release 0.3.0 answers a short name from the full one | `leftovers.rs` of the swarm |
+//! | 1 to 4 | tickets for chains | all members of its zone make trials |
 //! | any, if it refuses a link | links for pieces | `handshake.rs` of the exchange |
 
 use dockless_transport::{DIRECTORIES, LITERAL_NAMES, Member, PARTS};
@@ -43,4 +44,9 @@ pub fn may_resolve_short_names(member: &Member) -> bool {
 /// Whether a member tells which manifests it has under the full name of a repository.
 pub fn proves_leftovers(member: &Member) -> bool {
     member.protocol >= LITERAL_NAMES
+}
+
+/// Whether a member is known to find its place in a chain only by a trial.
+pub fn lacks_tickets(member: &Member) -> bool {
+    (1..LITERAL_NAMES).contains(&member.protocol)
 }

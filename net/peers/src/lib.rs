@@ -22,7 +22,7 @@ pub use client::{MemberClient, PERMIT_PATH, PeerError, Sent, post, request};
 pub use expiring::ExpiringStream;
 pub use generation::{Generation, Relation, Step};
 pub use join_state::{JoinRecord, JoinState, Uncompared};
-pub use locator::holders::{ASKED_ALONE_FOR, Answers, Search};
+pub use locator::holders::{ASKED_ALONE_FOR, Answers, MANY_MEMBERS, Search, asked_alone_for};
 pub use locator::lookup::{LOOKUP_ANSWER_MAX, LookupRequest};
 pub use locator::placement::{Members, Placement};
 pub use locator::positions::Positions;

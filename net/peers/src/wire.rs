@@ -18,7 +18,7 @@ pub const EXCHANGED_BYTES_MIN: u64 = (64 << 10) + 1;
 pub const PAGE_MAX: usize = 5_000;
 
 /// The Kademlia key of a repository.
-pub(crate) fn key_of(repository: &RepositoryName) -> Vec<u8> {
+pub fn key_of(repository: &RepositoryName) -> Vec<u8> {
     format!("repository:{repository}").into_bytes()
 }
 
@@ -318,6 +318,21 @@ pub struct FetchRequest {
     /// A manifest that references the blob.
     pub manifest: Digest,
     pub digest: Digest,
+}
+
+/// The body of `POST /peer/v1/ticket`: the last place in the chain of those who pull from a repository.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct TicketRequest {
+    pub repository: RepositoryName,
+}
+
+/// The response, which is a ticket of `net/pieces`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct TicketAnswer {
+    pub queue: u32,
+    pub number: u32,
+    pub predecessors: Vec<String>,
+    pub is_late: bool,
 }
 
 /// The body of `POST /peer/v1/rotate`: the secret of the swarm is replaced.

@@ -1,9 +1,11 @@
 //! Decides whether a node takes part in the chain of a rollout, and at which place.
 //!
 //! In a chain, each node gets all pieces from the one before it. No piece is requested, and no two senders share a link, so
-//! all links stay full. But the chain is only as fast as its slowest link. So a node begins with a *trial*, in which it asks
-//! all its neighbours, and then takes the last place: fast nodes come first, and slow or late ones last. A node that lags
+//! all links stay full. But the chain is only as fast as its slowest link, so a slow node moves to the end. A node that lags
 //! is skipped by the next one, and steps aside.
+//!
+//! A node gets its place from a [`Queue`](crate::Queue). Without one, it begins with a *trial*, in which it asks all its
+//! neighbours, and then takes the last place that it knows of. That works only among nodes that are all neighbours.
 //!
 //! Example: A and B have fast links, and C a slow one. The order is holder, A, B, C, so C delays nobody. If A's link
 //! becomes slow, B skips A and reads from the holder.
@@ -17,6 +19,8 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use crate::laggards::Laggards;
+use crate::place::{AHEAD_BY, Place, Role};
+use crate::queue::{PREDECESSORS, Ticket};
 
 /// The first trial lasts for so many pieces, and at least this long. A shorter one would measure the buffers.
 const TRIAL_PIECES: u64 = 4;
@@ -36,11 +40,14 @@ const MEASURED_TIME: Duration = Duration::from_millis(1_500);
 /// The own link is compared with that of the parent after this time.
 const SUPPLIED_TIME: Duration = Duration::from_millis(700);
 
+/// A parent that owes fewer pieces may be waiting for them itself.
+const BACKLOG_MIN: usize = 2;
+
 /// The chain may pause for so many measurements, in which it can skip two lagging nodes in a row.
 const PAUSE_MEASUREMENTS: f64 = 3.0;
 
-/// The smallest piece whose time counts as a measurement. A smaller one fits into the burst that a shaped link allows.
-const MEASURED_BYTES_MIN: u64 = 256 << 10;
+/// A shaped link that was idle lets so many bytes pass at once. They say nothing about its rate.
+const BURST_BYTES: u64 = 128 << 10;
 
 /// A node whose shortest round trip is longer takes no place. There, each lost packet stops its one connection for long, and
 /// with it all later nodes.
@@ -49,73 +56,14 @@ const DISTANT_FROM: Duration = Duration::from_millis(60);
 /// A node that has lacked nothing for this long begins a new pull.
 const PULL_ENDED_AFTER: Duration = Duration::from_secs(5);
 
-/// A node is much faster than another if it is so many steps of [`Place::speed`] above it: two to four times.
-const FASTER_BY: u8 = 3;
-
-/// A node is far ahead of another if it has so many more pieces.
-const AHEAD_BY: isize = 12;
-
 /// How often a node lets others pass in one pull. Nodes may disagree about their order.
 const MOVES_MAX: u8 = 16;
 
-/// A position in the chain. Fields are compared in order, and the lowest is first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
-    /// One more than the highest that the node had seen.
-    pub(crate) number: u32,
-    /// Random, for nodes that take their places at the same time.
-    pub(crate) lot: u32,
-    /// The best rate of its link so far: twice the binary logarithm of the bytes per second.
-    pub(crate) speed: u8,
-}
+/// The nodes that read from the holder in turn, before a third one stays there.
+const TRIED_AS_FIRST: usize = 2;
 
-impl Place {
-    /// Whether both are one position. Its speed changes.
-    pub(crate) fn is_at(self, other: Self) -> bool {
-        (self.number, self.lot) == (other.number, other.lot)
-    }
-
-    /// Whether the node should go behind a later one that has `lead` more pieces, because it holds that one up. A node behind a
-    /// slow one cannot show its speed, so it need only be a little faster.
-    fn holds_up(self, later: Self, lead: isize, best_speed: u8) -> bool {
-        let is_slow = self.speed.min(later.speed).saturating_add(FASTER_BY) <= best_speed;
-        if is_slow && self.speed != later.speed {
-            self.speed < later.speed && lead > -AHEAD_BY
-        } else {
-            lead >= AHEAD_BY
-        }
-    }
-}
-
-/// What a node tells its neighbours about its part in the chain.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
-    /// It asks all its neighbours, as nodes do that know no chains.
-    #[default]
-    Unplaced,
-    /// It asks only the nearest node before it.
-    Placed(Place),
-    /// It has a place, and gets this blob from an upstream registry. The blob goes round the chain from there.
-    Origin(Place),
-    /// None should take a place, because the chain has failed, or because not all receivers are each other's neighbours.
-    NoChain,
-    /// It has held up the chain, or is distant. It asks all its neighbours, and gets what the chain leaves of their links.
-    Aside,
-}
-
-impl Role {
-    /// What the role counts as if its node was skipped. The messages of such a node are late, so it may have left its place long
-    /// ago, and it takes its own slow link for a failure of the chain.
-    #[must_use]
-    pub fn after_skip(self) -> Self {
-        if matches!(self, Self::Placed(_) | Self::NoChain) { Self::Aside } else { self }
-    }
-
-    /// Its place, if it has one.
-    pub(crate) fn place(self) -> Option<Place> {
-        if let Self::Placed(place) | Self::Origin(place) = self { Some(place) } else { None }
-    }
-}
+/// A node that was slow in its last pull lets the others take their tickets first.
+const SLOW_NODE_WAITS: Duration = Duration::from_millis(500);
 
 /// What the exchanges of a node show, summed up by [`Exchange::survey`](crate::Exchange::survey).
 #[derive(Debug)]
@@ -138,8 +86,8 @@ pub struct Survey<P> {
     pub(crate) later: BTreeMap<P, (Place, isize)>,
     /// The nearest node before this one.
     pub(crate) parent: Option<(Place, P)>,
-    /// Whether it has pieces that this node lacks.
-    pub(crate) is_parent_ahead: bool,
+    /// The pieces that it has and this node lacks.
+    pub(crate) owed: usize,
 }
 
 impl<P> Default for Survey<P> {
@@ -154,7 +102,7 @@ impl<P> Default for Survey<P> {
             best_speed: 0,
             later: BTreeMap::new(),
             parent: None,
-            is_parent_ahead: false,
+            owed: 0,
         }
     }
 }
@@ -175,48 +123,173 @@ impl Reading {
     }
 }
 
+/// Why pieces arrive more slowly than the sender has them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Bottleneck {
+    None,
+    /// The node announces half its rate, and moves behind the later ones, which can then measure their own.
+    OwnLink,
+    /// The node has sent faster itself, so it skips this parent. If the next one is no better, it blames itself.
+    Uplink,
+}
+
+/// A place in the chain, and how fast pieces arrive there. Rates are in bytes per second.
+#[derive(Debug)]
+struct Position {
+    place: Place,
+    /// The best rate, zero before the first measurement; and the beginning of the next one.
+    rate: f64,
+    measured: Reading,
+    /// The beginning of the next measurement of the link, which is shorter.
+    recent: Reading,
+    /// The rate at which it has sent its latest piece.
+    sent_rate: f64,
+    /// Since when the present parent has had pieces to send.
+    supplied: Reading,
+    /// The bytes by which the chain has lately stayed below its part of that rate.
+    shortfall: f64,
+    /// Whether the first pieces of the chain have arrived.
+    is_flowing: bool,
+    bottleneck: Bottleneck,
+}
+
+impl Position {
+    /// Measures the chain. `waited` is the time since `before` in which pieces were missing. Returns whether the chain has
+    /// stayed far below its best rate.
+    fn has_failed(&mut self, now: Reading, before: Reading, waited: Duration, piece_bytes: u64) -> bool {
+        let measured_bytes = piece_bytes * MEASURED_PIECES;
+        if let Some(latest) = now.rate_since(self.measured, measured_bytes, MEASURED_TIME) {
+            self.rate = self.rate.max(latest);
+            self.measured = now;
+            if !self.is_flowing {
+                self.is_flowing = true;
+                self.shortfall = 0.0;
+            }
+        }
+        let expected = RATE_PART * self.rate * waited.as_secs_f64();
+        self.shortfall = (self.shortfall + expected - (now.bytes - before.bytes) as f64).max(0.0);
+        let pause = (measured_bytes as f64).max(self.rate * MEASURED_TIME.as_secs_f64()) * PAUSE_MEASUREMENTS;
+        self.shortfall > RATE_PART * pause
+    }
+
+    /// Measures the own link, and compares it with that of the parent. The first node reads from a holder, whose speed is
+    /// unknown, so it compares with the fastest neighbour.
+    fn measure_link<P: Copy + Eq>(
+        &mut self,
+        now: Reading,
+        parent: Option<P>,
+        link_rate: &mut f64,
+        survey: &Survey<P>,
+    ) {
+        let bytes = survey.piece_bytes * TRIAL_PIECES;
+        if let Some(recent) = now.rate_since(self.recent, bytes, SUPPLIED_TIME) {
+            *link_rate = link_rate.max(recent);
+            self.recent = now;
+        }
+        // Only a sender that has pieces to send shows what the own link can do.
+        let has_same_sender = survey.parent.map(|(_, node)| node) == parent;
+        if !has_same_sender || (parent.is_some() && survey.owed < BACKLOG_MIN) {
+            self.supplied = now;
+        } else if let Some(own) = now.rate_since(self.supplied, bytes, SUPPLIED_TIME) {
+            *link_rate = link_rate.max(own);
+            self.supplied = now;
+            let (own, other_speed) = match survey.parent {
+                Some((parent, _)) => (own.max(self.rate), parent.speed),
+                None => (*link_rate, survey.best_speed),
+            };
+            let least = self.place.much_faster_than(self.place.speed_of(own));
+            let is_link_faster = self.place.speed_of(self.sent_rate) >= least;
+            self.bottleneck = match self.bottleneck {
+                Bottleneck::None if other_speed >= least && is_link_faster && self.place.is_from_queue() => {
+                    Bottleneck::Uplink
+                }
+                _ if other_speed >= least => Bottleneck::OwnLink,
+                Bottleneck::OwnLink if survey.best_speed >= least => Bottleneck::OwnLink,
+                _ => Bottleneck::None,
+            };
+        }
+        let rate = self.rate.max(*link_rate);
+        self.place.speed =
+            self.place.speed_of(if self.bottleneck == Bottleneck::OwnLink { rate / 2.0 } else { rate });
+    }
+
+    /// The last of the later nodes that this one holds up.
+    fn held_up<P>(&self, survey: &Survey<P>) -> Option<Place> {
+        let place = self.place;
+        let best_speed = survey.best_speed.max(place.speed);
+        let is_held_up = |later: Place, lead: isize| {
+            let may_be_faster = later.is_faster_than(place) || later.speed == 0;
+            (self.bottleneck == Bottleneck::OwnLink && may_be_faster)
+                || (!place.is_from_queue() && place.holds_up(later, lead, best_speed))
+        };
+        survey.later.values().filter(|(later, lead)| is_held_up(*later, *lead)).map(|(later, _)| *later).max()
+    }
+}
+
 #[derive(Debug)]
 enum Phase {
     /// It is measured from its first bytes on.
     Trial(Option<Reading>),
-    Placed {
-        place: Place,
-        /// The best rate, in bytes per second, and the beginning of the next measurement.
-        rate: f64,
-        measured: Reading,
-        /// Since when the present parent has had pieces to send.
-        supplied: Reading,
-        /// The bytes by which the chain has lately stayed below its part of that rate.
-        shortfall: f64,
-        /// Whether the first pieces of the chain have arrived.
-        is_flowing: bool,
-        /// Whether the node was slow although its parent is fast. It then announces half its rate, so that later nodes
-        /// move ahead of it and can measure their own.
-        is_outrun: bool,
-    },
+    Placed(Position),
     NoChain,
     Aside,
+}
+
+/// What a node has from the queue of its pull.
+#[derive(Debug)]
+enum Queueing<P> {
+    /// It asks for a ticket after this time.
+    Due(Duration),
+    /// It has got none.
+    Without,
+    Held(Ticket<P>),
+    /// It keeps this one until it has the last place.
+    Moving(Ticket<P>),
+}
+
+impl<P> Queueing<P> {
+    fn ticket(&self) -> Option<&Ticket<P>> {
+        match self {
+            Self::Held(ticket) | Self::Moving(ticket) => Some(ticket),
+            Self::Due(_) | Self::Without => None,
+        }
+    }
+
+    /// Asks for the last place. Returns `false` for a node without a ticket.
+    fn move_to_end(&mut self) -> bool {
+        *self = match std::mem::replace(self, Self::Without) {
+            Self::Held(ticket) => Self::Moving(ticket),
+            other => other,
+        };
+        self.ticket().is_some()
+    }
 }
 
 /// The part of one node in the chain, for all its blobs. Times are those of the caller's monotonic clock.
 #[derive(Debug)]
 pub struct Chain<P> {
     phase: Phase,
+    queueing: Queueing<P>,
     /// The length of the next trial, as a multiple of the first.
     trial_factor: u32,
     /// How often it has let others pass in this pull.
     moves: u8,
+    was_skipped: bool,
     /// The last update, and the last one at which a piece was missing.
     last: Reading,
     pulled_at: Duration,
     /// The most bytes per second that its link has carried in this pull, in either direction.
     link_rate: f64,
     parent: Option<P>,
+    /// Whether it has yet to send pieces of a blob that both exchange.
+    is_parent_busy: bool,
+    /// A parent with a slow uplink that has yet to be skipped.
+    slow_parent: Option<P>,
     random: Rng,
 }
 
 impl<P: Copy + Ord> Chain<P> {
-    /// The most nodes of a chain. With more, not all of them are each other's neighbours.
+    /// The most nodes of a chain without tickets. With more, not all of them are each other's neighbours.
     const NODES_MAX: usize = 16;
 
     /// `seed` should differ between nodes.
@@ -226,12 +299,16 @@ impl<P: Copy + Ord> Chain<P> {
         let random = Rng::with_seed(seed);
         Self {
             phase: Phase::Trial(None),
+            queueing: Queueing::Due(Duration::ZERO),
             trial_factor: 1,
             moves: 0,
+            was_skipped: false,
             last,
             pulled_at: Duration::ZERO,
             link_rate: 0.0,
             parent: None,
+            is_parent_busy: false,
+            slow_parent: None,
             random,
         }
     }
@@ -241,23 +318,79 @@ impl<P: Copy + Ord> Chain<P> {
     pub fn role(&self) -> Role {
         match self.phase {
             Phase::Trial(_) => Role::Unplaced,
-            Phase::Placed { place, .. } => Role::Placed(place),
+            Phase::Placed(Position { place, .. }) => Role::Placed(place),
             Phase::NoChain => Role::NoChain,
             Phase::Aside => Role::Aside,
         }
     }
 
-    /// The node at a place was skipped. If it is this one, it leaves the chain for the rest of the pull, because its parent
-    /// cannot send two copies.
+    /// The node at a place was skipped. If it is this one, it leaves that place, because its parent cannot send two copies.
+    /// With a ticket it gets one more chance at the end, where it delays few others. Otherwise it steps aside.
     pub fn on_skip(&mut self, skipped: Place) {
-        if self.role().place().is_some_and(|own| own.is_at(skipped)) {
-            (self.phase, self.parent) = (Phase::Aside, None);
+        if !self.role().place().is_some_and(|own| own.is_at(skipped)) || self.wants_last_place() {
+            return;
+        }
+        let has_ticket = self.queueing.move_to_end();
+        if !has_ticket || self.was_skipped {
+            self.phase = Phase::Aside;
+            self.parent = None;
+        }
+        self.was_skipped = true;
+    }
+
+    /// Whether it was skipped in this pull. All nodes look slow from behind its link, so it accuses none.
+    pub(crate) fn was_skipped(&self) -> bool {
+        self.was_skipped
+    }
+
+    /// After which time the caller should ask for the first ticket of a pull, before it connects to any node.
+    #[must_use]
+    pub fn first_ticket_due(&self) -> Option<Duration> {
+        match self.queueing {
+            Queueing::Due(after) if self.is_beginning() => Some(after),
+            _ => None,
         }
     }
 
-    /// Records a parent that lags as skipped, as the neighbours will when the exchanges tell them.
-    pub fn skip_lagging_parent(&self, now: Duration, laggards: &mut Laggards<P>) {
-        if let Some(parent) = self.parent.filter(|parent| laggards.lags(now, *parent)) {
+    /// Whether the caller should ask for another ticket, and connect to its nodes.
+    #[must_use]
+    pub fn wants_last_place(&self) -> bool {
+        matches!(self.queueing, Queueing::Moving(_))
+    }
+
+    /// Takes the answer of the queue, or its failure.
+    pub fn on_ticket(&mut self, now: Duration, ticket: Option<Ticket<P>>) {
+        let is_first = self.first_ticket_due().is_some();
+        let Some(ticket) = ticket.or_else(|| self.queueing.ticket().cloned()) else {
+            self.queueing = Queueing::Without;
+            return;
+        };
+        self.pulled_at = now;
+        if let Phase::Placed(Position { place, .. }) = &mut self.phase {
+            *place = ticket.place(place.speed);
+        } else if is_first && !ticket.is_late {
+            self.take_place(ticket.place(0), 0.0);
+            self.parent = ticket.predecessors.last().copied();
+        }
+        self.queueing = Queueing::Held(ticket);
+    }
+
+    /// The nodes of its ticket.
+    #[must_use]
+    pub fn predecessors(&self) -> &[P] {
+        self.queueing.ticket().map_or(&[], |ticket| &ticket.predecessors)
+    }
+
+    /// Whether the node needs no other neighbours than these and a holder.
+    #[must_use]
+    pub fn follows_predecessors(&self) -> bool {
+        self.parent.is_some_and(|parent| self.predecessors().contains(&parent))
+    }
+
+    /// Records a parent that lags or sends slowly as skipped, as the neighbours will when the exchanges tell them.
+    pub fn skip_lagging_parent(&mut self, now: Duration, laggards: &mut Laggards<P>) {
+        let lagging = self.parent.filter(|parent| laggards.lags(now, *parent));
+        if let Some(parent) = self.slow_parent.take().or(lagging) {
             laggards.skipped(now, parent);
         }
     }
@@ -271,14 +404,24 @@ impl<P: Copy + Ord> Chain<P> {
 
     /// A neighbour has confirmed a piece of `bytes` this long after it began. That shows what the link can do.
     pub fn sent(&mut self, bytes: u64, took: Duration) {
-        if bytes >= MEASURED_BYTES_MIN {
-            self.link_rate = self.link_rate.max(bytes as f64 / took.as_secs_f64().max(1e-6));
+        if bytes >= 2 * BURST_BYTES {
+            let seconds = took.as_secs_f64().max(1e-6);
+            self.link_rate = self.link_rate.max((bytes - BURST_BYTES) as f64 / seconds);
+            if let Phase::Placed(position) = &mut self.phase {
+                position.sent_rate = bytes as f64 / seconds;
+            }
         }
     }
 
     /// The node that will probably pass on the next blob too.
-    pub(crate) fn parent(&self) -> Option<P> {
+    #[must_use]
+    pub fn parent(&self) -> Option<P> {
         self.parent
+    }
+
+    /// The parent on a ticket, while it sends other blobs, so that waiting for it costs nothing.
+    pub(crate) fn busy_parent(&self) -> Option<P> {
+        if self.is_parent_busy && self.follows_predecessors() { self.parent } else { None }
     }
 
     /// `arrived` counts the bytes of all pieces. The caller does this several times a second, when an exchange begins, and
@@ -291,13 +434,14 @@ impl<P: Copy + Ord> Chain<P> {
         }
         let lacked_at = std::mem::replace(&mut self.pulled_at, now);
         if now > lacked_at + PULL_ENDED_AFTER {
-            (self.phase, self.trial_factor, self.moves, self.link_rate) = (Phase::Trial(None), 1, 0, 0.0);
+            self.begin_pull();
         }
         // Later in a pull, full queues make every node look distant.
         if self.is_beginning() && survey.nearest > Some(DISTANT_FROM) {
             self.phase = Phase::Aside;
         }
-        if survey.has_no_chain || survey.receivers >= Self::NODES_MAX {
+        let is_too_long = self.queueing.ticket().is_none() && survey.receivers >= Self::NODES_MAX;
+        if survey.has_no_chain || is_too_long {
             self.phase = Phase::NoChain;
         }
         if let Some(rate) = self.rate_of_running_chain(survey) {
@@ -314,54 +458,95 @@ impl<P: Copy + Ord> Chain<P> {
                     self.take_last_place(rate, survey);
                 }
             }
-            Phase::Placed { place, rate, measured, supplied, shortfall, is_flowing, is_outrun } => {
-                let measured_bytes = survey.piece_bytes * MEASURED_PIECES;
-                if let Some(latest) = reading.rate_since(*measured, measured_bytes, MEASURED_TIME) {
-                    (*rate, *measured) = (rate.max(latest), reading);
-                    *shortfall =
-                        if std::mem::replace(is_flowing, true) { *shortfall } else { shortfall.min(0.0) };
-                }
-                // Only a parent that has pieces to send shows what the own link can do.
-                if !survey.is_parent_ahead || survey.parent.map(|(_, node)| node) != self.parent {
-                    *supplied = reading;
-                } else if let Some(own) =
-                    reading.rate_since(*supplied, survey.piece_bytes * TRIAL_PIECES, SUPPLIED_TIME)
-                {
-                    (self.link_rate, *supplied) = (self.link_rate.max(own), reading);
-                    let least = speed(own.max(*rate)).saturating_add(FASTER_BY);
-                    *is_outrun = survey.parent.is_some_and(|(parent, _)| parent.speed >= least)
-                        || *is_outrun && survey.best_speed >= least;
-                }
+            Phase::Placed(position) => {
                 // Time in which nothing was missing does not count.
                 let waited =
                     if lacked_at < before.at { Duration::ZERO } else { reading.at.saturating_sub(before.at) };
-                let expected = RATE_PART * *rate * waited.as_secs_f64();
-                *shortfall = (*shortfall + expected - (reading.bytes - before.bytes) as f64).max(0.0);
-                let pause =
-                    (measured_bytes as f64).max(*rate * MEASURED_TIME.as_secs_f64()) * PAUSE_MEASUREMENTS;
-                place.speed = speed(if *is_outrun { *rate / 2.0 } else { rate.max(self.link_rate) });
-                let best_speed = survey.best_speed.max(place.speed);
-                let passing = survey
-                    .later
-                    .values()
-                    .filter(|(later, lead)| {
-                        place.holds_up(*later, *lead, best_speed) || *is_outrun && later.speed > place.speed
-                    })
-                    .max();
-                if *shortfall > RATE_PART * pause {
-                    self.phase = if survey.has_laggard { Phase::NoChain } else { Phase::Trial(None) };
+                let bottleneck_before = position.bottleneck;
+                let has_failed = position.has_failed(reading, before, waited, survey.piece_bytes);
+                position.measure_link(reading, self.parent, &mut self.link_rate, survey);
+                let held_up = position.held_up(survey);
+                let is_measured_now = position.is_flowing && position.measured.at == reading.at;
+                if position.bottleneck == Bottleneck::Uplink && bottleneck_before != Bottleneck::Uplink {
+                    self.slow_parent = self.parent;
+                }
+                let place = position.place;
+                if has_failed {
+                    // Slow nodes gather at the end, where they hold up only each other.
+                    let is_at_end = (self.was_skipped || self.moves > 0) && self.queueing.ticket().is_some();
+                    self.phase = match (survey.has_laggard, is_at_end) {
+                        (true, true) => Phase::Aside,
+                        (true, false) => Phase::NoChain,
+                        (false, _) => Phase::Trial(None),
+                    };
                     self.trial_factor = (self.trial_factor * TRIAL_GROWTH).min(TRIAL_FACTOR_MAX);
-                } else if let Some((later, _)) = passing
-                    && self.moves < MOVES_MAX
-                {
-                    let lot = later.lot.saturating_add(self.random.u32(1..1 << 16));
-                    *place = Place { number: later.number, lot, speed: place.speed };
-                    self.moves += 1;
+                    if matches!(self.phase, Phase::Trial(_)) {
+                        self.queueing.move_to_end();
+                    }
+                } else if let Some(later) = held_up {
+                    self.move_behind(later);
+                } else if is_measured_now && let Some(last) = self.untried(place, survey) {
+                    self.move_behind(last);
                 }
             }
             Phase::NoChain | Phase::Aside => {}
         }
-        self.parent = self.role().place().and(survey.parent).map(|(_, node)| node);
+        let parent = survey.parent.map(|(_, node)| node);
+        self.is_parent_busy = parent.is_some();
+        // The parent on a ticket is awaited until it has joined, or something has arrived from others.
+        let is_awaited = self.queueing.ticket().is_some() && reading.bytes == before.bytes;
+        if self.role().place().is_none() {
+            self.parent = None;
+        } else if parent.is_some() || !is_awaited {
+            let had_parent = std::mem::replace(&mut self.parent, parent).is_some();
+            // A new first node is judged by what it gets from the holder.
+            if had_parent
+                && parent.is_none()
+                && let Phase::Placed(position) = &mut self.phase
+            {
+                position.measured = reading;
+            }
+        }
+    }
+
+    /// If the first node is slow and no two fast ones follow each other, none shows its speed. That is likely only in a short
+    /// chain, where the first two therefore let the next one read from the holder. Returns the last place if this node
+    /// should do so now.
+    fn untried(&self, own: Place, survey: &Survey<P>) -> Option<Place> {
+        let is_among_first = match self.queueing.ticket() {
+            Some(ticket) => ticket.predecessors.len() < TRIED_AS_FIRST && survey.receivers < PREDECESSORS,
+            None => survey.receivers <= TRIED_AS_FIRST,
+        };
+        let later = survey.later.values().map(|(later, _)| *later);
+        let is_faster =
+            later.clone().any(|later| later.speed > 0 && own.speed >= own.much_faster_than(later.speed));
+        if self.parent.is_some() || self.moves > 0 || !is_among_first || is_faster {
+            return None;
+        }
+        later.max()
+    }
+
+    fn move_behind(&mut self, later: Place) {
+        if self.moves >= MOVES_MAX || self.wants_last_place() {
+            return;
+        }
+        self.moves += 1;
+        if !self.queueing.move_to_end()
+            && let Phase::Placed(Position { place, .. }) = &mut self.phase
+        {
+            place.number = later.number;
+            place.lot = later.lot.saturating_add(self.random.u32(1..1 << 16));
+        }
+    }
+
+    fn begin_pull(&mut self) {
+        let was_slow = matches!(self.phase, Phase::Placed(Position { bottleneck: Bottleneck::OwnLink, .. }));
+        self.queueing = Queueing::Due(if was_slow { SLOW_NODE_WAITS } else { Duration::ZERO });
+        self.phase = Phase::Trial(None);
+        self.trial_factor = 1;
+        self.moves = 0;
+        self.was_skipped = false;
+        self.link_rate = 0.0;
     }
 
     /// Whether no byte of this pull has arrived yet.
@@ -377,29 +562,37 @@ impl<P: Copy + Ord> Chain<P> {
             return None;
         }
         let (last, _) = survey.later.values().max()?;
-        (last.speed.saturating_add(FASTER_BY) > survey.best_speed)
-            .then(|| (f64::from(last.speed) / 2.0 - 0.25).exp2())
+        let is_fast = last.much_faster_than(last.speed) > survey.best_speed;
+        is_fast.then(|| last.expected_rate())
     }
 
     fn take_last_place(&mut self, rate: f64, survey: &Survey<P>) {
-        let number = survey.last_number.saturating_add(1);
-        let lot = self.random.u32(..1 << 31);
-        let place = Place { number, lot, speed: speed(rate.max(self.link_rate)) };
-        self.phase = Phase::Placed {
+        let place = match self.queueing.ticket() {
+            Some(ticket) => ticket.place(0),
+            None => Place {
+                number: survey.last_number.saturating_add(1),
+                lot: self.random.u32(..1 << 31),
+                speed: 0,
+            },
+        };
+        self.take_place(Place { speed: place.speed_of(rate.max(self.link_rate)), ..place }, rate);
+    }
+
+    /// `rate` is zero if it is unknown.
+    fn take_place(&mut self, place: Place, rate: f64) {
+        let now = self.last;
+        self.phase = Phase::Placed(Position {
             place,
             rate,
-            measured: self.last,
-            supplied: self.last,
+            measured: now,
+            recent: now,
+            sent_rate: 0.0,
+            supplied: now,
             shortfall: 0.0,
             is_flowing: false,
-            is_outrun: false,
-        };
+            bottleneck: Bottleneck::None,
+        });
     }
-}
-
-/// See [`Place::speed`].
-fn speed(bytes_per_second: f64) -> u8 {
-    (2.0 * bytes_per_second.log2()) as u8
 }
 
 #[cfg(test)]
@@ -458,6 +651,21 @@ mod tests {
         assert_eq!(chain.role(), Role::Aside);
         chain.update(chain.last.at + PULL_ENDED_AFTER, chain.last.bytes, &Survey::default());
         assert_eq!(receive(&mut chain, 2, 10), Some(8));
+    }
+
+    #[test]
+    fn a_skipped_node_with_a_ticket_gets_one_more_chance_at_the_end() {
+        let ticket = |number| Some(Ticket { queue: 1, number, predecessors: vec!['a'], is_late: false });
+        let mut chain = Chain::new(1);
+        chain.on_ticket(Duration::ZERO, ticket(2));
+        assert_eq!(chain.parent(), Some('a'), "it needs no trial");
+        chain.on_skip(chain.role().place().unwrap());
+        assert!(chain.wants_last_place());
+        chain.on_ticket(TICK, ticket(9));
+        let last = chain.role().place().unwrap();
+        assert_eq!(last.number, 9);
+        chain.on_skip(last);
+        assert_eq!(chain.role(), Role::Aside);
     }
 
     #[test]

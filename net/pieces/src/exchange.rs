@@ -16,8 +16,8 @@ use fastrand::Rng;
 use self::follow::{BlobOrigin, Supply};
 use self::review::Wait;
 pub use self::send::Urgency;
-use crate::chain::{Place, Role};
 use crate::piece_set::PieceSet;
+use crate::place::{Place, Role};
 use crate::traffic::{Flow, Room};
 
 /// The number of pieces that a node receives at the same time. With fewer, links stay idle where a message takes as long as
@@ -98,6 +98,10 @@ pub struct Exchange<P> {
     /// Whether a neighbour has been [`Role::NoChain`].
     has_no_chain: bool,
     supply: Supply<P>,
+    /// When it began to wait for a parent.
+    awaited_since: Duration,
+    /// See [`Chain::was_skipped`](crate::Chain::was_skipped).
+    was_skipped: bool,
     /// Whether some neighbours lack the latest status, and when all last got one for that reason.
     has_untold_status: bool,
     told_at: Duration,
@@ -175,6 +179,8 @@ impl<P: Copy + Ord> Exchange<P> {
             aside: BTreeSet::new(),
             room: Room::All,
             supply: Supply::Chosen,
+            awaited_since: Duration::ZERO,
+            was_skipped: false,
             has_untold_status: false,
             told_at: Duration::ZERO,
             random: Rng::with_seed(seed),

@@ -1,7 +1,7 @@
 //! The exchange of pieces between nodes that want the same blob at the same time.
 //!
 //! Each node tells its neighbours which pieces it lacks, and each sender decides by itself which piece it sends to whom
-//! ([`Exchange`]). Up to 16 nodes form a [`Chain`] instead, for as long as that is fast. That spreads a blob to all nodes in
+//! ([`Exchange`]). Nodes that pull together form a [`Chain`] instead, while that is fast. That spreads a blob to all nodes in
 //! about the time of one transfer. Nothing here does I/O or reads a clock: the caller sends the [`Message`]s, verifies the
 //! pieces and stores them.
 
@@ -12,16 +12,20 @@ pub mod fuzz;
 mod laggards;
 mod message;
 mod piece_set;
+mod place;
+mod queue;
 #[cfg(test)]
 mod simulation;
 mod slots;
 mod traffic;
 
-pub use chain::{Chain, Place, Role, Survey};
+pub use chain::{Chain, Survey};
 pub use control::Control;
 pub use exchange::{Due, Exchange, INBOUND_MAX, Status, Urgency};
 pub use laggards::Laggards;
 pub use message::{BLOCK_BYTES_MAX, HEADER_BYTES, Message, MessageError, message_length};
 pub use piece_set::PieceSet;
+pub use place::{Place, Role};
+pub use queue::{PREDECESSORS, Queue, Ticket};
 pub use slots::Slots;
 pub use traffic::Traffic;

@@ -16,9 +16,9 @@
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
-use crate::chain::{Place, Role};
 use crate::exchange::Status;
 use crate::piece_set::PieceSet;
+use crate::place::{Place, Role};
 
 /// The length of a message's type and length.
 pub const HEADER_BYTES: usize = 5;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use crate::{Chain, Due, Exchange, Laggards, PieceSet, Place, Role, Slots, Status, Survey, Traffic};
+use crate::{Chain, Due, Exchange, Laggards, PieceSet, Place, Queue, Role, Slots, Status, Survey, Traffic};
 
 /// The number of neighbours that each node connects to.
 const NEIGHBOURS: usize = 16;
@@ -44,6 +44,8 @@ enum Fault {
     Freeze,
     /// Its uplink has a hundredth of the rate.
     Trickle,
+    /// Its uplink has a third of the rate.
+    SlowUplink,
 }
 
 /// A simulated network. Node 0 has the image.
@@ -61,6 +63,8 @@ struct Network {
     piece_time: Duration,
     /// Whether the nodes form a chain.
     has_chain: bool,
+    /// Whether its places come from a queue, as among members. Otherwise they come from trials.
+    has_queue: bool,
     /// Whether node 0 is an upstream registry, from which one node fetches each layer for all.
     is_upstream: bool,
     /// One of so many transfers pauses for a second, as after lost packets; 0 for none.
@@ -75,6 +79,8 @@ struct Network {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
     Join(usize),
+    /// A node gets the answer of the queue.
+    Ticket(usize),
     Leave(usize),
     Fail(usize, Fault),
     /// A node has found the holders of a layer.
@@ -154,6 +160,9 @@ struct Node {
     /// What its ended transfers have brought, in pieces.
     arrived: f64,
     neighbours: Vec<usize>,
+    /// The nodes that it connects to unless it follows those of its ticket.
+    others: Vec<usize>,
+    awaits_ticket: bool,
     laggards: Laggards<usize>,
     /// Since when its probes of other nodes are unanswered.
     probed: BTreeMap<usize, Duration>,
@@ -179,6 +188,7 @@ impl Node {
         match self.fault {
             Some((Fault::Freeze, _)) => 1e-6,
             Some((Fault::Trickle, _)) if sends => self.rate / 100.0,
+            Some((Fault::SlowUplink, _)) if sends => self.rate / 3.0,
             _ => self.rate,
         }
     }
@@ -188,6 +198,7 @@ struct Run {
     network: Network,
     nodes: Vec<Node>,
     transfers: Vec<Transfer>,
+    queue: Queue<usize>,
     /// For each layer, the nodes and the neighbours that they have heard of.
     met: BTreeSet<(usize, usize, usize)>,
     /// When the last message from one node arrives at another, so that none overtakes it.
@@ -231,6 +242,7 @@ impl Network {
             queue,
             piece_time,
             has_chain: true,
+            has_queue: nodes >= 6,
             is_upstream: false,
             pauses: 0,
             leaves,
@@ -244,6 +256,10 @@ impl Network {
         let layers = [29.0, 3.5, 13.0, 3.2, 0.3, 24.0, 2.6, 1.4, 3.8, 0.9, 8.0, 2.2].map(|mb| mb / PIECE_MB);
         let network = Self::with_layers(nodes, layers.to_vec());
         Self { latency: 0.1, queue: (0.8, 2.3), piece_time: Duration::from_millis(44), ..network }
+    }
+
+    fn uses_queue(&self) -> bool {
+        self.has_chain && self.has_queue && !self.is_upstream
     }
 
     fn size(&self) -> f64 {
@@ -302,7 +318,9 @@ impl Network {
                 slots: Slots::default(),
                 chain: Chain::new(seed ^ (node << 32) as u64),
                 arrived: 0.0,
-                neighbours,
+                neighbours: if node == 0 || !self.uses_queue() { neighbours.clone() } else { vec![0] },
+                others: neighbours,
+                awaits_ticket: false,
                 laggards: Laggards::default(),
                 probed: BTreeMap::new(),
                 rate,
@@ -320,6 +338,7 @@ impl Network {
             network: self.clone(),
             nodes,
             transfers: Vec::new(),
+            queue: Queue::new(1),
             met: BTreeSet::new(),
             arrivals: BTreeMap::new(),
             events: BinaryHeap::new(),
@@ -346,7 +365,8 @@ impl Run {
         let queue = |transfers: &[usize]| (transfers.len().saturating_sub(1) as f64 * step).min(most);
         let delay =
             self.network.latency + queue(&self.nodes[from].sending) + queue(&self.nodes[to].receiving);
-        let delay = delay + self.nodes[from].fault.map_or(0.0, |_| TRICKLE_DELAY);
+        let trickles = matches!(self.nodes[from].fault, Some((Fault::Trickle, _)));
+        let delay = if trickles { delay + TRICKLE_DELAY } else { delay };
         let last = self.arrivals.entry((from, to)).or_default();
         *last = last.max(self.now + delay);
         let at = *last;
@@ -370,6 +390,32 @@ impl Run {
         chain.update(now, arrived, &survey);
         wanted.iter().for_each(|layer| exchanges[*layer].follow(now, chain));
         wanted.clone().into_iter().for_each(|layer| self.tell_due(layer, node));
+        if self.nodes[node].chain.wants_last_place() {
+            self.ask_for_ticket(node);
+        }
+        if self.nodes[node].chain.role() == Role::NoChain {
+            self.connect(node);
+        }
+    }
+
+    fn ask_for_ticket(&mut self, node: usize) {
+        if !std::mem::replace(&mut self.nodes[node].awaits_ticket, true) {
+            let round_trip = self.network.latency * (2.0 + self.random.f64());
+            self.at(self.now + round_trip, Event::Ticket(node));
+        }
+    }
+
+    /// Makes a node the neighbour of those that its place calls for.
+    fn connect(&mut self, node: usize) {
+        let Node { chain, others, neighbours, .. } = &self.nodes[node];
+        let others = if chain.follows_predecessors() { &[][..] } else { others };
+        let new = chain.predecessors().iter().chain(others).filter(|other| !neighbours.contains(other));
+        for other in BTreeSet::from_iter(new.copied()) {
+            for (from, to) in [(node, other), (other, node)] {
+                self.nodes[from].neighbours.push(to);
+                self.nodes[from].open.clone().into_iter().for_each(|layer| self.tell(layer, from, to));
+            }
+        }
     }
 
     fn finish(&mut self) -> Outcome {
@@ -415,7 +461,19 @@ impl Run {
         match event {
             Event::Join(node) => {
                 self.nodes[node].present = true;
+                if node > 0 && self.network.uses_queue() {
+                    self.ask_for_ticket(node);
+                } else {
+                    self.pull(node);
+                }
+            }
+            Event::Ticket(node) => {
+                let now = self.clock();
+                self.nodes[node].awaits_ticket = false;
+                self.nodes[node].chain.on_ticket(now, self.queue.issue(now, node));
+                self.connect(node);
                 self.pull(node);
+                self.update_chain(node);
             }
             Event::Leave(node) => self.leave(node),
             Event::Fail(node, fault) => {
@@ -532,7 +590,7 @@ impl Run {
         let mut awaited = BTreeSet::new();
         let Node { exchanges, laggards, open, .. } = &mut self.nodes[node];
         // The search for laggards would take most of the time of a thousand nodes.
-        if self.network.rates.len() > NEIGHBOURS {
+        if self.network.rates.len() > 64 {
             return exchanges.iter_mut().for_each(|exchange| _ = exchange.overdue(now, Duration::MAX));
         }
         let patience = laggards.patience((PIECE_MB * 1e6) as u64).unwrap_or(Duration::MAX);
@@ -792,10 +850,10 @@ fn worst(network: &Network, seeds: u64) -> (f64, f64) {
 #[test]
 fn all_nodes_finish_soon_after_the_minimum_time() {
     for (nodes, pieces, seeds, ratio_max, copies_max) in [
-        (8, 64, 5, 1.25, 1.05),
-        (16, 128, 5, 1.22, 1.05),
-        (32, 64, 5, 1.35, 1.2),
-        (64, 128, 2, 1.25, 1.2),
+        (8, 64, 5, 1.1, 1.01),
+        (16, 128, 5, 1.12, 1.01),
+        // Each hop of the chain adds the time of one piece.
+        (32, 64, 5, 1.42, 1.01),
         // The first copy of each piece needs ten steps to reach all nodes.
         (1_000, 64, 1, 1.5, 1.4),
     ] {
@@ -822,6 +880,11 @@ fn slow_links_and_pauses_delay_only_their_own_nodes() {
     network.latency = 0.1;
     let (ratio, copies) = worst(&network, 5);
     assert!(ratio < 1.4 && copies < 2.0, "{ratio:.2}, {copies:.2} copies");
+    // That minimum is the time of the slow links: four transfers.
+    for seed in 0..5 {
+        let time = slowest_fast_node(&network, seed);
+        assert!(time < 1.5, "seed {seed}: a fast node took {time:.2} transfers");
+    }
 }
 
 #[test]
@@ -885,7 +948,9 @@ fn without_a_chain_the_benchmark_takes_as_long_as_on_real_links() {
 
 #[test]
 fn a_chain_keeps_the_links_full() {
-    for (nodes, time_max, copies_max) in [(4, 1.05, 1.01), (16, 1.13, 1.01)] {
+    for (nodes, time_max, copies_max) in
+        [(4, 1.05, 1.01), (16, 1.07, 1.01), (32, 1.12, 1.01), (64, 1.22, 1.01)]
+    {
         let (time, copies) = worst(&Network::of_benchmark(nodes), 1);
         assert!(time < time_max && copies < copies_max, "{nodes} nodes: {time:.2}, {copies:.2} copies");
     }
@@ -937,5 +1002,15 @@ fn a_fast_node_behind_a_slow_one_is_not_taken_for_slow() {
     for seed in 0..3 {
         let time = slowest_fast_node(&network, seed);
         assert!(time < 1.4, "seed {seed}: {time:.2}");
+    }
+}
+
+#[test]
+fn a_chain_passes_over_nodes_that_receive_faster_than_they_send() {
+    let faults = [3, 9].map(|node| (0.0, node, Fault::SlowUplink)).to_vec();
+    let network = Network { faults, ..Network::of_benchmark(16) };
+    for seed in 0..3 {
+        let time = slowest_fast_node(&network, seed);
+        assert!(time < 1.3, "seed {seed}: {time:.2}");
     }
 }

@@ -1,15 +1,104 @@
 //! Keeps the exchanges of a node at its place in the [`Chain`](dockless_pieces::Chain).
 
-use std::sync::Weak;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 
 use dockless_meta::NodeId;
-use dockless_pieces::{Place, Survey};
+use dockless_oci::{Digest, RepositoryName};
+use dockless_pieces::{PREDECESSORS, Place, Survey};
+use dockless_runtime::Lru;
+use parking_lot::Mutex;
 
 use super::Pieces;
 use super::shared::SharedBlob;
 
+/// The blobs for which early members are remembered: those that a node fetches ahead, several times over.
+const EARLY_BLOBS_MAX: usize = 128;
+
+/// The requests of this node for tickets.
+pub(super) struct Ticketing {
+    /// Held during a request, so that all layers of a pull share one ticket.
+    asking: Arc<tokio::sync::Mutex<()>>,
+    /// The keeper and the repository of the queue that the latest pull has joined.
+    queue: Mutex<Option<(NodeId, RepositoryName)>>,
+    /// Members that asked for a blob before this node began it. Its successors know it, but it does not know them.
+    early: Lru<Digest, Vec<NodeId>>,
+}
+
+impl Default for Ticketing {
+    fn default() -> Self {
+        Self { asking: Arc::default(), queue: Mutex::default(), early: Lru::new(EARLY_BLOBS_MAX) }
+    }
+}
+
+impl Ticketing {
+    pub(super) fn note_early(&self, digest: Digest, node: NodeId) {
+        let mut nodes = self.early.get(&digest).unwrap_or_default();
+        if nodes.len() < PREDECESSORS && !nodes.contains(&node) {
+            nodes.push(node);
+            self.early.insert(digest, nodes);
+        }
+    }
+}
+
 impl Pieces {
+    /// Takes a place in the chain if this is the first blob of a pull.
+    pub(super) async fn take_first_ticket(&self, repository: &RepositoryName) {
+        let _asking = self.ticketing.asking.lock().await;
+        let Some(delay) = self.chain.lock().first_ticket_due() else { return };
+        let clock = &self.peers.runtime.clock;
+        let keeper = self.queues.keeper(repository);
+        let mut ticket = None;
+        if let Some(keeper) = keeper {
+            if !delay.is_zero() {
+                clock.sleep(delay).await;
+            }
+            ticket = self.queues.take(keeper, repository).await;
+        }
+        *self.ticketing.queue.lock() = keeper.map(|keeper| (keeper, repository.clone()));
+        tracing::debug!(%repository, ?ticket, "asked for a place in the chain of a rollout");
+        self.chain.lock().on_ticket(clock.monotonic(), ticket);
+        self.update_chain();
+    }
+
+    /// Asks for the last place if the node should move there.
+    pub(super) fn requeue_if_due(self: &Arc<Self>) {
+        if !self.chain.lock().wants_last_place() {
+            return;
+        }
+        let Ok(asking) = self.ticketing.asking.clone().try_lock_owned() else { return };
+        let Some((keeper, repository)) = self.ticketing.queue.lock().clone() else { return };
+        let pieces = self.clone();
+        self.peers.spawn("last place in a chain", async move {
+            let ticket = pieces.queues.take(keeper, &repository).await;
+            // Another pull may have begun meanwhile.
+            let mut chain = pieces.chain.lock();
+            if chain.wants_last_place() {
+                chain.on_ticket(pieces.peers.runtime.clock.monotonic(), ticket);
+            }
+            drop(asking);
+        });
+    }
+
+    /// The member before this one in the latest chain.
+    pub fn parent(&self) -> Option<NodeId> {
+        self.chain.lock().parent()
+    }
+
+    /// The members with which to exchange a blob, besides its holder. `others` are those for a node without a parent.
+    pub(super) fn partners(&self, blob: &SharedBlob, others: &[NodeId]) -> Vec<NodeId> {
+        let queue = self.ticketing.queue.lock().clone();
+        let Some((_, queued_for)) = queue else { return others.to_vec() };
+        let chain = self.chain.lock();
+        let mut nodes = chain.predecessors().to_vec();
+        nodes.extend(self.ticketing.early.get(&blob.digest).unwrap_or_default());
+        // Its predecessors may not pull from a second repository.
+        if !chain.follows_predecessors() || queued_for != blob.repository {
+            nodes.extend(others);
+        }
+        nodes
+    }
+
     /// A neighbour has skipped its parent.
     pub(super) fn on_skip(&self, blob: &SharedBlob, from: NodeId, place: Place) {
         let now = self.peers.runtime.clock.monotonic();
@@ -38,7 +127,7 @@ impl Pieces {
             tracing::debug!(role = ?chain.role(), "the role in a rollout has changed");
         }
         for blob in &blobs {
-            blob.review(|exchange| exchange.follow(now, &chain));
+            blob.follow(now, &chain);
         }
     }
 }

@@ -207,7 +207,11 @@ impl Pieces {
         let mut words = line.split(' ');
         let digest = Digest::parse(words.next()?).ok()?;
         let repository = RepositoryName::parse(words.next()?).ok()?;
-        self.blob_for(node, &repository, &digest).await
+        let blob = self.blob_for(node, &repository, &digest).await;
+        if blob.is_none() {
+            self.ticketing.note_early(digest, *node);
+        }
+        blob
     }
 }
 

@@ -1,5 +1,6 @@
 //! Receives a blob in pieces and returns its bytes in order.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -14,6 +15,7 @@ use dockless_registry::ArrivingFile;
 use dockless_runtime::{Priority, async_trait, timeout};
 use dockless_store::{BlobRead, READ_BYTES_MAX, StoreError, VerifiedFile, piece_bytes};
 use dockless_transport::Member;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::Pieces;
@@ -46,10 +48,12 @@ const AGAIN_AFTER: Duration = Duration::from_millis(200);
 pub struct PieceDownload {
     pieces: Arc<Pieces>,
     blob: Arc<SharedBlob>,
-    /// The members to connect to. The last one is known to have the blob.
-    nodes: Vec<NodeId>,
-    /// Whether it has connected. It does so when bytes are wanted, and not for a request that only needs the size.
-    has_begun: AtomicBool,
+    /// A member that is known to have the blob.
+    holder: NodeId,
+    /// The members to connect to unless the node follows a chain.
+    others: Vec<NodeId>,
+    /// Those that it has tried. It connects when bytes are wanted, and not for a request that only needs the size.
+    tried: Mutex<BTreeSet<NodeId>>,
     /// Whether the member that has the blob does not exchange it, for example because only its engine has it.
     is_refused: Arc<AtomicBool>,
     /// When it began, and the number of bytes that had arrived by then.
@@ -104,19 +108,35 @@ impl PieceDownload {
         // Only one connection leads into another zone.
         members.retain(|member| member.node != holder.node && pieces.peers.is_near(member));
         members.truncate(NEIGHBOURS - 1);
-        let nodes: Vec<NodeId> = members.iter().chain([holder]).map(|member| member.node).collect();
         let began = (pieces.peers.runtime.clock.monotonic(), blob.arrived_bytes().load(Ordering::Relaxed));
         blob.begin_download();
-        let (has_begun, is_refused, has_failed) = Default::default();
-        Ok(Self { pieces: pieces.clone(), blob, nodes, has_begun, is_refused, began, has_failed })
+        Ok(Self {
+            pieces: pieces.clone(),
+            blob,
+            holder: holder.node,
+            others: members.iter().map(|member| member.node).collect(),
+            tried: Mutex::default(),
+            is_refused: Arc::default(),
+            began,
+            has_failed: AtomicBool::new(false),
+        })
     }
 
     /// Opens a connection to every member without one.
+    fn connect_again(&self) {
+        self.tried.lock().clear();
+        self.connect();
+    }
+
+    /// Opens connections to the members that it has not tried. They change with the place in the chain.
     fn connect(&self) {
-        for node in self.nodes.iter().copied().filter(|node| self.blob.begin_opening(*node)) {
+        let mut nodes = self.pieces.partners(&self.blob, &self.others);
+        nodes.push(self.holder);
+        nodes.retain(|node| self.tried.lock().insert(*node) && self.blob.begin_opening(*node));
+        for node in nodes {
             let pieces = self.pieces.clone();
             let blob = self.blob.clone();
-            let is_refused = (self.nodes.last() == Some(&node)).then(|| self.is_refused.clone());
+            let is_refused = (node == self.holder).then(|| self.is_refused.clone());
             self.pieces.peers.runtime.spawn("exchange of pieces", async move {
                 let opened = pieces.open_exchange(&blob, &node).await;
                 if let Some(is_refused) = is_refused {
@@ -189,9 +209,10 @@ impl PieceDownload {
             if self.has_failed.load(Ordering::Relaxed) {
                 return false;
             }
-            if !self.has_begun.swap(true, Ordering::Relaxed) {
-                self.connect();
+            if self.tried.lock().is_empty() {
+                self.pieces.take_first_ticket(&self.blob.repository).await;
             }
+            self.connect();
             if self.needs_http() {
                 break;
             }
@@ -205,7 +226,7 @@ impl PieceDownload {
                 // other one counts.
                 clock.sleep(AGAIN_AFTER).await;
                 if self.blob.connections() == 0 {
-                    self.connect();
+                    self.connect_again();
                 }
                 continue;
             }
@@ -224,11 +245,7 @@ impl PieceDownload {
     /// The members on which the missing pieces depend.
     fn suppliers(&self) -> Vec<NodeId> {
         let suppliers = self.blob.review(|exchange| exchange.suppliers());
-        if suppliers.is_empty() {
-            self.nodes.last().copied().into_iter().collect()
-        } else {
-            suppliers.into_iter().collect()
-        }
+        if suppliers.is_empty() { vec![self.holder] } else { suppliers.into_iter().collect() }
     }
 
     /// Whether only silent members have the missing pieces, while an upstream registry could send them.
@@ -303,7 +320,7 @@ impl PieceDownload {
                 self.blob.ask_all();
             }
             // Members that had no pieces before may have some now.
-            self.connect();
+            self.connect_again();
         }
         self.is_steady(before, waited)
     }
@@ -330,8 +347,15 @@ impl ArrivingFile for PieceDownload {
     }
 
     fn shared_senders(&self) -> Vec<Arc<str>> {
-        let senders = self.blob.review(|exchange| exchange.shared_senders());
-        senders.iter().map(|node| label(&self.pieces.peers.member(node)).into()).collect()
+        let peers = &self.pieces.peers;
+        let mut senders = self.blob.review(|exchange| exchange.shared_senders());
+        // Most nodes of a long chain are no neighbours, and the link of each is full.
+        if !self.pieces.chain.lock().predecessors().is_empty() {
+            senders.extend(
+                peers.connected().iter().filter(|member| peers.is_near(member)).map(|member| member.node),
+            );
+        }
+        senders.iter().map(|node| label(&peers.member(node)).into()).collect()
     }
 
     fn overtaken(&self) {

@@ -42,6 +42,7 @@ impl Pieces {
             clock.sleep(REVIEW_EVERY).await;
             if clock.monotonic() < before + LATE_MAX {
                 self.review(clock.monotonic());
+                self.requeue_if_due();
             }
         }
     }

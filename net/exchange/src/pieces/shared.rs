@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_pieces::{Due, Exchange, Message, PieceSet, Role, Status, Survey, Traffic, Urgency};
+use dockless_pieces::{Chain, Due, Exchange, Message, PieceSet, Role, Status, Survey, Traffic, Urgency};
 use dockless_rest::nodes::Transfer;
 use dockless_runtime::timeout;
 use dockless_store::{Blob, BlobRead, ChainList, READ_BYTES_MAX, VerifiedFile, piece_bytes, piece_length};
@@ -491,6 +491,15 @@ impl SharedBlob {
         Ok(())
     }
 
+    /// See [`Exchange::follow`].
+    pub(super) fn follow(&self, now: Duration, chain: &Chain<NodeId>) {
+        let mut state = self.state();
+        let State { exchange, opening, .. } = &mut *state;
+        opening.iter().for_each(|node| exchange.extend_wait_for(now, *node));
+        exchange.follow(now, chain);
+        state.announce_news();
+    }
+
     /// See [`Exchange::survey`].
     pub(super) fn survey(&self, survey: &mut Survey<NodeId>) {
         self.state().exchange.survey(piece_bytes(self.size), survey);
@@ -894,7 +903,7 @@ mod tests {
             let (joined, ..) =
                 blob.join(node, node, Abilities::Link { is_relay: false, knows_chains }).unwrap();
             blob.on_status(&joined, Status { lacks: lacks(PIECES), inbound: 0, next: 0 }).unwrap();
-            let mut chain = dockless_pieces::Chain::new(1);
+            let mut chain = Chain::new(1);
             let mut survey = Survey::default();
             blob.survey(&mut survey);
             chain.update(Duration::ZERO, 0, &survey);

@@ -29,6 +29,17 @@ const REMEMBERED_MAX: usize = 2_000;
 /// How long only the likeliest member is asked, before all others are.
 pub const ASKED_ALONE_FOR: Duration = Duration::from_millis(200);
 
+/// Among so many members, the likeliest one is asked alone for longer. A rollout keeps it busy, and without the wait, all
+/// members would connect to all others.
+pub const MANY_MEMBERS: usize = 6;
+const AMONG_MANY_ALONE_FOR: Duration = Duration::from_secs(1);
+
+/// How long only the likeliest of so many members is asked.
+#[must_use]
+pub fn asked_alone_for(members: usize) -> Duration {
+    if members < MANY_MEMBERS { ASKED_ALONE_FOR } else { AMONG_MANY_ALONE_FOR }
+}
+
 /// How long the members of one stage of a search are asked before those of the next.
 const STAGE_ALONE_FOR: Duration = Duration::from_secs(2);
 
@@ -162,6 +173,11 @@ impl Locator {
     /// A member has content of a repository.
     pub fn has_content(&self, node: NodeId, repository: &RepositoryName) {
         self.likeliest.insert(repository.clone(), node);
+    }
+
+    /// As [`Locator::has_content`], for a member that may have no layers. One that is known already stays.
+    pub fn has_manifest(&self, node: NodeId, repository: &RepositoryName) {
+        self.likeliest.get_or_insert_with(repository, 0, || node);
     }
 
     /// That of `members` which had content of the repository last. When many members pull an image that only one has,

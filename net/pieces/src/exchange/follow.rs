@@ -7,7 +7,8 @@
 use std::time::Duration;
 
 use super::{Due, Exchange, Neighbour};
-use crate::chain::{Chain, Place, Role, Survey};
+use crate::chain::{Chain, Survey};
+use crate::place::{Place, Role};
 use crate::traffic::{Demand, Room};
 
 /// The parent and the nodes before it that are probed when they fall quiet.
@@ -15,6 +16,9 @@ const PARENTS_PROBED: usize = 4;
 
 /// How long a new exchange waits for the parent of the earlier ones, which begins it at about the same time.
 const PARENT_AWAITED_FOR: Duration = Duration::from_secs(1);
+
+/// How long that wait may be extended. An earlier node that steps in has to feed two others.
+const EXTENDED_FOR: Duration = Duration::from_secs(5);
 
 /// How often the neighbours get a status that they need only if the chain breaks.
 const STATUS_EVERY: Duration = Duration::from_secs(1);
@@ -103,7 +107,7 @@ impl<P: Copy + Ord> Exchange<P> {
         survey.receivers =
             survey.receivers.max(self.neighbours.values().filter(|one| !one.is_source).count());
         survey.has_no_chain |= self.has_no_chain;
-        survey.is_parent_ahead |= self.owing_parent().is_some();
+        survey.owed += self.owed().map_or(0, |(_, pieces)| pieces);
         // An origin may fetch this blob only for others, and want no further ones.
         if let Some(parent) = self.supply.parent().filter(|parent| !self.origins.contains(parent)) {
             let place = self.places.get(&parent).filter(|place| self.is_behind(**place));
@@ -120,12 +124,15 @@ impl<P: Copy + Ord> Exchange<P> {
             (Role::Placed(place), BlobOrigin::Upstream) => Role::Origin(place),
             (role, _) => role,
         };
-        let is_new = self.neighbours.is_empty() && self.role == Role::Unplaced && !self.is_complete();
+        self.was_skipped = chain.was_skipped();
+        let is_new = self.role == Role::Unplaced && !self.is_complete();
         if let Some(parent) = chain.parent()
             && is_new
+            && !self.neighbours.contains_key(&parent)
             && self.entry == BlobOrigin::Neighbours
         {
             self.supply = Supply::Awaited(parent, now + PARENT_AWAITED_FOR);
+            self.awaited_since = now;
         }
         let has_moved = std::mem::replace(&mut self.role, role) != role;
         if has_moved {
@@ -135,10 +142,23 @@ impl<P: Copy + Ord> Exchange<P> {
             self.told_at = now;
             self.notify_all();
         }
+        if let Some(parent) = chain.busy_parent() {
+            self.extend_wait_for(now, parent);
+        }
         if matches!(self.supply, Supply::Awaited(_, until) if now >= until) {
             self.set_supply(self.parent());
         }
         self.choose_parent();
+    }
+
+    /// A node is being connected, or sends other blobs. If it is the awaited parent, it gets more time.
+    pub fn extend_wait_for(&mut self, now: Duration, node: P) {
+        if let Supply::Awaited(parent, until) = &mut self.supply
+            && *parent == node
+            && now < self.awaited_since + EXTENDED_FOR
+        {
+            *until = now + PARENT_AWAITED_FOR;
+        }
     }
 
     /// The neighbour that has announced a place.
@@ -151,7 +171,10 @@ impl<P: Copy + Ord> Exchange<P> {
     fn placed(&self) -> impl Iterator<Item = (Place, P, &Neighbour)> {
         let placed =
             self.places.iter().filter_map(|(node, place)| Some((*place, *node, self.neighbours.get(node)?)));
-        placed.filter(|(_, node, neighbour)| !neighbour.is_source || self.origins.contains(node))
+        placed.filter(|(place, node, neighbour)| {
+            let is_receiver = !neighbour.is_source || self.origins.contains(node);
+            is_receiver && (self.is_source || self.role.place().is_none_or(|own| own.is_in_chain_of(*place)))
+        })
     }
 
     fn is_behind(&self, place: Place) -> bool {
@@ -190,7 +213,9 @@ impl<P: Copy + Ord> Exchange<P> {
         }
         // All learn of it from this node, because the messages of the skipped one may take many seconds.
         let skipped = before.parent().filter(|parent| self.lags(*parent));
-        if let Some(place) = skipped.and_then(|parent| self.places.get(&parent)) {
+        if !self.was_skipped
+            && let Some(place) = skipped.and_then(|parent| self.places.get(&parent))
+        {
             self.neighbours.keys().for_each(|node| self.due.entry(*node).or_default().skip = Some(*place));
         }
         let concerns = |node: &&P| {
@@ -206,9 +231,11 @@ impl<P: Copy + Ord> Exchange<P> {
     /// row cost the chain only one pause.
     #[must_use]
     pub fn next_parents(&self) -> Vec<P> {
-        let timely = self
-            .placed()
-            .filter(|(place, _, one)| self.is_behind(*place) && !one.lags && !self.is_complete());
+        // All nodes are quiet until the first piece has come down the chain.
+        if self.is_complete() || self.have.is_empty() {
+            return Vec::new();
+        }
+        let timely = self.placed().filter(|(place, _, one)| self.is_behind(*place) && !one.lags);
         let mut earlier = Vec::from_iter(timely.map(|(place, node, _)| (place, node)));
         earlier.sort_unstable();
         earlier.into_iter().rev().take(PARENTS_PROBED).map(|(_, node)| node).collect()
@@ -242,14 +269,16 @@ impl<P: Copy + Ord> Exchange<P> {
         (self.lags(node) || self.aside.contains(&node)) && !is_only_here
     }
 
-    /// The parent, if it has a piece that is not here. Its status also shows the pieces that it is still receiving.
-    pub(super) fn owing_parent(&self) -> Option<P> {
+    /// The parent, if it has pieces that are not here, and their number.
+    pub(super) fn owed(&self) -> Option<(P, usize)> {
         let parent =
             self.supply.parent().filter(|parent| !self.is_paused && !self.origins.contains(parent))?;
         let neighbour = self.neighbours.get(&parent)?;
-        let mut held =
+        let held =
             (0..self.have.length()).filter(|piece| !self.have.contains(*piece) && neighbour.holds(*piece));
-        held.nth(neighbour.status.inbound).map(|_| parent)
+        // Its status also shows the pieces that it is still receiving.
+        let pieces = held.count().saturating_sub(neighbour.status.inbound);
+        (pieces > 0).then_some((parent, pieces))
     }
 
     /// Whether only the parent is asked.

@@ -76,7 +76,7 @@ impl<P: Copy + Ord> Exchange<P> {
             }
             waits.extend(neighbour.on_way.iter().map(|piece| (Wait::Confirmation, *to, *piece)));
         }
-        waits.extend(self.owing_parent().map(|parent| (Wait::Any, parent, 0)));
+        waits.extend(self.owed().map(|(parent, _)| (Wait::Any, parent, 0)));
         // A node of the chain serves that first, so only the next one can tell whether it withholds pieces.
         let is_free = |node: &P| !self.places.contains_key(node);
         let may_wait = self.is_awaited && !self.is_paused && !self.is_following();
@@ -106,7 +106,8 @@ impl<P: Copy + Ord> Exchange<P> {
     #[must_use]
     pub fn suppliers(&self) -> BTreeSet<P> {
         let missing = (0..self.have.length()).filter(|piece| self.is_missing(*piece));
-        let senders = missing.flat_map(|piece| [self.asked[piece], self.supply.parent()]).flatten();
+        let senders = missing
+            .filter_map(|piece| if self.is_following() { self.supply.parent() } else { self.asked[piece] });
         senders.chain(self.arriving.values().copied()).collect()
     }
 

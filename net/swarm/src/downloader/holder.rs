@@ -8,7 +8,9 @@ use dockless_fetch::Attempts;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_peers::wire::EXCHANGED_BYTES_MIN;
-use dockless_peers::{ASKED_ALONE_FOR, Answers, GONE_AFTER, PeerError, compat, ledger, request};
+use dockless_peers::{
+    Answers, GONE_AFTER, MANY_MEMBERS, PeerError, asked_alone_for, compat, ledger, request,
+};
 use dockless_registry::SourceError;
 use dockless_runtime::timeout;
 use dockless_transport::Member;
@@ -105,6 +107,12 @@ impl Downloader {
         };
         let Answers { mut found, absent, failed } =
             self.search_members(repository, is_expected).run(ask).await;
+        // The member that has sent the manifest may only be pulling the image too.
+        if let Some((holder, size)) = &found
+            && *size >= EXCHANGED_BYTES_MIN
+        {
+            self.locator.has_content(holder.node, repository);
+        }
         if found.is_none() && !self.is_expected_in(repository, digest) {
             let uploader = self.names.find_uploader(repository, digest).await;
             found = uploader.filter(|(member, _)| !without.contains(&member.node));
@@ -158,18 +166,22 @@ impl Downloader {
             {
                 return Answers { found: Some(found), ..answers };
             }
-            let likeliest = self.locator.likeliest(repository, equals);
-            let likeliest = if is_exchanged { likeliest } else { None };
-            let mut asking: FuturesUnordered<_> = likeliest.into_iter().map(ask).collect();
-            // Its request goes on beside the others: during a rollout, its answer waits behind pieces.
-            if let Ok(Some(answer)) =
-                timeout(&*self.peers.runtime.clock, ASKED_ALONE_FOR, asking.next()).await
-                && answers.add(answer)
-            {
+            let (first, alone_for) = self.asked_first(repository, equals, is_exchanged);
+            let mut asking: FuturesUnordered<_> = first.iter().copied().map(ask).collect();
+            let alone = async {
+                while let Some(answer) = asking.next().await {
+                    if answers.add(answer) {
+                        return true;
+                    }
+                }
+                false
+            };
+            // These requests go on beside the others: during a rollout, an answer waits behind pieces.
+            if timeout(&*self.peers.runtime.clock, alone_for, alone).await.is_ok_and(|is_found| is_found) {
                 return answers;
             }
             asking.extend(
-                equals.iter().filter(|one| likeliest.is_none_or(|asked| asked.node != one.node)).map(ask),
+                equals.iter().filter(|one| first.iter().all(|asked| asked.node != one.node)).map(ask),
             );
             while let Some(answer) = asking.next().await {
                 if answers.add(answer) {
@@ -181,6 +193,28 @@ impl Downloader {
             self.names.lookup_failed(digest);
         }
         answers
+    }
+
+    /// The members that are asked before all others, and for how long.
+    fn asked_first<'a>(
+        &self,
+        repository: &RepositoryName,
+        members: &'a [Member],
+        is_exchanged: bool,
+    ) -> (Vec<&'a Member>, Duration) {
+        let mut first = Vec::from_iter(self.locator.likeliest(repository, members));
+        let alone_for = asked_alone_for(members.len());
+        if members.len() < MANY_MEMBERS {
+            return (if is_exchanged { first } else { Vec::new() }, alone_for);
+        }
+        if !is_exchanged
+            && let Some(parent) = self.pieces.parent()
+            && first.iter().all(|one| one.node != parent)
+        {
+            // It spares the holder a copy for each member.
+            first.extend(members.iter().find(|member| member.node == parent));
+        }
+        (first, alone_for)
     }
 
     /// Whether a manifest or an upstream registry puts a blob into a repository. Only then may a member supply it from

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dockless_oci::{Algorithm, Digest, Reference, RepositoryName};
-use dockless_peers::{ASKED_ALONE_FOR, Answers, label, ledger};
+use dockless_peers::{Answers, asked_alone_for, label, ledger};
 use dockless_registry::{Manifest, SourceError};
 use dockless_runtime::timeout;
 use dockless_transport::Member;
@@ -68,7 +68,7 @@ impl Downloader {
             if is_leftover.map_err(|error| SourceError::Unavailable(error.to_string()))? {
                 return Ok(None);
             }
-            self.locator.has_content(member.node, repository);
+            self.locator.has_manifest(member.node, repository);
             Ok(Some(Manifest { digest: actual, media_type, bytes }))
         };
         let ask = &ask;
@@ -81,7 +81,7 @@ impl Downloader {
             if digest.is_some()
                 && let Some(likeliest) = self.locator.likeliest(repository, &members)
                 && let Ok(Ok(Some(manifest))) =
-                    timeout(&*self.peers.runtime.clock, ASKED_ALONE_FOR, ask(likeliest)).await
+                    timeout(&*self.peers.runtime.clock, asked_alone_for(members.len()), ask(likeliest)).await
             {
                 answers.found = Some(manifest);
                 return answers;

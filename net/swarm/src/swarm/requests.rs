@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_peers::wire::{FetchRequest, Names, PAGE_MAX};
+use dockless_peers::wire::{FetchRequest, Names, PAGE_MAX, TicketRequest};
 use dockless_peers::{Request, Response};
 use dockless_registry::{Error, Principal, RequestContext};
 use dockless_runtime::BoxFuture;
@@ -221,6 +221,12 @@ impl Running {
                 let departed = serde_json::from_slice(&request.body).map_err(|_| Error::NameUnknown)?;
                 self.peers.merge_departures(&departed);
                 Ok(Response::json(&true))
+            }
+            "ticket" if request.method == Method::POST => {
+                let asked = serde_json::from_slice::<TicketRequest>(&request.body).ok();
+                let asked = asked.filter(|asked| self.peers.sharing.may_read(member, &asked.repository));
+                let ticket = asked.and_then(|asked| self.pieces.queues.answer(*node, &asked.repository));
+                Ok(ticket.map_or_else(Response::unknown, |ticket| Response::json(&ticket)))
             }
             "fetcher" if request.method == Method::POST => {
                 Ok(self.pieces.election.on_request(*node, request))

@@ -1,0 +1,80 @@
+//! Gets the tickets of this node, and issues those of others: see [`Queue`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_meta::NodeId;
+use dockless_oci::RepositoryName;
+use dockless_peers::wire::{TicketAnswer, TicketRequest, key_of};
+use dockless_peers::{Asked, Peers, SILENT_AFTER, compat, post};
+use dockless_pieces::{PREDECESSORS, Queue, Ticket};
+use dockless_runtime::Lru;
+use parking_lot::Mutex;
+
+use super::seed;
+
+/// With fewer other members, all are each other's neighbours anyway, and trials cost as little as tickets.
+const MEMBERS_MIN: usize = PREDECESSORS;
+
+/// How long a pull waits for its ticket from a member that answers probes. All ask it at the same time.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+
+/// The repositories whose queues are kept.
+const QUEUES_MAX: usize = 256;
+
+/// The queues of the repositories that are closest to this node.
+pub struct Queues {
+    peers: Arc<Peers>,
+    own: Lru<RepositoryName, Arc<Mutex<Queue<NodeId>>>>,
+}
+
+impl Queues {
+    pub(super) fn new(peers: Arc<Peers>) -> Self {
+        Self { peers, own: Lru::new(QUEUES_MAX) }
+    }
+
+    /// Answers the request of a member.
+    pub fn answer(&self, node: NodeId, repository: &RepositoryName) -> Option<TicketAnswer> {
+        let Ticket { queue, number, predecessors, is_late } = self.issue(node, repository)?;
+        let predecessors = predecessors.iter().map(ToString::to_string).collect();
+        Some(TicketAnswer { queue, number, predecessors, is_late })
+    }
+
+    fn issue(&self, node: NodeId, repository: &RepositoryName) -> Option<Ticket<NodeId>> {
+        let new = || Arc::new(Mutex::new(Queue::new(seed(&self.peers) as u32)));
+        let queue = self.own.get_or_insert_with(repository, 0, new);
+        queue.lock().issue(self.peers.runtime.clock.monotonic(), node)
+    }
+
+    /// The member of this zone that keeps the queue of a repository; `None` if its chains are formed by trials.
+    pub(super) fn keeper(&self, repository: &RepositoryName) -> Option<NodeId> {
+        let peers = &self.peers;
+        // The layers of a mirror enter at any node, and go round a ring.
+        if peers.guest.is_some() || peers.registry.is_mirrored_by_any(repository) {
+            return None;
+        }
+        let mut near = peers.connected();
+        near.retain(|member| peers.is_near(member));
+        if near.len() < MEMBERS_MIN || near.iter().any(compat::lacks_tickets) {
+            return None;
+        }
+        let responsive = near.iter().map(|member| member.node).filter(|node| !peers.is_unresponsive(node));
+        peers.discovery.closest_of(&key_of(repository), responsive.chain([peers.discovery.id()]), 1).pop()
+    }
+
+    /// The last place in the queue that `keeper` has for a repository.
+    pub(super) async fn take(&self, keeper: NodeId, repository: &RepositoryName) -> Option<Ticket<NodeId>> {
+        let own = self.peers.discovery.id();
+        if keeper == own {
+            return self.issue(own, repository);
+        }
+        let request = post("/peer/v1/ticket", &TicketRequest { repository: repository.clone() });
+        let asking = self.peers.client.ask(&keeper, request, ANSWER_MAX);
+        let (_, body) =
+            self.peers.unless_silent(&keeper, Asked::Content, SILENT_AFTER, asking).await.ok()??;
+        let TicketAnswer { queue, number, predecessors, is_late } = serde_json::from_slice(&body).ok()?;
+        let predecessors = predecessors.iter().take(PREDECESSORS).filter_map(|node| node.parse().ok());
+        let predecessors = predecessors.filter(|node| *node != own).collect();
+        Some(Ticket { queue, number, predecessors, is_late })
+    }
+}
