@@ -12,8 +12,8 @@ pub const ACCOUNT_BYTES_MAX: usize = 1 << 20;
 pub struct AccountChange {
     /// The key of the row; never empty.
     pub key: String,
-    /// What the row must be at this moment; `None` if it must not exist.
+    /// The value that the row must have now (compare-and-swap); `None` if the row must not exist.
     pub before: Option<String>,
-    /// What it becomes; `None` deletes it.
+    /// The new value; `None` deletes the row.
     pub after: Option<String>,
 }

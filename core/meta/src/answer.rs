@@ -13,7 +13,7 @@ pub struct ManifestRecord {
     pub media_type: String,
     /// The bytes as they were pushed.
     pub bytes: Bytes,
-    /// What was parsed from them.
+    /// The fields parsed from `bytes`.
     pub facts: ManifestFacts,
 }
 
@@ -70,16 +70,16 @@ pub struct OrphanBlob {
     pub expected: bool,
 }
 
-/// A manifest or blob of a repository that may be unused. Entries are checked only when garbage is collected, so one
-/// that is used again stays listed until then.
+/// A manifest or blob of a repository that may be unused. Entries are checked only when garbage is collected, so
+/// content that is used again stays listed until then.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unused {
     pub repository: RepositoryName,
     /// The manifest or blob.
     pub digest: Digest,
-    /// Which of the two it is.
+    /// Whether `digest` is a manifest or a blob.
     pub kind: ReferenceKind,
-    /// Since when, in milliseconds since 1970.
+    /// Since when it may be unused, in milliseconds since 1970.
     pub since_ms: u64,
     /// The reason.
     pub cause: UnusedCause,
@@ -92,11 +92,11 @@ pub enum UnusedCause {
     Pushed,
     /// Its tag points to another manifest now.
     TagMoved,
-    /// Its tag was deleted, or a manifest that referenced it.
+    /// Its tag, or a manifest that referenced it, was deleted.
     Released,
 }
 
-/// A manifest with the annotation [`OBJECT_KEY`](crate::OBJECT_KEY).
+/// An object of the object storage: a manifest with the annotation [`OBJECT_KEY`](crate::OBJECT_KEY).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectEntry {
     /// Its name, from the annotation.

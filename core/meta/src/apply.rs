@@ -82,7 +82,7 @@ pub fn apply(
         Err(rejection) => return Ok(Err(rejection)),
     };
     change::stamp(tables, time_ms, command, &events)?;
-    // The other members of a swarm must learn the new stamp of a tag.
+    // A renewal sets a tag to its current manifest. Store it only in a swarm, whose members must learn the new stamp.
     let is_stamped = !renewals.is_empty()
         && !matches!(command, Command::CopyManifest(_))
         && change::member(tables)?.is_some();

@@ -1,7 +1,7 @@
-//! The bin: what was deleted from a repository, for as long as the deletion can be undone.
+//! The recycle bin: what was deleted from a repository, for as long as the deletion can be undone.
 //!
 //! The formats of the journal and of snapshots are frozen, so the entries are rows of the table that holds the
-//! accounts. Earlier releases carry them along. They write none, and nothing else in the ledger depends on them.
+//! accounts. Earlier releases preserve these rows but write none, and nothing else in the ledger depends on them.
 //!
 //! | row | value |
 //! | --- | --- |
@@ -24,17 +24,17 @@ use crate::rows::{self, ManifestRow, key};
 use crate::tables::{RANGE_ROWS_MAX, Table, TableError, TableRead, TableWrite};
 use crate::{history, scan_marks};
 
-/// The repositories of object storage. Objects have their own versions, and get no entries.
+/// The name prefix of the repositories of object storage. Objects have their own versions, and get no entries.
 const BUCKETS: &str = "s3/";
 
-/// Marks the time of a `RemoveUnused` that is about the bin. No content is listed with such a time, so the command
-/// changes nothing in earlier releases.
+/// A flag bit in the time of a `RemoveUnused` that makes the command remove entries of the bin. No content is listed
+/// with such a time, so the command changes nothing in earlier releases.
 const OF_BIN: u64 = 1 << 62;
 
 /// Something that was deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BinEntry {
-    /// Where it was.
+    /// The repository from which it was deleted.
     pub repository: RepositoryName,
     /// The manifest or blob; for a tag, its manifest.
     pub digest: Digest,
@@ -54,7 +54,7 @@ pub enum BinContent {
         /// When it was set to the manifest, in milliseconds since 1970, if that is known.
         pushed_ms: Option<u64>,
     },
-    /// A manifest, whose text the bin has.
+    /// A manifest. The bin stores its text in a separate row.
     Manifest {
         /// The media type it was pushed with.
         media_type: String,
@@ -70,8 +70,8 @@ pub enum BinContent {
         /// Its size in bytes.
         size: u64,
     },
-    /// The stamp with which this member has deleted a manifest that others store, if that is not the time of the
-    /// deletion: it must be later than the push, whose clock may be ahead.
+    /// The timestamp with which this member deleted a manifest that other members store, if it differs from the time of
+    /// the deletion. The timestamp must be later than the push, whose clock may have been ahead.
     Stamp {
         /// The time in the entries of those members.
         stamp_ms: u64,
@@ -81,19 +81,19 @@ pub enum BinContent {
 /// The times of a deletion, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletionTime {
-    /// When this ledger applied it. The entry stays for the grace period from then on.
+    /// When this ledger applied the deletion. The entry stays for the grace period from then on.
     pub since_ms: u64,
-    /// Its stamp, if another member of a swarm made it.
+    /// The timestamp of the deletion, if another member of a swarm made it.
     pub stamp_ms: Option<u64>,
 }
 
 impl DeletionTime {
-    /// That of a deletion on this node or in its cluster.
+    /// The time of a deletion made on this node or in its cluster.
     pub(crate) const fn own(since_ms: u64) -> Self {
         Self { since_ms, stamp_ms: None }
     }
 
-    /// When it was made. All that one request deletes has the same time.
+    /// When the deletion was made. Everything that one request deletes has the same time.
     #[must_use]
     pub fn deleted_ms(self) -> u64 {
         self.stamp_ms.unwrap_or(self.since_ms)
@@ -178,7 +178,7 @@ impl Deletion<'_> {
             return Ok(());
         }
         let text = tables.get(Table::Contents, &key::of_digest(digest))?;
-        // Only damaged bytes are no text.
+        // Skip a manifest that is not UTF-8, which happens only if it is damaged.
         let Some(text) = text.filter(|text| std::str::from_utf8(text).is_ok()) else { return Ok(()) };
         tables.put(Table::Accounts, text_key(self.repository, digest).as_bytes(), &text)?;
         let content = BinContent::Manifest {
@@ -230,7 +230,7 @@ impl Deletion<'_> {
         self.repository.as_str().starts_with(BUCKETS)
     }
 
-    /// An entry that a later deletion has made stays as it is.
+    /// Stores an entry, unless a later deletion has already stored one with the same key.
     fn add(
         &self,
         tables: &mut dyn TableWrite,
@@ -303,7 +303,7 @@ pub(crate) fn on_manifest_put(
     Ok(())
 }
 
-/// [`Command::forget_deleted`].
+/// Applies [`Command::forget_deleted`]: removes the entries of a digest that were made at or before `until_ms`.
 pub(crate) fn forget(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,
@@ -324,7 +324,8 @@ pub(crate) fn forget(
             match entry.content {
                 BinContent::Manifest { .. } => {
                     tables.delete(Table::Accounts, text_key(repository, digest).as_bytes())?;
-                    // An earlier release stores a manifest again without removing its entry.
+                    // Keep the tag history if the manifest is back: earlier releases store it again without removing
+                    // its entry.
                     if tables.get(Table::Manifests, &key::of_content(repository, digest))?.is_none() {
                         history::forget(tables, repository, digest)?;
                     }

@@ -1,4 +1,5 @@
-//! Changes of tags and manifests that the nodes of a swarm exchange. The newest change of a name wins.
+//! Changes of tags and manifests that the nodes of a swarm exchange. A name is a tag or a manifest digest in a
+//! repository, and its newest change wins.
 
 use std::fmt;
 
@@ -43,7 +44,7 @@ impl std::str::FromStr for NodeId {
 #[error("a node id is 64 lower-case hexadecimal digits")]
 pub struct NodeIdError;
 
-/// When and by which node a name was changed. The later stamp wins; at the same time, the one with the greater node id.
+/// When and by which node a name was changed. The later stamp wins; if the times are equal, the greater node id wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stamp {
     /// Milliseconds since 1970; 0 if the time is unknown.
@@ -60,7 +61,7 @@ pub struct NameChange {
     pub name: Reference,
     /// The manifest that the tag points to, or the manifest itself; `None` if it was deleted.
     pub target: Option<Digest>,
-    /// When and by which node.
+    /// When the change was made, and by which node.
     pub stamp: Stamp,
     /// Whether users log in to the node that made the change.
     pub accounts: bool,
@@ -90,9 +91,10 @@ pub struct Restamp {
     pub repository: RepositoryName,
     /// The tag, or the digest of the manifest.
     pub name: Reference,
-    /// The time of the stored change, if there is one. With another, the name has changed meanwhile and is skipped.
+    /// The expected time of the stored change; `None` if none is expected. If it differs, the name has changed
+    /// meanwhile and is skipped.
     pub from_ms: Option<u64>,
-    /// What becomes of it.
+    /// What happens to the stored change.
     pub to: NewStamp,
 }
 
@@ -101,10 +103,10 @@ pub struct Restamp {
 pub enum NewStamp {
     /// The change is removed, and with it a tag whose manifest this node does not have.
     Forgotten,
-    /// The node has had the name since this time, and brings it into a swarm. It counts as a change of the member that
-    /// the node is at any later time.
+    /// The node has had the name since this time, and brings it into a swarm. The change is attributed to this node
+    /// even if its id changes later.
     Brought(u64),
-    /// The change had a time in the future, and becomes one of this member at this time.
+    /// The change had a time in the future, and is restamped with this time and this member's id.
     Corrected(u64),
 }
 

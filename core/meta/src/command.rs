@@ -84,7 +84,7 @@ pub enum Command {
         /// At most [`CHANGES_MAX`](crate::CHANGES_MAX).
         changes: Vec<NameChange>,
     },
-    /// Replace the stamps of changes, also by earlier ones.
+    /// Replace the stamps of changes. A new stamp may be earlier than the old one.
     Restamp {
         /// At most [`CHANGES_MAX`](crate::CHANGES_MAX).
         names: Vec<Restamp>,
@@ -102,29 +102,29 @@ pub enum Command {
     /// [`Unused`](crate::Unused) content. No change if it was listed again since. Each node of a swarm does this by
     /// itself, so it does not count as a change of a name.
     RemoveUnused {
-        /// Where it is.
+        /// The repository that has the content.
         repository: RepositoryName,
         /// The manifest or blob.
         digest: Digest,
-        /// Which of the two it is.
+        /// Whether `digest` is a manifest or a blob.
         kind: ReferenceKind,
-        /// Since when it is listed.
+        /// The time of its entry in the list of unused content.
         since_ms: u64,
     },
     /// Remove a manifest of which other nodes of a swarm have enough copies. Tags may still point to it, because this
     /// does not count as a change of a name.
     DropCopy {
-        /// Where it is.
+        /// The repository that has the content.
         repository: RepositoryName,
         digest: Digest,
     },
     /// Remove a blob of which other nodes of a swarm have enough copies. Manifests may still reference it.
     DropBlobCopy {
-        /// Where it is.
+        /// The repository that has the content.
         repository: RepositoryName,
         digest: Digest,
     },
-    /// Store that these manifests were pulled.
+    /// Record that these manifests were pulled.
     NotePulls {
         /// At most [`PULLS_MAX`]; unknown ones are ignored.
         manifests: Vec<(RepositoryName, Digest)>,
@@ -139,7 +139,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// Whether it only removes things, and so can help when the disk is full.
+    /// Whether the command only removes things, and so can help when the disk is full.
     #[must_use]
     pub fn is_removal(&self) -> bool {
         if let Self::MergeChanges { changes } = self {
@@ -159,7 +159,7 @@ impl Command {
         )
     }
 
-    /// Whether it is about the files of one node. These commands are not replicated in a cluster.
+    /// Whether the command is about the files of one node. These commands are not replicated in a cluster.
     #[must_use]
     pub const fn is_local(&self) -> bool {
         matches!(self, Self::ExpectBlob { .. } | Self::ForgetBlob { .. })
@@ -241,7 +241,7 @@ pub struct JournalEntry {
     pub command: Command,
 }
 
-/// Why a command was refused. It keeps its number in the journal.
+/// Why a command was refused. A refused command keeps its number in the journal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
     /// The condition [`PutManifest::only_if`] is not met.

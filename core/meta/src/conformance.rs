@@ -1,6 +1,6 @@
-//! What every implementation of a seam of this crate must do, as suites that run against any of them.
+//! Conformance suites: the tests that every implementation of the traits `Ledger` and `Tables` must pass.
 //!
-//! A suite panics where the implementation differs. Each case gets a fresh, empty implementation.
+//! A suite panics if the implementation misbehaves. Each case gets a fresh, empty implementation.
 
 mod ledger;
 pub mod sample;

@@ -1,6 +1,6 @@
-//! Cursors of webhooks: the number of the last command that each has delivered.
+//! Cursors of webhooks: the number of the last command that each webhook has delivered.
 //!
-//! The record format is frozen, so they are rows of the table that holds the accounts, under keys of their own.
+//! The record format is frozen, so the cursors are rows of the table that holds the accounts, under keys of their own.
 
 use crate::{AccountChange, Command, LedgerError, View};
 

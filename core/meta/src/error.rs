@@ -6,7 +6,7 @@ use crate::tables::TableError;
 /// Errors of the ledger.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LedgerError {
-    /// It was stopped.
+    /// The ledger was stopped.
     #[error("the ledger is stopped")]
     Stopped,
     /// The disk failed, and it is unknown what was written. Nothing more is written until the ledger is opened again.
@@ -15,10 +15,12 @@ pub enum LedgerError {
     /// The disk is full, or nearly full so that only deletions are accepted. Nothing was changed.
     #[error("the disk of the ledger is full")]
     Full,
-    /// Without these members of a cluster, too few can store the blobs of a manifest. Nothing was changed.
+    /// The disks of these cluster members are full, so too few members can store the blobs of a manifest. Nothing was
+    /// changed.
     #[error("the disk of the registry is full on the cluster member {}: `dockless du` there shows what takes the space", .0.join(" and on "))]
     MembersFull(Vec<String>),
-    /// The disk became full while the command was written. If the journal has it, it takes effect once there is space.
+    /// The disk became full while the command was written. If the command reached the journal, it takes effect once
+    /// there is space.
     #[error("the disk of the ledger became full; the change may take effect once it has room")]
     Delayed,
     /// The nodes of a cluster cannot agree now. The text says whether the change may still take effect.

@@ -75,7 +75,7 @@ pub enum Event {
 }
 
 impl Event {
-    /// Whether a tag was set to the manifest that it had. That is no change for users, so only
+    /// Whether a tag was set to the manifest that it had. Users see no change, so only
     /// [`View::names_since`](crate::View::names_since) reads such events.
     pub(crate) fn is_renewal(&self) -> bool {
         matches!(self, Self::TagSet { digest, previous: Some(previous), .. } if digest == previous)
@@ -109,7 +109,7 @@ pub struct CommandChanges {
     pub index: u64,
     /// When it was submitted, in milliseconds since 1970; `None` if an older release applied it.
     pub time_ms: Option<u64>,
-    /// Without the results of scans, and the copies that a member of a swarm stores and drops.
+    /// The changes. They exclude the results of scans, and the copies that a member of a swarm stores and drops.
     pub changes: Vec<(ImageChange, Origin)>,
 }
 
@@ -117,7 +117,7 @@ pub struct CommandChanges {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PastCommands {
     pub commands: Vec<CommandChanges>,
-    /// If older events exist, the `before` of the next part.
+    /// If older events exist, the value to pass as `before` to get the next part.
     pub before: Option<u64>,
 }
 

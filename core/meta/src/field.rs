@@ -12,10 +12,10 @@ const VARINT_BYTES_MAX: usize = 10;
 /// Errors of decoding a record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    /// It is too short.
+    /// The record is too short.
     #[error("the record is cut short")]
     Truncated,
-    /// A later release wrote it.
+    /// A later release wrote the record.
     #[error("the record has version {0}, which this release does not know")]
     Version(u8),
     /// A field is invalid.
@@ -44,8 +44,8 @@ impl FieldWriter {
         self.byte(u8::from(value));
     }
 
-    /// Little-endian, seven bits in each byte, with the top bit set on all but the last; only the shortest form is
-    /// valid.
+    /// Writes a varint: little-endian, seven bits in each byte, with the top bit set on all but the last; only the
+    /// shortest form is valid.
     pub(crate) fn integer(&mut self, mut value: u64) {
         while value >= 0x80 {
             self.0.push((value & 0x7f) as u8 | 0x80);
@@ -58,7 +58,7 @@ impl FieldWriter {
         self.integer(value as u64);
     }
 
-    /// Without a length: for the last field, or where the length is known.
+    /// Writes bytes without a length: for the last field, or where the length is known.
     pub(crate) fn raw(&mut self, value: &[u8]) {
         self.0.extend_from_slice(value);
     }
@@ -149,6 +149,7 @@ impl<'a> FieldReader<'a> {
         for place in 0..VARINT_BYTES_MAX {
             let byte = self.byte()?;
             let bits = u64::from(byte & 0x7f);
+            // Reject bits beyond the 64th, and a trailing zero byte, which the shortest form never has.
             if bits << (place * 7) >> (place * 7) != bits || (byte == 0 && place > 0) {
                 break;
             }

@@ -10,8 +10,9 @@ pub struct EventFollower {
     after: u64,
 }
 
-/// Events were trimmed before they were read, or the node has got another ledger. The follower goes on with the oldest
-/// ones that it has not read.
+/// Events were trimmed before they were read, or the node's ledger was replaced.
+///
+/// The follower continues with the oldest remaining events that it has not read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MissedEvents;
 
@@ -22,7 +23,7 @@ impl EventFollower {
         Self { after: index }
     }
 
-    /// Whether it has read all events of a view.
+    /// Whether the follower has read all events of a view.
     #[must_use]
     pub fn is_at_end(&self, view: &View) -> bool {
         self.after == view.index()
@@ -69,6 +70,7 @@ impl EventFollower {
         page: Result<Vec<T>, LedgerError>,
         index_of: impl Fn(&T) -> u64,
     ) -> Result<Result<Vec<T>, MissedEvents>, LedgerError> {
+        // `Err` holds the position at which to continue after events were missed.
         let page = match page {
             _ if self.after > view.index() => Err(view.index()),
             Err(LedgerError::Trimmed { first }) => Err(first.saturating_sub(1)),

@@ -1,8 +1,8 @@
 //! The manifests that a tag has pointed to, for as long as the repository or its bin has them.
 //!
-//! The snapshot format is frozen, so they are rows of the table that holds the accounts, which earlier releases carry
-//! along. Each has two: `history/REPOSITORY:TAG ORDER DIGEST`, with the latest first, and `history/REPOSITORY@DIGEST TAG`,
-//! which has the key of the other.
+//! The snapshot format is frozen, so the history is stored in the table of accounts, whose rows earlier releases
+//! preserve. Each entry has two rows: `history/REPOSITORY:TAG ORDER DIGEST`, which sorts the latest first, and
+//! `history/REPOSITORY@DIGEST TAG`, whose value is the key of the first row.
 
 use dockless_oci::{Digest, RepositoryName, Tag};
 
@@ -31,7 +31,7 @@ fn of_manifest(repository: &RepositoryName, digest: &Digest) -> String {
     format!("{HISTORY_ROWS}{repository}@{digest} ")
 }
 
-/// Notes that a tag is about to leave a manifest. Objects have their own versions.
+/// Records the manifest of a tag that is about to be moved or deleted. Skips objects, which have their own versions.
 pub(crate) fn note(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,
@@ -46,6 +46,7 @@ pub(crate) fn note(
     if let Some(earlier) = tables.get(Table::Accounts, link.as_bytes())? {
         tables.delete(Table::Accounts, &earlier)?;
     }
+    // Inverting the bits of the time makes the latest entry sort first.
     let row = format!("{}{:016x} {digest}", of_tag(repository, tag), !until_ms);
     let since_ms = rows::tagged_since(tables, repository, digest, tag)?.unwrap_or(0);
     tables.put(Table::Accounts, row.as_bytes(), since_ms.to_string().as_bytes())?;

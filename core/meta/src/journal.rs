@@ -106,19 +106,19 @@ impl Journal {
         self.segments.first().copied().unwrap_or(self.next)
     }
 
-    /// How many segment files it has.
+    /// The number of segment files.
     #[must_use]
     pub fn segment_count(&self) -> usize {
         self.segments.len()
     }
 
-    /// Whether an error made it refuse records until it is opened again.
+    /// Whether an error made the journal refuse records until it is opened again.
     #[must_use]
     pub const fn has_failed(&self) -> bool {
         self.failed.is_some()
     }
 
-    /// Syncs of files and directories since it was opened.
+    /// Syncs of files and directories since the journal was opened.
     #[must_use]
     pub const fn syncs(&self) -> u64 {
         self.syncs

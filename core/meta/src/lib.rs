@@ -1,4 +1,4 @@
-//! The metadata of a node: commands, the journal, the tables and the ledger.
+//! The ledger: a node's durable record of repositories, tags, manifests and the blobs that they use.
 //!
 //! Every change is a [`Command`]: it gets a number and a place in the [journal], is synced to disk there, and is then
 //! applied to the [tables] by one pure function, [`apply`](apply::apply). The tables can always be rebuilt from a

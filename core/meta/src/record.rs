@@ -39,7 +39,7 @@ pub fn encode(time_ms: u64, command: &Command) -> Vec<u8> {
 /// Decodes the record with this number.
 ///
 /// # Errors
-/// If the bytes are not a record, or one of a version that this release does not know.
+/// If the bytes are not a record, or the record has a version that this release does not know.
 pub fn decode(index: u64, bytes: &[u8]) -> Result<JournalEntry, RecordError> {
     let (version, rest) = bytes.split_first().ok_or(RecordError::Truncated)?;
     let (time_ms, command) = match *version {

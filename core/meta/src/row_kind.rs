@@ -1,13 +1,13 @@
 //! The kinds of rows in the table of accounts. The format of the journal is frozen, so all small state of a registry
 //! is text in this one table. The ledger does not read the values.
 
-/// Who has a row.
+/// Which nodes have a copy of a row.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Sharing {
     /// One node, or the members of one cluster.
     Ledger,
     /// Also the members of a swarm. Earlier releases merge only rows with the prefixes that they know, so a new kind
-    /// must begin with one of these.
+    /// must begin with one of those prefixes.
     Swarm,
 }
 
@@ -20,7 +20,7 @@ macro_rules! kinds {
         }
 
         impl RowKind {
-            /// A kind comes before any other whose prefix begins its own.
+            /// All kinds. If one prefix extends another, the kind with the longer prefix comes first.
             pub const ALL: &[Self] = &[$(Self::$kind),*];
 
             /// What the keys of its rows begin with.
@@ -59,11 +59,11 @@ kinds! {
     RuleOrder = "job/settings/order/", Swarm;
     /// A change of the settings, by time and id.
     SettingsChange = "job/settings/change/", Swarm;
-    /// A part of the rows that such a change has replaced.
+    /// A part of the rows that a change of the settings has replaced.
     SettingsUndo = "job/settings/undo/", Swarm;
     /// The status of a replication rule, or what it has copied for a tag.
     Replication = "job/replication/", Swarm;
-    /// It exists once images have been started lazily.
+    /// A marker that exists once images have been started lazily.
     LazyStart = "job/index/lazy-start", Swarm;
     /// When the latest backups ended.
     Backups = "job/backups", Swarm;
@@ -79,7 +79,7 @@ kinds! {
     BinEntry = "bin/", Ledger;
     /// The text of a manifest in the bin.
     BinManifest = "bin-manifests/", Ledger;
-    /// It exists while the bin has a blob, by digest and repository.
+    /// A marker that exists while the bin has a blob, by digest and repository.
     BinBlob = "bin-blobs/", Ledger;
     /// The users who have made a push or deletion, by repository and name.
     Author = "author/", Ledger;

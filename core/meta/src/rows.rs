@@ -30,7 +30,7 @@ pub(crate) const FORMAT: u64 = 2;
 /// The layout without [`Table::Unused`], which is added when such tables are opened.
 pub(crate) const FORMAT_WITHOUT_UNUSED: u64 = 1;
 
-/// The key in [`Table::Accounts`] of the number of the command that last changed another row, in decimal digits.
+/// The key of the row in [`Table::Accounts`] that says which command last changed any other row, as a decimal number.
 pub(crate) const ACCOUNTS_REVISION: &[u8] = b"";
 
 /// Keys of [`Table::Meta`].
@@ -45,7 +45,7 @@ pub(crate) mod meta {
     pub(crate) const MEMBER: &[u8] = b"member";
     /// How far this node has applied the log of its cluster, in the format of the cluster; if it is in one.
     pub(crate) const PROGRESS: &[u8] = b"progress";
-    /// The key of the change at which the next `ForgetDeletions` goes on; missing if it begins with the first.
+    /// The key of the change at which the next `ForgetDeletions` continues; missing if it starts from the beginning.
     pub(crate) const FORGET_FROM: &[u8] = b"forget-from";
     pub(crate) const TOTALS: &[u8] = b"totals";
 }
@@ -234,7 +234,7 @@ pub(crate) fn starting_with(
     tables.range(table, prefix, key::after_prefix(prefix).as_deref(), limit)
 }
 
-/// Whether a key begins with `prefix`.
+/// Whether any key of the table begins with `prefix`.
 pub(crate) fn any_with(tables: &dyn TableRead, table: Table, prefix: &[u8]) -> Result<bool, TableError> {
     Ok(!starting_with(tables, table, prefix, 1)?.is_empty())
 }

@@ -1,7 +1,7 @@
-//! Tells the results of scans from pushes, also after their manifests are gone.
+//! Marks the commands that store or remove scan results, to tell them from pushes even after the manifests are gone.
 //!
-//! A member of a cluster can go back to a release that knows no such field of an event. So a command that stores or
-//! removes a result gets a row of its own, which is trimmed with the events.
+//! The mark is not a field of the event, because a member of a cluster can go back to a release that does not know it.
+//! Instead, a command that stores or removes a result gets a row of its own, which is trimmed with the events.
 
 use dockless_oci::manifest::{ManifestFacts, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName};
@@ -13,10 +13,10 @@ use crate::record::v1::read_facts;
 use crate::rows::{self, key};
 use crate::tables::{Table, TableError, TableRead, TableWrite};
 
-/// What the artifact types of results, and of requests for them, begin with.
+/// The prefix of the artifact types of scan results and scan requests.
 const SCAN_TYPES: &str = "application/vnd.dockless.scan.";
 
-/// The keys in [`Table::Meta`]: this, and the number of a command.
+/// The prefix of the keys in [`Table::Meta`]; the number of a command follows it.
 const PREFIX: &[u8] = b"scans/";
 
 fn key_of(index: u64) -> Vec<u8> {
@@ -27,7 +27,7 @@ pub(crate) fn is_scan(facts: &ManifestFacts) -> bool {
     facts.subject.is_some() && facts.artifact_type.as_ref().is_some_and(|kind| kind.starts_with(SCAN_TYPES))
 }
 
-/// The results that a command stores or removes. Must be read before it is applied.
+/// The scan results that a command stores or removes. Must be called before the command is applied.
 pub(crate) fn find(tables: &dyn TableRead, command: &Command) -> Result<Vec<Digest>, TableError> {
     let removed: Vec<(&RepositoryName, &Digest)> = match command {
         Command::PutManifest(put) => {
@@ -66,7 +66,7 @@ pub(crate) fn store(tables: &mut dyn TableWrite, index: u64, scans: &[Digest]) -
     tables.put(Table::Meta, &key_of(index), digests.as_bytes())
 }
 
-/// Removes the results from the changes of a command. One that a user has tagged stays.
+/// Removes the scan results from the changes of a command, except results that a user has tagged.
 pub(crate) fn leave_out<T>(
     tables: &dyn TableRead,
     index: u64,

@@ -6,7 +6,7 @@ use std::time::Duration;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// The longest time between checkpoints of the tables. Changes since the last one are applied again after a crash,
-    /// which takes less time than they took before it.
+    /// which takes less time than applying them the first time.
     pub checkpoint_every: Duration,
     /// Bytes of journal after which a checkpoint is written immediately.
     pub checkpoint_bytes: u64,

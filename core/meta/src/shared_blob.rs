@@ -12,7 +12,7 @@ use crate::tables::{Table, TableError, TableRead};
 /// The maximum number of objects in one [`SharedChange::Retire`]: about 40 KiB of journal.
 pub const RETIRED_MAX: usize = 1_000;
 
-/// Sorts after the rows that are read as accounts.
+/// The key prefix of these rows. It sorts after the rows that are read as accounts.
 pub(crate) const ROWS: &str = crate::RowKind::SharedBlob.prefix();
 
 /// The object that holds a blob, or is about to.
@@ -24,7 +24,7 @@ pub struct SharedBlob {
     pub size: u64,
     /// Whether the bucket has confirmed the object.
     pub is_stored: bool,
-    /// When a push last announced that it will link the blob, in milliseconds since 1970; 0 once it has.
+    /// When a push last announced that it will link the blob, in milliseconds since 1970; 0 once the blob is linked.
     pub claimed_ms: u64,
 }
 
@@ -59,7 +59,7 @@ pub enum SharedChange {
         /// Its size in bytes.
         size: u64,
     },
-    /// Give up those of these generations whose blobs have no link and no later claim.
+    /// Give up each of these generations, unless its blob has a link or a later claim.
     Retire {
         /// At most [`RETIRED_MAX`] blobs with their generations.
         objects: Vec<(Digest, u64)>,

@@ -154,7 +154,7 @@ fn write_file(
     let path = path_of(directory, view.index());
     let unfinished = path.with_extension("zst.new");
     let io = |doing| failed(doing, &unfinished);
-    // Left by a crash.
+    // Remove an unfinished file that a crash may have left.
     remove_durable(&**disk, &unfinished).map_err(io("make"))?;
     let file = disk.open(&unfinished, OpenMode::CreateNewPrivate).map_err(io("make"))?;
     let mut encoder =
@@ -196,7 +196,7 @@ pub fn load(
     load_counting(disk, directory, index, tables, &|_| ())
 }
 
-/// As [`load`]. `loaded` gets the number of further lines that are in the tables.
+/// As [`load`]. After each transaction, calls `loaded` with the number of lines that a full transaction loads.
 pub(crate) fn load_counting(
     disk: &Arc<dyn Disk>,
     directory: &Path,
@@ -245,9 +245,9 @@ pub(crate) fn load_counting(
 /// What a snapshot says about a blob.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BlobFact {
-    /// A repository has it, with this size.
+    /// A repository has the blob, with this size.
     Linked(u64),
-    /// A shared bucket has this generation of it.
+    /// A shared bucket has this generation of the blob.
     Stored(u64),
 }
 
@@ -276,7 +276,7 @@ pub fn read_blobs(
     })
 }
 
-/// Passes the lines of the snapshot `file` to `each`, until that breaks. `path` is for errors.
+/// Passes the lines of the snapshot `file` to `each`, until `each` breaks. `path` is for errors.
 ///
 /// # Errors
 /// As [`read_blobs`].
@@ -300,7 +300,7 @@ pub fn read_lines(
     }
 }
 
-/// Notes that the tables are those of the command `index`. They have no events from before.
+/// Records that the tables hold the state after the command `index`, and no events up to that command.
 fn note_index(tables: &mut dyn TableWrite, index: u64, format: u64) -> Result<(), TableError> {
     tables.put(Table::Meta, meta::FORMAT, &rows::encode_integer(format))?;
     tables.put(Table::Meta, meta::APPLIED, &rows::encode_integer(index))?;
@@ -361,7 +361,7 @@ fn write_lines<W: Write>(
             Ok(Line::Orphan(line::Orphan { digest, since_ms, expected }))
         })?;
     }
-    // After the orphans, of which a link removes its own.
+    // These come after the orphans, because loading a link removes the blob from the list of orphans.
     for blob in &edits.added_blobs {
         lines.put(&Line::Blob(blob.clone()))?;
     }
@@ -449,7 +449,7 @@ impl<R: BufRead> LineReader<'_, R> {
         Line::decode(&self.line).map_err(|error: LineError| self.damaged(error.to_string()))
     }
 
-    /// Nothing may follow the last line. Reading on also verifies the checksum.
+    /// Nothing may follow the last line. Reading to the end also verifies the checksum.
     fn finish(&mut self) -> Result<(), SnapshotError> {
         match self.input.fill_buf() {
             Ok([]) => Ok(()),

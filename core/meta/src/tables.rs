@@ -23,7 +23,7 @@ pub enum Table {
     Catalog,
     /// Tags of a repository.
     Tags,
-    /// Tags by the manifest that they point to, with the time since when.
+    /// Tags by the manifest that they point to, with the time at which each tag was set.
     Tagged,
     /// Manifests of a repository, without their bytes.
     Manifests,
@@ -49,7 +49,7 @@ pub enum Table {
     Events,
     /// The newest known change of each name, for the other nodes of a swarm.
     Changes,
-    /// Manifests and blobs of a repository that may be unused, with the time since when.
+    /// Manifests and blobs of a repository that may be unused, with the time at which each was listed.
     Unused,
     /// When manifests of a repository were last pulled.
     Pulled,

@@ -33,11 +33,12 @@ use crate::rows::event::EventsRow;
 use crate::rows::{self, ManifestRow, key, meta};
 use crate::tables::{RANGE_ROWS_MAX, Row, Table, TableError, TableRead};
 
-/// A consistent snapshot of the ledger. Cloning is cheap. Every answer costs O(1) or O(items answered).
+/// A consistent snapshot of the ledger. Cloning is cheap. A query costs O(1) or O(items returned), unless it says
+/// otherwise.
 ///
-/// Lists are in byte order and hold at most `limit` items and at most
-/// [`RANGE_ROWS_MAX`]; `after` is where the page before ended. All fail with
-/// [`LedgerError::Damaged`] or [`LedgerError::Failed`] when the tables cannot be read.
+/// Lists are in byte order and hold at most `limit` items and at most [`RANGE_ROWS_MAX`]; `after` is where the previous
+/// page ended. All queries fail with [`LedgerError::Damaged`] or [`LedgerError::Failed`] when the tables cannot be
+/// read.
 #[derive(Clone)]
 pub struct View {
     tables: Arc<dyn TableRead + Send + Sync>,
@@ -51,7 +52,7 @@ impl std::fmt::Debug for View {
 }
 
 impl View {
-    /// The tables as they are, in which the commands up to their applied number are.
+    /// Wraps a snapshot of the tables, and reads the number of their last applied command.
     pub(crate) fn new(tables: Arc<dyn TableRead + Send + Sync>) -> Result<Self, TableError> {
         let index = rows::meta_integer(&*tables, meta::APPLIED)?.unwrap_or(0);
         Ok(Self { tables, index })
@@ -61,7 +62,7 @@ impl View {
         &*self.tables
     }
 
-    /// The number of the newest command that this sees.
+    /// The number of the newest command that this view includes.
     #[must_use]
     pub const fn index(&self) -> u64 {
         self.index
@@ -87,7 +88,7 @@ impl View {
         Ok(Some(ManifestRecord { digest: digest.clone(), media_type: head.media_type, bytes, facts }))
     }
 
-    /// A manifest that the repository holds, without its bytes: the cheapest question about it.
+    /// A manifest that the repository holds, without its bytes: the cheapest query for a manifest.
     pub fn manifest_head(
         &self,
         repository: &RepositoryName,
@@ -112,7 +113,7 @@ impl View {
         })
     }
 
-    /// What was read from a manifest that the repository holds.
+    /// The parsed fields of a manifest that the repository holds.
     pub fn facts(
         &self,
         repository: &RepositoryName,
@@ -171,7 +172,7 @@ impl View {
     }
 
     /// The first manifests, or blobs, whose SHA-256 digest begins with these hexadecimal digits, each with a repository
-    /// that holds it. Other text finds nothing.
+    /// that holds it. Text that is not hexadecimal finds nothing.
     pub fn holders_by_digits(
         &self,
         kind: ReferenceKind,
@@ -281,13 +282,13 @@ impl View {
         Ok(rows::referenced_by(&*self.tables, repository, digest)?)
     }
 
-    /// What a repository holds; nothing for one that does not exist.
+    /// The counts and size of a repository; all zero if it does not exist.
     pub fn usage(&self, repository: &RepositoryName) -> Result<Usage, LedgerError> {
         let value = self.tables.get(Table::Repositories, repository.as_str().as_bytes())?;
         Ok(value.map(|value| Usage::decode(&value)).transpose()?.unwrap_or_default())
     }
 
-    /// Shows `visit` what each repository holds whose name begins with `prefix`, until it breaks.
+    /// Calls `visit` with the usage of each repository whose name begins with `prefix`, until `visit` breaks.
     pub fn usages(
         &self,
         prefix: &str,
@@ -300,7 +301,7 @@ impl View {
         Ok(())
     }
 
-    /// What the ledger holds.
+    /// The counts and size of the whole ledger.
     pub fn totals(&self) -> Result<Totals, LedgerError> {
         let value = self.tables.get(Table::Meta, meta::TOTALS)?;
         Ok(value.map(|value| Totals::decode(&value)).transpose()?.unwrap_or_default())
@@ -312,7 +313,7 @@ impl View {
         self.page(Table::Orphans, &[], after.as_deref(), limit, |row| Ok(rows::decode_orphan(row)?))
     }
 
-    /// Since when the file of a blob may exist without a link, if it is listed so.
+    /// The entry of a blob in the list of orphans: files that may exist although no repository links them.
     pub fn orphan(&self, digest: &Digest) -> Result<Option<OrphanBlob>, LedgerError> {
         let key = key::of_digest(digest);
         let Some(value) = self.tables.get(Table::Orphans, &key)? else { return Ok(None) };
@@ -342,7 +343,7 @@ impl View {
         self.page(Table::Unused, &prefix, None, limit, rows::decode_unused_row)
     }
 
-    /// Since when a manifest or blob may be unused, if it is listed so.
+    /// The entry of a manifest or blob in the list of content that may be unused.
     pub fn unused_since(
         &self,
         kind: ReferenceKind,
@@ -354,7 +355,7 @@ impl View {
         Ok(Some(rows::decode_unused_row(&Row { key: key.into(), value })?))
     }
 
-    /// What keeps a manifest that the repository holds.
+    /// The tag or manifest that protects a manifest of the repository from garbage collection, if any.
     pub fn keeper(
         &self,
         repository: &RepositoryName,
@@ -389,7 +390,7 @@ impl View {
         after: Option<&str>,
         limit: usize,
     ) -> Result<Vec<(String, String)>, LedgerError> {
-        // The row with the empty key is none of an account.
+        // Skip the row with the empty key, which holds the revision.
         let after = after.unwrap_or_default().as_bytes();
         let after = (prefix.is_empty() || !after.is_empty()).then_some(after);
         self.page(Table::Accounts, prefix.as_bytes(), after, limit, |row| {
@@ -397,8 +398,10 @@ impl View {
         })
     }
 
-    /// The objects of a class whose names begin with `prefix`, in the order of their names and versions, from `from` on: a
-    /// name, or any bytes between two names. The class is the first part of their tags.
+    /// The objects of a class whose names begin with `prefix`, sorted by name and version.
+    ///
+    /// The list starts at `from`, which is a name or any bytes between two names. The class is the first part of an
+    /// object's tag.
     pub fn objects(
         &self,
         repository: &RepositoryName,
@@ -434,7 +437,7 @@ impl View {
     /// See [`Ledger::events`](crate::ledger::Ledger::events).
     ///
     /// # Errors
-    /// See there.
+    /// As `Ledger::events`.
     pub fn events(&self, after: u64, limit: usize) -> Result<Vec<(u64, Event)>, LedgerError> {
         self.stored_events(after, limit, |event| !event.is_renewal())
     }
@@ -477,7 +480,7 @@ impl View {
 
     fn changes_in(&self, row: &Row) -> Result<CommandChanges, LedgerError> {
         let EventsRow { mut events, time_ms, mut origins } = rows::event::decode(&row.value)?;
-        // Renewals come last.
+        // Renewals come last, so truncating `origins` drops exactly their entries.
         events.retain(|event| !event.is_renewal());
         origins.truncate(events.len());
         let index = key::index(&row.key)?;
@@ -526,8 +529,10 @@ impl View {
         Ok(false)
     }
 
-    /// The tags and manifests of a repository that were put, set or removed after command `after`; in a swarm also the
-    /// tags that were set to the same manifest again. `None` if that cannot be told: the events are gone, or there are more than `limit` of all repositories.
+    /// The tags and manifests of a repository that were put, set or removed after command `after`.
+    ///
+    /// In a swarm, this includes tags that were set to the same manifest again. `None` if the answer is unknown: the
+    /// events are gone, or all repositories together have more than `limit` events.
     pub fn names_since(
         &self,
         repository: &RepositoryName,
@@ -557,12 +562,12 @@ impl View {
                 _ => None,
             }));
         }
-        // A position beyond the end is one in another ledger.
+        // A position beyond the end comes from another ledger, so the answer is unknown.
         Ok((after == self.index).then_some(names))
     }
 
-    /// The commands with events before command `before`, or all, newest first. Looks at up to `limit` command numbers,
-    /// many of which may have no events.
+    /// The commands that have events, newest first; only those before command `before`, if it is given. Looks at up to
+    /// `limit` command numbers, many of which may have no events.
     pub fn past_commands(&self, before: Option<u64>, limit: usize) -> Result<PastCommands, LedgerError> {
         let first = rows::meta_integer(&*self.tables, meta::EVENTS_FROM)?.unwrap_or(1);
         let limit = limit.clamp(1, RANGE_ROWS_MAX);
@@ -579,13 +584,13 @@ impl View {
         Ok(PastCommands { commands, before: Some(from).filter(|from| *from > first) })
     }
 
-    /// The member of a swarm whose changes this node stamps.
+    /// This node's identity in its swarm; `None` outside a swarm.
     pub fn member(&self) -> Result<Option<Member>, LedgerError> {
         Ok(change::member(&*self.tables)?)
     }
 
-    /// The newest known change of a tag or manifest; `None` for one that was never heard of, and outside a swarm. A tag
-    /// from before the node joined has a stamp with the time 0.
+    /// The newest known change of a tag or manifest; `None` for an unknown name, and outside a swarm. A tag from before
+    /// the node joined has a stamp with the time 0.
     pub fn change(
         &self,
         repository: &RepositoryName,
@@ -599,8 +604,10 @@ impl View {
         Ok(row.map(|row| named(repository, name.clone(), row)))
     }
 
-    /// The newest known changes of the names of a repository, deletions included, after `after`; and where to go on, if
-    /// there are more. Manifests are among them only when they were deleted.
+    /// One page of the newest known changes of a repository's tags and manifests, and the next `after` if there are
+    /// more.
+    ///
+    /// Deletions are included. Manifests appear only if they were deleted.
     pub fn changes(
         &self,
         repository: &RepositoryName,
@@ -615,7 +622,7 @@ impl View {
         let limit = limit.clamp(1, RANGE_ROWS_MAX);
         let noted = self.tables.range(Table::Changes, &from, until.as_deref(), limit)?;
         let tags = self.tables.range(Table::Tags, &from, until.as_deref(), limit)?;
-        // Where one of the lists was cut, nothing is known behind its last name.
+        // If `limit` cut a list short, end the page at that list's last name: later names may be missing from it.
         let ends = [&noted, &tags].into_iter().filter(|rows| rows.len() == limit);
         let end = ends.filter_map(|rows| rows.last()).map(|row| row.key.clone()).min();
         let keys: BTreeSet<_> = noted.iter().chain(&tags).map(|row| row.key.clone()).collect();
@@ -633,9 +640,10 @@ impl View {
         Ok((changes, end.map(|end| key::name(&end[prefix.len()..])).transpose()?))
     }
 
-    /// Whether a push to a repository is known, by any member. With a full page of deletions, one is assumed.
+    /// Whether this node knows of a push to a repository on any member. Also true if the first page has only deletions
+    /// and is full.
     pub fn knows_push_to(&self, repository: &RepositoryName) -> Result<bool, LedgerError> {
-        // A pull may wait for this.
+        // Read only one small page, because a pull may be waiting for the answer.
         const PAGE: usize = 200;
         let prefix = key::of_repository(repository);
         let page = rows::starting_with(&*self.tables, Table::Changes, &prefix, PAGE)?;
@@ -664,8 +672,8 @@ impl View {
         Ok(first.map(|row| key::split_repository(&row.key).map(|(repository, _)| repository)).transpose()?)
     }
 
-    /// The changes of all repositories that are wanted. Reads all changes. `is_wanted` also gets the time at which each
-    /// came from another member, by this node's clock, if that is known.
+    /// The changes, in all repositories, that `is_wanted` accepts. Reads all changes. `is_wanted` also gets the time at
+    /// which each change came from another member, by this node's clock, if that is known.
     pub fn find_changes(
         &self,
         is_wanted: impl Fn(&NameChange, Option<u64>) -> bool,
@@ -682,7 +690,7 @@ impl View {
         Ok(found)
     }
 
-    /// Whether [`Command::ForgetDeletions`](crate::Command::ForgetDeletions) would find one. Reads all changes.
+    /// Whether [`Command::ForgetDeletions`](crate::Command::ForgetDeletions) would find a deletion. Reads all changes.
     pub fn has_deletions_before(&self, before_ms: u64) -> Result<bool, LedgerError> {
         let mut found = false;
         rows::each(&*self.tables, Table::Changes, &[], None, &mut |row| {
@@ -692,7 +700,8 @@ impl View {
         Ok(found)
     }
 
-    /// Whether the last [`Command::ForgetDeletions`](crate::Command::ForgetDeletions) has left changes for the next.
+    /// Whether the last [`Command::ForgetDeletions`](crate::Command::ForgetDeletions) stopped before the end of the
+    /// changes.
     pub fn is_forgetting_deletions(&self) -> Result<bool, LedgerError> {
         Ok(self.tables.get(Table::Meta, meta::FORGET_FROM)?.is_some())
     }

@@ -1,4 +1,4 @@
-//! Rows of accounts.
+//! Applies changes to the rows of the accounts table.
 
 use super::Outcome;
 use crate::account::AccountChange;
@@ -6,7 +6,7 @@ use crate::command::Rejection;
 use crate::rows::revision;
 use crate::tables::{Table, TableError, TableWrite};
 
-/// `ChangeAccounts`.
+/// Applies all changes, or none if any row differs from its expected value.
 pub(super) fn change(
     tables: &mut dyn TableWrite,
     index: u64,

@@ -1,4 +1,4 @@
-//! Commands on blobs: which repositories link them, and which files nothing links.
+//! Commands on blobs. A link records that a repository has a blob; an orphan is a blob file without any link.
 
 use dockless_oci::digest::Digest;
 use dockless_oci::manifest::ReferenceKind;
@@ -13,7 +13,7 @@ use crate::event::Event;
 use crate::rows::{self, key};
 use crate::tables::{Table, TableError, TableRead, TableWrite};
 
-/// `ExpectBlob`.
+/// Lists a blob that is being uploaded as an orphan, unless a repository links it.
 pub(super) fn expect(
     tables: &mut dyn TableWrite,
     digest: &Digest,
@@ -27,7 +27,7 @@ pub(super) fn expect(
     Ok(Ok(Vec::new()))
 }
 
-/// `ForgetBlob`.
+/// Removes a blob from the list of orphans after its file was deleted.
 pub(super) fn forget(tables: &mut dyn TableWrite, digest: &Digest) -> Result<Outcome, TableError> {
     let mut counts = Counts::default();
     revive(tables, &mut counts, digest)?;
@@ -35,7 +35,7 @@ pub(super) fn forget(tables: &mut dyn TableWrite, digest: &Digest) -> Result<Out
     Ok(Ok(Vec::new()))
 }
 
-/// `LinkBlob`, and the second half of a mount.
+/// Adds a blob to a repository, for an upload or a mount. Refused if the blob is known with another size.
 pub(super) fn link(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,
@@ -51,7 +51,7 @@ pub(super) fn link(
     {
         return Ok(Err(Rejection::SizeConflict { digest: digest.clone(), stored, stated: size }));
     }
-    // Until a manifest references it, the blob counts as unused; pushing it again starts its time anew.
+    // Until a manifest references it, the blob counts as unused; pushing it again restarts its grace period.
 
     if held(tables, repository, digest)?.is_some() {
         if tables.get(Table::Unused, &key::of_unused(ReferenceKind::Blob, repository, digest))?.is_some() {
@@ -68,7 +68,7 @@ pub(super) fn link(
     Ok(Ok(vec![Event::BlobLinked { repository, digest, size, mounted_from: mounted_from.cloned() }]))
 }
 
-/// `MountBlob`.
+/// Links a blob of the repository `from` into `repository`.
 pub(super) fn mount(
     tables: &mut dyn TableWrite,
     from: &RepositoryName,
@@ -82,7 +82,7 @@ pub(super) fn mount(
     }
 }
 
-/// `UnlinkBlob`.
+/// Deletes a blob from a repository. Refused if a manifest references the blob.
 pub(super) fn delete(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,
@@ -110,7 +110,7 @@ pub(super) fn unlink(
     drop_copy(tables, repository, digest, time_ms)
 }
 
-/// `DropBlobCopy`.
+/// Removes a link even if manifests reference the blob. The blob becomes an orphan if this was its last link.
 pub(super) fn drop_copy(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,

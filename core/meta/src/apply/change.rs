@@ -1,4 +1,6 @@
-//! Timestamps of this node's changes, and merging the changes of other nodes of a swarm.
+//! Stamps this node's changes, and merges the changes of other nodes of a swarm.
+//!
+//! A name is a tag or a manifest digest in a repository. A stamp is the time and the node of a change; the latest wins.
 
 use dockless_oci::Reference;
 use dockless_oci::digest::Digest;
@@ -19,16 +21,16 @@ use crate::tables::{Row, Table, TableError, TableRead, TableWrite};
 /// The number of changes that one `ForgetDeletions` looks at, which takes some milliseconds.
 const LOOKED_AT_MAX: usize = 1_000;
 
-/// Stands for this node in the rows of names that it has brought into its swarm. It is no valid key.
+/// A placeholder for this node's id in the rows of names that it had before it joined its swarm. Not a valid key.
 pub(crate) const ALONE: NodeId = NodeId([0; 32]);
 
-/// The node that stamps its changes; `None` outside a swarm.
+/// This node's identity in its swarm, which goes into its stamps; `None` outside a swarm.
 pub(crate) fn member(tables: &dyn TableRead) -> Result<Option<Member>, TableError> {
     let value = tables.get(Table::Meta, meta::MEMBER)?;
     Ok(value.map(|value| row::decode_member(&value)).transpose()?)
 }
 
-/// `SetMember`.
+/// Stores this node's identity in its swarm; `None` removes it.
 pub(super) fn set_member(
     tables: &mut dyn TableWrite,
     member: Option<&Member>,
@@ -81,7 +83,7 @@ pub(super) fn stamp(
     Ok(())
 }
 
-/// `MergeChanges`: applies the changes that are newer than those known here.
+/// Applies each change that is newer than the stored change of the same name.
 pub(super) fn merge(
     tables: &mut dyn TableWrite,
     changes: &[NameChange],
@@ -95,12 +97,12 @@ pub(super) fn merge(
             continue;
         }
         let mut counts = Counts::default();
-        // Changes of this node are signed only when they are sent.
+        // A signature marks another member's change: this node signs its own changes only when it sends them.
         let stamp_ms = signature.is_some().then_some(stamp.time_ms);
         let deletion = Deletion { repository, time: DeletionTime { since_ms: time_ms, stamp_ms } };
         match (name, target) {
             (Reference::Tag(tag), Some(digest)) => {
-                // The time 0 is an unknown one.
+                // A time of 0 means that the time is unknown.
                 let since = Some(stamp.time_ms).filter(|time_ms| *time_ms > 0);
                 events.push(tag::point(tables, &mut counts, repository, tag, digest, since, time_ms)?);
             }
@@ -134,8 +136,8 @@ pub(super) fn merge(
     Ok(Ok(events))
 }
 
-/// A tag that arrives after its own deletion releases its image, as it would have in the right order. Otherwise the
-/// image would count as pushed without a tag, and stay much longer.
+/// Marks an image as released if the push of its tag arrives after the tag's deletion, as the right order would have.
+/// Otherwise the image would count as pushed without a tag, and stay much longer.
 fn release_if_untagged(
     tables: &mut dyn TableWrite,
     late: &NameChange,
@@ -156,7 +158,7 @@ fn release_if_untagged(
     Ok(())
 }
 
-/// `ForgetDeletions`.
+/// Removes the tombstones older than `before_ms` from one page of the changes. The next call continues after that page.
 pub(super) fn forget(tables: &mut dyn TableWrite, before_ms: u64) -> Result<Outcome, TableError> {
     let from = tables.get(Table::Meta, meta::FORGET_FROM)?.unwrap_or_default();
     let page = tables.range(Table::Changes, &from, None, LOOKED_AT_MAX)?;
@@ -235,7 +237,7 @@ pub(crate) fn find(
     value.map(|value| decode(tables, &value)).transpose()
 }
 
-/// Reads a row. A name that this node has brought becomes a change of the member that it is now.
+/// Reads a row. The placeholder `ALONE` is replaced by this node's current identity in its swarm.
 pub(crate) fn decode(tables: &dyn TableRead, value: &[u8]) -> Result<ChangeRow, TableError> {
     let mut row = ChangeRow::decode(value)?;
     if row.stamp.node == ALONE

@@ -77,13 +77,14 @@ impl Counts {
 }
 
 impl Usage {
-    /// Ignores the bytes, because a repository may hold only empty blobs.
+    /// Whether the repository holds nothing. Ignores the bytes, because a repository may hold only empty blobs.
     const fn is_empty(&self) -> bool {
         self.manifests == 0 && self.tags == 0 && self.blobs == 0
     }
 }
 
-/// Fails only if the ledger is damaged: sums of sizes on one disk fit in 63 bits.
+/// Adds a signed difference to a counter. Fails only if the ledger is damaged: sums of sizes on one disk fit in 63
+/// bits.
 fn add(value: &mut u64, difference: i64) -> Result<(), TableError> {
     *value = value
         .checked_add_signed(difference)
@@ -91,7 +92,7 @@ fn add(value: &mut u64, difference: i64) -> Result<(), TableError> {
     Ok(())
 }
 
-/// A size as a difference.
+/// Converts a size to a signed number, saturating at `i64::MAX`.
 pub(super) fn difference(size: u64) -> i64 {
     i64::try_from(size).unwrap_or(i64::MAX)
 }

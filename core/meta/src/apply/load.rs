@@ -13,12 +13,13 @@ use crate::rows::change::{ChangeRow, encode_member};
 use crate::rows::{self, ManifestRow, key, meta};
 use crate::tables::{Table, TableError, TableWrite};
 
-/// The bytes of a manifest. They come before the manifests that refer to them.
+/// Restores the bytes of a manifest. In a snapshot, they precede the entries of the repositories that have the
+/// manifest.
 pub(crate) fn content(tables: &mut dyn TableWrite, digest: &Digest, bytes: &[u8]) -> Result<(), TableError> {
     tables.put(Table::Contents, &key::of_digest(digest), bytes)
 }
 
-/// A manifest of a repository.
+/// Restores a manifest of a repository.
 pub(crate) fn manifest(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,
@@ -44,7 +45,7 @@ pub(crate) fn tag(
     counts.settle(tables, Some(repository))
 }
 
-/// A blob of a repository.
+/// Restores a blob of a repository.
 pub(crate) fn link(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,
@@ -56,12 +57,12 @@ pub(crate) fn link(
     counts.settle(tables, Some(repository))
 }
 
-/// The member of a swarm that this node is.
+/// Restores this node's identity in its swarm.
 pub(crate) fn member(tables: &mut dyn TableWrite, member: &Member) -> Result<(), TableError> {
     tables.put(Table::Meta, meta::MEMBER, &encode_member(member))
 }
 
-/// The newest known change of a name.
+/// Restores the newest known change of a tag or manifest.
 pub(crate) fn change(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,
@@ -71,13 +72,13 @@ pub(crate) fn change(
     super::change::put(tables, repository, name, row)
 }
 
-/// A manifest or blob that may be unused.
+/// Restores an entry of the list of content that may be unused.
 pub(crate) fn unused(tables: &mut dyn TableWrite, unused: &Unused) -> Result<(), TableError> {
     let Unused { repository, digest, kind, since_ms, cause } = unused;
     unused::list(tables, *kind, repository, digest, *since_ms, *cause)
 }
 
-/// When a manifest was last pulled.
+/// Restores the time of a manifest's last pull.
 pub(crate) fn pulled(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,
@@ -87,12 +88,12 @@ pub(crate) fn pulled(
     tables.put(Table::Pulled, &key::of_content(repository, digest), &rows::encode_integer(time_ms))
 }
 
-/// A row of accounts.
+/// Restores a row of the accounts table.
 pub(crate) fn account(tables: &mut dyn TableWrite, key: &str, value: &str) -> Result<(), TableError> {
     tables.put(Table::Accounts, key.as_bytes(), value.as_bytes())
 }
 
-/// A blob whose file may exist without a link.
+/// Restores an orphan: a blob whose file may exist although no repository has it.
 pub(crate) fn orphan(tables: &mut dyn TableWrite, orphan: &OrphanBlob) -> Result<(), TableError> {
     let mut counts = Counts::default();
     blob::add_orphan(tables, &mut counts, &orphan.digest, orphan.since_ms, orphan.expected)?;

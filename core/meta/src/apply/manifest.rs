@@ -20,7 +20,7 @@ use crate::tables::{Table, TableError, TableRead, TableWrite};
 /// Tags that are read and deleted at once with their manifest.
 const TAGS_PAGE: usize = 256;
 
-/// `PutManifest`.
+/// Stores a manifest and sets its tags. A manifest without tags is listed as possibly unused.
 pub(super) fn put(
     tables: &mut dyn TableWrite,
     put: &PutManifest,
@@ -35,7 +35,7 @@ pub(super) fn put(
     let held = find(tables, repository, digest)?;
     let created = held.is_none();
     if held.as_ref().is_none_or(|(held, held_facts)| *held != row || held_facts != facts) {
-        // It was pushed with another media type before, so its rows are replaced.
+        // If the manifest was pushed with another media type before, replace its rows.
         if let Some((held, held_facts)) = &held {
             erase(tables, &mut counts, repository, digest, held, held_facts)?;
         }
@@ -43,7 +43,7 @@ pub(super) fn put(
         insert(tables, &mut counts, repository, digest, &row, facts)?;
     } else {
         put_content(tables, digest, bytes)?;
-        // Earlier releases did not list what they had copied from other nodes.
+        // Repair the index of objects: earlier releases did not add the manifests that they copied from other nodes.
         object::list_all(tables, repository, digest)?;
     }
     if created {
@@ -75,7 +75,7 @@ fn put_content(tables: &mut dyn TableWrite, digest: &Digest, bytes: &Bytes) -> R
     Ok(())
 }
 
-/// `CopyManifest`.
+/// Stores a manifest from another node, unless the manifest is known to be deleted.
 pub(super) fn copy(
     tables: &mut dyn TableWrite,
     copied: &PutManifest,
@@ -134,8 +134,8 @@ fn refusal_of_references(tables: &dyn TableRead, put: &PutManifest) -> Result<Op
     Ok((!missing.is_empty()).then_some(Rejection::ReferencesMissing { digests: missing }))
 }
 
-/// The size of a referenced blob or manifest if this repository holds it. Others are not asked, since their contents
-/// may be private.
+/// The size of a referenced blob or manifest if this repository holds it. Other repositories are not checked, since
+/// their contents may be private.
 fn size_held(
     tables: &dyn TableRead,
     repository: &RepositoryName,
@@ -153,7 +153,7 @@ fn size_held(
     })
 }
 
-/// `DeleteManifest`.
+/// Deletes a manifest and its tags, and lists what it referenced as possibly unused.
 pub(super) fn delete(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,
@@ -257,7 +257,7 @@ pub(super) fn insert(
     tables.put(Table::ContentHolders, &key::of_holder(digest, repository), &[])?;
     counts.manifests += 1;
     counts.bytes += difference(row.size);
-    // Another node may have set its tags before.
+    // Another node may have set tags before the manifest arrived, so add their objects to the index now.
     object::list_all(tables, repository, digest)
 }
 

@@ -1,8 +1,10 @@
-//! The index of objects: manifests with the annotation [`KEY`], by their keys, while a tag of theirs exists. A tag can
-//! exist without its manifest, if another node of a swarm has set it; then it is not in the index.
+//! Maintains the index that lists the objects of the object storage by key.
 //!
-//! The tag is `CLASS.HASH` or `CLASS.HASH.VERSION`; the hash is that of the key, which no tag could hold. The index only
-//! repeats what manifests and tags say, so it needs neither commands nor lines in snapshots.
+//! An object is a tagged manifest with the annotation [`KEY`]. A tag can exist without its manifest, if another node of
+//! a swarm has set it; such a tag is not in the index.
+//!
+//! The tag is `CLASS.HASH` or `CLASS.HASH.VERSION`; it has the hash of the key, because a tag cannot hold the key
+//! itself. The index only repeats what manifests and tags say, so it needs neither commands nor lines in snapshots.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +16,7 @@ use crate::rows::object::{KEY, ObjectRow, SUMMARY};
 use crate::rows::{self, key};
 use crate::tables::{Table, TableError, TableRead, TableWrite};
 
-/// The tags of a manifest that are looked at.
+/// The maximum number of tags of one manifest that are indexed when the manifest is added or removed.
 const TAGS_MAX: usize = 16;
 
 /// What is read from the manifest of an object.
@@ -92,14 +94,14 @@ fn for_each_tag(
     Ok(())
 }
 
-/// The place of an object in the index, and its summary.
+/// The key of an object's row in the index, and its summary.
 fn find(
     tables: &dyn TableRead,
     repository: &RepositoryName,
     tag: &Tag,
     digest: &Digest,
 ) -> Result<Option<(Vec<u8>, String)>, TableError> {
-    // Looked at first, because the manifests of images need not be read then.
+    // Check the tag first, so that the manifests of ordinary images are never read.
     let Some((class, version)) = rows::object::split_tag(tag.as_str()) else { return Ok(None) };
     if tables.get(Table::Manifests, &key::of_content(repository, digest))?.is_none() {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! Tells the pushes and deletions that a member of a swarm took from those that it learned of.
+//! Records whether a push or deletion was made on this member of a swarm or merged from another member.
 //!
 //! The origins are stored with the events, because the stamp of a name is overwritten by its next change.
 
@@ -42,11 +42,11 @@ pub(crate) fn of_events(
     let origin = |event: &Event| -> Result<Option<Origin>, TableError> {
         let (repository, name) = match (command, event) {
             (Command::CopyManifest(_) | Command::DropCopy { .. }, _) => return Ok(None),
-            // Each member collects its own garbage. The one that took the push speaks for all.
+            // Each member collects its own garbage. Only the member that received the push reports the removal.
             (Command::RemoveUnused { .. }, _) => {
                 return Ok(earlier_push.filter(|origin| matches!(origin, Origin::Own(_))));
             }
-            // A tag has its own event, and a manifest that is new only to this member has none.
+            // Report no push if a tag's event reports it, or if the manifest is new only to this member.
             (Command::PutManifest(put), Event::ManifestPut { .. })
                 if !put.tags.is_empty() || earlier_push.is_some() =>
             {
@@ -67,14 +67,14 @@ pub(crate) fn of_events(
     events.iter().map(origin).collect()
 }
 
-/// The origin of the latest change of a name, and whether the name exists since.
+/// The origin of the latest change of a name, and whether the name exists after that change.
 fn latest(
     tables: &dyn TableRead,
     repository: &RepositoryName,
     name: &Reference,
 ) -> Result<Option<(Origin, bool)>, TableError> {
     Ok(change::find(tables, repository, name)?.map(|row| {
-        // Changes of this node are signed only when they are sent.
+        // An unsigned row is this node's change: it signs its own changes only when it sends them.
         let origin = if row.signature.is_none() { Origin::Own(row.stamp) } else { Origin::Merged(row.stamp) };
         (origin, row.target.is_some())
     }))

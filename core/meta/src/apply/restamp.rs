@@ -1,4 +1,4 @@
-//! `Restamp`: replaces stamps that are of another swarm, or of a wrong clock.
+//! Replaces the stamps (time and node) of changes that come from another swarm or from a wrong clock.
 
 use dockless_oci::Reference;
 
@@ -45,7 +45,8 @@ pub(super) fn restamp(tables: &mut dyn TableWrite, names: &[Restamp]) -> Result<
     Ok(Ok(Vec::new()))
 }
 
-/// A tag whose manifest only other nodes have goes with its change. That is no event, because nobody has deleted it.
+/// Removes the stored change of a name, and also the tag if only other nodes have its manifest. This causes no event,
+/// because no user deleted the tag.
 fn forget(tables: &mut dyn TableWrite, Restamp { repository, name, .. }: &Restamp) -> Result<(), TableError> {
     tables.delete(Table::Changes, &key::of_name(repository, name))?;
     if let Reference::Tag(tag) = name

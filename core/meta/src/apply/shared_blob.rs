@@ -8,13 +8,13 @@ use crate::rows::key;
 use crate::shared_blob::{SharedBlob, SharedChange};
 use crate::tables::{Table, TableError, TableWrite};
 
-/// `ChangeShared`.
+/// Updates the rows that say which object of the shared bucket holds a blob.
 pub(super) fn change(
     tables: &mut dyn TableWrite,
     change: &SharedChange,
     time_ms: u64,
 ) -> Result<Outcome, TableError> {
-    // 0 stands for no claim.
+    // Use at least 1, because 0 means that the blob is not claimed.
     let claimed_ms = time_ms.max(1);
     match change {
         SharedChange::Claim { digest, size, generation, replaces } => {
@@ -66,7 +66,7 @@ fn of_generation(
     Ok(SharedBlob::find(tables, digest)?.filter(|row| row.generation == generation))
 }
 
-/// Leaves the revision of the accounts as it is, so that a push does not make every member read them again.
+/// Stores the row without changing the revision of the accounts, so that a push does not make every member reload them.
 fn put(tables: &mut dyn TableWrite, digest: &Digest, row: SharedBlob) -> Result<(), TableError> {
     tables.put(Table::Accounts, SharedBlob::key(digest).as_bytes(), row.encode().as_bytes())
 }

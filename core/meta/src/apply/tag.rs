@@ -83,7 +83,7 @@ pub(super) fn remove(
     Ok(Event::TagDeleted { repository: repository.clone(), tag: tag.clone(), digest: digest.clone() })
 }
 
-/// `SetTag`.
+/// Points a tag at a manifest of the repository. With `immutable`, refuses to move an existing tag.
 pub(super) fn set(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,
@@ -107,7 +107,7 @@ pub(super) fn set(
     Ok(Ok(vec![event]))
 }
 
-/// `DeleteTag`.
+/// Deletes a tag if `only_if` holds, and lists its manifest as possibly unused.
 pub(super) fn delete(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,

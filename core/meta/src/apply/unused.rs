@@ -17,8 +17,8 @@ use crate::record::v1::read_facts;
 use crate::rows::{self, key};
 use crate::tables::{Row, Table, TableError, TableRead, TableWrite};
 
-/// The maximum number of manifests visited in search of a tag that keeps one. Nested indexes with signatures need a
-/// few; a manifest that is connected with more is kept.
+/// The maximum number of manifests visited in search of a tag that keeps one. Nested indexes with signatures need only
+/// a few; a manifest whose search exceeds the limit is kept.
 const LOOKED_AT_MAX: usize = 1_000;
 
 /// Rows that are read at once.
@@ -95,7 +95,7 @@ pub(super) fn list_released(
     }
 }
 
-/// `RemoveUnused`.
+/// Removes content that is still listed with `since_ms` and still unused. Content in use is only taken off the list.
 pub(super) fn remove(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,
@@ -117,10 +117,11 @@ pub(super) fn remove(
         return Ok(Ok(Vec::new()));
     }
     match kind {
-        // Content that only it used gets the same time, so that it goes at the same time.
+        // Pass on `since_ms`, so that whatever only this content used expires together with it.
         ReferenceKind::Blob => blob::unlink(tables, repository, digest, since_ms),
         ReferenceKind::Manifest => {
-            // It goes before the bin has forgotten its deletion, as when a quota is used up.
+            // Keep the manifest restorable if it is removed while the bin still has its deletion, as when a quota is
+            // used up.
             if let Some(time) = bin::latest_deletion(tables, repository, digest)? {
                 manifest::keep_in_bin(tables, &Deletion { repository, time }, digest)?;
             }
@@ -133,7 +134,7 @@ pub(super) fn remove(
     }
 }
 
-/// `DropCopy`.
+/// Removes this node's copy of a manifest, but not the tags that point to it.
 pub(super) fn drop_copy(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,
@@ -146,7 +147,7 @@ pub(super) fn drop_copy(
     Ok(removed.map_or(Err(Rejection::ManifestUnknown), |event| Ok(vec![event])))
 }
 
-/// `NotePulls`.
+/// Records `time_ms` as the last pull of each manifest. Unknown manifests are ignored.
 pub(super) fn note_pulls(
     tables: &mut dyn TableWrite,
     manifests: &[(RepositoryName, Digest)],
@@ -184,7 +185,7 @@ pub(crate) fn keeper(
 /// The result of a search for the tags that keep a manifest.
 enum TagSearch {
     Kept(Keeper),
-    /// There is no tag. The visited manifests, including the first one.
+    /// No tag was found. Holds the visited manifests, including the starting point.
     Untagged(Vec<Digest>),
 }
 

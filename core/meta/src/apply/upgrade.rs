@@ -23,7 +23,7 @@ impl Upgrade {
         self.done
     }
 
-    /// Handles the next part. `now_ms` becomes the time since when the content is unused, because the real one is
+    /// Handles the next part. `now_ms` becomes the time since when the content is unused, because the real time is
     /// unknown.
     pub(crate) fn go_on(&mut self, tables: &mut dyn TableWrite, now_ms: u64) -> Result<(), TableError> {
         let (table, users, kind, cause) = if self.blobs {

@@ -1,4 +1,4 @@
-//! The suite of the seam [`Ledger`].
+//! The conformance suite of the trait [`Ledger`].
 
 mod blobs;
 
@@ -20,7 +20,7 @@ use crate::ledger::Ledger;
 /// Runs the suite; `make` makes an empty ledger.
 ///
 /// # Panics
-/// When the implementation does not do as it must.
+/// If the implementation fails a case.
 pub async fn ledger<F: Future<Output = Arc<dyn Ledger>>>(make: impl Fn() -> F) {
     what_was_submitted_is_seen(&*make().await).await;
     several_tags_move_together_or_not_at_all(&*make().await).await;

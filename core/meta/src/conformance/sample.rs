@@ -80,7 +80,7 @@ pub fn link(name: &str, text: &str) -> Command {
     Command::LinkBlob { repository: repository(name), digest: digest(text), size: LAYER_BYTES }
 }
 
-/// Removes that blob from the repository.
+/// Removes the blob of `layer` from a repository.
 #[must_use]
 pub fn unlink(name: &str, text: &str) -> Command {
     Command::UnlinkBlob { repository: repository(name), digest: digest(text) }

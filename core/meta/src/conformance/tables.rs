@@ -1,11 +1,11 @@
-//! The suite of the seam [`Tables`].
+//! The conformance suite of the trait [`Tables`].
 
 use crate::tables::{RANGE_ROWS_MAX, Table, TableError, TableRead, TableWrite, Tables};
 
 /// Runs the suite; `make` makes empty tables.
 ///
 /// # Panics
-/// When the implementation does not do as it must.
+/// If the implementation fails a case.
 pub fn tables<T: Tables>(make: impl Fn() -> T) {
     what_is_put_is_got(&make());
     tables_are_apart(&make());

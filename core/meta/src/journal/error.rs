@@ -24,12 +24,12 @@ pub(super) fn io_error(doing: &'static str) -> impl Fn(io::Error) -> JournalErro
     move |error| JournalError::Failed(format!("cannot {doing} the journal: {error}"))
 }
 
-/// Like [`io_error`], for operations before the first write: a full disk has no consequences.
+/// Like [`io_error`], for operations before the first write: a full disk leaves the journal usable.
 pub(super) fn full_or(doing: &'static str) -> impl Fn(io::Error) -> JournalError {
     move |error| if is_full(&error) { JournalError::Full } else { io_error(doing)(error) }
 }
 
-/// Like [`io_error`], for operations after the first write.
+/// Like [`io_error`], for operations after the first write: a full disk gives `Unsettled`.
 pub(super) fn unsettled_or(doing: &'static str) -> impl Fn(io::Error) -> JournalError {
     move |error| {
         let full = is_full(&error);

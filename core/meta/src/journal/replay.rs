@@ -124,7 +124,7 @@ impl Journal {
         self.disk.sync_dir(&self.directory).map_err(io_error("sync"))
     }
 
-    /// Passes the records of a frame after number `after` on; returns how many those were.
+    /// Passes the frame's records with numbers above `after` to `visit`, and returns their count.
     fn hand_over<E>(&mut self, frame: &Frame<'_>, after: u64, visit: Visit<'_, E>) -> Result<u64, E> {
         let mut visited = 0;
         for record in &frame.records {

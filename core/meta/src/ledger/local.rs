@@ -45,7 +45,7 @@ pub struct LocalLedger {
 pub struct Statistics {
     /// Commands in the journal.
     pub commands: u64,
-    /// Those of them that were refused and changed nothing.
+    /// Commands that were refused and changed nothing.
     pub rejected: u64,
     /// Batches in which they were written.
     pub batches: u64,
@@ -55,7 +55,7 @@ pub struct Statistics {
     pub checkpoints: u64,
     /// Snapshots.
     pub snapshots: u64,
-    /// Commands that were applied again when it was opened.
+    /// Commands that were applied again when the ledger was opened.
     pub replayed: u64,
     /// Milliseconds that opening took.
     pub open_ms: u64,
@@ -98,8 +98,8 @@ impl LocalLedger {
         Ok(Arc::new(Self { shared, queue, ended }))
     }
 
-    /// Stops it as [`Ledger::stop`] does, but leaves the tables open, for a [`Replica`](crate::Replica) that continues
-    /// with them. Views stay readable.
+    /// Stops the ledger as [`Ledger::stop`] does, but leaves the tables open, for a [`Replica`](crate::Replica) that
+    /// continues with them. Views stay readable.
     ///
     /// # Errors
     /// As [`Ledger::stop`].
@@ -109,7 +109,7 @@ impl LocalLedger {
         Ok(self.shared.tables.take())
     }
 
-    /// Counters since it was opened.
+    /// Counters since the ledger was opened.
     #[must_use]
     pub fn statistics(&self) -> Statistics {
         let counters = &self.shared.counters;

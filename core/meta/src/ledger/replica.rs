@@ -1,7 +1,7 @@
 //! The tables of a node whose cluster agrees on the commands.
 //!
 //! There is no journal here. The caller keeps the agreed commands until [`Replica::checkpoint`] made them durable, and
-//! after a crash applies those again that come after [`Replica::progress`].
+//! after a crash applies again the commands after [`Replica::progress`].
 
 #[cfg(test)]
 mod tests;
@@ -29,7 +29,7 @@ use crate::tables::redb::RedbTables;
 use crate::tables::{RANGE_ROWS_MAX, Table, TableError, TableWrite, Tables};
 use crate::view::View;
 
-/// The events of so many commands are kept for readers that are behind.
+/// The number of recent commands whose events are kept for readers that are behind.
 const EVENTS_KEPT: u64 = 100_000;
 
 /// The tables of a node in a cluster. All methods block, except [`Replica::view`], [`Replica::applied`] and
@@ -102,7 +102,7 @@ impl Replica {
         Ok(Self { runtime, directory, settings, tables, view: RwLock::new(view), applied, changing, failure })
     }
 
-    /// What [`Replica::apply`] was last given as progress; `None` in tables that no cluster has changed.
+    /// The `progress` that was last passed to [`Replica::apply`]; `None` in tables that no cluster has changed.
     ///
     /// # Errors
     /// If the tables cannot be read.
@@ -110,8 +110,8 @@ impl Replica {
         Ok(self.tables.read()?.get(Table::Meta, meta::PROGRESS)?)
     }
 
-    /// Applies agreed commands, which may leave out numbers, and notes that everything up to the number `last` is
-    /// applied. Every later [`Replica::view`] shows it.
+    /// Applies agreed commands, whose numbers may have gaps, and records that everything up to the number `last` is
+    /// applied. Every later [`Replica::view`] shows the changes.
     ///
     /// # Errors
     /// After [`LedgerError::Full`], nothing was applied, and the call can be repeated. After any other error the tables
@@ -138,7 +138,7 @@ impl Replica {
         let mut unsaved = self.recovered()?;
         let applied = unsaved.note(change.write(&self.tables))?;
         unsaved.changes.push(change);
-        // It is applied, so the caller must not repeat it.
+        // Report any error as `Failed`, not `Full`: the change is applied, so the caller must not repeat it.
         self.show().map_err(|error| LedgerError::Failed(error.to_string()))?;
         Ok(applied)
     }
@@ -195,7 +195,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Writes what all nodes of the cluster have in common as a snapshot into `directory`; its number.
+    /// Writes what all nodes of the cluster have in common as a snapshot into `directory`. Returns its number.
     pub fn write_snapshot(&self, view: &View, directory: &Path) -> Result<u64, SnapshotError> {
         let now_ms = self.runtime.clock.unix_ms();
         snapshot::write_common(&self.runtime.disk, directory, now_ms, view)?;
@@ -230,7 +230,7 @@ impl Replica {
         Ok(self.show()?)
     }
 
-    /// Lists the files of this node for removal that `fresh` does not link.
+    /// Lists this node's blob files as orphans in `fresh`, unless `fresh` links them.
     fn keep_own_files(&self, fresh: &RedbTables, job: &Job) -> Result<(), TableError> {
         let old = self.tables.read()?;
         let now_ms = self.runtime.clock.unix_ms();
@@ -291,18 +291,18 @@ impl Replica {
     /// # Errors
     /// As [`Replica::checkpoint`].
     pub fn close(&self) -> Result<(), LedgerError> {
-        // Nothing may open them again.
+        // Reset the failure flag, so that `recovered` does not reopen the closed tables.
         let mut unsaved = self.changing.lock();
         *unsaved = Unsaved::default();
         Ok(self.tables.close()?)
     }
 
-    /// Locks the tables. After a full disk, it opens them again, and fails until a checkpoint fits.
+    /// Locks the tables. After a full disk, reopens them first, and fails until a checkpoint fits on the disk.
     fn recovered(&self) -> Result<MutexGuard<'_, Unsaved>, TableError> {
         let mut unsaved = self.changing.lock();
         if unsaved.has_failed {
             self.runtime.budget.release_ballast();
-            // Tables that still work would write into the file when they are dropped.
+            // Reopen only tables that have failed: working tables would write into the file when they are dropped.
             if self.tables.write(&mut |_| Ok(())).is_err() {
                 let disk = &*self.runtime.disk;
                 let place = self.directory.join(TABLES);

@@ -1,5 +1,5 @@
-//! Version 2 of a record: the commands of a node in a swarm, which releases before it do not know. Frozen like version
-//! 1, whose fields it uses.
+//! Version 2 of a record: the commands of a node in a swarm, which earlier releases do not know. Frozen like version 1,
+//! whose fields it uses.
 
 use dockless_oci::Reference;
 
@@ -20,7 +20,7 @@ const FORGET_DELETIONS: u8 = 4;
 const TAG: u8 = 0;
 const DIGEST: u8 = 1;
 
-/// Writes a command that was accepted at `time_ms`; `None` for one of version 1.
+/// Writes a command that was accepted at `time_ms`; `None` for a command of version 1.
 pub(super) fn encode(time_ms: u64, command: &Command) -> Option<Vec<u8>> {
     let mut writer = FieldWriter::default();
     let mut begin = |kind| {
@@ -51,7 +51,7 @@ pub(super) fn encode(time_ms: u64, command: &Command) -> Option<Vec<u8>> {
     Some(writer.finish())
 }
 
-/// Reads what follows the byte of version.
+/// Decodes the bytes after the version.
 pub(super) fn decode(bytes: &[u8]) -> Result<(u64, Command), RecordError> {
     let mut reader = FieldReader::new(bytes);
     let kind = reader.byte()?;

@@ -1,5 +1,5 @@
-//! Version 3 of a record: the commands of garbage collection, which releases before it do not know. Frozen like version 1,
-//! whose fields it uses.
+//! Version 3 of a record: the commands of garbage collection, which earlier releases do not know. Frozen like version
+//! 1, whose fields it uses.
 
 use dockless_oci::manifest::ReferenceKind;
 
@@ -16,7 +16,7 @@ const DROP_COPY: u8 = 3;
 const BLOB: u8 = 0;
 const MANIFEST: u8 = 1;
 
-/// Writes a command that was accepted at `time_ms`; `None` for one of an earlier version.
+/// Writes a command that was accepted at `time_ms`; `None` for a command of an earlier version.
 pub(super) fn encode(time_ms: u64, command: &Command) -> Option<Vec<u8>> {
     let mut writer = FieldWriter::default();
     let mut begin = |kind| {
@@ -53,7 +53,7 @@ pub(super) fn encode(time_ms: u64, command: &Command) -> Option<Vec<u8>> {
     Some(writer.finish())
 }
 
-/// Reads what follows the byte of version.
+/// Decodes the bytes after the version.
 pub(super) fn decode(bytes: &[u8]) -> Result<(u64, Command), RecordError> {
     let mut reader = FieldReader::new(bytes);
     let kind = reader.byte()?;

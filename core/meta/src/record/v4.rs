@@ -1,5 +1,5 @@
-//! Version 4 of a record: changes of accounts, which releases before it do not know. Frozen like version 1, whose fields it
-//! uses.
+//! Version 4 of a record: changes of accounts, which earlier releases do not know. Frozen like version 1, whose fields
+//! it uses.
 
 use crate::account::AccountChange;
 use crate::command::Command;
@@ -10,7 +10,7 @@ pub const VERSION: u8 = 4;
 
 const CHANGE_ACCOUNTS: u8 = 1;
 
-/// Writes a command that was accepted at `time_ms`; `None` for one of an earlier version.
+/// Writes a command that was accepted at `time_ms`; `None` for a command of an earlier version.
 pub(super) fn encode(time_ms: u64, command: &Command) -> Option<Vec<u8>> {
     let Command::ChangeAccounts { changes } = command else { return None };
     let mut writer = FieldWriter::default();
@@ -26,7 +26,7 @@ pub(super) fn encode(time_ms: u64, command: &Command) -> Option<Vec<u8>> {
     Some(writer.finish())
 }
 
-/// Reads what follows the byte of version.
+/// Decodes the bytes after the version.
 pub(super) fn decode(bytes: &[u8]) -> Result<(u64, Command), RecordError> {
     let mut reader = FieldReader::new(bytes);
     let kind = reader.byte()?;

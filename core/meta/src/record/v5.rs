@@ -1,4 +1,4 @@
-//! Version 5 of a record: giving up the copy of one blob. Frozen like version 1, whose fields it uses.
+//! Version 5 of a record: dropping this node's copy of one blob. Frozen like version 1, whose fields it uses.
 
 use crate::command::Command;
 use crate::field::{FieldReader, FieldWriter, RecordError};
@@ -8,7 +8,7 @@ pub const VERSION: u8 = 5;
 
 const DROP_BLOB_COPY: u8 = 1;
 
-/// Writes a command that was accepted at `time_ms`; `None` for one of an earlier version.
+/// Writes a command that was accepted at `time_ms`; `None` for a command of an earlier version.
 pub(super) fn encode(time_ms: u64, command: &Command) -> Option<Vec<u8>> {
     let Command::DropBlobCopy { repository, digest } = command else { return None };
     let mut writer = FieldWriter::default();
@@ -20,7 +20,7 @@ pub(super) fn encode(time_ms: u64, command: &Command) -> Option<Vec<u8>> {
     Some(writer.finish())
 }
 
-/// Reads what follows the byte of version.
+/// Decodes the bytes after the version.
 pub(super) fn decode(bytes: &[u8]) -> Result<(u64, Command), RecordError> {
     let mut reader = FieldReader::new(bytes);
     let kind = reader.byte()?;

@@ -13,7 +13,7 @@ const LINK: u8 = 3;
 const RETIRE: u8 = 4;
 const DISCARD: u8 = 5;
 
-/// Writes a command that was accepted at `time_ms`; `None` for one of an earlier version.
+/// Writes a command that was accepted at `time_ms`; `None` for a command of an earlier version.
 pub(super) fn encode(time_ms: u64, command: &Command) -> Option<Vec<u8>> {
     let Command::ChangeShared(change) = command else { return None };
     let mut writer = FieldWriter::default();
@@ -59,7 +59,7 @@ pub(super) fn encode(time_ms: u64, command: &Command) -> Option<Vec<u8>> {
     Some(writer.finish())
 }
 
-/// Reads what follows the byte of version.
+/// Decodes the bytes after the version.
 pub(super) fn decode(bytes: &[u8]) -> Result<(u64, Command), RecordError> {
     let mut reader = FieldReader::new(bytes);
     let kind = reader.byte()?;

@@ -14,7 +14,7 @@ const FORGOTTEN: u8 = 0;
 const BROUGHT: u8 = 1;
 const CORRECTED: u8 = 2;
 
-/// Writes a command that was accepted at `time_ms`; `None` for one of an earlier version.
+/// Writes a command that was accepted at `time_ms`; `None` for a command of an earlier version.
 pub(super) fn encode(time_ms: u64, command: &Command) -> Option<Vec<u8>> {
     let Command::Restamp { names } = command else { return None };
     let mut writer = FieldWriter::default();
@@ -37,7 +37,7 @@ pub(super) fn encode(time_ms: u64, command: &Command) -> Option<Vec<u8>> {
     Some(writer.finish())
 }
 
-/// Reads what follows the byte of version.
+/// Decodes the bytes after the version.
 pub(super) fn decode(bytes: &[u8]) -> Result<(u64, Command), RecordError> {
     let mut reader = FieldReader::new(bytes);
     if reader.byte()? != RESTAMP {

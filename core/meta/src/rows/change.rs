@@ -1,4 +1,4 @@
-//! Rows of [`Table::Changes`](crate::tables::Table::Changes), and the member whose changes they are.
+//! Rows of [`Table::Changes`](crate::tables::Table::Changes), and the encoding of this node's identity in a swarm.
 
 use dockless_oci::digest::Digest;
 
@@ -12,8 +12,8 @@ pub(crate) struct ChangeRow {
     pub(crate) stamp: Stamp,
     pub(crate) accounts: bool,
     pub(crate) signature: Option<[u8; SIGNATURE_BYTES]>,
-    /// When it was merged, by this node's clock. `None` for changes of clients here, and in rows of earlier releases.
-    /// The journal does not have it.
+    /// When the change was merged, by this node's clock. `None` for changes by clients of this node, and in rows of
+    /// earlier releases. The journal does not store this field.
     pub(crate) arrived_ms: Option<u64>,
 }
 

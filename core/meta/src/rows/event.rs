@@ -27,8 +27,8 @@ pub(crate) struct EventsRow {
     pub(crate) origins: Vec<Option<Origin>>,
 }
 
-/// The events of one command. Only members of a swarm store origins, so a member of a cluster can go back to an earlier
-/// release.
+/// Encodes the events of one command. Only members of a swarm store origins, so a member of a cluster can go back to an
+/// earlier release.
 pub(crate) fn encode(events: &[Event], time_ms: Option<u64>, origins: &[Option<Origin>]) -> Vec<u8> {
     let mut writer = FieldWriter::default();
     writer.count(events.len());

@@ -12,7 +12,7 @@ use crate::tables::TableError;
 /// The end of a repository's name in a key.
 const END: u8 = 0;
 
-/// `repository 0`: before all rows of a repository.
+/// `repository 0`: the prefix of all rows of a repository.
 pub(crate) fn of_repository(repository: &RepositoryName) -> Vec<u8> {
     with_repository(repository, |_| {})
 }
@@ -22,7 +22,7 @@ pub(crate) fn of_tag(repository: &RepositoryName, tag: &str) -> Vec<u8> {
     with_repository(repository, |key| key.raw(tag.as_bytes()))
 }
 
-/// `repository 0 digest`, of manifests, facts and links; before all rows of a manifest or subject.
+/// `repository 0 digest`, of manifests, facts and links; also the prefix of all rows of a manifest or subject.
 pub(crate) fn of_content(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
     with_repository(repository, |key| key.digest(digest))
 }
@@ -66,12 +66,12 @@ pub(crate) const fn unused_kind(kind: ReferenceKind) -> u8 {
     }
 }
 
-/// `digest`, in the tables of contents, blobs and blobs to delete; the prefix of all its holders.
+/// `digest`, in the tables of contents, blobs and blobs to delete; also the prefix of its `of_holder` keys.
 pub(crate) fn of_digest(digest: &Digest) -> Vec<u8> {
     super::encode_digest(digest)
 }
 
-/// `digest repository`, of the holders.
+/// `digest repository`, in the tables that list the repositories that hold a blob or manifest.
 pub(crate) fn of_holder(digest: &Digest, repository: &RepositoryName) -> Vec<u8> {
     let mut key = FieldWriter::with_capacity(65 + repository.as_str().len());
     key.digest(digest);

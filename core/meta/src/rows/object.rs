@@ -1,5 +1,7 @@
-//! Rows of the index of objects. A key is `repository 0 class . name 0 version`; names have no zero byte, so the versions
-//! of one name are together, and the names are in byte order.
+//! Rows of the index that lists the objects of the object storage.
+//!
+//! A key is `repository 0 class . name 0 version`; names have no zero byte, so the versions of one name are together,
+//! and the names are in byte order.
 
 use dockless_oci::digest::Digest;
 use dockless_oci::name::{RepositoryName, Tag};
@@ -43,7 +45,7 @@ impl ObjectRow {
     }
 }
 
-/// Whether a tag is that of an object or of something else in a bucket, rather than that of an image.
+/// Whether a tag names an object or another item of a bucket, rather than an image.
 #[must_use]
 pub fn is_object_tag(tag: &Tag) -> bool {
     split_tag(tag.as_str()).is_some()
@@ -58,7 +60,7 @@ pub(crate) fn split_tag(tag: &str) -> Option<(&str, &str)> {
     is_hash.then_some((class, version))
 }
 
-/// Before all rows of a class.
+/// The key prefix of all rows of a class, which is the first part of an object's tag.
 pub(crate) fn prefix(repository: &RepositoryName, class: &str) -> Vec<u8> {
     let mut key = keys::of_repository(repository);
     key.extend_from_slice(class.as_bytes());

@@ -10,9 +10,9 @@ use crate::tables::{Table, TableError, TableRead, TableWrite};
 
 /// Records that the command `index` has changed these rows.
 ///
-/// The row of the revisions is `ALL UNKNOWN PREFIX=NUMBER...`. Earlier releases keep only the revision of all rows, and
-/// carry this one along unchanged. So it counts only while `ALL` is that revision, and no kind is known to be older
-/// than `UNKNOWN`.
+/// The row of the revisions is `ALL UNKNOWN PREFIX=NUMBER...`. Earlier releases update only the overall revision, and
+/// leave this row unchanged. So the row is valid only while `ALL` equals the overall revision. `UNKNOWN` is the last
+/// command that may have changed any kind, so every kind's revision is at least `UNKNOWN`.
 pub(crate) fn note_changes<'a>(
     tables: &mut dyn TableWrite,
     index: u64,
@@ -29,7 +29,7 @@ pub(crate) fn note_changes<'a>(
     tables.put(Table::Accounts, rows::ACCOUNTS_REVISION, index.to_string().as_bytes())
 }
 
-/// The last command that may have changed any kind, and the words with the later revisions.
+/// Returns the last command that may have changed any kind, and the `PREFIX=NUMBER` words of the kinds changed since.
 pub(crate) fn read_revisions(tables: &dyn TableRead) -> Result<(u64, String), TableError> {
     let Some(all) = tables.get(Table::Accounts, rows::ACCOUNTS_REVISION)? else {
         return Ok((0, String::new()));
@@ -37,6 +37,7 @@ pub(crate) fn read_revisions(tables: &dyn TableRead) -> Result<(u64, String), Ta
     let all = rows::text(&all)?;
     let row = tables.get(Table::Accounts, RowKind::Revisions.prefix().as_bytes())?.unwrap_or_default();
     let row = rows::text(&row)?;
+    // If the row is missing or outdated, the overall revision takes the place of `UNKNOWN`.
     let rest = row.split_once(' ').filter(|(first, _)| *first == all).map_or(all.as_str(), |(_, rest)| rest);
     let (unknown, words) = rest.split_once(' ').unwrap_or((rest, ""));
     let unknown = unknown.parse().map_err(|_| RecordError::Invalid("revision of rows"))?;

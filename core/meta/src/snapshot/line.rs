@@ -20,7 +20,8 @@ use crate::answer::{self, UnusedCause};
 /// The version that [`Header`] names, without the lines of a swarm.
 pub const VERSION: u32 = 1;
 
-/// The version with the lines of unused content; 2 added those of a swarm. This one is written if there are no accounts.
+/// The version with the lines of unused content; 2 added those of a swarm. Version 3 is written if there are no
+/// accounts.
 pub const UNUSED_VERSION: u32 = 3;
 
 /// The version with the lines of accounts.
@@ -32,7 +33,7 @@ pub const LINE_BYTES_MAX: usize = 25 << 20;
 /// Errors of decoding a line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LineError {
-    /// It is not a line of a snapshot.
+    /// The text is not a line of a snapshot.
     #[error("not a line of a snapshot: {0}")]
     Syntax(String),
     /// The bytes of a manifest are neither text nor hexadecimal.
@@ -141,7 +142,7 @@ pub struct Tagged {
     pub tag: Tag,
     /// What it points to.
     pub digest: Digest,
-    /// Since when, in milliseconds since 1970, where that is known.
+    /// When the tag was set, in milliseconds since 1970, if that is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since_ms: Option<u64>,
 }
@@ -161,7 +162,7 @@ pub struct Blob {
 pub struct Orphan {
     /// The blob.
     pub digest: Digest,
-    /// Since when, in milliseconds since 1970.
+    /// When it was listed, in milliseconds since 1970.
     pub since_ms: u64,
     /// Whether an upload was about to publish the file.
     pub expected: bool,
@@ -185,7 +186,7 @@ pub struct Change {
     /// What it points to; missing if it was deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<Digest>,
-    /// When, in milliseconds since 1970.
+    /// When it was changed, in milliseconds since 1970.
     pub time_ms: u64,
     /// The node that changed it, in hexadecimal.
     pub node: String,
@@ -206,7 +207,7 @@ pub struct Unused {
     /// The manifest or blob.
     pub digest: Digest,
     kind: Kind,
-    /// Since when, in milliseconds since 1970.
+    /// When it was listed, in milliseconds since 1970.
     pub since_ms: u64,
     cause: Cause,
 }
@@ -240,7 +241,7 @@ pub struct Account {
 /// The last line. A snapshot without it is incomplete.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct End {
-    /// The lines before this one.
+    /// The number of lines before this one.
     pub lines: u64,
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use dockless_runtime::disk::{DiskFile, write_all_at};
 
-/// Bytes gathered before a write: few calls for a large file.
+/// The size of the write buffer, so that a large file needs few calls.
 const BUFFER_BYTES: usize = 1 << 20;
 
 pub(super) struct DiskWriter {
@@ -19,7 +19,7 @@ impl DiskWriter {
         Self { file, offset: 0, buffer: Vec::new() }
     }
 
-    /// Writes what is still gathered.
+    /// Flushes the buffer.
     pub(super) fn finish(mut self) -> io::Result<()> {
         self.flush()
     }

@@ -90,11 +90,11 @@ impl RedbTables {
     pub(crate) fn replace(&self, fresh: &Self) {
         let fresh = fresh.database.write().take();
         let failed = std::mem::replace(&mut *self.database.write(), fresh);
-        // redb writes no more to a file after an error.
+        // Dropping the old database is safe: redb does not write to a file after an error.
         drop(failed);
     }
 
-    /// Takes the open file from these tables, which are closed then. What was read from them before stays readable.
+    /// Moves the open database into a new value, and leaves `self` closed. Existing readers keep working.
     pub(crate) fn take(&self) -> Self {
         let database = self.database.write().take();
         Self { database: RwLock::new(database), full: self.full.clone() }

@@ -1,4 +1,4 @@
-//! Reads what was deleted, and can be restored.
+//! Reads the recycle bin: deleted content that can still be restored.
 
 use dockless_oci::{Digest, RepositoryName};
 use serde::{Deserialize, Serialize};
@@ -14,11 +14,11 @@ use crate::tables::Table;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BinScope {
-    /// Those of all repositories.
+    /// The entries of all repositories.
     All,
-    /// Those of the repositories below a first component.
+    /// The entries of the repositories whose names have this first path component.
     Namespace(String),
-    /// Those of one repository.
+    /// The entries of one repository.
     Repository(RepositoryName),
 }
 
@@ -67,7 +67,7 @@ impl BinView<'_> {
         Ok(self.0.row(&text_key(repository, digest))?.map(|text| (media_type, text)))
     }
 
-    /// The size of a blob that a repository had when it, or one of its manifests, was deleted.
+    /// The size of a blob that a repository had when the blob, or a manifest that references it, was deleted.
     pub fn blob(self, repository: &RepositoryName, digest: &Digest) -> Result<Option<u64>, LedgerError> {
         match self.content(repository, digest, "blob")? {
             Some(BinContent::Blob { size }) => Ok(Some(size)),

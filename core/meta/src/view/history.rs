@@ -1,4 +1,4 @@
-//! Reads the manifests that a tag has left.
+//! Reads the history of a tag: the manifests that it pointed to earlier.
 
 use dockless_oci::{RepositoryName, Tag};
 
@@ -7,7 +7,7 @@ use crate::error::LedgerError;
 use crate::history::{EarlierTarget, of_tag};
 
 impl View {
-    /// Up to `limit` manifests that a tag has left, the latest first. It may point to one of them again.
+    /// Up to `limit` manifests that a tag pointed to earlier, the latest first. The tag may point to one of them again.
     pub fn earlier_targets(
         &self,
         repository: &RepositoryName,
@@ -28,7 +28,8 @@ impl View {
         while targets.len() < limit {
             let page = self.accounts(&prefix, after.as_deref(), limit - targets.len())?;
             for target in page.iter().filter_map(read) {
-                // It may be in the bin, and an earlier release removes manifests without their rows.
+                // Skip a manifest that is gone: it may be in the bin, and earlier releases leave its history rows
+                // behind.
                 if self.manifest_head(repository, &target.digest)?.is_some() {
                     targets.push(target);
                 }

@@ -14,13 +14,13 @@ const REFERRERS_PAGE: usize = 100;
 pub enum ImageParts {
     /// The entries of its indexes.
     Entries,
-    /// Also the referrers of each.
+    /// The entries, and also the referrers of each manifest.
     EntriesAndReferrers,
 }
 
 impl View {
-    /// Visits each manifest of an image, with its facts if the repository has it. The inner result says whether all were
-    /// visited.
+    /// Visits each manifest of an image, with its facts if the repository has it. The inner result says whether all
+    /// manifests were visited.
     pub fn walk_image<E: From<LedgerError>>(
         &self,
         repository: &RepositoryName,

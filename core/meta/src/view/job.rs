@@ -14,7 +14,7 @@ struct Reporting {
 }
 
 impl View {
-    /// The same view. Its lists count as the progress of a job, and fail once that is cancelled.
+    /// A copy of this view whose range scans count as the progress of `job`, and fail once the job is cancelled.
     #[must_use]
     pub fn for_job(&self, job: &Job) -> Self {
         let tables = Arc::new(Reporting { tables: self.tables.clone(), job: job.clone() });

@@ -14,7 +14,7 @@ const PAGE: usize = 1_000;
 
 impl View {
     /// A number that changes whenever [`Command::ChangeAccounts`](crate::Command::ChangeAccounts) changes a row of
-    /// these kinds: that of a command after which none has.
+    /// these kinds. It is the number of a command after which no such row has changed.
     pub fn revision(&self, kinds: &[RowKind]) -> Result<u64, LedgerError> {
         let (unknown, words) = read_revisions(self.tables())?;
         let own =

@@ -1,4 +1,4 @@
-//! Blobs: links, mounts, sizes, and files that may go.
+//! Conformance cases for blobs: links, mounts, sizes and orphans (files that no repository links).
 
 use dockless_oci::manifest::{ManifestFacts, ReferenceKind};
 

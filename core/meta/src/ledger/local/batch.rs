@@ -15,7 +15,7 @@ use crate::journal::JournalError;
 use crate::journal::frame::{BATCH_BYTES, FRAME_RECORDS_MAX};
 use crate::tables::{TableError, Tables};
 
-/// The maximum number of commands in the queue, which is also that of a batch. Further callers wait.
+/// The maximum number of commands in the queue, and also in a batch. Further callers wait.
 pub(super) const QUEUE_COMMANDS_MAX: usize = 1_024;
 
 /// The maximum number of commands in a batch.
@@ -113,7 +113,7 @@ fn commit(shared: &Shared, mut batch: Vec<Submission>) {
         waiting.push((reply, permit));
     }
     let answers = journal_and_apply(shared, &mut entries, &records);
-    // Only now do these commands leave the queue's limit.
+    // The permits are released only here, so the commands count towards the queue's limit until they are answered.
     match answers {
         Ok(applied) => {
             for ((reply, _room), applied) in waiting.into_iter().zip(applied) {
@@ -192,7 +192,7 @@ fn count(shared: &Shared, applied: &[Applied], records: &[Vec<u8>]) {
     shared.changed.notify_one();
 }
 
-/// Stops the ledger: writes a checkpoint, and of small tables a snapshot, and closes the tables. Blocks.
+/// Stops the ledger: writes a snapshot if the tables are small, writes a checkpoint, and closes the tables. Blocks.
 fn stop(shared: &Shared) -> Result<(), LedgerError> {
     if let Err(error) = shared.check() {
         // Waits for a running recovery and prevents another one.

@@ -23,10 +23,10 @@ const NO_SNAPSHOT: ProblemKind = ProblemKind::warning(
     "check the disk of the data directory",
 );
 
-/// A stop writes a snapshot only of tables with at most so many manifests, tags and blobs, which takes about a second.
+/// Stopping writes a snapshot only up to this total of manifests, tags and blobs, which takes about a second.
 const STOP_SNAPSHOT_ITEMS_MAX: u64 = 200_000;
 
-/// After so many commands without a snapshot, a start writes one. The node may never run for a whole interval.
+/// After this many commands without a snapshot, one is written at startup: the node may never run for a whole interval.
 pub(super) const UNSAVED_COMMANDS_MAX: u64 = 1_000_000;
 
 /// Writes a checkpoint some time after each change, until the ledger ends.
@@ -79,13 +79,13 @@ pub(super) async fn snapshots(shared: Arc<Shared>, ending: Shutdown, mut due: bo
     }
 }
 
-/// The snapshot of a stop. Large tables get none, so that the time to stop does not grow with them. Blocks.
+/// Writes the snapshot at shutdown. Large tables get none, so that the time to stop does not grow with them. Blocks.
 pub(super) fn last_snapshot(shared: &Shared) -> Result<(), SnapshotError> {
     let totals = shared.view().totals().map_err(|error| tables_error(&error))?;
     if totals.manifests + totals.tags + totals.blobs <= STOP_SNAPSHOT_ITEMS_MAX {
         return snapshot(shared);
     }
-    // Waits until a cancelled snapshot has left the tables.
+    // Waits until a cancelled snapshot has stopped reading the tables.
     drop(shared.snapshotting.lock());
     Ok(())
 }

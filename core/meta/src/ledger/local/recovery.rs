@@ -43,7 +43,7 @@ fn recover(shared: &Shared) -> Result<(), OpenError> {
     }
     shared.runtime.budget.release_ballast();
     match reopen(shared) {
-        // The disk may be too full even for that. The tables in memory stay readable.
+        // The disk may be too full even to reopen the tables, so retry later. The tables in memory stay readable.
         Err(OpenError::Io(error)) => {
             tracing::debug!(error, "cannot reopen the tables of the ledger yet; retrying");
             return Ok(());

@@ -20,7 +20,7 @@ use crate::view::View;
 /// Bytes of commands that may wait for the writer: two full batches and four of the longest commands.
 const QUEUE_BYTES_MAX: usize = 2 * BATCH_BYTES + 4 * ENTRY_BYTES_MAX;
 
-/// The directory of the snapshots, in that of the ledger.
+/// The directory of the snapshots, inside the ledger's directory.
 pub(super) const SNAPSHOTS: &str = "snapshots";
 
 /// A ledger that was opened, before its tasks start.
@@ -54,7 +54,7 @@ pub(super) struct Shared {
     pub(super) heavy: Notify,
     /// Bytes written to the journal since the last checkpoint.
     pub(super) uncheckpointed: AtomicU64,
-    /// Whether somebody continues with the tables after the stop.
+    /// Whether the tables stay open after the stop, for a `Replica` to take over.
     pub(super) handed_over: AtomicBool,
     pub(super) counters: Counters,
 }

@@ -1,5 +1,5 @@
-//! The changes since the last checkpoint. A full disk makes the tables unusable, and they are then opened again without
-//! these.
+//! The changes since the last checkpoint. A full disk makes the tables unusable. Reopening them loses these changes, so
+//! the replica keeps them in memory to apply them again.
 
 use crate::apply::{apply, apply_batch};
 use crate::command::{Command, JournalEntry};
@@ -37,7 +37,7 @@ impl Change {
 }
 
 impl Unsaved {
-    /// Passes on the result of a write.
+    /// Returns the result of a write unchanged, and remembers if the disk was full.
     pub(super) fn note<T>(&mut self, result: Result<T, TableError>) -> Result<T, TableError> {
         self.has_failed |= matches!(result, Err(TableError::Full));
         result
