@@ -42,7 +42,7 @@ use crate::transport::{ip_address, multiaddr, socket_address};
 
 pub(crate) const KADEMLIA: StreamProtocol = StreamProtocol::new("/dockless/kad/1");
 
-/// The maximum number of members found by a lookup that wait for the caller: as many as forty members return.
+/// The maximum number of members that a lookup queues for its caller: the answers of forty members.
 pub(crate) const FOUND_MAX: usize = 40 * NAMED_MAX;
 
 /// The number of concurrent queries of a lookup, on disjoint paths. If 20 % of the members are malicious, eight paths
@@ -79,10 +79,10 @@ const TICKS_PER_SWEEP: u32 = 30;
 const RETRY_MIN: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_secs(300);
 
-/// The maximum while few members are lost. With more, it grows by a second for each.
+/// The longest retry delay while few members are lost. With more than ten, the limit is one second per lost member.
 const RETRY_FEW_MAX: Duration = Duration::from_secs(10);
 
-/// A node that reaches fewer members repeatedly searches for more members.
+/// A node keeps searching for members while it reaches fewer than this number.
 const FEW: usize = 20;
 
 /// The maximum duration of a connection relayed for members behind NATs. Its amount of data is not limited, because it
@@ -153,7 +153,7 @@ pub(crate) fn behaviour(
     let identify = identify::Config::new("/dockless/1".to_owned(), public)
         .with_agent_version(agent)
         .with_cache_size(0)
-        // The actor chooses among them, because all of them may not fit into a message.
+        // The actor chooses which listen addresses to announce, because a message may be too small for all of them.
         .with_hide_listen_addrs(true);
     let ping = ping::Config::new().with_interval(PING_EVERY).with_timeout(PING_MAX);
     let mdns = |enable_ipv6: bool| {
@@ -266,7 +266,7 @@ impl Actor {
         transport: Boxed<(PeerId, StreamMuxerBox)>,
         shared: Arc<Shared>,
     ) -> Self {
-        // Connections are closed only by agreement, because any other end shows that a member is gone.
+        // Connections are closed only by agreement, because any other disconnect means that the member is gone.
         let config = swarm::Config::with_executor(Executor(runtime.spawn.clone()))
             .with_idle_connection_timeout(Duration::from_secs(24 * 3600));
         let own = peer_of(&settings.key.id());
@@ -362,7 +362,7 @@ impl Actor {
                 let find = Find { found, named: HashSet::new() };
                 self.finds.insert(kademlia.get_providers(key.into()), find);
             }
-            // An error means that it has ended already.
+            // An error means that the connection has ended already.
             Command::Disconnect(node) => drop(self.swarm.disconnect_peer_id(peer_of(&node))),
             Command::Bootstrap(names) => {
                 self.settings.bootstrap.retain(|known| !names.contains(known));
@@ -574,7 +574,7 @@ impl Actor {
         }
         let mut addresses: Vec<Multiaddr> = info.listen_addrs;
         if !self.is_local(peer) {
-            // The loopback address of another machine would lead to this one.
+            // The loopback address of another machine would lead to this machine, so drop it.
             addresses.retain(|address| ip_address(address).is_none_or(|ip| !ip.is_loopback()));
         }
         let sockets: Vec<SocketAddr> = addresses.iter().filter_map(socket_address).collect();
@@ -706,7 +706,7 @@ impl Actor {
             // An error means that no other member is known.
             let _ = kademlia.bootstrap();
         } else if has_few && !nobody && self.acquaintance.is_due(now, &self.runtime) {
-            // One lookup reaches as many as `FEW`. A bootstrap would repeat it for each bucket.
+            // One lookup is enough to reach `FEW` members. A bootstrap would run a lookup for each bucket.
             kademlia.get_closest_peers(peer_of(&self.settings.key.id()));
         }
     }
@@ -781,7 +781,7 @@ impl Actor {
                 }
             };
             let mut addresses: Vec<SocketAddr> = addresses.collect();
-            // Each node and each attempt begins elsewhere.
+            // Rotate the list, so that each node and each attempt starts at a different address.
             let first = (self.position.0 as usize).wrapping_add(self.ticks as usize * NAMED_DIALS_MAX);
             let first = first.checked_rem(addresses.len()).unwrap_or(0);
             addresses.rotate_left(first);

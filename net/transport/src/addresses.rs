@@ -1,5 +1,6 @@
 //! Chooses the addresses that this node announces. A machine can have thousands, such as those of all Services of
-//! Kubernetes, which lead to no other machine. Members keep eight, and drop a description above 4 KiB.
+//! Kubernetes, which lead to no other machine. Other members keep only eight addresses of a node, and drop its
+//! description if that exceeds 4 KiB.
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
@@ -22,10 +23,10 @@ const FEW: usize = 32;
 
 /// The addresses on which this node listens.
 pub(crate) struct OwnAddresses {
-    /// Those of the settings, which come first.
+    /// The addresses from the settings, which are announced first.
     advertised: Vec<Multiaddr>,
     listening: Vec<Multiaddr>,
-    /// Those at which other members have seen this node.
+    /// The addresses at which other members have seen this node.
     confirmed: HashSet<IpAddr>,
     chosen: Vec<Multiaddr>,
     has_changed: bool,
@@ -52,7 +53,8 @@ impl OwnAddresses {
         self.has_changed = true;
     }
 
-    /// A member sees this node at an address. Returns whether that is one of its own, and news.
+    /// Records that a member sees this node at `ip`. Returns true if this node listens there and it was not yet
+    /// confirmed.
     pub(crate) fn confirm(&mut self, ip: IpAddr) -> bool {
         let is_own = || self.listening.iter().filter_map(socket_address).any(|own| own.ip() == ip);
         let is_news = !self.confirmed.contains(&ip) && is_own() && self.confirmed.insert(ip);
@@ -73,7 +75,7 @@ impl OwnAddresses {
             self.listening.iter().filter_map(socket_address).partition(|own| own.ip().is_loopback());
         let mut crowds: HashMap<u128, usize> = HashMap::new();
         direct.iter().for_each(|own| *crowds.entry(network(own.ip())).or_default() += 1);
-        // A real interface has few addresses in its network.
+        // Prefer confirmed addresses, then networks with few local addresses: a real interface has only a few.
         let rank = |own: &SocketAddr| {
             if self.confirmed.contains(&own.ip()) { 0 } else { crowds[&network(own.ip())] }
         };

@@ -1,11 +1,11 @@
-//! The other nodes that the bootstrap names lead to, for telling the operator why they are not reached.
+//! Tracks the addresses that the bootstrap host names resolve to, to tell the operator why a node is not reached.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use parking_lot::Mutex;
 
-/// What is known about a node at a bootstrap address that is no reachable member.
+/// What is known about a node at a bootstrap address that is not a reachable member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unreached {
     /// No handshake was completed.
@@ -14,12 +14,12 @@ pub enum Unreached {
     OtherSecret,
 }
 
-/// The addresses of the latest lookup of the names.
+/// The addresses from the latest DNS lookup of the bootstrap names.
 #[derive(Default)]
 pub(crate) struct BootstrapAddresses(Mutex<BTreeMap<SocketAddr, Unreached>>);
 
 impl BootstrapAddresses {
-    /// Replaces the addresses, and keeps what is known about those that stay.
+    /// Replaces the addresses, and keeps what is known about the addresses that remain.
     pub(crate) fn replace(&self, addresses: Vec<SocketAddr>) {
         let mut known = self.0.lock();
         let with_state = |address| (address, known.get(&address).copied().unwrap_or(Unreached::Silent));

@@ -28,7 +28,8 @@ pub(crate) const HTTP_PROTOCOL: &[u8] = b"http/1.1";
 /// For asking a member whether the secret was replaced.
 const SUCCESSOR_PROTOCOL: &[u8] = b"dockless-successor/1";
 
-/// The same with a [`SecretNote`](crate::SecretNote), and also about the current secret.
+/// Like `SUCCESSOR_PROTOCOL`, but the response has a [`SecretNote`](crate::SecretNote), and the question may also be
+/// about the current secret.
 pub(crate) const NOTE_PROTOCOL: &[u8] = b"dockless-successor/2";
 
 /// A PKCS #8 document of an Ed25519 key up to the key itself (RFC 8410, section 7).
@@ -64,7 +65,7 @@ impl Certificates {
         let mut authority = CertificateParams::new(Vec::new()).map_err(failed)?;
         authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         authority.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        // The same certificate on every node.
+        // A fixed serial number gives every node the same authority certificate.
         authority.serial_number = Some(SerialNumber::from_slice(&[1]));
         authority.distinguished_name.push(DnType::CommonName, "dockless swarm");
         let root = authority.self_signed(&authority_key).map_err(failed)?.der().clone();

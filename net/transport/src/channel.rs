@@ -30,9 +30,9 @@ pub struct SecureChannel {
 
 /// A connection that another node opened.
 pub enum Accepted {
-    /// Of a node with the secret of the channel that has this index.
+    /// A connection from a member. The number is the index of the channel whose secret the member uses.
     Member(usize, NodeId, PeerStream),
-    /// Of a guest.
+    /// A connection from a guest: a node that uses the swarm or cluster without being a member.
     Guest(GuestStream),
 }
 
@@ -73,7 +73,7 @@ impl SecureChannel {
         Ok((node, Box::new(stream)))
     }
 
-    /// The same for a connection that another node opened.
+    /// Encrypts a connection that another node opened; also returns that node.
     ///
     /// # Errors
     /// As [`SecureChannel::connect`].
@@ -86,8 +86,8 @@ impl SecureChannel {
         Ok((node, Box::new(stream)))
     }
 
-    /// As [`SecureChannel::accept`], with the one of `channels` whose secret the other node uses. The first one also
-    /// accepts guests, whose `address` is passed on.
+    /// As [`SecureChannel::accept`], with the channel whose secret the other node uses. The first channel also accepts
+    /// guests, whose `address` is passed on.
     ///
     /// # Errors
     /// As [`SecureChannel::connect`].

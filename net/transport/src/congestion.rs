@@ -1,8 +1,9 @@
 //! Chooses the congestion control of connections between nodes.
 //!
-//! Cubic takes each lost packet for congestion, and almost stops over long distances, so nodes use BBR. But BBR sizes its
-//! window by the shortest round trip. In a LAN it almost stops when a download fills the queue in which its
-//! acknowledgements wait. Agents and guests download while they send, so they leave near nodes to the system's default.
+//! Cubic takes each lost packet for congestion, and almost stops over long distances, so nodes use BBR. But BBR sizes
+//! its window by the shortest round trip. In a LAN it almost stops when a download fills the queue in which its
+//! acknowledgements wait. Agents and guests download while they send, so they keep the system's default for connections
+//! to near nodes.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -14,7 +15,8 @@ use tokio::net::TcpStream;
 /// A node that answers a ping within this time is near. At 1 % loss, cubic still carries about 30 Mbit/s there.
 const NEAR_WITHIN: Duration = Duration::from_millis(5);
 
-/// For how long it stays near. Full queues delay the pings of a whole rollout, and a laptop may move.
+/// How long a node counts as near after a fast ping. Full queues delay the pings of a whole rollout, and a laptop may
+/// move.
 const NEAR_FOR: Duration = Duration::from_secs(600);
 
 /// The number of addresses that are remembered: several for each connected node.
@@ -32,7 +34,7 @@ impl CongestionControl {
         Self { clock, is_agent, near: Lru::new(ADDRESSES_MAX) }
     }
 
-    /// The node with these addresses has answered a ping.
+    /// On an agent, marks these addresses as near if their node answered the ping quickly.
     pub(crate) fn on_ping(&self, addresses: &[SocketAddr], took: Duration) {
         if self.is_agent && took <= NEAR_WITHIN {
             let now = self.clock.monotonic();

@@ -50,7 +50,8 @@ pub(crate) async fn direct(
     Err(error)
 }
 
-/// Asks the node at an address about a secret. Returns its id and its response, which is empty if this node gets none.
+/// Asks the node at an address about a secret. Returns its id and its response, which is empty if it tells this node
+/// nothing.
 pub(crate) async fn successor(
     clock: &dyn Clock,
     tls: &Certificates,

@@ -17,7 +17,7 @@ use crate::shared::Shared;
 
 pub(crate) const DIAL_BACK: StreamProtocol = StreamProtocol::new("/dockless/dial-back/1");
 
-/// The number of members that this node tries to connect to at the same time; others wait.
+/// The number of members that this node tries to connect to at the same time; further requests wait.
 const DIALS_MAX: usize = 8;
 
 /// The time limit for an answer: the member may have to try eight addresses that do not answer.

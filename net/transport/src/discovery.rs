@@ -1,4 +1,4 @@
-//! The handle of a node's swarm connections.
+//! `Discovery`: the handle through which the rest of a node lists, finds and connects to the members of its swarm.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -30,7 +30,8 @@ use crate::shared::{Shared, millis};
 use crate::stream::{IncomingStream, PeerStream};
 use crate::transport::{self, Incoming, Secure, multiaddr};
 
-/// The number of members that are remembered only as others have named them: those of some fifty lookups.
+/// The number of remembered members that are known only from other members' answers: the results of about fifty
+/// lookups.
 const INTRODUCED_MAX: usize = 2_048;
 
 /// The time limit for connecting to a member that was found by a lookup.
@@ -43,7 +44,8 @@ const DIRECT_WITHIN: Duration = Duration::from_secs(1);
 /// How long HTTP then keeps using the existing connection.
 const INDIRECT_FOR: Duration = Duration::from_secs(300);
 
-/// The swarm connections of a node. Clones share them; the node leaves when one is closed, or the last one is dropped.
+/// The swarm connections of a node. Clones share them; the node leaves when any clone is closed, or the last clone is
+/// dropped.
 #[derive(Clone)]
 pub struct Discovery {
     own: NodeId,
@@ -101,7 +103,7 @@ impl Discovery {
     /// Like [`Discovery::start`], without libp2p.
     ///
     /// # Errors
-    /// That of `start`.
+    /// The error that `start` returns.
     pub fn with_links(
         runtime: &Runtime,
         settings: Settings,
@@ -112,7 +114,7 @@ impl Discovery {
         Ok((handle(start(runtime, settings, table)?), incoming))
     }
 
-    /// What the links report to, and a function that makes the handle from them.
+    /// Returns the table to which the `Links` report, and a function that builds the handle from the started `Links`.
     fn prepare(
         runtime: &Runtime,
         settings: &Settings,
@@ -157,7 +159,7 @@ impl Discovery {
         (table, move |links| Self { own, instance, runtime, links, shared, introduced, secrets })
     }
 
-    /// Frees the port and ends the connections, although clones are left.
+    /// Frees the port and ends the connections, even if other clones of this handle exist.
     pub fn close(&self) {
         self.links.close();
     }
@@ -200,8 +202,8 @@ impl Discovery {
         }
     }
 
-    /// HTTP connections to the addresses at which the key of this node has answered since the last call. Each leads to a
-    /// clone, or to this node through a forwarded port.
+    /// HTTP connections to the addresses at which the key of this node has answered since the last call. Each leads to
+    /// a cloned machine with the same key, or to this node through a forwarded port.
     pub async fn connect_to_own_key(&self) -> Vec<PeerStream> {
         let mut addresses = Vec::new();
         for (address, is_new) in self.shared.own_key_at.lock().iter_mut() {
@@ -232,7 +234,7 @@ impl Discovery {
         self.shared.members().values().cloned().collect()
     }
 
-    /// What `read` makes of each known member, without copying the others.
+    /// Calls `read` for each known member and collects the results that are `Some`, without cloning the members.
     pub fn select<T>(&self, read: impl FnMut(&Member) -> Option<T>) -> Vec<T> {
         self.shared.members().values().filter_map(read).collect()
     }
@@ -255,20 +257,20 @@ impl Discovery {
         self.shared.members().get(node).cloned()
     }
 
-    /// Remembers how to connect to a member that another one has named. It enters the table only when it connects.
+    /// Remembers how to connect to a member that another member has named. It enters the table only when it connects.
     pub fn introduce(&self, contact: &Contact) {
         if !contact.addresses.is_empty() {
             self.introduced.insert(contact.node, Member::introduced(contact));
         }
     }
 
-    /// A member as it is known, else as it was introduced, else by its id alone.
+    /// Returns a member from the table, or else its introduced contact, or else a record with only its id.
     #[must_use]
     pub fn member_or_introduced(&self, node: &NodeId) -> Member {
         self.member(node).or_else(|| self.introduced.get(node)).unwrap_or_else(|| Member::new(*node))
     }
 
-    /// Changes when a member arrives, restarts or is lost.
+    /// A counter that changes when a member arrives, restarts or is lost.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.shared.changed.subscribe()
@@ -310,7 +312,7 @@ impl Discovery {
         self.closest_of(key, found.into_iter().chain([self.own]), count)
     }
 
-    /// Those of `nodes` whose ids are closest to a key, closest first.
+    /// The `count` entries of `nodes` whose ids are closest to a key, closest first.
     #[must_use]
     pub fn closest_of(&self, key: &[u8], nodes: impl Iterator<Item = NodeId>, count: usize) -> Vec<NodeId> {
         let key = KBucketKey::new(key.to_vec());
@@ -321,8 +323,10 @@ impl Discovery {
         nodes
     }
 
-    /// Asks a member about the newest secret of this node that it has or had. After concurrent rotations, that is a
-    /// former one, about which only the members of that time are believed.
+    /// Asks a member about the newest secret of this node that the member has or had.
+    ///
+    /// After concurrent rotations, that is a former secret. Only nodes that were members at that time are trusted to
+    /// answer about it.
     pub async fn ask_about_secret(&self, member: &Member) -> Option<SecretReport> {
         let ask_at = |address: &SocketAddr| Box::pin(self.ask_about_secret_at(*address, member.node));
         let mut asking: futures_util::stream::FuturesUnordered<_> =
@@ -429,7 +433,8 @@ impl Discovery {
         self.links.open_stream(*node).await
     }
 
-    /// Connects to a member unless it is connected. Returns it once it has described itself; `None` if that fails.
+    /// Connects to a member unless it is connected. Returns the member once it has described itself; `None` if that
+    /// fails.
     pub async fn reach(&self, node: &NodeId) -> Option<Member> {
         let member = self.member_or_introduced(node);
         if member.is_ready() {
@@ -437,7 +442,7 @@ impl Discovery {
         }
         let mut contact = member.contact();
         if let Some(introduced) = self.introduced.get(node) {
-            // It may have moved since this node last met it.
+            // Also try the introduced addresses: the member may have moved since this node last met it.
             contact
                 .addresses
                 .extend(introduced.addresses.iter().filter(|new| !member.addresses.contains(new)));
@@ -445,7 +450,7 @@ impl Discovery {
         }
         let (done, reached) = oneshot::channel();
         self.links.command(Command::Reach(contact, done)).await;
-        // The table says how it went.
+        // Ignore the result: the member table shows whether the attempt succeeded.
         let _ = timeout(&*self.runtime.clock, REACHED_WITHIN, reached).await;
         self.member(node).filter(Member::is_ready)
     }

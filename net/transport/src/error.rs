@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 /// Why a node cannot join the swarm.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// It cannot listen on the address.
+    /// The node cannot listen on the address.
     #[error("cannot listen for other nodes on {address}: {error}")]
     Listen {
         address: SocketAddr,

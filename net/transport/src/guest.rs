@@ -1,6 +1,6 @@
 //! Guests: nodes that use a swarm or cluster without being members.
 //!
-//! Members derive two things from their secret. One is the secret of the guests, with which these connect to members
+//! Members derive two things from their secret. One is the secret of the guests, with which guests connect to members
 //! and to each other. The other is the key of the [`Issuer`], of which a [`GuestToken`] has only the public half. So a
 //! guest can recognise members and their [`Permit`]s, but cannot pose as one.
 
@@ -20,7 +20,7 @@ use crate::identity::NodeKey;
 use crate::secret::{SECRET_BYTES, Secret};
 use crate::token::{GUEST_PREFIX, TokenError, TokenKind, checksum, last_word, with_port};
 
-/// The part that all members of a swarm or cluster play towards guests.
+/// The identity that all members of a swarm or cluster share towards guests. It issues their tokens and permits.
 #[derive(Clone, Debug)]
 pub struct Issuer {
     guests: Secret,

@@ -117,7 +117,7 @@ impl ConnectionHandler for Handler {
         let HttpStreams { http, clock, shared } = &self.streams;
         let incoming = IncomingStream { node, address: None, stream: shared.watch(clock, &node, stream) };
         if http.try_send(incoming).is_err() {
-            // The server is overloaded: the member tries another one.
+            // The server is overloaded, so drop the stream: the sender then tries another member.
             tracing::debug!(?node, "dropped a connection of a member: too many are waiting");
         }
     }

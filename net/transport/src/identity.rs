@@ -72,14 +72,14 @@ pub(crate) fn node_of(peer: &PeerId) -> Option<NodeId> {
     key.try_into().ok().map(NodeId)
 }
 
-/// The position of a Kademlia key.
+/// The position of a key in the Kademlia key space: the first 64 bits of its hash.
 #[must_use]
 pub fn position_of(key: &[u8]) -> Position {
     let key = KBucketKey::new(key);
     Position(key.hashed_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes)))
 }
 
-/// The position of a member.
+/// The position of a member in the Kademlia key space.
 #[must_use]
 pub fn position_of_node(node: &NodeId) -> Position {
     position_of(&[&PEER_ID_PREFIX[..], &node.0].concat())

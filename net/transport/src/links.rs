@@ -19,9 +19,9 @@ use crate::settings::Settings;
 use crate::shared::Shared;
 use crate::stream::{IncomingStream, PeerStream};
 
-/// The connections of a node to the members of its swarm. They end when it is closed or dropped.
+/// The connections of a node to the members of its swarm. They end when this value is closed or dropped.
 pub trait Links: Send + Sync {
-    /// A new connection for HTTP to `node`, and the one of its `addresses` that worked.
+    /// A new connection for HTTP to `node`, and the address that worked.
     fn dial<'a>(
         &'a self,
         node: NodeId,
@@ -50,7 +50,7 @@ pub trait Links: Send + Sync {
 pub enum Command {
     /// Announce a key.
     Provide(Vec<u8>),
-    /// Stop announcing it.
+    /// Stop announcing a key.
     Withdraw(Vec<u8>),
     /// Send the members that announce a key.
     Find(Vec<u8>, mpsc::Sender<NodeId>),
@@ -64,11 +64,11 @@ pub enum Command {
     Reach(Contact, oneshot::Sender<()>),
 }
 
-/// Starts other [`Links`] than those of libp2p.
+/// Starts an implementation of [`Links`] other than libp2p.
 pub type StartLinks =
     dyn Fn(&Runtime, Settings, MemberTable) -> Result<Arc<dyn Links>, StartError> + Send + Sync;
 
-/// Where such links report what they learn.
+/// The table of members, to which an implementation of `Links` reports what it learns.
 #[derive(Clone)]
 pub struct MemberTable {
     /// What this node tells others about itself.
@@ -93,7 +93,7 @@ impl MemberTable {
         self.shared.names_others.store(names_others, Ordering::Relaxed);
     }
 
-    /// A member has connected, and described itself.
+    /// Records that a member has connected and described itself.
     pub fn on_connection(&self, node: NodeId, address: SocketAddr, description: &str) {
         let now_ms = self.clock.unix_ms();
         let mut members = self.shared.members();
@@ -104,7 +104,8 @@ impl MemberTable {
         }
     }
 
-    /// Shakes hands with a guest of the member with these `settings`, and passes its connection to the HTTP server.
+    /// Runs the TLS handshake with a guest of the member with these `settings`, and passes its connection to the HTTP
+    /// server.
     ///
     /// # Errors
     /// If the other end has no current guest token.
@@ -116,14 +117,14 @@ impl MemberTable {
         Ok(())
     }
 
-    /// A ping to a member has taken this long.
+    /// Records the round-trip time of a ping to a member.
     pub fn on_round_trip(&self, node: NodeId, took: std::time::Duration) {
         if let Some(member) = self.shared.members().get_mut(&node) {
             member.round_trip = Some(took);
         }
     }
 
-    /// A member has answered a ping, or its last connection has ended.
+    /// Records that a member has answered a ping, or that its last connection has ended.
     pub fn on_state(&self, node: NodeId, is_connected: bool) {
         let mut members = self.shared.members();
         let Some(member) = members.get_mut(&node) else { return };

@@ -20,16 +20,17 @@ const AGENT_BYTES_MAX: usize = 2 << 10;
 /// The version of the requests between members that this node understands. Version 2 adds replica offers and heartbeats.
 pub const PROTOCOL: u32 = LITERAL_NAMES;
 
-/// The protocol version from which members keep directories, and close unused connections by agreement.
+/// The protocol version from which members keep directories (lists of the nodes that have a repository), and close
+/// unused connections by agreement.
 pub const DIRECTORIES: u32 = 3;
 
 /// The protocol version from which members keep parts of large repositories.
 pub const PARTS: u32 = 4;
 
-/// The protocol version from which members are known to take each other's names literally.
+/// The protocol version from which members are known not to expand short repository names in each other's requests.
 pub const LITERAL_NAMES: u32 = 5;
 
-/// How to connect to a member, as far as this node or another one knows.
+/// How to connect to a member, as far as this node or another member knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contact {
     pub node: NodeId,
@@ -47,17 +48,17 @@ pub struct Member {
     pub node: NodeId,
     /// The Kademlia key of its id.
     pub position: Position,
-    /// Its host name, as it says.
+    /// The host name that it reports.
     pub name: String,
-    /// Whether users log in to it, as it says.
+    /// Whether it reports that users log in to it.
     pub accounts: bool,
-    /// Whether it has the accounts and settings of the swarm, as it says.
+    /// Whether it reports that it has the accounts and settings of the swarm.
     pub shares_accounts: bool,
-    /// Whether it keeps no replicas, as it says.
+    /// Whether it reports that it keeps no replicas.
     pub is_cache: bool,
-    /// Its zone, as it says; empty without one.
+    /// The zone that it reports; empty without one.
     pub zone: String,
-    /// The names of the registries that it mirrors, as it says. Earlier releases do not tell.
+    /// The names of the registries that it reports to mirror. Earlier releases report none.
     pub upstreams: Vec<String>,
     /// Its addresses; the one that worked last comes first.
     pub addresses: Vec<SocketAddr>,
@@ -114,7 +115,7 @@ impl Member {
         }
     }
 
-    /// A member that another one has named.
+    /// A member that another member has named.
     pub(crate) fn introduced(contact: &Contact) -> Self {
         let addresses = contact.addresses.iter().copied().take(ADDRESSES_MAX).collect();
         Self {
@@ -152,7 +153,8 @@ impl Member {
         self.addresses.truncate(ADDRESSES_MAX);
     }
 
-    /// Takes the addresses that the member announced. They displace all earlier ones but the one that worked last.
+    /// Takes the addresses that the member announced. Only the address that worked last stays ahead of them; other
+    /// earlier addresses stay if there is room.
     pub(crate) fn announces(&mut self, addresses: &[SocketAddr]) {
         let earlier = self.addresses.split_off(self.addresses.len().min(1));
         for address in addresses.iter().chain(&earlier) {
@@ -187,7 +189,7 @@ impl Member {
         let before = self.instance;
         let was_unknown = self.protocol == 0;
         self.describe(agent);
-        // It restarted before its old connection timed out, or while it was idle.
+        // The member restarted before its old connection timed out, or while it was idle.
         if before != 0 && before != self.instance {
             self.begin_session(now_ms);
         }

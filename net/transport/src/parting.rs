@@ -17,7 +17,7 @@ pub(crate) const PARTING: StreamProtocol = StreamProtocol::new("/dockless/partin
 /// The number of members that are answered at the same time.
 const AT_ONCE: usize = 64;
 
-/// Asks a member; `false` also if it does not answer.
+/// Asks a member whether the connection may be closed; `false` also if it does not answer.
 pub(crate) async fn ask(clock: &dyn Clock, mut streams: libp2p_stream::Control, peer: PeerId) -> bool {
     let asked = async { streams.open_stream(peer, PARTING).await.ok()?.compat().read_u8().await.ok() };
     timeout(clock, PARTED_WITHIN, asked).await == Ok(Some(1))

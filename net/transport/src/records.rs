@@ -45,7 +45,7 @@ impl Records {
         }
     }
 
-    /// Makes space for a record of `provider`: drops a record of the member with the most, if that has more than
+    /// Makes space for a record of `provider`: drops a record of the member with the most, if that member has more than
     /// `provider`.
     fn make_room(&mut self, provider: &PeerId) -> bool {
         let own_share = self.keys_of.get(provider).map_or(0, BTreeSet::len);

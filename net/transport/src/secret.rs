@@ -58,7 +58,7 @@ pub struct Former {
     pub successor: String,
 }
 
-/// Gives one line that a node tells all who ask about a secret that it has or had.
+/// Produces the line of text that a node includes when it answers a question about its current or a former secret.
 #[derive(Clone)]
 pub struct SecretNote(pub std::sync::Arc<dyn Fn() -> String + Send + Sync>);
 
@@ -76,7 +76,7 @@ impl Default for SecretNote {
 
 impl SecretNote {
     /// The response to a node that asks about the current or a `former` secret: the note, and on a second line the
-    /// token that has replaced it. `None` if the node is told nothing.
+    /// token that has replaced the secret. `None` if the node is told nothing.
     #[must_use]
     pub fn response(&self, node: &NodeId, former: Option<&Former>) -> Option<String> {
         match former {
@@ -98,7 +98,7 @@ pub struct SecretReport {
     pub is_about_current: bool,
     /// Its [`SecretNote`]; empty from earlier releases.
     pub note: String,
-    /// Its token; empty if it still has the secret.
+    /// The member's current token; empty if the member still uses the secret in question.
     pub successor: String,
 }
 

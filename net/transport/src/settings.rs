@@ -13,9 +13,9 @@ use crate::secret::{Former, Secret, SecretNote};
 pub struct Settings {
     /// The secret of the swarm.
     pub secret: Secret,
-    /// Secrets that were replaced by it.
+    /// Earlier secrets of the swarm, which `secret` has replaced.
     pub former: Vec<Former>,
-    /// What members learn who ask about one of these secrets.
+    /// The note that is sent to members that ask about the current or a former secret.
     pub note: SecretNote,
     /// The key of this node.
     pub key: NodeKey,
@@ -40,7 +40,7 @@ pub struct Settings {
     pub is_cache: bool,
     /// Whether this node is an agent or a guest, which downloads from its registry while it sends to others.
     pub is_agent: bool,
-    /// The zone of this node, or nothing.
+    /// The zone of this node; empty without one.
     pub zone: String,
     /// The names of the registries that this node mirrors.
     pub upstreams: Vec<String>,
@@ -53,6 +53,6 @@ pub struct Settings {
 pub struct LookupCounters {
     /// Lookups that ended.
     pub ended: Counter,
-    /// Requests that they sent to other members.
+    /// Requests that these lookups sent to other members.
     pub requests: Counter,
 }

@@ -18,13 +18,14 @@ use crate::congestion::CongestionControl;
 use crate::member::Member;
 use crate::stream::PeerStream;
 
-/// The time limit for the answer of a member that is asked to part, and for closing the connection after it.
+/// The time limit for the answer of a member that is asked to close a connection, and then for closing it.
 pub(crate) const PARTED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Smaller reads and writes do not count as use of a route. Heartbeats would keep a needless relay for ever.
+/// Smaller reads and writes do not count as use of a route. Otherwise heartbeats would keep a needless relay for ever.
 const TRANSFER_BYTES_MIN: usize = 512;
 
-/// The maximum number of remembered addresses with the key of this node. One clone among them is enough to notice.
+/// The maximum number of remembered addresses with the key of this node. One of them is enough to detect a cloned
+/// machine.
 const OWN_KEY_ADDRESSES_MAX: usize = 16;
 
 /// The state that the task shares with its handles.
@@ -32,7 +33,7 @@ pub(crate) struct Shared {
     pub(crate) members: Mutex<BTreeMap<NodeId, Member>>,
     /// The known addresses of this node.
     pub(crate) addresses: Mutex<Vec<SocketAddr>>,
-    /// Those of them that it tells others.
+    /// The addresses that this node announces to other members.
     pub(crate) announced: Mutex<Vec<SocketAddr>>,
     /// Other addresses at which the key of this node answered, and whether each is still to be checked for a clone.
     pub(crate) own_key_at: Mutex<BTreeMap<SocketAddr, bool>>,
@@ -42,7 +43,7 @@ pub(crate) struct Shared {
     pub(crate) changed: watch::Sender<u64>,
     /// Members that exchange HTTP with this node over libp2p connections.
     pub(crate) routes: Mutex<HashMap<NodeId, Arc<Route>>>,
-    /// Locked after `members`, if both are needed.
+    /// Lock order: `members` first, then `usage`.
     pub(crate) usage: Mutex<Usage>,
     pub(crate) congestion: Arc<CongestionControl>,
 }
@@ -54,7 +55,7 @@ pub(crate) struct Usage {
     pub(crate) used: HashMap<NodeId, Duration>,
     /// The members whose connections must stay.
     pub(crate) needed: HashSet<NodeId>,
-    /// Until when the end of a connection is the agreed one.
+    /// For each member that agreed to close its connection, the time until which a disconnect counts as agreed.
     pub(crate) parting: HashMap<NodeId, Duration>,
     /// See [`Discovery::watch`](crate::Discovery::watch).
     pub(crate) watched: HashMap<NodeId, Option<Duration>>,
@@ -96,7 +97,7 @@ impl Shared {
         self.routes.lock().remove(node);
     }
 
-    /// Notes when a stream to or from a member is used.
+    /// Wraps a stream to or from a member, so that its reads and writes update the time at which the route was used.
     pub(crate) fn watch(&self, clock: &Arc<dyn Clock>, node: &NodeId, stream: libp2p::Stream) -> PeerStream {
         let route = self.routes.lock().entry(*node).or_default().clone();
         let clock = clock.clone();
@@ -129,7 +130,7 @@ impl Shared {
         }
     }
 
-    /// Notifies about members that arrived, restarted or were lost.
+    /// Notifies subscribers that a member arrived, restarted or was lost.
     pub(crate) fn tell(&self) {
         self.changed.send_modify(|count| *count += 1);
     }

@@ -8,7 +8,7 @@ use dockless_oci::{Digest, hex};
 
 use crate::secret::{SECRET_BYTES, Secret};
 
-/// What the token of a guest begins with.
+/// The prefix of a guest token.
 pub(crate) const GUEST_PREFIX: &str = "dlg1-";
 
 /// The length of the checksum, which detects mistyped tokens.
@@ -45,10 +45,10 @@ pub enum TokenError {
     /// The text does not begin like a token of the expected kind.
     #[error("this is not a {0} token, which begins with `{prefix}` and is printed by `dockless {0} create`", prefix = .0.prefix())]
     Unknown(TokenKind),
-    /// A cluster token was expected.
+    /// The text is a swarm token, but a cluster token was expected.
     #[error("this is the token of a swarm: use it with `dockless join`")]
     OfSwarm,
-    /// The token of members was expected.
+    /// The text is a guest token, but a token for members was expected.
     #[error("this is a guest token: use it with `dockless join`")]
     OfGuest,
     /// A part is missing, or a character is wrong.

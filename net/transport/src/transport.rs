@@ -186,7 +186,7 @@ where
 }
 
 /// The TCP address at the beginning of a libp2p address; `None` for relayed connections, for link-local IPv6 addresses,
-/// which are useless without an interface, and for others.
+/// which are useless without an interface, and for addresses that are not TCP.
 pub(crate) fn socket_address(address: &Multiaddr) -> Option<SocketAddr> {
     if address.iter().any(|part| matches!(part, Protocol::P2pCircuit)) {
         return None;

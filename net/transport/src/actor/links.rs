@@ -21,14 +21,15 @@ const ROUTE_UNUSED: Duration = Duration::from_secs(60);
 /// The number of watched members that are probed in one tick.
 const PROBED_AT_ONCE: usize = 8;
 
-/// The number of ticks between two probes of the idle member that was seen longest ago, which keep the table current.
+/// The number of ticks between two probes of the idle member that was seen longest ago. These probes keep the table
+/// current.
 const TICKS_PER_PROBE: u32 = 30;
 
 /// Callers that wait for a member to connect and describe itself.
 #[derive(Default)]
 pub(super) struct Reaching {
     waiting: Vec<oneshot::Sender<()>>,
-    /// Whether a lookup for its addresses follows if those that are known fail.
+    /// Whether to look up the member's addresses if the known addresses fail.
     may_search: bool,
     is_searching: bool,
 }
@@ -49,7 +50,7 @@ impl Actor {
         self.dial(&peer, contact.addresses.iter().copied().map(multiaddr).collect());
     }
 
-    /// An attempt to connect has failed.
+    /// Handles a failed attempt to connect: starts a lookup of the member if that is allowed, or else gives up.
     pub(super) fn not_reached(&mut self, peer: &PeerId) {
         if self.swarm.is_connected(peer) {
             return;
@@ -85,7 +86,7 @@ impl Actor {
             self.reach(&contact, done);
             let clock = self.runtime.clock.clone();
             self.runtime.spawn("probe of a member", async move {
-                // The member counts as lost once nobody waits for it.
+                // Hold the receiver until the timeout: the member counts as lost once nobody waits for it.
                 let _ = dockless_runtime::timeout(&*clock, crate::shared::PARTED_WITHIN, reached).await;
             });
         }
@@ -94,13 +95,13 @@ impl Actor {
         usage.needed = needed;
         usage.parting.retain(|_, until| now < *until);
         usage.used.retain(|node, _| members.get(node).is_some_and(|member| member.connected));
-        // Earlier releases would connect again at once.
+        // Keep the connections to earlier releases, which would reconnect at once.
         let closable = members.values().filter(|member| member.connected && member.protocol >= DIRECTORIES);
         let closable = closable.map(|member| member.node).filter(|node| !usage.needed.contains(node));
         let closable = closable.map(|node| (usage.used.get(&node).copied().unwrap_or_default(), node));
         let count = self.links.len().saturating_sub(self.parting.len());
         for node in table::surplus_links(count, closable.collect(), now) {
-            // If the member refuses, others are asked first the next time.
+            // Mark the connection as used, so that other members are asked first next time if this one refuses.
             usage.used.insert(node, now);
             let clock = self.runtime.clock.clone();
             let streams = self.streams.clone();
@@ -109,7 +110,7 @@ impl Actor {
         }
     }
 
-    /// A member has agreed to close the connection.
+    /// Closes the connection to a member that has agreed to it, unless this node needs the connection again.
     pub(super) fn part(&mut self, peer: PeerId) {
         let now = self.runtime.clock.monotonic();
         if node_of(&peer).is_some_and(|node| self.shared.usage.lock().agree_to_part(node, now)) {
@@ -155,7 +156,8 @@ impl Actor {
         due.take(PROBED_AT_ONCE).map(|member| member.contact()).collect()
     }
 
-    /// The last connection to a member has ended, or an idle member cannot be reached.
+    /// Marks a member as idle or lost after its last connection has ended, or after an idle member could not be
+    /// reached.
     pub(super) fn lost(&mut self, peer: &PeerId) {
         let Some(node) = node_of(peer) else { return };
         let now = self.runtime.clock.monotonic();
@@ -170,7 +172,7 @@ impl Actor {
             return;
         }
         if self.links.is_empty() {
-            // All addresses may have changed, and the bootstrap names may have the new ones.
+            // Resolve the bootstrap names again: all addresses may have changed.
             self.bootstrap = Retry::at_once();
         }
         tracing::info!(member = ?node, "a member of the swarm disconnected");

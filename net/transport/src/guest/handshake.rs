@@ -3,8 +3,8 @@
 //! The guest shows a certificate of the guests' authority. Every guest could make such a certificate for a server too,
 //! so the member must prove the key of the issuer instead.
 //!
-//! A guest names its issuer in the handshake. A member whose secret has replaced that one proves the old key with a
-//! certificate of another name, which tells the guest that its token has ended.
+//! A guest names its issuer in the handshake. If that issuer belongs to a replaced secret, the member proves the old
+//! key with a certificate of another name. This tells the guest that its token is no longer valid.
 
 use std::io;
 use std::net::IpAddr;
@@ -35,7 +35,7 @@ fn protocol_of(issuer: &NodeId) -> Vec<u8> {
     format!("dockless-issuer/{:.16}", issuer.to_string()).into_bytes()
 }
 
-/// The secret of the certificates that end the tokens with the secret `guests`.
+/// Derives the secret of the certificates that tell guests with the secret `guests` that their token was replaced.
 fn ending_secret(guests: &Secret) -> Secret {
     Secret(guests.derive("replaced"))
 }
@@ -45,7 +45,7 @@ pub struct GuestStream {
     /// The guest, as proved by the handshake.
     pub node: NodeId,
     pub address: Option<IpAddr>,
-    /// The issuer of its token. The connection must not be used after that was replaced.
+    /// The issuer of its token. The connection must not be used after the issuer was replaced.
     pub issuer: NodeId,
     /// The connection.
     pub stream: PeerStream,
@@ -56,7 +56,7 @@ pub struct GuestStream {
 pub(crate) struct GuestAcceptor {
     server: Arc<ServerConfig>,
     issuer: NodeId,
-    /// For the guests of replaced secrets, by [`protocol_of`] their issuers.
+    /// The TLS configurations for guests of replaced secrets, each with the [`protocol_of`] its issuer.
     ended: Vec<(Vec<u8>, Arc<ServerConfig>)>,
 }
 
@@ -68,7 +68,7 @@ impl GuestAcceptor {
         Ok(Self { server: Arc::new(server), issuer: issuer.id(), ended: Vec::new() })
     }
 
-    /// Also tells the guests of the member's former secrets that their tokens have ended.
+    /// Like `new`, but the acceptor also tells guests of the member's former secrets that their tokens were replaced.
     pub(crate) fn of_member(settings: &crate::Settings) -> Result<Self, CertificateError> {
         let mut acceptor = Self::new(&settings.secret)?;
         for issuer in settings.former.iter().map(|former| Issuer::new(&former.secret)) {

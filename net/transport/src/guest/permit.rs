@@ -12,7 +12,8 @@ use crate::identity::verify;
 /// Separates these signatures from those that the same key makes in TLS handshakes.
 const CONTEXT: &str = "dockless permit v1\0";
 
-/// Lets other guests send a blob to its holder. It names neither user nor repository, so any guest may see it.
+/// Lets other guests send a blob to the guest `holder`. A permit names neither user nor repository, so any guest may
+/// see it.
 ///
 /// Its text is holder, digest, expiry and signature, separated by spaces.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +40,7 @@ impl Permit {
     /// How long members let a permit last. It covers the start of a transfer, and the usual error of a laptop's clock.
     pub const LIFETIME: Duration = Duration::from_secs(5 * 60);
 
-    /// Reads what `Display` writes. Does not verify it.
+    /// Reads what `Display` writes. Does not verify the signature.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let mut words = text.splitn(4, ' ');
@@ -51,7 +52,7 @@ impl Permit {
         })
     }
 
-    /// Whether `issuer` has signed it for `holder`, and it has not expired.
+    /// Whether `issuer` has signed the permit for `holder`, and the permit has not expired.
     #[must_use]
     pub fn is_valid(&self, issuer: &NodeId, holder: &NodeId, now_ms: u64) -> bool {
         self.holder == *holder
