@@ -44,7 +44,7 @@ use crate::settings::Settings;
 use crate::throttle::Throttle;
 use crate::token::{KEY_BYTES, Purpose, Signer, TokenKey};
 
-/// How long a link works: longer than most files are exchanged by BitTorrent.
+/// How long a link (see `Access::issue_link`) is valid: longer than most files are shared over BitTorrent.
 pub const LINK_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The token that a node without access control issues.
@@ -53,11 +53,11 @@ const OPEN_TOKEN: &str = "anonymous";
 /// The credentials of a request.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Credentials {
-    /// None.
+    /// The request has no credentials.
     None,
     /// A user name and a password (RFC 7617).
     Basic {
-        /// The name.
+        /// The user name.
         user: String,
         password: String,
     },
@@ -98,12 +98,12 @@ pub struct Access {
     former_upstreams: ArcSwap<BTreeSet<String>>,
     /// Issues tokens for other registries.
     signer: Option<TokenSigner>,
-    /// Exists also while no logins are needed, so use [`Access::guard`].
+    /// Exists even while no logins are required. Use [`Access::guard`], which checks that.
     pub(crate) prepared_guard: Option<Guard>,
 }
 
 impl Access {
-    /// No access control, for ever: everybody may do everything, and credentials are ignored.
+    /// Disables access control permanently: everybody may do everything, and credentials are ignored.
     pub fn anonymous() -> Self {
         Self {
             service: Settings::default().service,
@@ -115,9 +115,10 @@ impl Access {
         }
     }
 
-    /// The users of a password file, with `rules`. Without rules, every user may do everything and nobody else
-    /// anything. `key` signs the tokens ([`open_or_create_key`](crate::open_or_create_key)). Blocks; for the start of a
-    /// node.
+    /// Opens access control for the users of a password file. Blocks; call it while the node starts.
+    ///
+    /// Without `rules`, every user may do everything and anonymous callers nothing. `key` signs the tokens
+    /// ([`open_or_create_key`](crate::open_or_create_key)).
     pub fn from_htpasswd(
         runtime: Runtime,
         path: PathBuf,
@@ -129,7 +130,7 @@ impl Access {
     }
 
     /// As [`Access::from_htpasswd`], but the password file may be missing if there are accounts
-    /// ([`Settings::accounts`]). For their users, only rules that are given count.
+    /// ([`Settings::accounts`]). Empty `rules` give full access only to the users of the password file.
     pub fn open(
         runtime: Runtime,
         path: Option<PathBuf>,
@@ -185,7 +186,7 @@ impl Access {
         Self { signer: Some(signer), ..self }
     }
 
-    /// Signs new tokens with a key that all members of a cluster share; with `None`, again with the node's own.
+    /// Signs new tokens with a key that all members of a cluster share. `None` switches back to the node's own key.
     pub fn set_cluster_key(&self, key: Option<&[u8; KEY_BYTES]>) {
         if let Some(guard) = &self.prepared_guard {
             guard.signer.set_shared_keys(key.copied().as_slice(), true);
@@ -208,7 +209,7 @@ impl Access {
         self.rules.load().ldap.is_some()
     }
 
-    /// Keeps logouts in `store` from now on, and accounts while the settings allow that.
+    /// Stores logouts in `store` from now on, and also accounts while the settings enable them.
     pub fn connect(&self, store: Arc<dyn AccountStore>) {
         if let Some(guard) = &self.prepared_guard {
             guard.logouts.connect(store.clone());
@@ -252,15 +253,16 @@ impl Access {
         self.rules.load().has_anonymous_writes
     }
 
-    /// Whether somebody may pull from a repository, whatever a token grants. For sources, which may know the repository by
-    /// another name than the request.
+    /// Whether `principal` may pull from a repository, regardless of token scopes. Used by image sources, which may
+    /// know the repository by a different name than the request.
     pub fn may_pull(&self, principal: &Principal, repository: &str) -> bool {
         let user = match principal {
             Principal::Owner => return true,
             Principal::Anonymous => None,
             Principal::User(name) => Some(name.as_ref()),
         };
-        // A token server elsewhere has decided about the name in the request, and knows no other.
+        // Allow the users of an external token server: it has authorised the name in the request, and knows no other
+        // name of the repository.
         let is_foreign =
             |guard: &Guard| self.token_server.is_some() && user.is_some_and(|user| !guard.knows(user));
         let may = |guard: &Guard| {
@@ -291,7 +293,8 @@ impl Access {
         &self.service
     }
 
-    /// Why a changed password file is not in use, or only in part. During an outage of the LDAP directory, also looks for its end.
+    /// Why a changed password file is unused or only partly used. During an LDAP outage, this call also checks in the
+    /// background whether the directory is back.
     pub fn problem(&self) -> Option<String> {
         self.rules.load().ldap.iter().for_each(Ldap::recheck);
         let passwords = self.guard().and_then(|guard| guard.passwords.as_ref());
@@ -325,7 +328,8 @@ impl Access {
         match credentials {
             Credentials::None => Ok(guard.nobody(&*guard.accounts.current().await)),
             Credentials::Basic { user, password } => guard.login(&user, &password, address).await,
-            // From another member of the cluster, while accounts are switched on one member after the other.
+            // A member without access control issued this token while accounts are being enabled across the cluster.
+            // Treat the caller as anonymous.
             Credentials::Bearer(token) if token == OPEN_TOKEN => {
                 Ok(guard.nobody(&*guard.accounts.current().await))
             }
@@ -360,7 +364,7 @@ impl Access {
         self.redeem_for(session, Purpose::Session, Some(SESSION_LIFETIME)).await
     }
 
-    /// Ends a session, also for whoever has a copy of it. Does nothing if it is none, or has ended.
+    /// Ends a session, including all copies of it. Does nothing if the session is invalid or has already ended.
     pub async fn end_session(&self, session: &str) -> Result<(), AccountError> {
         let Some(guard) = self.guard() else { return Ok(()) };
         let Ok(claims) = guard.claims(session, &self.service, Purpose::Session) else {
@@ -392,8 +396,8 @@ impl Access {
         Ok(caller.until(end_s.map(|end| end.saturating_mul(1000))))
     }
 
-    /// Issues a token with the allowed part of `scopes`. That may be nothing, as for clients that only log in. `service` is
-    /// the registry that it is for: this one, or another one with which the node shares a key.
+    /// Issues a token for the allowed part of `scopes`, which may be empty, as for clients that only log in. `service`
+    /// names the registry that the token is for: this one, or another with which the node shares a key.
     pub fn issue(
         &self,
         caller: &Caller,
@@ -430,33 +434,33 @@ impl Access {
         Ok(IssuedToken { token, expires_in, issued_at_ms: claims.iat * 1000, scopes: granted })
     }
 
-    /// A token of [`Access::issue`] in the form that agents can verify, with the key for that. `None` unless it is a
-    /// token for this registry.
+    /// Signs a token from [`Access::issue`] again so that agents can verify it, and returns it with the public key.
+    /// `None` unless the token is for this registry.
     pub fn for_agents(&self, token: &str) -> Option<(String, TokenKey)> {
         let guard = self.guard()?;
         guard.signer.sign_for_agents(&guard.claims(token, &self.service, Purpose::Access).ok()?)
     }
 
-    /// A user who proved to be that one in another way, such as a signature.
+    /// The caller for a user who was authenticated in another way, such as by a signature.
     pub async fn user_with_proof(&self, name: &str) -> Result<Caller, Refusal> {
         let Some(guard) = self.guard() else { return Ok(Caller::anonymous()) };
         guard.known(name, None).await
     }
 
-    /// The secret with which the holder of a personal token or robot's token signs requests for object storage; `id` is that
-    /// of the token. Outside a swarm or cluster it is derived from the key of this node, so that it need not be stored.
+    /// The secret that signs object storage requests for the personal or robot token `id`. Outside a swarm or cluster
+    /// the secret is derived from the key of this node, so that it need not be stored.
     pub async fn signing_secret(&self, id: &str) -> Option<String> {
         let guard = self.guard()?;
         guard.signing_secret(id).await
     }
 
-    /// The caller with the token `id`, whose signature was checked.
+    /// The caller for the token `id`. The signature of the request must already have been verified.
     pub async fn holder_of_token(&self, id: &str) -> Result<Caller, Refusal> {
         self.guard().ok_or(Refusal::Invalid)?.holder_of_token(id).await
     }
 
     /// Whether `docker login` gets a refresh token, which it stores instead of the password. Tools that read docker's
-    /// file without docker, such as the kubelet, only support passwords.
+    /// credentials file without docker, such as the kubelet, only support passwords.
     pub fn replaces_passwords(&self) -> bool {
         self.rules.load().settings.refresh_lifetime.is_some()
     }
@@ -473,9 +477,11 @@ impl Access {
         self.issue_for(caller, Purpose::Session, SESSION_LIFETIME.as_secs())
     }
 
-    /// A part of URLs with which anybody may pull from `repository` as the caller may, for clients that cannot log in. It
-    /// works for [`LINK_LIFETIME`], unless the user is removed or changes the password. `None` for a caller with a token,
-    /// which would last longer that way.
+    /// Issues a link: a token in a URL that lets anybody pull from `repository` with the caller's permissions.
+    ///
+    /// Links are for clients that cannot log in. A link is valid for [`LINK_LIFETIME`], unless the user is removed or
+    /// changes the password. Returns `None` for a caller with an access token, because the link would outlive that
+    /// token.
     pub fn issue_link(&self, caller: &Caller, repository: &RepositoryName) -> Option<String> {
         let guard = self.guard()?;
         if caller.has_token() || !caller.may(repository, Action::Pull) {
@@ -506,7 +512,7 @@ impl Access {
     }
 }
 
-/// The caller with a token of another server. It alone says what the caller may do.
+/// The caller for a token of an external token server. The token's scopes alone decide what the caller may do.
 fn foreign(claims: &SharedClaims, expired: bool) -> Caller {
     let user = Some(claims.sub.as_str()).filter(|user| !user.is_empty());
     Caller::of_token(

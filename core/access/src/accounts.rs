@@ -1,4 +1,7 @@
-//! Accounts in the ledger: users, organisations with teams, tokens and robots, and public repositories.
+//! Manages accounts: users, organisations with teams, tokens, robots and public repositories.
+//!
+//! Accounts are rows in the ledger, the node's metadata store. A robot is a token with its own user name (`OWNER+NAME`)
+//! and its own permissions.
 
 mod administrators;
 mod callers;
@@ -39,29 +42,29 @@ use crate::secret;
 
 pub use public_key::PublicKey;
 
-/// The most patterns with stars among the public repositories. Each request tries them all.
+/// Maximum number of wildcard patterns among the public repositories. Each request tries them all.
 pub const PUBLIC_PATTERNS_MAX: usize = 1_000;
 
 const PUBLIC_PATTERNS: Resource =
     Resource::new("public patterns with stars", "combine some, or name the repositories");
 
-/// The most tokens of one user or organisation: more are a sign of a script that never deletes its own.
+/// Maximum number of tokens per user or organisation. More suggest a script that never deletes its tokens.
 pub const TOKENS_MAX: usize = 1_000;
 
-/// The random bytes of a secret for object storage: as many as a derived one has.
+/// Length of a random secret for object storage; the same as that of a derived secret.
 const SIGNING_SECRET_BYTES: usize = 20;
 
 /// The shortest password that is accepted.
 pub const PASSWORD_CHARS_MIN: usize = 8;
 
-/// bcrypt ignores what follows.
+/// The longest password. bcrypt ignores any further bytes.
 const PASSWORD_BYTES_MAX: usize = 72;
 
-/// The most derived tokens that are deleted together with their origin: half of what one change of the ledger holds.
-/// Further ones stay listed, but are refused as well.
+/// Maximum number of derived tokens that are deleted together with their parent: half of what one ledger change holds.
+/// Any further derived tokens stay listed, but are refused as well.
 const DERIVED_DELETED_MAX: usize = 500;
 
-/// The most groups of a team, and the longest name of one in bytes.
+/// Maximum number of groups per team, and maximum length of a group name in bytes.
 const TEAM_GROUPS_MAX: usize = 100;
 const GROUP_BYTES_MAX: usize = 512;
 
@@ -78,7 +81,7 @@ pub enum AccountError {
     /// The caller has no right to do this, or the account is not the caller's.
     #[error("{0}")]
     Denied(String),
-    /// The request makes no sense.
+    /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
     /// The name is taken.
@@ -104,28 +107,28 @@ pub(crate) type Result<T> = std::result::Result<T, AccountError>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewToken {
     pub id: String,
-    /// The user name of a login with it.
+    /// The user name to log in with.
     pub user: String,
-    /// The token, used as a password; empty for one with a key, and for the robot of a workload.
+    /// The secret, used as a password. Empty for a token with a public key, and for the robot of a workload.
     pub secret: String,
-    /// When it ends, which is no later than `parent` does.
+    /// When the token expires, which is no later than `parent` does.
     pub expires_ms: Option<u64>,
-    /// The id of the token with which it was made.
+    /// The id of the token that was used to create this token.
     pub parent: Option<String>,
 }
 
-/// What a new token is for.
+/// The parameters of a new token.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TokenRequest {
-    /// The user or organisation to which it belongs.
+    /// The user or organisation that owns the token.
     pub owner: String,
-    /// What the owner calls it.
+    /// The name that the owner gives the token.
     pub name: String,
-    /// Whether it is for a robot.
+    /// Whether the token is a robot.
     pub robot: bool,
-    /// What it may be used for.
+    /// The permissions of the token.
     pub grants: Vec<Grant>,
-    /// When it ends, in milliseconds since 1970.
+    /// When the token expires, in milliseconds since 1970.
     pub expires_ms: Option<u64>,
     /// The workloads that log in as the robot, in place of a secret.
     pub workload: Option<Workload>,
@@ -139,7 +142,7 @@ pub struct Accounts {
     /// Set when the ledger is open.
     pub(crate) store: OnceLock<Arc<dyn AccountStore>>,
     loaded: RwLock<Arc<Directory>>,
-    /// Locked during a read of the rows, with the number of the last read that was kept.
+    /// Held while the rows are read. Contains the sequence number of the last read whose result was cached.
     reading: Arc<tokio::sync::Mutex<u64>>,
     reads_begun: AtomicU64,
     reads_failed: AtomicU64,
@@ -147,7 +150,8 @@ pub struct Accounts {
     rules: CurrentRules,
     /// The password file, which takes precedence over the passwords of accounts.
     passwords: Option<Arc<Passwords>>,
-    /// Set in a cluster, whose members would each derive another secret for object storage from a token.
+    /// Whether new tokens store their secret for object storage. Set in a cluster, where each member would derive a
+    /// different secret.
     pub(crate) stores_signing_secrets: AtomicBool,
     reporter: Reporter,
     has_failed: AtomicBool,
@@ -185,7 +189,7 @@ impl Accounts {
         self.loaded.read().clone()
     }
 
-    /// The accounts as they are now. If they cannot be read, the last ones that could be stay in use.
+    /// The current accounts. If they cannot be read, returns the last version that was read successfully.
     pub(crate) async fn current(&self) -> Arc<Directory> {
         self.try_current().await.unwrap_or_else(|problem| self.last_known(&problem))
     }
@@ -206,14 +210,14 @@ impl Accounts {
         self.loaded()
     }
 
-    /// Concurrent requests share one read of the rows (single-flight).
+    /// The current accounts, read again if they have changed. Concurrent requests share one read (single-flight).
     pub(crate) async fn try_current(&self) -> Result<Arc<Directory>> {
         if self.changed_store()?.is_none() {
             return Ok(self.loaded());
         }
         let earlier = self.reads_begun.load(Ordering::SeqCst);
         let last_kept = self.reading.clone().lock_owned().await;
-        // A read that began after this request has all that the request must see.
+        // Reuse a read that began after this request: it includes every change that the request must see.
         let Some(store) = self.changed_store()? else {
             return Ok(self.loaded());
         };
@@ -221,7 +225,7 @@ impl Accounts {
             return Ok(self.loaded());
         }
         let number = self.reads_begun.fetch_add(1, Ordering::SeqCst) + 1;
-        // The lock goes along, so that a cancelled request starts no second read beside this one.
+        // The lock moves into the blocking task, so that cancelling this request cannot let a second read start.
         let read = self.runtime.blocking("accounts", move || (Directory::load(&*store), last_kept)).await;
         let (directory, mut last_kept) = read.map_err(RowError::store)?;
         let directory = self.keep(directory?);
@@ -229,16 +233,17 @@ impl Accounts {
         Ok(directory)
     }
 
-    /// The store, if its rows are not the loaded ones.
+    /// The store, if its rows must be read again.
     fn changed_store(&self) -> std::result::Result<Option<Arc<dyn AccountStore>>, RowError> {
         let store = if self.rules.load().settings.accounts { self.store.get() } else { None };
         let Some(store) = store else { return Ok(None) };
         let has_changed = store.revision()? != self.loaded().rows.revision;
-        // A read that failed is repeated even so, which ends its problem.
+        // After a failed read, read again even if nothing has changed: a success clears the reported problem.
         Ok((has_changed || self.has_failed.load(Ordering::Relaxed)).then(|| store.clone()))
     }
 
-    /// If this replaces rows that another request read later, the next request notices the revision and reads again.
+    /// Caches `directory`. If that overwrites newer rows from another request, the next request notices the old
+    /// revision and reads again.
     fn keep(&self, directory: Directory) -> Arc<Directory> {
         let directory = Arc::new(directory);
         self.has_failed.store(false, Ordering::Relaxed);
@@ -247,8 +252,8 @@ impl Accounts {
         directory
     }
 
-    /// Like [`Accounts::update`], but concludes that nothing needs to change only from rows that are confirmed to be
-    /// current. Logins do without that, so that they work without a quorum.
+    /// Like [`Accounts::update`], but if nothing needs to change, catches up with the cluster and decides again,
+    /// because the rows may have been stale. Logins use plain `update`, so that they work without a quorum.
     pub(crate) async fn update_confirmed<T>(
         &self,
         decide: impl Fn(&Directory) -> Result<(Vec<(String, Option<String>)>, T)>,
@@ -261,7 +266,8 @@ impl Accounts {
         self.update(decide).await
     }
 
-    /// Makes the changes that `decide` derives from the current accounts. If others came first, it decides again.
+    /// Makes the changes that `decide` derives from the current accounts. After a conflicting write, calls `decide`
+    /// again.
     pub(crate) async fn update<T>(
         &self,
         decide: impl Fn(&Directory) -> Result<(Vec<(String, Option<String>)>, T)>,
@@ -274,7 +280,7 @@ impl Accounts {
         store.ok_or_else(|| AccountError::Unavailable("this node has no accounts".into()))
     }
 
-    /// Also returns whether a row has changed.
+    /// Implements `update`, and also returns whether a row has changed.
     async fn apply<T>(
         &self,
         decide: impl Fn(&Directory) -> Result<(Vec<(String, Option<String>)>, T)>,
@@ -404,7 +410,7 @@ impl Accounts {
         })
     }
 
-    /// Keeps a user out, or lets the user in again.
+    /// Disables a user, or enables the user again.
     pub fn set_disabled<'a>(
         &'a self,
         caller: &'a Caller,
@@ -492,7 +498,8 @@ impl Accounts {
                 }
                 let mut rows = vec![(format!("{ORGANISATION}{name}"), None)];
                 rows.extend(delete_tokens(directory, |token| token.owner == name));
-                // Whoever gets the name later must not inherit the robots of others.
+                // Remove the grants that other owners' robots have here, so that a later account of this name does not
+                // inherit those robots.
                 for (id, token) in &directory.tokens {
                     let key = format!("{TOKEN}{id}");
                     if reached_by(&token.record).any(|other| other == name)
@@ -546,7 +553,7 @@ impl Accounts {
         if member.is_empty() || member.len() > crate::htpasswd::USER_BYTES_MAX {
             return Err(AccountError::Invalid("a member needs the name of a user".into()));
         }
-        // Only a password file can have other names than those of accounts.
+        // Without a password file, every user has a valid account name, so refuse any other name.
         if self.passwords.is_none() && name::check(member).is_err() {
             return Err(AccountError::Invalid(format!(
                 "there is no user {member:?}: names have only lower-case letters, digits, '.', '_' and '-'"
@@ -646,8 +653,8 @@ impl Accounts {
         .await
     }
 
-    /// The tokens of the caller, and the robots that reach the organisations that the caller owns, with their ids; all for
-    /// an administrator.
+    /// The caller's tokens and the robots with grants in organisations that the caller owns, with their ids. An
+    /// administrator gets all tokens.
     pub async fn tokens(&self, caller: &Caller) -> Result<Vec<(String, Token)>> {
         let directory = self.try_current().await?;
         let seen = |token: &Token| may_revoke(&directory, caller, token);
@@ -655,7 +662,7 @@ impl Accounts {
         Ok(tokens.map(|(id, token)| (id.clone(), token.record.clone())).collect())
     }
 
-    /// Makes a token. One that is made with another token ends with it.
+    /// Creates a token. If the caller logged in with a token, the new token is valid only as long as that parent.
     pub fn add_token<'a>(
         &'a self,
         caller: &'a Caller,
@@ -734,7 +741,7 @@ impl Accounts {
             let (mut expired, own): (Vec<_>, Vec<_>) = (directory.tokens.iter())
                 .filter(|(_, token)| token.record.owner == *owner)
                 .partition(|(id, token)| replaced == Some(id) || token.record.expires_ms.is_some_and(|end_ms| end_ms <= created_ms));
-            // Expired tokens stay listed until their name or their place is needed.
+            // Expired tokens stay listed until a new token needs their name, or the owner reaches `TOKENS_MAX`.
             expired.sort_by_key(|(_, token)| (!is_namesake(&token.record), token.record.expires_ms));
             let surplus = (own.len() + expired.len() + 1).saturating_sub(TOKENS_MAX).min(DERIVED_DELETED_MAX);
             expired.truncate(surplus.max(expired.iter().filter(|(_, token)| is_namesake(&token.record)).count()));
@@ -769,7 +776,7 @@ impl Accounts {
         })
     }
 
-    /// Deletes a token and those that were made with it, and returns it. Whoever uses them is kept out at once.
+    /// Deletes a token and the tokens derived from it, and returns the token. All of them are refused at once.
     pub fn remove_token<'a>(&'a self, caller: &'a Caller, id: &'a str) -> BoxFuture<'a, Result<Token>> {
         Box::pin(async move {
             self.update_confirmed(|directory| {
@@ -790,7 +797,7 @@ impl Accounts {
         Ok(own.map(str::to_owned).collect())
     }
 
-    /// Lets everybody list and pull the repositories that match a pattern, or no longer.
+    /// Makes the repositories that match a pattern public, so that everybody may list and pull them, or undoes that.
     pub fn set_public<'a>(
         &'a self,
         caller: &'a Caller,
@@ -839,7 +846,7 @@ impl Accounts {
         })
     }
 
-    /// Whether everybody may pull a repository by an entry that makes it public.
+    /// Whether a repository is among the public repositories, by name or by pattern.
     pub async fn is_public(&self, repository: &RepositoryName) -> bool {
         self.current().await.public.allows(repository.as_str(), crate::policy::Action::Pull)
     }
@@ -897,8 +904,8 @@ pub(crate) fn require_administrator(caller: &Caller) -> Result<()> {
     Err(AccountError::Denied("only an administrator may do this".into()))
 }
 
-/// Checks that the caller may give `user` access that does not end with the caller's own credential. No token can do that
-/// for its own user, and one that expires cannot do it for anybody.
+/// Checks that the caller may give `user` access that outlives the caller's own credential. No token may do that for
+/// its own user, and an expiring token may not do it for anybody.
 pub(crate) fn require_lasting(caller: &Caller, user: &str) -> Result<()> {
     let what = if caller.login_token().is_some() && caller.user() == Some(user) {
         "a token cannot change how its own user logs in"
@@ -912,8 +919,8 @@ pub(crate) fn require_lasting(caller: &Caller, user: &str) -> Result<()> {
     )))
 }
 
-/// Checks that the caller may manage what belongs to a user or organisation. A token that is limited to some repositories
-/// is not enough: it could make one without limits.
+/// Checks that the caller may manage what belongs to a user or organisation. A token that is limited to some
+/// repositories is not enough: it could create an unlimited token.
 pub(crate) fn require_owner(directory: &Directory, caller: &Caller, name: &str) -> Result<()> {
     let owns = caller.user().is_some_and(|user| !caller.is_limited() && directory.owns(user, name));
     if caller.is_administrator() || owns {
@@ -930,7 +937,8 @@ fn unknown_organisation(name: &str) -> AccountError {
     AccountError::Unknown(format!("there is no organisation {name}"))
 }
 
-/// Users and organisations share their names, because these begin the names of repositories.
+/// Checks that no user or organisation has this name. Both share one set of names, because repository names begin with
+/// them.
 pub(crate) fn check_free(directory: &Directory, name: &str) -> Result<()> {
     if directory.users.contains_key(name) {
         return Err(AccountError::Exists(format!("there is a user {name} already")));
@@ -952,8 +960,10 @@ fn check_within(owner: &str, grants: &[Grant]) -> Result<()> {
     }
 }
 
-/// Checks the grants of a new robot. That of an organisation may reach other organisations that the caller owns, and for an
-/// administrator everything. That of a user may not: it would outlast the user's membership.
+/// Checks the grants of a new robot.
+///
+/// An organisation's robot may have grants in other organisations that the caller owns, or anywhere if the caller is an
+/// administrator. A user's robot may not, because its grants would outlast the user's membership.
 fn check_reach(directory: &Directory, caller: &Caller, owner: &str, grants: &[Grant]) -> Result<()> {
     if !directory.organisations.contains_key(owner) {
         return check_within(owner, grants);
@@ -984,7 +994,7 @@ fn remove_from_teams(organisation: &mut Organisation, member: &str) {
     }
 }
 
-/// The changes that delete some tokens, and those that were made with them.
+/// The row changes that delete the tokens selected by `is_meant`, and the tokens derived from them.
 pub(crate) fn delete_tokens(
     directory: &Directory,
     is_meant: impl Fn(&Token) -> bool,

@@ -21,7 +21,7 @@ pub enum Principal {
     Owner,
 }
 
-/// The most public repositories that are looked up one by one for a list. With more, reading all names is faster.
+/// Maximum number of public repositories that a listing looks up one by one. Beyond that, reading all names is faster.
 const PREFIXES_MAX: usize = 50;
 
 static OPEN: LazyLock<Arc<Policy>> = LazyLock::new(|| Arc::new(Policy::open()));
@@ -29,12 +29,12 @@ static PULL_ONLY: LazyLock<Arc<Policy>> = LazyLock::new(|| Arc::new(Policy::pull
 
 /// An authenticated caller. For one request only, because rights may change.
 ///
-/// Rights come from the current rules and accounts. A token can only restrict them, but never to less than what everybody
-/// may do.
+/// Rights come from the current rules and accounts. A token can only restrict these rights, and never to less than what
+/// everybody may do.
 #[derive(Clone, Debug)]
 pub struct Caller {
     user: Option<Arc<str>>,
-    /// Whether it is the operator, who uses the admin socket.
+    /// Whether the caller is the operator, who uses the admin socket.
     owner: bool,
     /// Whether the user is an administrator.
     administrator: bool,
@@ -48,14 +48,14 @@ pub struct Caller {
     token: Option<Arc<TokenGrant>>,
     pub(super) origin: Origin,
     address: Option<std::net::IpAddr>,
-    /// What the node allows nobody but its operator.
+    /// The actions that the node denies to everybody except its operator.
     barred: Actions,
 }
 
-/// The credential that a caller showed. Whatever is issued to the caller ends with it.
+/// The credential that a caller presented. Tokens issued to the caller are valid only as long as this credential.
 #[derive(Clone, Default)]
 pub(super) struct Origin {
-    /// The stored hash of the password or token, and what else must stay the same.
+    /// The stored hash of the password or token, plus other values whose change must revoke issued tokens.
     pub(super) proof: Option<Arc<str>>,
     /// When the refresh token or session was issued, in seconds since 1970.
     pub(super) began_s: Option<u64>,
@@ -73,7 +73,7 @@ impl std::fmt::Debug for Origin {
 #[derive(Clone, Debug)]
 pub(super) struct LoginToken {
     pub(super) id: Arc<str>,
-    /// What it may be used for; `None` for everything.
+    /// The permissions to which the token is limited; `None` if it is unlimited.
     pub(super) grants: Option<Arc<Policy>>,
     /// When it expires, in milliseconds since 1970.
     pub(super) expires_ms: Option<u64>,
@@ -167,7 +167,7 @@ impl Caller {
         self.barred.contains(action)
     }
 
-    /// Whose share its requests use: that of the user, or without a login that of the address.
+    /// The consumer that this caller's requests are charged to: the user, or the client's address without a login.
     pub fn consumer(&self) -> Consumer {
         self.user.clone().map_or_else(|| Consumer::at(self.address), Consumer::Account)
     }
@@ -193,7 +193,7 @@ impl Caller {
         }
     }
 
-    /// Somebody whose rights are those of a token, and no others.
+    /// A caller whose rights are exactly the scopes of a token.
     pub(super) fn of_token(user: Option<&str>, token: TokenGrant) -> Self {
         Self::new(user.map(Into::into), OPEN.clone()).restricted_by(token)
     }
@@ -212,7 +212,7 @@ impl Caller {
         self
     }
 
-    /// Brings the expiry of the caller's credential forward.
+    /// Makes the caller's credential expire at `expires_ms`, unless it already expires earlier.
     pub(super) fn until(mut self, expires_ms: Option<u64>) -> Self {
         self.origin.expires_ms = self.origin.expires_ms.into_iter().chain(expires_ms).min();
         self
@@ -226,13 +226,14 @@ impl Caller {
         granted && self.is_entitled(repository, action)
     }
 
-    /// Whether this user may do `action` in `repository`, whatever the scopes of the token. If so, a new token helps.
+    /// Whether this user may do `action` in `repository`, whatever the scopes of the token. If so, a client with too
+    /// narrow a token can get the access by requesting a new token.
     pub fn is_entitled(&self, repository: &RepositoryName, action: Action) -> bool {
         self.is_entitled_by_name(repository.as_str(), action)
     }
 
-    /// As [`Caller::is_entitled`], where no new token is demanded as proof. Of a caller with the token of another server,
-    /// only the scopes of that token are known.
+    /// As [`Caller::is_entitled`], for checks that do not ask the client for a new token. For a token of an external
+    /// token server only the scopes are known, so they decide.
     pub fn has_permission(&self, repository: &RepositoryName, action: Action) -> bool {
         let has_foreign_token = self.token.is_some() && Arc::ptr_eq(&self.policy, &OPEN);
         if has_foreign_token { self.may(repository, action) } else { self.is_entitled(repository, action) }
@@ -305,12 +306,13 @@ impl Caller {
         };
         let patterns =
             policies.into_iter().flatten().flat_map(|policy| policy.patterns(self.user(), Action::Push));
-        // A token may name more than its user is still granted.
+        // Filter again, because a token may list repositories to which its user has since lost access.
         let is_granted = |pattern: &&str| self.is_entitled_by_name(&pattern.replace('*', "a"), Action::Push);
         patterns.map(Pattern::as_str).filter(is_granted).collect()
     }
 
-    /// What the names of all repositories that the caller may see begin with; other names may begin so, too.
+    /// Prefixes that cover all repositories that the caller may see. They may also match repositories that the caller
+    /// may not see.
     pub fn visible_prefixes(&self) -> Vec<&str> {
         if !self.may_list() {
             return Vec::new();
@@ -324,8 +326,8 @@ impl Caller {
     }
 
     /// Whether the caller may append to, finish or cancel an upload to `repository` that `subject` began at `begun_ms`
-    /// (milliseconds since 1970): it must be the same subject, who may push there. A token that expired meanwhile is
-    /// still good for it if the upload began while the token was valid.
+    /// (milliseconds since 1970): the caller must be that subject and have push permission. An expired token is still
+    /// accepted if the upload began while the token was valid.
     pub fn may_continue(&self, repository: &RepositoryName, subject: &str, begun_ms: u64) -> bool {
         let granted = self.token.as_ref().is_none_or(|token| {
             let in_time = begun_ms >= token.issued_ms && begun_ms < token.expires_ms;

@@ -21,7 +21,7 @@ pub enum Refusal {
     /// The OpenID Connect token of a workload is not accepted, with the reason. Results in `401`.
     #[error("the OIDC token is refused: {0}")]
     Workload(&'static str),
-    /// The password is right, but has expired or its user may not log in here, with the reason. Results in `401`.
+    /// The credential is correct, but has expired, or its user may not log in here. Holds the reason; results in `401`.
     #[error("{0}")]
     Account(String),
     /// The LDAP directory or the accounts cannot be read. Results in `503` with `Retry-After`.

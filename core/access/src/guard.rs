@@ -1,4 +1,5 @@
-//! The parts of access control: passwords, accounts, rules and the signing key.
+//! `Guard` checks credentials against the password file, the accounts and the signing key, and turns them into a
+//! `Caller`.
 
 mod workload;
 
@@ -30,15 +31,15 @@ use super::secret;
 use super::throttle::Throttle;
 use super::token::{Claims, Purpose, Signer};
 
-/// Tokens issued further in the future are refused. The clock was set back, and they would live too long.
+/// Tokens issued further in the future than this are refused: the clock was set back, so they would live too long.
 const CLOCK_STEP_MAX: Duration = Duration::from_secs(60);
 
-/// Access control that is enabled.
+/// The state that a node needs to check logins and tokens.
 pub(super) struct Guard {
     pub(super) runtime: Runtime,
     pub(super) rules: CurrentRules,
     pub(super) passwords: Option<Arc<Passwords>>,
-    /// For nodes without a password file.
+    /// An empty password file, used on nodes that have none.
     pub(super) no_file: Arc<Htpasswd>,
     pub(super) accounts: Accounts,
     pub(super) namespaces: OnceLock<Weak<dyn Namespaces>>,
@@ -95,7 +96,7 @@ impl Guard {
         if has_issuers && crate::workload::is_token(password) && self.file().await.hash(user).is_none() {
             return self.login_workload(user, password).await;
         }
-        // A directory ignores the case of names.
+        // Throttle by the lower-case name, because an LDAP directory ignores case.
         let attempt = self.throttle.admit(address, &user.to_lowercase()).await?;
         let file = self.file().await;
         let directory = self.accounts.current().await;
@@ -121,7 +122,8 @@ impl Guard {
         Ok(caller)
     }
 
-    /// The directory that checks the passwords of a name. It never gets that of a user of this node.
+    /// The LDAP directory that checks the password of `user`. `None` for a user with a local password, which must never
+    /// be sent to the directory.
     pub(super) fn ldap_for(&self, file: &Htpasswd, directory: &Directory, user: &str) -> Option<Arc<Ldap>> {
         let has_own_password = [user, &user.to_lowercase()].into_iter().any(|name| {
             file.hash(name).is_some()
@@ -169,7 +171,7 @@ impl Guard {
         self.known(&name, Some(id)).await
     }
 
-    /// Somebody who logged in before, with the token `via` if one was used, unless that would fail now.
+    /// The caller for a user who logged in earlier, with the token `via` if any. Refuses if that login would fail now.
     pub(super) async fn known(&self, user: &str, via: Option<&str>) -> Result<Caller, Refusal> {
         let postpone = self.accounts.postpone_if_unreadable();
         let file = self.file().await;
@@ -234,7 +236,7 @@ impl Guard {
             || directory.robot(user, self.runtime.clock.unix_ms()).is_some()
     }
 
-    /// The rights of somebody who is named.
+    /// The caller with the rights of a user or robot, without checking credentials. Unknown names are anonymous.
     pub(super) fn by_name(&self, user: Option<&str>) -> Caller {
         let directory = self.accounts.current_blocking();
         let file =
@@ -261,8 +263,8 @@ impl Guard {
         let Some(user) = &claims.sub else { return Ok(self.nobody(&*self.accounts.current().await)) };
         let postpone = self.accounts.postpone_if_unreadable();
         let caller = self.known(user, claims.via.as_deref()).await?;
-        // Nodes that share a key accept each other's access tokens. Older ones add no fingerprint, and their password files
-        // may have other salts.
+        // Nodes that share a key accept each other's access tokens, even without a matching fingerprint: older nodes
+        // add none, and another node's password file may have different salts.
         let is_of_another_node = || {
             let unchanged = |file: &Arc<Passwords>| file.is_unchanged_since(user, claims.iat);
             claims.purpose == Purpose::Access

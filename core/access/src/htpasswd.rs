@@ -128,8 +128,8 @@ impl Htpasswd {
         Self { hashes: HashMap::new(), decoy: decoy(usual_cost()) }
     }
 
-    /// The hash of a user. For an unknown one, a hash that no password matches and that is as expensive to check as the
-    /// most expensive one in the file. The flag is `true` for a known user.
+    /// The hash of a user and `true`, or a decoy hash and `false` for an unknown user. No password matches the decoy,
+    /// and checking it costs as much as the most expensive hash in the file.
     pub fn hash_or_decoy(&self, user: &str) -> (&str, bool) {
         match self.hashes.get(user) {
             Some(hash) => (hash, true),
@@ -227,7 +227,7 @@ fn hash_kind(hash: &str) -> &'static str {
     }
 }
 
-/// A well-formed hash with this cost. Its digest is no password's: it is all zero bits.
+/// A well-formed hash with this cost. No password matches it: its digest is all zero bits.
 fn decoy(cost: u32) -> Box<str> {
     format!("$2y${cost:02}${}{}", ".".repeat(22), ".".repeat(31)).into()
 }

@@ -28,7 +28,7 @@ pub enum VerifyingKey {
     P256(Vec<u8>),
     /// An RSA key of 2,048 bits or more (PKCS#1, DER), for `RS256`.
     Rsa(Vec<u8>),
-    /// The same as its modulus and exponent, as in a JSON Web Key.
+    /// An RSA key given as modulus and exponent, as in a JSON Web Key.
     RsaComponents(Vec<u8>, Vec<u8>),
 }
 
@@ -39,7 +39,7 @@ pub struct TokenServer {
     pub realm: String,
     /// The issuer that its tokens name.
     pub issuer: String,
-    /// Its keys: more than one while a key is replaced.
+    /// The server's public keys; more than one during a key rotation.
     pub keys: Vec<VerifyingKey>,
 }
 
@@ -47,13 +47,13 @@ pub struct TokenServer {
 pub struct TokenSigner {
     /// The issuer that the tokens name.
     issuer: String,
-    /// The services of those registries.
+    /// The service names of the registries for which tokens are issued.
     services: Vec<String>,
     key: EcdsaKeyPair,
     header: String,
 }
 
-/// The private key is not one for ES256.
+/// The private key is not suitable for ES256.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "it is not a private key on the curve P-256: `openssl ecparam -genkey -name prime256v1 -noout` makes one"
@@ -142,11 +142,11 @@ impl TokenServer {
 }
 
 impl TokenSigner {
-    /// A signer for the registries called `services`. `key` is a private key on the curve P-256 (PKCS#8 or SEC 1, DER), and
-    /// `certificate` that of the key (DER), which registries need to find it.
+    /// A signer for the registries called `services`. `key` is a private key on the curve P-256 (PKCS#8 or SEC 1, DER),
+    /// and `certificate` is its certificate (DER), by which registries find the public key.
     ///
     /// # Errors
-    /// The key is another one.
+    /// `key` is not a P-256 private key in one of these formats.
     pub fn new(
         issuer: String,
         services: Vec<String>,

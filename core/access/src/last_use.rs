@@ -1,4 +1,4 @@
-//! When this node has last accepted each user and token. The times are for people: nothing is revoked by them.
+//! Records when this node last accepted each user and token. The times are only informational: they revoke nothing.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -18,10 +18,10 @@ const FILE: &str = "last-use.json";
 /// A time is renewed only after this long, so that a busy robot causes few writes.
 const RESOLUTION_MS: u64 = 10 * 60_000;
 
-/// The most users, and the most tokens. Beyond it, the one that was used longest ago goes.
+/// Maximum number of users, and of tokens. Beyond that, the least recently used entry is evicted.
 const ENTRIES_MAX: usize = 100_000;
 
-/// More than the entries take with the longest names.
+/// Size limit of the file: more than a full table with the longest names needs.
 const FILE_BYTES_MAX: usize = 64 << 20;
 
 /// Times in milliseconds since 1970.
@@ -30,12 +30,12 @@ const FILE_BYTES_MAX: usize = 64 << 20;
 pub struct UseTimes {
     /// By name. A personal token counts for its user too.
     pub users: BTreeMap<String, u64>,
-    /// By id, with those of robots.
+    /// By token id, including the tokens of robots.
     pub tokens: BTreeMap<String, u64>,
 }
 
 impl UseTimes {
-    /// Keeps the later of each two times.
+    /// Merges `other` into these times, keeping the later time for each user and token.
     pub fn merge(&mut self, other: Self) {
         for (own, times) in [(&mut self.users, other.users), (&mut self.tokens, other.tokens)] {
             for (key, at_ms) in times {
@@ -54,7 +54,7 @@ impl UseTimes {
     }
 }
 
-/// The times of one node.
+/// The last-use times that this node has recorded.
 #[derive(Default)]
 pub struct LastUses {
     times: RwLock<UseTimes>,

@@ -1,5 +1,5 @@
 //! The client of an LDAP directory such as Active Directory (RFC 4511): finds people and their groups, and checks
-//! passwords. `guard/ldap.rs` makes logins of its answers.
+//! passwords. `guard/ldap.rs` turns the results into logins.
 
 mod cache;
 mod connection;
@@ -28,14 +28,14 @@ use crate::error::Refusal;
 use crate::rows::groups::GroupRules;
 use crate::secret_file::SecretSource;
 
-/// The most connections at once. Each serves one request, and takes some milliseconds.
+/// Maximum number of concurrent connections. Each serves one request, which takes a few milliseconds.
 const CONNECTIONS_MAX: usize = 16;
 
-/// The most of them for one person, whose entry may be slow, and the most people for whom that is tracked.
+/// Maximum number of connections per person, whose entry may be slow, and of people for whom that is tracked.
 const CONNECTIONS_PER_PERSON: usize = 2;
 const PEOPLE_MAX: usize = 4_096;
 
-/// How long a request waits for its turn, and goes on to further servers. docker gives up after 15 s.
+/// Time limit for a request to get a permit and to move on to further servers. docker gives up after 15 s.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// How long requests fail at once after all servers have failed, so that they do not queue up behind timeouts.
@@ -44,7 +44,7 @@ const OUTAGE_HOLDS: Duration = Duration::from_secs(2);
 /// The longest user name and password that are sent, in bytes. Active Directory allows 256 characters for each.
 const TEXT_BYTES_MAX: usize = 1024;
 
-/// What clients are told.
+/// The message that clients get during an outage.
 const OUTAGE: &str = "no server of `ldap.servers` can be used now; `dockless status` has the cause";
 
 const UNUSABLE: ProblemKind = ProblemKind::warning(
@@ -74,11 +74,11 @@ pub struct Settings {
     pub user_filter: Option<String>,
     /// The DN below which groups are.
     pub group_base: String,
-    /// Finds the groups of a person, for whom `{dn}` and `{user}` stand.
+    /// The filter that finds a person's groups. `{dn}` and `{user}` stand for the person's DN and name.
     pub group_filter: String,
     /// What the groups mean on this node.
     pub groups: GroupRules,
-    /// How long an answer of the directory counts.
+    /// How long a response of the directory is cached.
     pub check_every: Duration,
 }
 
@@ -93,14 +93,14 @@ pub(crate) enum Query<'a> {
     Subject(&'a str),
 }
 
-/// A [`Query`] that can be repeated.
+/// An owned [`Query`] without a password, kept so that it can be repeated.
 #[derive(Clone)]
 enum Question {
     Name(String),
     Subject(String),
 }
 
-/// What the directory says.
+/// The result of a query.
 pub(crate) enum Found {
     Person(Person),
     /// There is no such person, or the entry is disabled.
@@ -121,9 +121,9 @@ pub struct Ldap {
     /// When all servers last failed, by the monotonic clock; `None` if one has answered since.
     failed_at: Mutex<Option<Duration>>,
     reporter: Reporter,
-    /// The latest question that failed, without its password, and when.
+    /// The latest query that failed, without its password, and the time of the failure.
     unanswered: Mutex<Option<(Question, Duration)>>,
-    /// Its recent answers, which end with these settings.
+    /// Recent responses. The cache is dropped when the settings change.
     pub(crate) cache: LdapCache,
 }
 
@@ -131,7 +131,7 @@ impl Settings {
     /// Validates the addresses and filters.
     ///
     /// # Errors
-    /// The first mistake.
+    /// The first invalid setting.
     pub fn check(&self) -> Result<(), SettingsError> {
         self.parse_servers()?;
         filter::check(self)
@@ -143,7 +143,7 @@ impl Settings {
 }
 
 impl Ldap {
-    /// Contacts no server yet. Blocks.
+    /// Creates the client without contacting a server. Blocks.
     ///
     /// # Errors
     /// If a setting is invalid.
@@ -191,7 +191,7 @@ impl Ldap {
         let mut is_outage = true;
         for position in (first..first + count).map(|position| position % count) {
             let server = &self.servers[position];
-            // The library panics on responses that break the protocol.
+            // Catch panics: `ldap3` panics on responses that break the protocol.
             let answer = AssertUnwindSafe(Box::pin(server.ask(self, query))).catch_unwind().await;
             match answer.unwrap_or(Err(ServerError::Unreadable)) {
                 Ok(found) => {
@@ -219,7 +219,8 @@ impl Ldap {
         Err(Refusal::Unavailable(OUTAGE))
     }
 
-    /// Logs in at each server, and searches below `user_base`. Returns their addresses, each with the cause of a failure.
+    /// Logs in at each server, and searches below `user_base`. Returns each server's address, with the error if it
+    /// failed.
     pub async fn test(&self) -> Vec<(String, Option<String>)> {
         let test = |server| async move {
             let asking = Box::pin(Server::ask(server, self, Query::Name("dockless-connection-test")));
@@ -230,7 +231,7 @@ impl Ldap {
         futures_util::future::join_all(Vec::from_iter(self.servers.iter().map(test))).await
     }
 
-    /// Repeats the question that failed last in the background, if that is due.
+    /// Repeats the last failed query in the background, if a recheck is due.
     pub(crate) fn recheck(self: &Arc<Self>) {
         let now = self.runtime.clock.monotonic();
         let Some((question, _)) = self.unanswered.lock().take_if(|(_, at)| *at + RECHECK_EVERY <= now) else {
@@ -249,7 +250,8 @@ impl Ldap {
     }
 }
 
-/// A bind without a password is anonymous, and succeeds (RFC 4513, section 5.1.2). Some servers end a text at a zero.
+/// Whether a name or password is safe to send. An empty password makes a bind anonymous, so it succeeds (RFC 4513,
+/// section 5.1.2), and some servers cut a string at a NUL byte.
 fn can_be_sent(text: &str) -> bool {
     (1..=TEXT_BYTES_MAX).contains(&text.len()) && !text.contains('\0')
 }

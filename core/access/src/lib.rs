@@ -1,6 +1,6 @@
 //! Access control: passwords, tokens, accounts, and rules that say who may do what in which repositories.
 //!
-//! [`Access`] authenticates a request and gives a [`Caller`], who is asked before each operation.
+//! [`Access`] authenticates a request and returns a [`Caller`], whose permissions are checked before each operation.
 
 mod access;
 mod accounts;

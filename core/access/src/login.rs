@@ -46,8 +46,8 @@ impl Logins {
         }
     }
 
-    /// Whether this is the user's password. `hash` is that of the password, or for unknown users (`known` is `false`) one
-    /// that takes as long to check.
+    /// Whether `password` is the user's password. `hash` is the stored hash, or for an unknown user (`known` is
+    /// `false`) a decoy that takes as long to check.
     pub(super) async fn check(
         &self,
         hash: &str,
@@ -80,8 +80,8 @@ impl Logins {
         Ok(fits && known)
     }
 
-    /// The salt changes with each process, so that the cache does not reveal passwords. The stored hash is included, so
-    /// that a changed password is checked again.
+    /// The cache key of a login. The salt changes with each process, so that the cache does not reveal passwords. The
+    /// stored hash is included, so that a changed password is checked again.
     fn key(&self, user: &str, hash: &str, password: &str) -> Key {
         let mut mac = self.salt.clone();
         for part in [user, hash, password] {

@@ -13,7 +13,8 @@ use crate::token::Claims;
 /// How long a browser stays logged in: a working day.
 pub const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 
-/// The most ended sessions that are listed for a user. Beyond that, the user's oldest sessions all end.
+/// Maximum number of ended sessions listed per user. Beyond that, the oldest entry is dropped, and all sessions issued
+/// up to its time end.
 const LISTED_MAX: usize = 64;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -39,7 +40,7 @@ impl Logouts {
         let _already_connected = self.0.set(store);
     }
 
-    /// Whether a session has ended, or that is unknown.
+    /// Whether a session has ended. Also `true` if the store cannot be read.
     pub(crate) fn contains(&self, session: &Claims) -> bool {
         self.0
             .get()
@@ -70,7 +71,7 @@ impl Logouts {
     }
 }
 
-/// The row with the logouts of several that were written concurrently.
+/// Merges concurrently written logout rows into one row.
 pub(crate) fn union<'a>(rows: impl Iterator<Item = &'a str>) -> String {
     let mut all = Ended::default();
     for ended in rows.filter_map(|row| decode::<Ended>("logout", row).ok()) {

@@ -1,11 +1,12 @@
 //! Merges the rows that the members of a swarm share, without a leader, a clock or I/O.
 //!
-//! Each shared row has a [`VersionedRow`], with the versions of its fields. Records are merged, and rows are derived from
-//! them by a [`Table`]. Members with the same records have the same rows, in whatever order they got them.
+//! A row is a key and value in the ledger, the node's metadata store. Each shared row has a record, a [`VersionedRow`]
+//! with the versions of its fields. Records are merged, and a [`Table`] derives the rows from them. Members with the
+//! same records have the same rows, in whatever order the records arrived.
 //!
-//! That holds because a record also knows which writes it has seen. In a merge, a version goes only if the other record
-//! has seen it and replaced it. Writes that did not know of each other both stay, and one fixed rule for each field
-//! chooses among them when the row is derived.
+//! That holds because a record also knows which writes it has seen. In a merge, a version is dropped only if the other
+//! record has seen it and replaced it. Writes that did not know of each other both stay, and one fixed rule for each
+//! field chooses among them when the row is derived.
 //!
 //! Example: while two members are apart, one changes the password of `alice`, and the other makes her an administrator.
 //! These are two fields of the record `account/alice`, so she ends up with both changes on both members.
@@ -52,11 +53,11 @@ const OWN_STATE: [RowKind; 5] =
     [RowKind::User, RowKind::Organisation, RowKind::Token, RowKind::Public, RowKind::Setting];
 const RULES: &str = "settings/access.rules/";
 
-/// An access rule that grants nothing. Its row exists while a merge has left no other rule, although no writer removed the
-/// last one: without any rule, the users of a password file may do everything.
+/// The key of an access rule that grants nothing. The row exists while a merge has removed all rules although no single
+/// writer removed the last rule. Without any rule, the users of a password file could do everything.
 const FALLBACK_RULE: &str = "settings/access.rules/fallback";
 
-/// No user has a colon in the name.
+/// The text of the fallback rule. It matches nobody, because no user name contains a colon.
 const FALLBACK_RULE_TEXT: &str =
     r#"{"version":1,"value":{"users":[":"],"repositories":["none"],"actions":["pull"]}}"#;
 

@@ -1,4 +1,4 @@
-//! The first components of repository names that have a meaning of their own, and which patterns reach them.
+//! Reserved namespaces: first components of repository names with a special meaning, and which patterns apply to them.
 
 use crate::pattern::Pattern;
 
@@ -31,7 +31,7 @@ pub enum RuleKind {
 }
 
 impl Namespace {
-    /// All of them.
+    /// All reserved namespaces.
     pub const ALL: [Self; 5] =
         [Self::Volumes, Self::Buckets, Self::Decrypted, Self::Library, Self::Localhost];
 
@@ -84,7 +84,7 @@ impl Namespace {
 }
 
 impl Pattern {
-    /// Whether it spells out the first component, as `docker.io/**` does and `**` does not.
+    /// Whether the pattern spells out the first component, as `docker.io/**` does and `**` does not.
     pub fn names_namespace(&self) -> bool {
         self.literal_prefix().contains('/')
     }

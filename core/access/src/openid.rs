@@ -20,12 +20,13 @@ pub use error::ProviderError;
 pub use provider::{OpenIdProvider, Settings};
 pub(crate) use provider::{answer, check_encrypted, client, is_on_this_machine};
 
-/// A login that began. The browser goes to the provider and comes back with an answer.
+/// A login in progress. The browser goes to the provider and comes back with a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BegunLogin {
     /// The address at the provider.
     pub url: String,
-    /// What proves that an answer belongs to this login. The browser keeps it meanwhile, and no other site may read it.
+    /// The secret that ties the provider's response to this login. The browser keeps it until then, and no other site
+    /// may read it.
     pub proof: String,
 }
 
@@ -33,7 +34,7 @@ pub struct BegunLogin {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProvenUser {
     pub identity: Identity,
-    /// What the user is called there; of an address, the part before the `@`. It only matters at the first login.
+    /// The user's name at the provider; for an email address, the part before the `@`. Matters only at the first login.
     pub name: String,
     /// How far the name can be relied on.
     pub proof: NameProof,
@@ -46,18 +47,19 @@ pub struct ProvenUser {
 pub enum NameProof {
     /// The operator admits certain domains, and the user has no verified address in them. The user gets no account.
     ForeignDomain,
-    /// Anybody could have chosen it. It may name a new account, but never selects an existing one.
+    /// Anybody could have chosen the name. It may name a new account, but never selects an existing account.
     Unverified,
-    /// It is part of a verified address in a domain that the operator has not named. Not enough for an administrator.
+    /// The name comes from a verified address in a domain that the operator has not listed. Not enough for an
+    /// administrator's account.
     AnyDomain,
-    /// It is the provider's user name, or part of an address in one of the operator's domains.
+    /// The name is the provider's user name, or comes from an address in one of the operator's domains.
     Verified,
 }
 
 /// A provider of identities, such as one of OpenID Connect.
 #[async_trait]
 pub trait IdentityProvider: Send + Sync {
-    /// What people call it.
+    /// The provider's display name.
     fn label(&self) -> &str;
 
     /// Begins a login. `callback` is the address of this node to which the browser comes back.

@@ -45,7 +45,8 @@ impl Passwords {
     /// The current users. Checks at most once per `check_every` whether the file changed. If the new file is invalid,
     /// only its valid lines count, and [`Passwords::problem`] has the reason.
     pub(super) async fn current(self: &Arc<Self>) -> Arc<Htpasswd> {
-        // The users of an empty file are about to be written, as by a test that copies it into a running container.
+        // Always check an empty file again: its users are probably about to be written, as by a test that copies the
+        // file into a running container.
         if self.due() || self.loaded.read().file.is_empty() {
             self.check().await;
         }
@@ -107,7 +108,8 @@ impl Passwords {
     }
 }
 
-/// Reads the valid lines. Nothing of an earlier content stays valid: the change may have removed a user or a password.
+/// Reads the valid lines. Nothing is kept from the previous content, even after an error: the change may have removed a
+/// user or a password.
 fn load(runtime: &Runtime, path: &Path) -> (Loaded, Option<OpenError>) {
     let disk = &*runtime.disk;
     // The metadata is read first, so that a change during the read is noticed at the next check.

@@ -139,7 +139,7 @@ fn can_match(pattern: &str, is_name: impl Fn(&str) -> bool) -> bool {
     ["a", ""].iter().any(|star| is_name(&pattern.replace("**", star).replace('*', star)))
 }
 
-/// A valid pattern for `Team/**`, `/team/**`, `team//app` or `team/`.
+/// Suggests a corrected pattern for mistakes such as `Team/**`, `/team/**`, `team//app` or `team/`.
 fn nearest_repositories(pattern: &str) -> String {
     let lower = pattern.to_ascii_lowercase();
     let mut components: Vec<&str> = lower.split('/').filter(|component| !component.is_empty()).collect();
@@ -170,7 +170,7 @@ fn matches_tokens(tokens: &[Token], name: &[u8]) -> bool {
     reached[tokens.len()]
 }
 
-/// A star may match nothing.
+/// Also marks the position after each reached star, because a star may match nothing.
 fn skip_stars(tokens: &[Token], reached: &mut [bool]) {
     for (position, token) in tokens.iter().enumerate() {
         if reached[position] && !matches!(token, Token::Byte(_)) {

@@ -49,7 +49,7 @@ impl Action {
 pub struct Rule {
     /// User names. `*` means all authenticated users, `anonymous` everybody.
     pub users: Vec<String>,
-    /// The repositories; `**` means all that need not be named ([`Pattern::applies_to`]).
+    /// The repositories. `**` matches all except the reserved namespaces that must be named ([`Pattern::applies_to`]).
     pub repositories: Vec<Pattern>,
     /// The allowed actions.
     pub actions: Vec<Action>,
@@ -66,7 +66,7 @@ impl Rule {
         })
     }
 
-    /// Whether the rule names `user` or all who have logged in, and not only everybody.
+    /// Whether the rule names `user` or all authenticated users. `anonymous` does not count.
     fn names_login(&self, user: &str) -> bool {
         self.users.iter().any(|name| name == user || name == AUTHENTICATED)
     }
@@ -130,7 +130,7 @@ impl Policy {
         Self { rules: vec![rule] }
     }
 
-    /// A policy of rules that the program made.
+    /// Creates a policy from internally generated rules, without validating them.
     pub(super) fn of_rules(rules: Vec<Rule>) -> Self {
         Self { rules }
     }

@@ -1,4 +1,4 @@
-//! Public repositories.
+//! The set of repositories that everybody may pull, and the set that is withheld from all but administrators.
 
 use std::collections::HashSet;
 
@@ -9,7 +9,7 @@ use crate::policy::Action;
 /// The repositories that everybody may list and pull.
 #[derive(Debug, Default)]
 pub(crate) struct PublicRepositories {
-    /// There may be very many single ones.
+    /// Exact names, of which there may be very many.
     pub(crate) names: HashSet<String>,
     /// At most `PUBLIC_PATTERNS_MAX`, as each request tries them all.
     pub(crate) patterns: Vec<Pattern>,
@@ -39,7 +39,7 @@ impl PublicRepositories {
         &self.patterns
     }
 
-    /// What the names of public repositories begin with; `None` if there are more than `limit`.
+    /// Prefixes that cover all public repositories; `None` if there are more than `limit`.
     pub(crate) fn prefixes(&self, limit: usize) -> Option<impl Iterator<Item = &str>> {
         let few = self.names.len() + self.patterns.len() <= limit;
         let names = self.names.iter().map(String::as_str);

@@ -1,4 +1,4 @@
-//! The rows of accounts in the ledger: their formats, and the tables that are read from them.
+//! How accounts are stored in the ledger, the node's metadata store: the row formats, and the tables built from them.
 
 pub(crate) mod directory;
 pub(crate) mod groups;

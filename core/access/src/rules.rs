@@ -32,7 +32,7 @@ pub struct AccessRules {
 }
 
 impl AccessRules {
-    /// Logins are needed. Without `rules`, every user of the password file may do everything.
+    /// Rules that require logins. Without `rules`, every user of the password file may do everything.
     pub fn new(rules: Vec<Rule>, settings: Settings) -> Result<Self, OpenError> {
         let has_rules = !rules.is_empty();
         let account_policy = Arc::new(Policy::new(rules)?);
@@ -44,7 +44,7 @@ impl AccessRules {
 
     /// Everybody may do everything, and credentials are ignored.
     pub fn open() -> Self {
-        // A request that began under earlier rules must gain nothing.
+        // Use an empty policy, so that a request that began under the earlier rules gains nothing.
         let policy = Arc::new(Policy::of_rules(Vec::new()));
         Self {
             required: false,

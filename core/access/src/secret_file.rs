@@ -1,4 +1,4 @@
-//! The reader of all files with secrets: the encodings that editors write, and renewal on disk.
+//! Reads files with secrets: accepts the encodings that editors write, and reloads a secret when its file is renewed.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -30,8 +30,8 @@ pub struct NotText {
     pub line: usize,
 }
 
-/// The text of a file without a byte-order mark, and with a line feed for each bare carriage return. Windows PowerShell
-/// writes UTF-16, and some spreadsheets for the Mac end lines with CR alone.
+/// Decodes a file, removes its byte-order mark, and turns each bare carriage return into a line feed. Windows
+/// PowerShell writes UTF-16, and some spreadsheets for the Mac end lines with CR alone.
 pub fn decode_text(bytes: &[u8]) -> Result<String, NotText> {
     let text = decode(bytes)?;
     let lines = text.split("\r\n").map(|part| part.replace('\r', "\n"));
@@ -55,7 +55,7 @@ fn decode(bytes: &[u8]) -> Result<String, NotText> {
     };
     let readable = match std::str::from_utf8(text) {
         Err(error) => error.valid_up_to(),
-        // UTF-16 without a mark is valid UTF-8 with many zeros.
+        // Refuse NUL bytes: UTF-16 without a byte-order mark is valid UTF-8 with many of them.
         Ok(text) => match text.find('\0') {
             None => return Ok(text.to_owned()),
             Some(zero) => zero,

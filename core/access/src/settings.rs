@@ -32,7 +32,7 @@ pub struct Settings {
     pub former_issuers: Vec<String>,
     /// What the groups of the identity provider mean.
     pub groups: GroupRules,
-    /// The names of mirrored registries, with which their repositories begin here.
+    /// The names of the mirrored registries, which are the first component of their repositories on this node.
     pub upstreams: Vec<String>,
     /// Users who may manage the node and its accounts, beside those whose account says so.
     pub administrators: Vec<String>,

@@ -11,8 +11,8 @@ use crate::rows::directory::TOKEN;
 use crate::rows::record::{Token, decode, encode};
 use crate::token::KEY_BYTES;
 
-/// The most keys whose tokens are accepted. A wrong token is checked against each. A member creates a key only if it
-/// reaches none that has one.
+/// Maximum number of keys whose tokens are accepted; an invalid token is checked against each. A member creates a key
+/// only if it reaches no member that has a key.
 const KEYS_MAX: usize = 32;
 
 /// The value of a row below [`TOKEN_KEY_ROWS`].
@@ -23,21 +23,25 @@ struct KeyRow {
     secret: String,
 }
 
-/// The key and the value of a row with a new key for tokens, which is made after so many `exclusions` of members.
+/// Creates a token key, and returns the key and value of its row. `exclusions` is the number of members excluded from
+/// the swarm so far.
 pub fn token_key_row(runtime: &Runtime, exclusions: usize) -> (String, String) {
     let row = KeyRow { created_ms: runtime.clock.unix_ms(), secret: hex_id(&*runtime.entropy, KEY_BYTES) };
     (format!("{TOKEN_KEY_ROWS}{exclusions}-{}", hex_id(&*runtime.entropy, 16)), encode(row))
 }
 
-/// Whether the row of a key for tokens was made before the last of so many `exclusions`, so that an excluded machine
-/// may have it. The set of exclusions only grows, so its size tells.
+/// Whether a token key was created before the latest exclusion, so that an excluded machine may have it.
+///
+/// `exclusions` is the current number of exclusions. That number only grows, so it is enough to compare it with the
+/// number in the row's key.
 pub fn is_exposed_key(key: &str, exclusions: usize) -> bool {
     let made_after = key.strip_prefix(TOKEN_KEY_ROWS).and_then(|id| id.split_once('-')?.0.parse().ok());
     made_after.unwrap_or(0) < exclusions
 }
 
 impl Access {
-    /// Accepts the tokens that were signed with the keys in these rows. The oldest signs new ones if `signs` is set.
+    /// Accepts the tokens that were signed with the keys in these rows. The oldest key signs new tokens if `signs` is
+    /// set.
     pub fn set_swarm_keys(&self, rows: &[(String, String)], signs: bool) {
         let Some(guard) = &self.prepared_guard else { return };
         let mut rows: Vec<KeyRow> = rows.iter().filter_map(|(key, row)| decode(key, row).ok()).collect();
@@ -46,7 +50,7 @@ impl Access {
         guard.signer.set_shared_keys(&keys.take(KEYS_MAX).collect::<Vec<_>>(), signs);
     }
 
-    /// If a row is a token, stores in it the secret for object storage that this node derives, as no other node can.
+    /// If the row is a token, stores the derived secret for object storage in it, because no other node can derive it.
     pub fn add_signing_secret(&self, key: &str, row: &mut String) {
         if let Some(guard) = &self.prepared_guard
             && let Some(id) = key.strip_prefix(TOKEN)

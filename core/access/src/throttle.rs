@@ -21,7 +21,7 @@ const FREE_PER_USER: u32 = 5;
 /// Failures without a delay for all users at one address, which may be that of a whole office.
 const FREE_PER_ADDRESS: u32 = 30;
 
-/// The delays after further failures, up to one that users at the same address can bear.
+/// The delays after further failures. The maximum is low enough for other users at the same address to tolerate.
 const DELAYS: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
 
 /// How long an attempt waits in a queue before it is told to come back. docker gives up after 15 s.
@@ -108,7 +108,8 @@ impl Throttle {
 }
 
 impl Attempt {
-    /// Earlier failures still count: otherwise each login of the user would give a neighbour new guesses.
+    /// Takes back the failure that was recorded for this attempt. Earlier failures still count: otherwise each login of
+    /// the user would give an attacker at the same address new guesses.
     pub(crate) fn succeed(self) {
         for (mut history, before) in self.0 {
             *history = History { has_succeeded: true, ..before };

@@ -28,7 +28,7 @@ const HEADER: &str = "eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9";
 /// Signs and verifies tokens.
 pub(super) struct Signer {
     mac: Hmac<Sha256>,
-    /// Tokens that the node signed before it had these stay valid.
+    /// The keys shared with other members. Tokens that the node signed with its own key stay valid.
     shared: RwLock<SharedKeys>,
 }
 
@@ -36,7 +36,7 @@ pub(super) struct Signer {
 #[derive(Default)]
 struct SharedKeys {
     accepted: Vec<Hmac<Sha256>>,
-    /// Whether the first one signs.
+    /// Whether the first shared key signs new tokens.
     signs: bool,
 }
 
@@ -78,7 +78,7 @@ pub(super) enum Purpose {
     Refresh,
     /// The login of a browser.
     Session,
-    /// Part of a URL.
+    /// A token that is embedded in a URL, for clients that cannot log in.
     Link,
 }
 
@@ -130,7 +130,7 @@ impl Signer {
         agent::sign(&seed, claims).zip(TokenKey::of_seed(&seed))
     }
 
-    /// The claims of a token that was signed with this key. Does not check its validity period.
+    /// The claims of a token that was signed with the node's key or a shared key. Does not check its validity period.
     pub(super) fn verify(&self, token: &str) -> Result<Claims, InvalidToken> {
         if token.starts_with(agent::HEADER) {
             let mut keys = self.accepted().filter_map(|mac| TokenKey::of_seed(&seed_for_agents(mac)));
@@ -156,8 +156,8 @@ impl Signer {
         self.accepted().any(|mac| claims.password == Some(fingerprint(mac, secret)))
     }
 
-    /// The secret for signatures of the holder of a token with this id and hash: 160 bits in hexadecimal, as many characters as
-    /// the secrets of Amazon have.
+    /// Derives the secret for object storage of the token with this id and hash: 160 bits in hexadecimal, the same
+    /// number of characters as an AWS secret key.
     pub(super) fn signing_secret(&self, id: &str, hash: &str) -> String {
         let mut mac = self.mac.clone();
         // Nothing else that is signed with this key begins so.

@@ -22,7 +22,7 @@ pub(crate) const TOKEN_BYTES_MAX: usize = 16 << 10;
 /// A platform that issues tokens to its workloads.
 #[derive(Clone, Debug)]
 pub struct IssuerSettings {
-    /// What robots call it.
+    /// The name by which robots refer to the issuer.
     pub name: String,
     /// The claim `iss` of its tokens.
     pub url: String,
@@ -39,7 +39,7 @@ pub struct IssuerSettings {
 /// Where the JSON Web Key Set (RFC 7517) of an issuer is.
 #[derive(Clone, Debug)]
 pub enum IssuerKeys {
-    /// At the address that the issuer's description names.
+    /// At the address that the issuer's discovery document names.
     Discovered,
     /// At this address.
     Url(String),
@@ -72,7 +72,7 @@ pub(crate) struct Validity {
 }
 
 impl WorkloadIssuer {
-    /// Checks the settings, and reads a file with keys. An address is not asked before the first login. Blocks.
+    /// Checks the settings, and reads a file with keys. Keys at a URL are not fetched before the first login. Blocks.
     pub fn new(runtime: &Runtime, settings: IssuerSettings) -> Result<Self, ProviderError> {
         Ok(Self { keys: KeyCache::new(runtime, &settings)?, settings })
     }

@@ -13,7 +13,7 @@ use crate::policy::{ANONYMOUS, AUTHENTICATED, Action};
 use crate::rows::directory::Directory;
 use crate::rows::record::{Role, namespace_of};
 
-/// The most readers that are listed.
+/// Maximum number of readers that are listed.
 const READERS_MAX: usize = 200;
 
 /// How widely a repository can be pulled.

@@ -17,15 +17,15 @@ use crate::rows::record::{Role, Token, User, decode, encode};
 use crate::rows::store::{RowError, Rows};
 use crate::rules::AccessRules;
 
-/// The number of pairs of a user and a repository that are compared, which takes about a second.
+/// Maximum number of (user, repository) pairs to compare. This many take about a second.
 const PAIRS_MAX: usize = 1_000_000;
 
-/// A change of the permissions of somebody.
+/// A change in the permissions of one user, robot or class of callers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccessChange {
     /// A user or robot, [`ANONYMOUS`] for everybody, or [`AUTHENTICATED`] for all users.
     pub who: String,
-    /// Whether it is gained, and not lost.
+    /// `true` for a gain, `false` for a loss.
     pub is_gain: bool,
     /// What is gained or lost.
     pub difference: Difference,
@@ -45,13 +45,13 @@ pub enum Difference {
 /// The result of [`Access::compare`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Comparison {
-    /// What holds for everybody, or for all users, is not repeated for each.
+    /// A change that applies to everybody, or to all users, is not repeated for each user.
     pub changes: Vec<AccessChange>,
-    /// The number of users with other grants whose repositories were not compared.
+    /// The number of users whose grants changed, but whose repositories were not compared because of the limit.
     pub unchecked: usize,
 }
 
-/// Rules with their accounts.
+/// One side of the comparison: the rules and accounts before or after the change.
 struct Side {
     rules: Arc<AccessRules>,
     accounts: Accounts,
@@ -65,7 +65,7 @@ impl Side {
         Ok(Self { rules, accounts, directory })
     }
 
-    /// Whoever cannot log in is an anonymous caller.
+    /// The caller for `name`. A name that cannot log in gets the permissions of an anonymous caller.
     fn caller(&self, file: &Htpasswd, name: &str) -> Caller {
         let Self { rules, accounts, directory } = self;
         let known = match name {
@@ -88,7 +88,7 @@ impl Side {
         self.directory.users.keys().cloned().chain(robots.map(|token| token.record.user()))
     }
 
-    /// Each with the organisation.
+    /// All owners of organisations, as (owner, organisation) pairs.
     fn owners(&self) -> BTreeSet<(&String, &String)> {
         let members = self.directory.organisations.iter().flat_map(|(name, organisation)| {
             organisation.members.iter().map(move |(member, role)| (*role, (member, name)))
@@ -98,8 +98,8 @@ impl Side {
 }
 
 impl Access {
-    /// What would change in `repositories` under other `rules`, and with these rows of accounts written or deleted.
-    /// Blocks.
+    /// Computes how permissions in `repositories` would change under `rules`, after the account rows in `changed` are
+    /// written (`Some`) or deleted (`None`). Blocks.
     pub fn compare(
         &self,
         rules: AccessRules,
@@ -154,6 +154,7 @@ fn compare(before: &Side, after: &Side, file: &Htpasswd, repositories: &[String]
             for action in [Action::Pull, Action::Push, Action::Delete] {
                 let is_gain = new.is_entitled_by_name(repository, action);
                 let fact = (repository, action, is_gain);
+                // Skip a change that was already reported for everybody or for all users.
                 let is_news = is_gain != old.is_entitled_by_name(repository, action)
                     && if is_group { told.insert(fact) } else { !told.contains(&fact) };
                 actions[usize::from(is_gain)].extend(is_news.then_some(action));
@@ -177,7 +178,7 @@ fn compare(before: &Side, after: &Side, file: &Htpasswd, repositories: &[String]
     comparison
 }
 
-/// What [`Access::compare`] needs of a row, without hashes and secrets; `None` if it needs nothing.
+/// Strips hashes and secrets from a row for [`Access::compare`]; `None` if the comparison does not need the row.
 pub fn without_secrets(key: &str, text: &str) -> Option<String> {
     match RowKind::of(key)? {
         RowKind::User => {

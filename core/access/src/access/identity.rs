@@ -1,5 +1,7 @@
-//! Which account belongs to a user of the identity provider. Issuer and subject decide; a name only counts at the first
-//! login, and never brings rights that were meant for somebody else.
+//! Maps users of the identity provider to accounts.
+//!
+//! Issuer and subject identify the account. The user's name matters only at the first login, and never grants
+//! permissions that were meant for somebody else.
 
 use dockless_runtime::entropy::hex_id;
 
@@ -46,7 +48,7 @@ impl ProvenUser {
         }
         let is_proven =
             self.proof == NameProof::Verified || (self.proof == NameProof::AnyDomain && !administrator);
-        // Many names are simplified to the same one.
+        // Require the exact name, because many names simplify to the same account name.
         if !is_proven || !self.name.eq_ignore_ascii_case(name) {
             let why = format!(
                 "the account {name} needs exactly this user name, or a verified address in one of `openid.domains`"
@@ -113,9 +115,10 @@ impl Access {
         guard.known(&name, None).await.map_err(|_| AccountError::Denied(format!("{name} may not log in")))
     }
 
-    /// Lets the provider's user `subject` log in as `name`, an account or a user of the password file, or nobody (`None`).
-    /// Tokens and memberships stay, and sessions end. `ldap:NAME` is a user of the LDAP directory, whose password replaces
-    /// that of the account.
+    /// Links the provider's user `subject` to `name`, an account or a user of the password file. `None` unlinks.
+    ///
+    /// Tokens and memberships stay, and sessions end. The subject `ldap:NAME` means a user of the LDAP directory, whose
+    /// password replaces that of the account.
     pub async fn link(&self, caller: &Caller, name: &str, subject: Option<&str>) -> Result<()> {
         require_administrator(caller)?;
         require_lasting(caller, name)?;
@@ -148,7 +151,8 @@ impl Access {
             if identity.is_none() && account.identity.is_none() {
                 return Ok((Vec::new(), ()));
             }
-            // The tokens of the other person would get the rights of the file's user.
+            // Refuse if the account is somebody else's: that person's tokens would get the rights of the password
+            // file's user.
             if account.is_shadowed(links_file_user) && linked.is_none() {
                 let why =
                     format!("somebody else has the account {name}: first run `dockless user rm {name}`");

@@ -1,4 +1,4 @@
-//! What servers ask about the logins of an LDAP directory.
+//! The LDAP-related methods of `Access` that the node's servers call.
 
 use std::sync::Weak;
 
@@ -7,7 +7,8 @@ use crate::guard::ldap::{HUB_TOKEN_PREFIX, Namespaces, PasswordHistory};
 use crate::secret;
 
 impl Access {
-    /// Lets first logins at the LDAP directory look for repositories. Until then, they create no accounts.
+    /// Supplies the lookup that tells whether a name already has repositories. Until this is called, first LDAP logins
+    /// create no accounts.
     pub fn connect_namespaces(&self, namespaces: Weak<dyn Namespaces>) {
         if let Some(guard) = &self.prepared_guard {
             let _already_connected = guard.namespaces.set(namespaces);

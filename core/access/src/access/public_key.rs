@@ -6,8 +6,9 @@ use crate::caller::Caller;
 use crate::error::Refusal;
 
 impl Access {
-    /// The caller with the token of this key, whose signature was checked. Two members of a swarm can each accept the
-    /// key for another token; then it counts for neither.
+    /// The caller for the token that has this public key. The signature must already have been verified.
+    ///
+    /// Two members of a swarm can each register the key for a different token. The key is then refused for both.
     pub async fn holder_of_key(&self, key: &PublicKey) -> Result<Caller, Refusal> {
         let guard = self.guard().ok_or(Refusal::Invalid)?;
         let stored = key.stored();

@@ -5,8 +5,8 @@ use crate::namespace::{Namespace, RuleKind};
 use crate::pattern::Pattern;
 
 impl Access {
-    /// Sentences for the operator: users with a reserved name, and wildcards that match one of `repositories` but do
-    /// not apply to it.
+    /// Warnings for the operator about users with a reserved name, and about wildcards that match one of `repositories`
+    /// but do not apply to it.
     pub async fn namespace_warnings(&self, repositories: &[String]) -> Vec<String> {
         let Some(guard) = self.guard() else { return Vec::new() };
         let directory = guard.accounts.current().await;

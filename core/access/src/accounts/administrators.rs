@@ -3,7 +3,7 @@
 use super::{AccountError, Accounts, Directory, Result, User};
 use crate::{Caller, Principal};
 
-/// A user as it would be; `None` if it is removed.
+/// A user's name, and the record after a change; `None` if the change removes the user.
 type Changed<'a> = (&'a str, Option<&'a User>);
 
 impl Accounts {
@@ -22,7 +22,7 @@ impl Accounts {
         self.loses_last_administrator(&directory, &in_file, (name, disabled.as_ref()))
     }
 
-    /// Those of `access.administrators` who are in the password file.
+    /// The users in `access.administrators` who are in the password file.
     pub(super) async fn administrators_in_file(&self) -> Vec<String> {
         let mut found = Vec::new();
         for name in &self.rules.load_full().settings.administrators {

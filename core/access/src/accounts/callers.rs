@@ -1,4 +1,4 @@
-//! The permissions of users, robots and anonymous clients under the rules of some accounts.
+//! Builds the `Caller` of a user, robot or anonymous client from the accounts and the access rules.
 
 use super::Accounts;
 use crate::caller::{AccountRights, Caller, LoginToken};
@@ -21,11 +21,11 @@ impl Accounts {
         )
     }
 
-    /// `None` if the user cannot log in.
+    /// The caller for `user`; `None` if the user cannot log in.
     pub(crate) fn user_caller(&self, file: &Htpasswd, directory: &Directory, user: &str) -> Option<Caller> {
-        // An administrator may have declared the account and the user of the file to be the same person.
+        // If the password file has this name, use the account only if an administrator has linked the two.
         let own = directory.account(user).filter(|account| account.file_user || file.hash(user).is_none());
-        // Disabling keeps the name out, whoever has it.
+        // A disabled account blocks its name, even for a user of the password file.
         let is_disabled = directory.account(user).is_some_and(|account| account.disabled);
         if is_disabled || own.is_some_and(|account| self.is_excluded(account)) {
             return None;

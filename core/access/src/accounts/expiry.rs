@@ -6,10 +6,10 @@ use super::{AccountError, Accounts, Directory, NewToken, Result, Token, TokenReq
 use crate::caller::Caller;
 use crate::secret;
 
-/// How long before and after its end a robot is a problem: a week.
+/// For how long before and after its expiry a robot is reported as a problem: a week.
 const WARNED_MS: u64 = 7 * 24 * 3600 * 1000;
 
-/// The robots that the problem names.
+/// Maximum number of robots that the problem names.
 const NAMED_MAX: usize = 10;
 
 const EXPIRING: ProblemKind = ProblemKind::warning(
@@ -20,7 +20,8 @@ const EXPIRING: ProblemKind = ProblemKind::warning(
 );
 
 impl Token {
-    /// Whether it ends within a week, or has ended in the last one. One that was made for a short time does not count.
+    /// Whether the token expires within a week, or expired in the last week. Always `false` for a token with a lifetime
+    /// of two weeks or less.
     #[must_use]
     pub fn expires_soon(&self, now_ms: u64) -> bool {
         self.expires_ms.is_some_and(|end_ms| {
@@ -64,8 +65,8 @@ impl Accounts {
         (!named.is_empty()).then(|| EXPIRING.with(named.join(", ")))
     }
 
-    /// Replaces a robot by one with its name and permissions and a new secret. Without `expires_ms`, it is valid as long as
-    /// the old one was.
+    /// Replaces a robot with one that has the same name and permissions, but a new secret. Without `expires_ms`, the
+    /// new robot gets the same lifetime as the old robot had.
     pub async fn renew_robot(
         &self,
         caller: &Caller,

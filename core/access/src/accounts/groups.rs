@@ -1,4 +1,4 @@
-//! The groups of a user that count now, and what follows from them.
+//! Evaluates a user's OpenID or LDAP groups: whether they are still valid, admit the user, or make an administrator.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use crate::rows::groups::Case;
 use crate::rows::record::User;
 
 impl Accounts {
-    /// The groups of a user that count now.
+    /// The user's groups; empty if they have expired or the user has no external identity.
     pub fn groups_of<'a>(&self, user: &'a User) -> &'a BTreeSet<String> {
         static NONE: BTreeSet<String> = BTreeSet::new();
         let age = || Duration::from_millis(self.now_ms().saturating_sub(user.groups_ms.unwrap_or(0)));
@@ -17,7 +17,7 @@ impl Accounts {
         if counts { &user.groups } else { &NONE }
     }
 
-    /// Whether one of the user's groups makes administrators.
+    /// Whether the user is in a group whose members are administrators.
     pub fn is_administrator_by_group(&self, user: &User) -> bool {
         self.rules
             .load()
@@ -27,7 +27,8 @@ impl Accounts {
             .any(|group| Case::of(user).finds(self.groups_of(user), group))
     }
 
-    /// Whether a user can only log in elsewhere, and is in no allowed group there, or in a directory that is not set.
+    /// Whether a user who has only an external login is refused: the user is in no allowed group, or comes from an LDAP
+    /// directory that is no longer configured.
     pub(crate) fn is_excluded(&self, user: &User) -> bool {
         let rules = self.rules.load();
         let is_admitted = || {

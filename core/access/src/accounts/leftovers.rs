@@ -1,13 +1,13 @@
-//! What belongs to a name rather than to its account, and so passes to the next account of that name.
+//! Finds the settings that are tied to a name rather than to its account, and so pass to the next account of that name.
 
 use super::Accounts;
 use crate::rows::directory::PUBLIC;
 
-/// The most public patterns that are named.
+/// Maximum number of public patterns that a note names.
 const NAMED_MAX: usize = 5;
 
 impl Accounts {
-    /// Sentences for the administrator who adds or removes the account `name`.
+    /// Notes for the administrator who adds or removes the account `name`.
     pub async fn leftovers(&self, name: &str) -> Vec<String> {
         let directory = self.current().await;
         let rules = self.rules.load();

@@ -11,7 +11,7 @@ use crate::policy::ANONYMOUS;
 use crate::rows::directory::{Directory, PUBLIC};
 use crate::rules::AccessRules;
 
-/// The longest name in characters. Enough room is left for the names of repositories, which begin with it.
+/// The longest name in characters. This leaves enough room for repository names, which begin with the account name.
 pub(crate) const CHARS_MAX: usize = 64;
 
 /// Names with a meaning of their own: in rules and logs, and in paths below `/v2/`.
@@ -40,7 +40,7 @@ pub(crate) fn check(name: &str) -> Result<(), AccountError> {
 /// is how an administrator delegates one.
 pub(crate) fn check_user(name: &str, upstreams: &[String]) -> Result<(), AccountError> {
     check(name)?;
-    // Hosts are written with `_` before their port.
+    // Strip the port: in repository names, a registry is written as `HOST_PORT`.
     let host =
         name.rsplit_once('_').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(name, |(host, _)| host);
     let is_registry = HOST_ENDINGS.iter().any(|ending| host.ends_with(ending))
@@ -54,7 +54,7 @@ pub(crate) fn check_user(name: &str, upstreams: &[String]) -> Result<(), Account
     }
 }
 
-/// The valid name that is closest to what a person is called; empty if that has no Latin letter or digit.
+/// The valid name that is closest to `text`, a person's name; empty if `text` has no Latin letter or digit.
 pub(crate) fn simplified(text: &str) -> String {
     let text = text.to_lowercase();
     if check(&text).is_ok() {

@@ -10,7 +10,7 @@ use super::{AccountError, Token};
 /// What precedes the key in the format of SSH (RFC 8709, section 4).
 const SSH_HEAD: &[u8] = b"\0\0\0\x0bssh-ed25519\0\0\0\x20";
 
-/// What a token has in place of the hash of a secret, followed by the key. No hash begins so, so no password matches.
+/// Precedes the public key in the `hash` field of a token. No real hash has this prefix, so no password matches.
 const STORED_PREFIX: &str = "ed25519:";
 
 /// The public key of a token.
@@ -34,14 +34,14 @@ impl PublicKey {
         UnparsedPublicKey::new(&ED25519, self.0).verify(message, signature).is_ok()
     }
 
-    /// The `hash` of its token.
+    /// The key as it is stored in the `hash` field of its token.
     pub(crate) fn stored(&self) -> String {
         format!("{STORED_PREFIX}{}", hex::encode(&self.0))
     }
 }
 
 impl Token {
-    /// Whether it has a public key in place of a secret.
+    /// Whether the token has a public key in place of a secret.
     #[must_use]
     pub fn has_key(&self) -> bool {
         self.hash.starts_with(STORED_PREFIX)

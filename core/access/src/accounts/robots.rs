@@ -7,7 +7,8 @@ use crate::caller::Caller;
 use crate::rows::record::encode;
 
 impl Accounts {
-    /// Replaces the permissions of the robot with this name or id, and returns it. They apply to its next request.
+    /// Replaces the permissions of the robot with this name or id, and returns the robot. The new permissions apply
+    /// from its next request.
     pub async fn set_robot_grants(&self, caller: &Caller, robot: &str, grants: &[Grant]) -> Result<Token> {
         if grants.is_empty() {
             return Err(AccountError::Invalid(
@@ -20,7 +21,7 @@ impl Accounts {
             let found =
                 found.filter(|token| token.robot && require_owner(directory, caller, &token.owner).is_ok());
             let old = found.ok_or_else(|| AccountError::Unknown(format!("you have no robot {robot}")))?;
-            // What the robot has stays allowed, even if only an administrator could have granted it.
+            // Check only added grants. Existing grants may stay, even if only an administrator could have made them.
             let is_covered = |new: &&Grant| {
                 old.grants
                     .iter()

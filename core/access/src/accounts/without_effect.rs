@@ -4,7 +4,8 @@ use super::Accounts;
 use crate::{Caller, Pattern};
 
 impl Accounts {
-    /// For a new member who has no account. Only administrators may learn which users exist.
+    /// A note if a new member has no account. Only administrators get it, because only they may learn which users
+    /// exist.
     pub async fn unknown_member(&self, caller: &Caller, name: &str) -> Option<String> {
         if !caller.is_administrator() || self.current().await.user(name).is_some() {
             return None;
@@ -17,7 +18,7 @@ impl Accounts {
         Some(format!("there is no user {name} yet; this counts for whoever gets that name"))
     }
 
-    /// For a public pattern that is the bare name of a user or organisation.
+    /// A note if a public pattern is the bare name of a user or organisation, which covers nothing below that name.
     pub async fn bare_namespace(&self, pattern: &Pattern) -> Option<String> {
         let directory = self.current().await;
         let name = pattern.as_str();

@@ -9,11 +9,12 @@ use super::{AccountError, Result};
 use crate::jwt;
 use crate::rows::record::Workload;
 
-/// The most conditions of a robot, and the longest name or value in bytes.
+/// Maximum number of conditions per robot, and maximum length of a claim's name or value in bytes.
 const CLAIMS_MAX: usize = 20;
 const CLAIM_BYTES_MAX: usize = 512;
 
-/// The claims that say whose workload it is. GitHub and GitLab issue tokens with all others to anybody.
+/// The claims that identify the owner of a workload. Anybody can get a GitHub or GitLab token that matches any other
+/// claim.
 const OWNERS: [&str; 13] = [
     "sub",
     "repository",
@@ -96,7 +97,7 @@ fn names_owner(pattern: &str) -> bool {
     start.find(['/', ':']).is_some_and(|end| end > 0)
 }
 
-/// `*` matches any text.
+/// Whether `value` matches `pattern`, in which `*` matches any text.
 fn matches(pattern: &str, value: &str) -> bool {
     let Some((start, rest)) = pattern.split_once('*') else { return pattern == value };
     let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));

@@ -1,7 +1,7 @@
 //! The accounts of people in an LDAP directory: their logins, and the regular check that they are still there.
 //!
-//! Each member asks the directory itself, and writes what has changed into the account. An account without `groups_ms`
-//! is unconfirmed, so a removal that one member notices makes all others ask again.
+//! Each member of a cluster or swarm queries the directory itself, and writes changes into the account. An account
+//! without `groups_ms` is unconfirmed, so when one member notices a removal, all other members query again.
 
 use std::sync::{Arc, Weak};
 
@@ -19,32 +19,32 @@ use crate::rows::directory::{Directory, USER};
 use crate::rows::groups::Case;
 use crate::rows::record::{Identity, LDAP_ISSUER, User, encode};
 
-/// Begins a subject of `dockless user link` that is a name in the directory.
+/// Prefix that marks a subject of `dockless user link` as a name in the LDAP directory.
 pub(crate) const LINK_PREFIX: &str = "ldap:";
 
-/// Begins the access tokens of Docker Hub, which docker sends to its mirrors.
+/// Prefix of Docker Hub's access tokens, which docker also sends to its mirrors.
 pub(crate) const HUB_TOKEN_PREFIX: &str = "dckr_";
 
-/// Knows which names have repositories. A new account must not get those of somebody else.
+/// Tells which names already have repositories, so that a new account does not get somebody else's repositories.
 #[async_trait]
 pub trait Namespaces: Send + Sync {
     /// Whether clients get repositories below `name`; `None` if that cannot be found out now.
     async fn has_repositories(&self, name: &str) -> Option<bool>;
 }
 
-/// What is known about a name and password without asking anybody.
+/// What is known about a user name and password without querying the LDAP directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PasswordHistory {
-    /// The node checks it itself, or the LDAP directory accepted it last time.
+    /// The node checks the password itself, or the LDAP directory accepted it last time.
     Harmless,
-    /// It would go to the directory for the first time.
+    /// The password would be sent to the directory for the first time.
     Untried,
-    /// The directory refused it last time, or it is that of another registry.
+    /// The directory refused the password last time, or it is a credential for another registry.
     Refused,
 }
 
 impl User {
-    /// Compares the person of this account with one that has its subject.
+    /// Whether `person`, who has the subject of this account, is still the person to whom the account belongs.
     fn continuity(&self, person: &Person) -> Continuity {
         self.identity.as_ref().map_or(Continuity::Same, |Identity { subject, entry, .. }| {
             person.continuity(subject, entry.as_deref(), self.created_ms, self.groups_ms)
@@ -58,7 +58,7 @@ impl User {
             format!("{own}:{:.16}", Digest::sha256(time.as_bytes()).hex())
         };
         Self {
-            // A subject stays as it is, because members of earlier releases may not read the id.
+            // Keep the existing subject, because members that run earlier releases may not read the entry's id.
             identity: Some(identity_of(person, self.ldap_subject().unwrap_or(&person.subject))),
             link_id: person.password_time.as_ref().map(with_password).or_else(|| self.link_id.clone()),
             groups: person.groups.clone(),
@@ -71,7 +71,8 @@ impl User {
         }
     }
 
-    /// The account after its person has gone. Sessions end for good; tokens are refused while the person is away.
+    /// The account after its person has disappeared from the directory. Sessions end permanently; tokens are refused
+    /// until the person is back.
     fn unconfirmed(&self, link_id: &str) -> Self {
         if self.groups_ms.is_none() {
             return self.clone();
@@ -91,7 +92,7 @@ fn identity_of(person: &Person, subject: &str) -> Identity {
 
 impl Directory {
     /// The accounts in the LDAP directory on which a login depends: the user, or the owners of the token `via` and of
-    /// those with which it was made.
+    /// its parent tokens.
     pub(crate) fn ldap_users_behind<'a>(&'a self, user: &'a str, via: Option<&str>) -> Vec<&'a str> {
         let is_of_ldap =
             |name: &&str| self.user(name).is_some_and(|account| account.ldap_subject().is_some());
@@ -165,14 +166,14 @@ impl Guard {
     }
 
     async fn known_by_ldap(&self, name: &str) -> Result<Caller, Refusal> {
-        // `known` would give the rights of the file's user.
+        // Refuse a name that is in the password file: `known` would return the rights of that other user.
         if self.file().await.hash(name).is_some() {
             return Err(Refusal::Account(format!("there is another user {name} in the password file")));
         }
         self.known(name, None).await
     }
 
-    /// Writes what the directory says into the person's account, and returns that.
+    /// Writes what the directory says into the person's account, and returns its name and record.
     async fn store_login(&self, ldap: &Ldap, person: &Person) -> Result<(String, User), AccountError> {
         let new_name = account_name(person.name.split('@').next().unwrap_or_default(), &person.subject);
         let is_admitted = ldap.settings.groups.admit(&person.groups, Case::Ignored);
@@ -219,8 +220,8 @@ impl Guard {
                  --subject='{subject}'`, for a new account after `dockless user add NAME --ldap`"
             ))
         };
-        // The directory assigns names, so whoever wrote this one into a rule or team meant this person. That is not so
-        // for a simplified name, to which many lead.
+        // The directory assigns names, so whoever wrote this one into a rule or team meant this person. That does not
+        // hold for a simplified name, which many people may share.
         let is_meant = person.name.eq_ignore_ascii_case(name);
         if let Some(account) = directory.account(name) {
             if !account.is_prepared() || !is_meant || is_in_use {
@@ -281,7 +282,7 @@ impl Guard {
         })
     }
 
-    /// Returns whether the person is there.
+    /// Queries the directory and updates the account. Returns whether the person is still in the directory.
     async fn ask_and_store(&self, ldap: &Ldap, name: &str, subject: &str) -> Result<bool, Refusal> {
         let person = match ldap.ask(Query::Subject(subject)).await? {
             Found::Person(person) => Some(person),
@@ -315,7 +316,7 @@ impl Guard {
         if person.as_ref().is_some_and(is_same) {
             return stored.map(|_| true).map_err(refusal);
         }
-        // The refusal does not depend on the ledger.
+        // Refuse the user even if the account could not be updated. Log unless the account was already up to date.
         if stored != Ok(false) {
             tracing::info!(
                 user = name,

@@ -28,14 +28,15 @@ impl Guard {
             let robot = directory.robot(user, self.runtime.clock.unix_ms());
             let workload = robot.as_ref().and_then(|robot| robot.record.workload.as_ref());
             let mut refusal = None;
-            // Kubernetes clusters often share their address, but not their keys.
+            // Try every issuer with this URL: Kubernetes clusters often share the URL, but not their keys.
             let rules = self.rules.load_full();
             for issuer in rules.issuers.iter().filter(|issuer| issuer.settings.url == validity.iss) {
                 if let Err(why) = issuer.verify(&jwt, &validity, self.now_s()).await {
                     refusal.get_or_insert(why);
                     continue;
                 }
-                // The client does not learn which robots exist, or what they expect.
+                // Keep the message vague, so that the client does not learn which robots exist or which claims they
+                // expect.
                 refusal = Some("no robot of this name accepts its claims; the log of the node has the cause");
                 let subject = claims.get("sub").and_then(Value::as_str).unwrap_or_default();
                 let Some(workload) = workload.filter(|workload| workload.issuer == issuer.settings.name)

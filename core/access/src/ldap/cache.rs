@@ -1,4 +1,4 @@
-//! What a directory has answered recently.
+//! Caches the recent responses of an LDAP directory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,17 +10,17 @@ use tokio::sync::Mutex;
 
 use crate::rows::record::User;
 
-/// The most remembered passwords and checks, at about 300 bytes each.
+/// Maximum number of cached logins, and of cached presence checks, at about 300 bytes each.
 const REMEMBERED_MAX: usize = 16_384;
 
 /// The recent answers of a directory, each with the monotonic time at which it was asked.
 pub(crate) struct LdapCache {
     /// Keeps the keys of `passwords` from revealing passwords.
     salt: String,
-    /// The account that a name and password led to; `None` for a wrong password. A client that repeats one would
-    /// otherwise make the directory lock the person out.
+    /// The account that a name and password led to; `None` for a wrong password. Wrong passwords are cached too, so
+    /// that a client that repeats one does not make the directory lock the person out.
     pub(crate) passwords: Lru<Digest, (Option<NamedAccount>, Duration)>,
-    /// By subject. Locked while the directory is asked, so that concurrent requests ask once.
+    /// The last presence check of each subject. Locked during a query, so that concurrent requests share it.
     pub(crate) checks: Lru<String, Arc<Mutex<Option<Check>>>>,
 }
 

@@ -14,13 +14,14 @@ use super::person::{self, Address, Person};
 use super::{Found, Ldap, Query, Settings, can_be_sent, filter};
 use crate::openid::is_on_this_machine;
 
-/// The time limit for connecting with TLS. A client still gets its answer if two servers are gone.
+/// The time limit for connecting with TLS. Short enough that a client still gets a response if two servers are down.
 const CONNECT_MAX: Duration = Duration::from_secs(4);
 
 /// The time limit for the requests of one query. Active Directory takes seconds for nested groups.
 const ANSWER_MAX: Duration = Duration::from_secs(8);
 
-/// The most groups of a person, as many as fit into a token of Windows, and the longest name of one in bytes.
+/// Maximum number of groups per person (as many as fit into a Windows access token), and maximum length of a group name
+/// in bytes.
 const GROUPS_MAX: usize = 1_015;
 const GROUP_BYTES_MAX: usize = 256;
 
@@ -41,7 +42,7 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Passwords travel without TLS only to this machine, and only if no certificate is configured.
+    /// Parses an address. `ldap://` uses `StartTLS`, unless the server is on this machine and no CA is configured.
     pub(super) fn parse(address: &str, has_ca: bool) -> Result<Self, SettingsError> {
         let url = Url::parse(address).map_err(|_| SettingsError::Address)?;
         let is_only_server = url.host_str().is_some_and(|host| !host.is_empty())
@@ -71,12 +72,12 @@ impl Server {
                 }
             }
             let found = connection.answer(query, runtime.clock.unix_ms()).await?;
-            // Only a courtesy: servers log connections that end without it.
+            // Ignore errors: the unbind is only a courtesy, because servers log connections that end without one.
             let _ = connection.client.unbind().await;
             Ok::<_, ServerError>(found)
         };
         let drive = async {
-            // When the connection ends, the running request fails and reports it.
+            // Ignore the driver's result: when the connection ends, the running request fails and reports that.
             let _ = driver.drive().await;
             pending::<Result<Found, ServerError>>().await
         };
@@ -106,7 +107,8 @@ impl Connection<'_> {
         let Some(first) = names.iter().min() else {
             return Err(ServerError::HiddenName { dn: entry.dn.clone(), attribute: attribute.clone() });
         };
-        // Servers also ignore blanks and more. Each such spelling would get its own free guesses.
+        // Require the exact name, apart from case. Servers also ignore blanks and more, and each such spelling would
+        // get its own unthrottled password guesses.
         let name = match query {
             Query::Login { name, .. } | Query::Name(name) => {
                 names.iter().find(|own| own.to_lowercase() == name.to_lowercase())
@@ -114,7 +116,7 @@ impl Connection<'_> {
             Query::Subject(_) => Some(first),
         };
         let Some(name) = name else { return Ok(Found::Nobody) };
-        // First, because the person may not be allowed to read them.
+        // Read the groups before binding as the person, who may not be allowed to read them.
         let groups = self.groups(&entry.dn, first).await?;
         if let Query::Login { password, .. } = query
             && !self.has_password(&entry.dn, password).await?
@@ -150,7 +152,7 @@ impl Connection<'_> {
             );
             return Ok(None);
         }
-        // A missing `ldap.user_base` proves nothing about a person: it may be hidden from the node.
+        // Treat a missing `ldap.user_base` as an error, not as a missing person: the base may be hidden from the node.
         match result {
             Some(result) if result.rc != SUCCESS && (result.rc, scope) != (NO_SUCH_OBJECT, Scope::Base) => {
                 Err(ServerError::Search { base: base.to_owned(), result: Box::new(result) })
@@ -169,7 +171,7 @@ impl Connection<'_> {
             Some(result) if result.rc != SIZE_LIMIT_EXCEEDED => {
                 return Err(ServerError::Search { base: group_base.clone(), result: Box::new(result) });
             }
-            // Groups only grant, so a part of them is safe.
+            // Continue with the partial list. That is safe, because groups only grant permissions.
             _ => tracing::warn!(
                 dn,
                 count = entries.len(),
@@ -191,7 +193,8 @@ impl Connection<'_> {
         }
     }
 
-    /// At most `count_max` entries, with the result unless the server sent more. Referrals are not followed.
+    /// Returns at most `count_max` entries, and the LDAP result, which is `None` if the server sent more entries.
+    /// Referrals are not followed.
     async fn search(
         &mut self,
         base: &str,

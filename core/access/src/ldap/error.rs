@@ -7,7 +7,8 @@ use ldap3::{LdapError, LdapResult};
 /// A setting of the directory is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
-    /// An address has another form than `ldaps://HOST[:PORT]` or `ldap://HOST[:PORT]`. It may contain a password.
+    /// An address has another form than `ldaps://HOST[:PORT]` or `ldap://HOST[:PORT]`. The message omits the address,
+    /// which may contain a password.
     #[error(
         "an entry of `ldap.servers` is not the address of a server; write `ldaps://HOST`, or `ldap://HOST` for \
          StartTLS, with a port if needed and nothing else"
@@ -39,7 +40,7 @@ pub enum SettingsError {
     Certificate(#[from] dockless_http::SetupError),
 }
 
-/// Why a server gave no answer that counts.
+/// Why a server gave no usable response.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ServerError {
     #[error("cannot connect: {0}")]

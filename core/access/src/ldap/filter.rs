@@ -31,20 +31,20 @@ pub(super) fn check(settings: &Settings) -> Result<(), SettingsError> {
     Ok(())
 }
 
-/// The people whose `attribute` has this value.
+/// The filter for the people whose `attribute` has this value.
 pub(super) fn people(settings: &Settings, attribute: &str, value: &[u8]) -> String {
     let value: String = value.iter().map(|byte| format!("\\{byte:02x}")).collect();
     format!("(&({attribute}={value}){})", settings.user_filter.as_deref().unwrap_or_default())
 }
 
-/// All people.
+/// The filter for all people.
 pub(super) fn anybody(settings: &Settings) -> &str {
     settings.user_filter.as_deref().unwrap_or("(objectClass=*)")
 }
 
-/// The groups of a person.
+/// The filter for the groups of a person.
 pub(super) fn groups(template: &str, dn: &str, user: &str) -> String {
-    // In this order, a placeholder within a value stays text.
+    // Split at `{dn}` first, so that a placeholder inside a substituted value is not replaced.
     let parts: Vec<_> =
         template.split("{dn}").map(|part| part.replace("{user}", &ldap_escape(user))).collect();
     parts.join(ldap_escape(dn).as_ref())

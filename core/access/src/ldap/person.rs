@@ -1,4 +1,7 @@
-//! What the entry of a person says: id, names, whether it is disabled, and when its password changed.
+//! Reads a person's LDAP entry: id, names, whether it is disabled, and when its password changed.
+//!
+//! The subject identifies a person: it is the entry's id, or its DN if the directory shows no id. A DN can be reused,
+//! so such an account also stores a mark: a value, such as the creation time, that a later entry would not have.
 
 use std::collections::BTreeSet;
 
@@ -11,13 +14,13 @@ const GUID: &str = "objectGUID";
 /// The attributes with an id that survives a renaming, and that a new entry of the same name does not get.
 const IDS: [&str; 4] = [GUID, "entryUUID", "nsUniqueId", "ipaUniqueID"];
 
-/// Names a person in a directory without ids.
+/// The attribute name in a subject that is a DN, as used for directories without ids.
 const DN: &str = "dn";
 
 /// When the entry was added.
 const CREATED: &str = "createTimestamp";
 
-/// Begins a mark that changes with the password.
+/// Prefix of a mark that changes with the password.
 const PASSWORD_MARK: &str = "password=";
 
 /// The mark of an entry that was removed or replaced. No entry has it.
@@ -53,11 +56,11 @@ pub(crate) struct Person {
     pub(crate) name: String,
     /// The names of the groups.
     pub(crate) groups: BTreeSet<String>,
-    /// Changes with the password, in directories that tell.
+    /// When the password last changed, if the directory shows that.
     pub(crate) password_time: Option<String>,
-    /// The subject that the entry has without its id.
+    /// The subject in its DN form.
     by_name: String,
-    /// What a later entry of the same name would not have, the most lasting first.
+    /// The marks that distinguish this entry from a later entry of the same name, the most durable first.
     marks: Vec<String>,
     created_ms: Option<u64>,
 }
@@ -66,7 +69,7 @@ pub(crate) struct Person {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Continuity {
     Same,
-    /// The name is the same, and the directory cannot tell. The password counts, but earlier tokens do not.
+    /// The name matches, but the directory cannot prove more. The password is accepted, but earlier tokens are not.
     Unproven,
     Other,
 }
@@ -84,7 +87,7 @@ impl Person {
         Self { marks: marks.collect(), subject, name, groups, password_time, by_name, created_ms }
     }
 
-    /// Whether this is the id or the name of the entry.
+    /// Whether `subject` is the id or the DN of the entry.
     pub(crate) fn has_subject(&self, subject: &str) -> bool {
         subject == self.subject || subject == self.by_name
     }
@@ -94,8 +97,8 @@ impl Person {
         if is_name(subject) { self.marks.first().cloned() } else { None }
     }
 
-    /// Compares with an account that has a subject of this person and `mark`. The directory last confirmed it at
-    /// `confirmed_ms`, unless its person has been away since.
+    /// Whether this person owns the account with this `subject` and `mark`. `confirmed_ms` is when the directory last
+    /// confirmed the account; `None` if its person has been missing since.
     pub(crate) fn continuity(
         &self,
         subject: &str,
@@ -117,12 +120,12 @@ impl Person {
     }
 }
 
-/// Whether a subject is only the name of an entry, which a later one can have too.
+/// Whether a subject is only a DN, which a later entry can have too.
 pub(crate) fn is_name(subject: &str) -> bool {
     matches!(Address::of(subject), Some(Address::Dn(_)))
 }
 
-/// The mark of an account after its entry was missing. Only one that no later entry can have stays.
+/// The mark that an account gets when its entry is missing. The old mark stays only if no later entry can have it.
 pub(crate) fn mark_after_absence(subject: &str, mark: Option<String>) -> Option<String> {
     let lasting = mark.filter(|mark| !mark.starts_with(PASSWORD_MARK));
     is_name(subject).then(|| lasting.unwrap_or_else(|| GONE.to_owned()))
@@ -175,7 +178,7 @@ fn text<'a>(entry: &'a SearchEntry, attribute: &str) -> Option<&'a str> {
 }
 
 fn subject(entry: &SearchEntry) -> String {
-    // The library files a binary value as text if it happens to be UTF-8.
+    // Look among the text values too: `ldap3` puts a binary value there if it happens to be UTF-8.
     let binary = entry.bin_attrs.iter().find(|(name, _)| name.eq_ignore_ascii_case(GUID));
     let guid = binary.and_then(|(_, values)| values.first()).map(Vec::as_slice);
     if let Some(guid) = guid.or(text(entry, GUID).map(str::as_bytes)) {

@@ -1,4 +1,7 @@
-//! Identities: the accounts that have had a name, and which of them has it now.
+//! Tracks the accounts that have had a name, and decides which of them holds it now.
+//!
+//! Members can create accounts of the same name concurrently. Each such account is an identity. The earliest active
+//! identity is the holder of the name, and the others are disabled.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -14,10 +17,10 @@ use crate::rows::store::RowError;
 /// The prefix of the field that describes an identity.
 const ID: &str = "id/";
 
-/// The prefix of the fields that name the repositories to which was pushed while an account had the name.
+/// The prefix of the fields that record which repositories were pushed to while an account held the name.
 const REPOSITORY: &str = "repository/";
 
-/// The most repositories that are recorded for an account. Beyond that, its whole namespace is.
+/// The most repositories that are recorded for an account. Beyond that, its whole namespace is recorded instead.
 const REPOSITORIES_MAX: usize = 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,16 +45,16 @@ impl Kind {
     }
 }
 
-/// The life of an identity. Of concurrent states, the later one in this list wins, so none ever returns.
+/// The state of an identity. Of concurrent states, the later one in this list wins, so a state never goes back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum State {
-    /// It has the name, unless an earlier active one does.
+    /// Holds the name, unless an earlier active identity does.
     Active,
-    /// It lost the name to an account that is removed now.
+    /// Lost the name to an account that has since been removed.
     Displaced,
     Removed,
-    /// It lost the name, and an administrator has resolved the conflict.
+    /// Lost the name, and an administrator has resolved the conflict.
     Discarded,
 }
 
@@ -70,7 +73,7 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// Whether it was removed before `other` was created. That is so whenever the creator knew of the removal.
+    /// Whether this identity was removed before `other` was created. Always true if the creator knew of the removal.
     fn precedes(&self, other: &Self) -> bool {
         self.removed_at.is_some_and(|stamp| id_at(stamp) < other.id)
     }
@@ -209,7 +212,7 @@ impl Table {
         ]
     }
 
-    /// Changes the account that has a name, or replaces it if this is another one.
+    /// Updates the holder of a name, or replaces the holder if `account` has a different kind or creation time.
     pub(super) fn write_account(&mut self, name: &str, account: Account, now: Stamp) {
         let holder = self.holder(name);
         if let Some(holder) =
@@ -236,7 +239,7 @@ impl Table {
         self.bind_dependents(name, now);
     }
 
-    /// Removes the account that has a name. One that has lost the name does not get it.
+    /// Removes the holder of a name. An account that lost the name earlier does not get it back.
     pub(super) fn remove_account(&mut self, name: &str, now: Stamp) {
         let Some(holder) = self.holder(name) else { return };
         let displaced =
@@ -250,7 +253,8 @@ impl Table {
         self.claim_for(repository).is_some()
     }
 
-    /// Records a push, so that the repository is withheld if the account of its namespace loses its name.
+    /// Records a push, so that the repository is withheld (restricted to administrators) if the account of its
+    /// namespace loses its name.
     pub fn claim(&mut self, repository: &str, now: Stamp) {
         if let Some((key, field)) = self.claim_for(repository) {
             self.write_fields(&key, vec![(field, Value::Bool(true))], now);

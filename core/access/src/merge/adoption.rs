@@ -1,4 +1,4 @@
-//! Adds the accounts and settings of a node that had its own to those of its swarm.
+//! Merges a node's own accounts and settings into those of the swarm that it joins.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,13 +14,13 @@ use crate::rows::directory::PUBLIC;
 use crate::rows::record::namespace_of;
 use crate::rows::store::RowError;
 
-/// The row that changes with all other settings, and is none itself.
+/// The row that changes whenever a setting does. It is not a setting itself.
 const SETTINGS_REVISION: &str = "settings/revision";
 
 /// What a node has before it shares accounts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnState {
-    /// Its rows that a swarm shares.
+    /// The node's rows of the kinds that a swarm shares.
     pub rows: BTreeMap<String, String>,
     /// Its repositories, each with whether everybody may pull it.
     pub repositories: BTreeMap<String, bool>,
@@ -36,8 +36,8 @@ pub struct Findings {
 }
 
 impl Table {
-    /// Adds the state of a node, as if it had been written concurrently with all that the table has. The table keeps its
-    /// names and settings. The writer of `now` must be new.
+    /// Adds the state of a node, as if it had been written concurrently with everything in the table. In a conflict,
+    /// the table's accounts and settings win. The writer of `now` must be new.
     ///
     /// # Errors
     /// An account is unreadable. Nothing is changed then.
@@ -53,7 +53,8 @@ impl Table {
         for (key, text) in &own.rows {
             match Kind::of_row(key) {
                 Some((kind, name)) => accounts.push((name, Account::read(kind, key, text)?)),
-                // The rules of both sides have no order among each other, unless they are the same ones.
+                // Take the node's rule order only if it was never a member. Its rules are then separate from the
+                // swarm's, and the two lists have no order between them.
                 None if key.starts_with(RULE_ORDER) => {
                     others.extend((!was_member).then(|| (key.clone(), Some(text.clone()))));
                 }
@@ -85,7 +86,8 @@ impl Table {
                             "the {kind} {name} stays as it is in the swarm, not as it is here"
                         ));
                     }
-                    // As concurrent writes, its old values would undo what the swarm has granted since.
+                    // Drop the copy's fields: as concurrent writes, its old values would undo what the swarm has
+                    // granted since.
                     account.fields.clear();
                     added.create_account(name, same.id, account, now);
                 }
@@ -134,10 +136,10 @@ impl Table {
         !self.fields_of(name, known).iter().filter(is_compared).eq(copy.fields.iter().filter(is_compared))
     }
 
-    /// Whether a row that is no account is added.
+    /// Whether to add a row that is not an account. Records additions and conflicts in `findings`.
     fn takes_row(&self, key: &str, text: &str, findings: &mut Findings) -> bool {
         let is_known = self.record(key).is_some();
-        // Undoing a change of the node's own settings would mean something else in the swarm.
+        // Skip the node's settings history: undoing one of its changes would mean something else in the swarm.
         if matches!(RowKind::of(key), Some(RowKind::SettingsChange | RowKind::SettingsUndo)) {
             return false;
         }
@@ -145,7 +147,7 @@ impl Table {
             && key != SETTINGS_REVISION
         {
             let value = |text: &str| fields::setting(&text.into());
-            // Other entries may hold secrets.
+            // Show the value only for these two lists. Entries of other lists may hold secrets.
             let what = match fields::list_of(key) {
                 Some(list @ ("access.administrators" | "access.rules")) => {
                     format!("the entry {} of {list}", value(text))
@@ -165,11 +167,11 @@ impl Table {
         {
             findings.additions.push(format!("public access to {pattern}"));
         }
-        // The members of another swarm may know its key for tokens.
+        // Never take the node's token keys: the members of another swarm may know them.
         key.starts_with(LOGOUT) || !(is_known || key.starts_with(TOKEN_KEY_ROWS))
     }
 
-    /// The private repositories of a node that accounts of the table get.
+    /// Describes the node's private repositories that would pass to accounts of the swarm.
     fn handovers(&self, own: &OwnState, added: &Self, withheld: &BTreeSet<&str>) -> Vec<String> {
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
         for (repository, _) in own.repositories.iter().filter(|(_, is_public)| !**is_public) {

@@ -10,7 +10,7 @@ use crate::pattern::Pattern;
 use crate::rows::directory::{PUBLIC, TOKEN};
 use crate::rows::record::{Grant, Organisation, Permission, Team, User};
 
-/// Values by the names of their fields. None is null.
+/// Field values by field name. No value is null.
 pub(super) type Fields = BTreeMap<String, Value>;
 
 /// The fields that say how a user logs in.
@@ -50,7 +50,7 @@ pub(super) fn of_user(user: &User) -> Fields {
 pub(super) fn user(fields: &Fields, created_ms: u64) -> User {
     let field = |name: &str| fields.get(name).unwrap_or(&Value::Null);
     let link = field("link");
-    // The groups of an identity that was unlinked meanwhile are not those of the next one.
+    // Use the groups only if they were stored for the current link. Those of an unlinked identity must not pass on.
     let groups = if field("groups")["link"] == link["id"] { field("groups") } else { &Value::Null };
     User {
         password: read(field("password")),
@@ -73,7 +73,7 @@ pub(super) fn of_organisation(organisation: &Organisation) -> Fields {
         fields.insert(format!("team/{team}"), Value::Bool(true));
         fields.extend(members.iter().map(|name| (format!("team-member/{team}/{name}"), Value::Bool(true))));
         let mut grants: Vec<&Grant> = grants.iter().collect();
-        // Of two grants for one pattern, the wider one counts.
+        // Sort so that, of two grants for one pattern, the wider grant is inserted last and wins.
         grants.sort_by_key(|grant| grant.permission);
         fields.extend(
             grants.iter().map(|one| (format!("grant/{team}/{}", one.repositories), json!(one.permission))),
@@ -84,7 +84,7 @@ pub(super) fn of_organisation(organisation: &Organisation) -> Fields {
     fields
 }
 
-/// Leaves out what belongs to a team or member that was removed concurrently.
+/// Builds an organisation from its fields, without the fields of teams and members that were removed concurrently.
 pub(super) fn organisation(fields: &Fields, created_ms: u64) -> Organisation {
     let mut organisation = Organisation { created_ms, ..Organisation::default() };
     for (field, value) in fields {
@@ -134,7 +134,7 @@ pub(super) fn member_in(field: &str) -> Option<&str> {
     }
 }
 
-/// Ranks concurrent values: the highest wins, and of equal ones the later. `field` is without the id of its account.
+/// Ranks concurrent values: the highest rank wins, and the later write breaks a tie. `field` excludes the account id.
 pub(super) fn strictness(key: &str, field: &str, value: &Value) -> u8 {
     let if_removed = u8::from(value.is_null());
     let if_present = u8::from(!value.is_null());
@@ -142,7 +142,7 @@ pub(super) fn strictness(key: &str, field: &str, value: &Value) -> u8 {
         return match field.split_once('/').map_or(field, |(kind, _)| kind) {
             "password" | "groups" => 0,
             "disabled" => if_present,
-            // An unlink wins over a link, and that over a first login.
+            // An unlink wins over a link, and a link wins over a first login.
             "link" => u8::from(!value["id"].is_null()) * (1 + u8::from(value["identity"].is_null())),
             "member" => 2 * if_removed + u8::from(value == "member"),
             "grant" => match read(value) {
@@ -168,7 +168,7 @@ pub(super) fn strictness(key: &str, field: &str, value: &Value) -> u8 {
 
 /// The setting of which a row is an entry.
 pub(super) fn list_of(key: &str) -> Option<&str> {
-    // The rules of owners merge like those of administrators.
+    // The rules of organisation owners merge like the corresponding rules of administrators.
     Some(match key.strip_prefix(SETTINGS)?.split_once('/')?.0 {
         "organisation.retention" => "gc.retention",
         "organisation.immutable" => "tags.immutable",

@@ -1,7 +1,7 @@
-//! Takes back what a member has learned from a machine that was excluded meanwhile.
+//! Discards the changes that a member received from a machine that has since been excluded from the swarm.
 //!
-//! A version does not tell where it was written, and its time is that of its writer's clock. So the member begins again
-//! with the records of one that it trusts, and adds only what it has written itself.
+//! A version does not tell where it was written, and its time is that of its writer's clock. So the member starts over
+//! with the records of a trusted member, and adds only what it has written itself.
 
 use std::collections::BTreeSet;
 
@@ -12,9 +12,10 @@ use super::{ACCOUNT, LOGOUT, RULES, fields, rule};
 use crate::rows::directory::{PUBLIC, TOKEN};
 
 impl Table {
-    /// Replaces the records by the `trusted` ones. Of this node's own writes, those from before `excluded_ms` stay, and
-    /// revocations; the others may have been made with a login from the excluded machine. Returns the keys of the
-    /// records that have lost a version.
+    /// Replaces the records with the `trusted` records. Returns the keys of the records that have lost a version.
+    ///
+    /// This node's own writes stay if they precede `excluded_ms` or are revocations. Its other writes are dropped,
+    /// because they may have been made with a login from the excluded machine.
     pub fn rebase(&mut self, trusted: &Self, excluded_ms: u64) -> BTreeSet<String> {
         let keys: BTreeSet<String> = self.keys("").chain(trusted.keys("")).cloned().collect();
         let mut discarded = BTreeSet::new();

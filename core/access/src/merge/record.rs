@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-/// The most writers that a record remembers, unless their versions are current. A version of a forgotten writer that
-/// returns counts as concurrent, so it loses against a revocation as before.
+/// Maximum number of writers in a version vector; writers with a current version are never dropped. If a version of a
+/// forgotten writer comes back, it counts as concurrent, so it still loses against a revocation.
 const WRITERS_MAX: usize = 64;
 
 /// The identity of a write.
@@ -32,7 +32,7 @@ impl From<Stamp> for (u64, u64) {
     }
 }
 
-/// The ids that names had for the writer of a value. An empty id says that no account had the name.
+/// The account id that each name had when a value was written. An empty id means that no account had the name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Bindings {
@@ -67,9 +67,9 @@ pub(super) struct Version {
 /// The versions of the fields of a row. A field has several if they were written concurrently.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionedRow {
-    /// By writer, the time of its last write that is included or superseded here.
+    /// The version vector: for each writer, the time of its last write that is included or superseded here.
     seen: BTreeMap<u64, u64>,
-    /// Each in the order of its stamps.
+    /// The versions of each field, ordered by stamp.
     pub(super) fields: BTreeMap<String, Vec<Version>>,
     /// When the tombstone of the row may be forgotten, in milliseconds since 1970; never if `None`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -167,14 +167,14 @@ impl VersionedRow {
             self.seen.iter().map(|(writer, time_ms)| (*time_ms, *writer)).collect();
         old.retain(|(_, writer)| !current.contains(writer));
         old.sort_unstable();
-        // The latest superseded writers are those whose versions may still be on their way.
+        // Keep the most recent superseded writers, because their versions may still be in transit.
         old.truncate(old.len().saturating_sub(WRITERS_MAX / 2).min(surplus));
         for (_, writer) in old {
             self.seen.remove(&writer);
         }
     }
 
-    /// Equal for records with the same versions.
+    /// A checksum that is equal for records with the same versions.
     pub(super) fn checksum(&self, key: &str) -> u64 {
         let mut hash = Sha256::new().chain_update(key);
         for (field, version) in self.versions() {

@@ -8,7 +8,8 @@
 //! `alice` and `carol`. With the whole rule as one value, either `bob` would return or `carol` would be lost.
 //!
 //! The record of a rule has the whole text of its row, which is all that earlier releases read. An edit also writes a
-//! field for each part that it changes, and these tell a removed item from one that the other side has added.
+//! field for each part that it changes. These fields distinguish an item that one side removed from an item that the
+//! other side added.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +20,8 @@ use super::fields;
 use super::record::{Stamp, Version, VersionedRow};
 use super::table::ROW;
 
-/// The lists whose entries are merged. The others have secrets, which must stay with their addresses.
+/// The lists whose entries are merged part by part. Entries of other lists contain secrets, which must stay with their
+/// addresses.
 const LISTS: [&str; 6] =
     ["access.rules", "tags.immutable", "gc.retention", "storage.quotas", "trust.policy", "sync"];
 
@@ -39,7 +41,7 @@ pub(super) fn is_rule(key: &str) -> bool {
 /// Where a part of a rule is in its row.
 #[derive(Clone, PartialEq)]
 enum Place {
-    /// Beside the value: the position or the name.
+    /// A key of the row next to `value`: the rule's position or name.
     Row(String),
     Value(String),
     Item(String),
@@ -73,7 +75,7 @@ fn parts(text: &str) -> Option<Vec<(String, Place, Value)>> {
     Some(parts)
 }
 
-/// What the fields of these parts hold. An item is in its name.
+/// The field values for these parts. An item's field holds only `true`, because the field name identifies the item.
 fn field_values(parts: &[(String, Place, Value)]) -> BTreeMap<String, Value> {
     let value = |place: &Place, value: &Value| {
         if matches!(place, Place::Item(_)) { json!(true) } else { value.clone() }
@@ -81,14 +83,14 @@ fn field_values(parts: &[(String, Place, Value)]) -> BTreeMap<String, Value> {
     parts.iter().map(|(field, place, part)| (field.clone(), value(place, part))).collect()
 }
 
-/// The fields that are written with a row that was `before`. A new rule needs none.
+/// The part fields to write when a rule's row changes from `before` to `after`. A new rule needs none.
 pub(super) fn edits(
     record: &VersionedRow,
     before: Option<&str>,
     after: Option<&str>,
 ) -> Vec<(String, Value)> {
     let (Some(before), Some(after)) = (before.and_then(parts), after.and_then(parts)) else {
-        // The parts of a removed rule say nothing about one that gets its id.
+        // Clear all part fields, so that those of a removed rule do not affect a later rule with the same id.
         let set = record.versions().filter(|(field, version)| *field != ROW && !version.value.is_null());
         let set: BTreeSet<_> = set.map(|(field, _)| field.clone()).collect();
         return set.into_iter().map(|field| (field, Value::Null)).collect();
@@ -102,14 +104,14 @@ pub(super) fn edits(
     removed.chain(written).chain([(EDITED.to_owned(), json!(true))]).collect()
 }
 
-/// Whether a field is one of those with which an edit takes an item away.
+/// Whether this field is among those that an edit writes when it removes an item.
 pub(super) fn belongs_to_removal(field: &str, value: &Value) -> bool {
     field == ROW || field == EDITED || (field.starts_with("item/") && value.is_null())
 }
 
 struct Edit {
     stamp: Stamp,
-    /// If not, it counts as a write of all parts.
+    /// Whether the edit recorded which parts it changed. If not, it counts as a write of all parts.
     has_fields: bool,
     parts: Vec<(String, Place, Value)>,
     values: BTreeMap<String, Value>,
@@ -123,7 +125,7 @@ pub(super) struct Concurrent<'a> {
 }
 
 impl<'a> Concurrent<'a> {
-    /// `None` unless there are several, and all can be read.
+    /// Parses the versions of a rule. `None` unless there are several, and all are readable.
     pub(super) fn read(
         key: &'a str,
         record: &'a VersionedRow,
@@ -138,7 +140,7 @@ impl<'a> Concurrent<'a> {
         (edits.len() > 1).then_some(Self { list: fields::list_of(key)?, record, edits })
     }
 
-    /// The row with the changes of all; `None` if together they leave a rule that applies to nothing.
+    /// The row that combines all edits; `None` if together they leave a rule that applies to nothing.
     pub(super) fn merged(&self) -> Option<String> {
         let mut known = BTreeSet::new();
         let all = self.edits.iter().flat_map(|edit| &edit.parts).filter(|(field, ..)| known.insert(field));
@@ -159,7 +161,8 @@ impl<'a> Concurrent<'a> {
                 if SUBJECTS.contains(&name.as_str()) {
                     return None;
                 }
-                // Without keys or subjects, a trust policy would accept more than each side does.
+                // Keep one item rather than an empty set: without keys or subjects, a trust policy would accept more
+                // than either side does.
                 kept.push((field, place, item));
             }
         }
@@ -178,7 +181,7 @@ impl<'a> Concurrent<'a> {
         Some(Value::Object(row).to_string())
     }
 
-    /// Of concurrent writes of an item, the restrictive one wins; of other parts, the later one.
+    /// The merged value of one part. For an item of a set the restrictive write wins; for other parts, the later write.
     fn value_of(&self, field: &str, place: &Place) -> Option<&Value> {
         let latest = self.edits[0].values.get(field);
         if self.edits.iter().all(|edit| edit.values.get(field) == latest) {
@@ -204,8 +207,8 @@ impl<'a> Concurrent<'a> {
         }
     }
 
-    /// If one side has added a user and the other a repository, nobody has given that user that repository. Then only
-    /// the additions of one side stay.
+    /// Keeps the additions of only one side if combining them would grant something new. If one side added a user and
+    /// the other a repository, nobody has given that user that repository.
     fn drop_combined_grants(&self, kept: &mut Vec<(&String, &Place, &Value)>) {
         let lacks = |edit: &Edit, (field, place, _): &(&String, &Place, &Value)| {
             matches!(place, Place::Item(_)) && !edit.values.contains_key(*field)
@@ -222,7 +225,7 @@ impl<'a> Concurrent<'a> {
     }
 }
 
-/// The row with the lists of all concurrent writes of an order.
+/// Merges concurrent writes of a rule order into one row that has the lists of all of them.
 pub(super) fn all_orders(versions: &[Version]) -> String {
     let mut lists = Vec::new();
     for version in versions {

@@ -1,4 +1,5 @@
-//! All records of a member: writes of rows, merges, the rows that follow, and checksums for repair.
+//! `Table` holds all merge records of a member. It records local writes, merges the records of other members, derives
+//! the rows, and keeps checksums for repair.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -23,12 +24,13 @@ use crate::rows::store::RowError;
 /// The number of checksums by which two tables are compared. With 10,000 accounts, each covers forty.
 pub const BUCKETS: usize = 256;
 
-/// The field with the text of the row, in a record that is no account.
+/// The field that holds the text of the row, in every record except an account's.
 pub(super) const ROW: &str = "";
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
-/// How long the tombstones of finished jobs and expired tokens are kept. One that returns later does no harm.
+/// How long the tombstones of finished jobs and expired tokens are kept. If such a job or token reappears later, it
+/// does no harm.
 const TOMBSTONE_DAYS: u64 = 7;
 
 #[derive(Clone, Debug)]
@@ -45,7 +47,7 @@ struct TableRow {
 pub struct Table {
     entries: BTreeMap<String, TableRow>,
     buckets: [u64; BUCKETS],
-    /// Names, each with the key of a record that is bound to it.
+    /// Pairs of an account name and the key of a record that is bound to that name.
     dependents: BTreeSet<(String, String)>,
     /// The names that several accounts have had, and the organisations with several teams of one name.
     contested: BTreeSet<String>,
@@ -83,7 +85,7 @@ impl Table {
         entries.map(|(key, _)| key).take_while(move |key| key.starts_with(prefix))
     }
 
-    /// Equal for tables with the same records.
+    /// A checksum that is equal for tables with the same records.
     pub fn checksum(&self) -> u64 {
         self.buckets.iter().fold(0, |sum, bucket| sum ^ bucket)
     }
@@ -105,7 +107,7 @@ impl Table {
         entries.map(|(key, entry)| (key, &entry.record))
     }
 
-    /// Merges a record of another member. One that this release cannot use is ignored.
+    /// Merges a record of another member. Ignores a record that this release cannot use.
     pub fn merge(&mut self, key: &str, record: &VersionedRow) {
         let is_usable = match key.strip_prefix(ACCOUNT) {
             Some(name) => is_account_name(name),
@@ -144,7 +146,8 @@ impl Table {
                 (None, _) => others.push((key, text)),
             }
         }
-        // An account must have its name when what refers to it is written.
+        // Write users first, then organisations, then other rows: an account must exist when a reference to it is
+        // written.
         written.sort_by_key(|(_, account)| account.kind != Kind::User);
         for (name, account) in written {
             self.write_account(name, account, now);
@@ -166,7 +169,7 @@ impl Table {
         Ok(())
     }
 
-    /// Supersedes all versions of the row of a record that is no account.
+    /// Writes the row of a record other than an account, superseding all its versions.
     fn write_row(&mut self, key: &str, text: Option<&str>, now: Stamp) {
         let mut values = vec![(ROW.to_owned(), text.map_or(Value::Null, Value::from))];
         if let Some(record) = self.record(key)
@@ -221,7 +224,7 @@ impl Table {
         }
     }
 
-    /// The row of a record that is no account.
+    /// The row derived from a record other than an account.
     pub fn row(&self, key: &str) -> Option<String> {
         let record = self.record(key)?;
         let versions = record.fields.get(ROW)?;
@@ -241,7 +244,7 @@ impl Table {
                 return concurrent.merged();
             }
         }
-        // One unreadable row would stop all later changes of the accounts.
+        // Omit an unreadable row, because it would block all later changes of the accounts.
         let is_readable = match key.strip_prefix(PUBLIC) {
             Some(pattern) => Pattern::parse(pattern).is_ok() && decode::<Public>(key, text).is_ok(),
             None => !key.starts_with(TOKEN) || decode::<Token>(key, text).is_ok(),
@@ -272,7 +275,8 @@ impl Table {
         }
     }
 
-    /// The keys of the records that have changed since the last call, and of all whose rows may have.
+    /// Returns two sets of keys: the records that changed since the last call, and all records whose rows may have
+    /// changed.
     pub fn take_changed(&mut self) -> (BTreeSet<String>, BTreeSet<String>) {
         let changed = std::mem::take(&mut self.changed);
         let affected = std::mem::take(&mut self.affected);
@@ -307,7 +311,7 @@ impl Table {
         valid.max_by_key(|version| (fields::strictness(key, name, &version.value), version.stamp))
     }
 
-    /// Whether names still mean the accounts that they meant for a writer.
+    /// Whether the bound names still refer to the same accounts as when the value was written.
     fn is_valid(&self, bindings: &Bindings) -> bool {
         let holds =
             |name: &str, id: &str| id.is_empty() || self.holder(name).is_some_and(|holder| holder.id == id);
@@ -365,7 +369,7 @@ impl Table {
             }
         };
         if value.is_null() {
-            // A removal always counts.
+            // Bind nothing: a removal is valid whoever holds the names.
         } else if key.starts_with(ACCOUNT) {
             if let Some(member) = field.split_once('/').and_then(|(_, field)| fields::member_in(field)) {
                 bind(member, true);
@@ -390,7 +394,7 @@ impl Table {
         bindings
     }
 
-    /// Binds to a new account what named it before it existed, such as a membership.
+    /// Binds a new account to the values that named it before it existed, such as a membership.
     pub(super) fn bind_dependents(&mut self, name: &str, now: Stamp) {
         for key in self.dependents_of(name) {
             let mut unbound = Vec::new();

@@ -1,5 +1,7 @@
-//! The identity of a team, which is the stamp of its creation. Its members, grants and groups are bound to that, so
-//! they never pass to another team of the same name. Of two concurrent teams, the earlier one has the name.
+//! Distinguishes teams of the same name by the stamp of their creation.
+//!
+//! Members, grants and groups are bound to that stamp, so they never pass to another team of the same name. Of two
+//! concurrently created teams, the earlier team holds the name.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +11,11 @@ use super::account::{self, NameConflict, id_at};
 use super::record::{Bindings, Stamp, Version, VersionedRow};
 use super::table::Table;
 
-/// Begins the mention of a team. No account has such a name, so earlier releases keep the mention and ignore it.
+/// Prefix of a team's entry in `Bindings::mentions`. No account has such a name, so earlier releases keep the entry and
+/// ignore it.
 const MENTION: &str = "team:";
 
-/// The field that says whether the team exists to which a field belongs.
+/// For a team's member, grant or group field: the name of the field that says whether the team exists.
 fn team_field(field: &str) -> Option<String> {
     let mut parts = field.splitn(4, '/');
     let account = parts.next()?;
@@ -22,7 +25,7 @@ fn team_field(field: &str) -> Option<String> {
     ["team-member", "grant", "group"].contains(&kind).then(|| format!("{account}/team/{team}"))
 }
 
-/// The teams in such a field, the earliest first; none if one was removed concurrently.
+/// The creation stamps in a team's existence field, earliest first. Empty if any concurrent version is a removal.
 fn creations(versions: &[Version]) -> impl Iterator<Item = Stamp> {
     let exists = versions.iter().all(|version| !version.value.is_null());
     let versions = if exists { versions } else { &[] };
@@ -44,7 +47,7 @@ pub(super) fn bind(record: &VersionedRow, values: &mut [(String, Value, Bindings
     }
 }
 
-/// Whether a version was not written for another team than the one that has the name now.
+/// Whether a version applies. It does not if it was written for a different team than the current holder of the name.
 pub(super) fn counts(record: &VersionedRow, field: &str, version: &Version) -> bool {
     let Some(team) = team_field(field) else { return true };
     if version.value.is_null() {
@@ -54,7 +57,7 @@ pub(super) fn counts(record: &VersionedRow, field: &str, version: &Version) -> b
     let holder = creations.next();
     match version.bindings.mentions.keys().find(|name| name.starts_with(MENTION)) {
         Some(bound) => holder.is_some_and(|holder| *bound == mention(holder)),
-        // An earlier release binds nothing, but writes a new team with one stamp.
+        // Earlier releases write no binding, but give all fields of a new team one stamp, so compare the stamps.
         None => creations.all(|later| later != version.stamp),
     }
 }

@@ -79,7 +79,7 @@ impl Claims {
         jwt::values(&self.others, path)
     }
 
-    /// Whether the provider has verified `email`; `None` if it does not say. Some send the value as text.
+    /// Whether the provider has verified `email`; `None` if it does not say. Some providers send the value as text.
     pub(crate) fn email_verified(&self) -> Option<bool> {
         self.others.get("email_verified").map(|value| *value == true || *value == "true")
     }

@@ -1,4 +1,4 @@
-//! What a user is called, and how far the provider vouches for that.
+//! Derives a user's name from the claims, and decides how far the provider vouches for that name.
 
 use crate::NameProof;
 

@@ -1,4 +1,4 @@
-//! A provider: where its endpoints are, and the two steps of a login.
+//! The client of an OpenID Connect provider: discovers its endpoints, and runs the two steps of a login.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -29,14 +29,14 @@ const ANSWER_BYTES_MAX: usize = 256 << 10;
 const RANDOM_BYTES: usize = 16;
 const VERIFIER_BYTES: usize = 32;
 
-/// Where users log in, and as whom the node asks there.
+/// The address of the provider, the node's client credentials, and the claims to read.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The address of the provider, without `/.well-known/...`.
     pub issuer: String,
     /// The id under which the provider knows this registry.
     pub client_id: String,
-    /// The secret that the provider gave for it; `None` for a public client.
+    /// The client secret that the provider issued; `None` for a public client.
     pub client_secret: Option<SecretSource>,
     /// The claim with the user name.
     pub name_claim: String,
@@ -46,7 +46,7 @@ pub struct Settings {
     pub scopes: Vec<String>,
     /// The domains of addresses that are admitted at a first login; all if empty.
     pub domains: Vec<String>,
-    /// What people call the provider.
+    /// The provider's display name.
     pub label: String,
     /// Additional trusted certificates, PEM.
     pub ca: Option<Vec<u8>>,
@@ -57,13 +57,13 @@ pub struct OpenIdProvider {
     runtime: Runtime,
     settings: Settings,
     http: reqwest::Client,
-    /// Read at the first login: the node starts without the provider.
+    /// Discovered at the first login, so that the node can start while the provider is down.
     endpoints: OnceCell<Endpoints>,
-    /// Whether the provider has refused the way of sending the secret that is otherwise tried first.
+    /// Whether the provider refused the default way of sending the client secret, so that the other way is tried first.
     method_refused: AtomicBool,
 }
 
-/// From the provider's description (OpenID Connect Discovery 1.0, section 3).
+/// The fields of the provider's discovery document (OpenID Connect Discovery 1.0, section 3).
 #[derive(Debug, Deserialize)]
 struct Endpoints {
     issuer: String,
@@ -83,7 +83,7 @@ impl OpenIdProvider {
     /// Creates the client of a provider. It is not asked before the first login.
     ///
     /// # Errors
-    /// [`ProviderError`] if the address is none, or if it is not encrypted and not on this machine.
+    /// [`ProviderError`] if the address is not a URL, or if it is not encrypted and not on this machine.
     pub fn new(runtime: Runtime, settings: Settings) -> Result<Self, ProviderError> {
         check_encrypted(&settings.issuer)?;
         let http = client(settings.ca.as_deref())?;
@@ -113,8 +113,8 @@ impl OpenIdProvider {
             .await
     }
 
-    /// Exchanges a code for tokens. The description lists the ways of sending the secret that the provider supports, but not
-    /// the one that is registered for this client, so the other one is tried after a refusal.
+    /// Exchanges a code for tokens. The discovery document lists the supported ways of sending the client secret, but
+    /// not which is registered for this client. So after a refusal, the other way is tried.
     async fn exchange(&self, endpoints: &Endpoints, form: &[(&str, &str)]) -> Result<Tokens, ProviderError> {
         let request = |more: &[(&str, &str)]| {
             let pairs =
@@ -139,9 +139,10 @@ impl OpenIdProvider {
         let refused = self.method_refused.load(Ordering::Relaxed);
         let in_body = methods.any(|method| method == "client_secret_post") != refused;
         match send(in_body).await {
-            // A wrong code says nothing about the client.
+            // Do not retry after `invalid_grant`: a wrong code says nothing about how the client authenticates.
             Err(ProviderError::Refused(first)) if first != "invalid_grant" => {
-                // Also if the first attempt has used up the code: the next login then succeeds.
+                // Switch before the retry: even if the first attempt has used up the code, the next login then
+                // succeeds.
                 self.method_refused.store(!refused, Ordering::Relaxed);
                 send(!in_body).await.map_err(|_| ProviderError::Refused(first))
             }
@@ -288,7 +289,7 @@ impl IdentityProvider for OpenIdProvider {
         {
             match self.user_info(endpoints, &tokens).await {
                 Ok(Some(user)) => claims.complete(user)?,
-                // A new account would keep a substitute name for good.
+                // Fail without a name, because a new account would keep a substitute name permanently.
                 Err(why) if !has_name => return Err(why),
                 Err(why) => tracing::warn!(
                     %why,

@@ -1,4 +1,4 @@
-//! All accounts at one moment, with the rights that follow from them.
+//! `Directory`: a snapshot of all accounts, with the permissions derived from them. Unrelated to an LDAP directory.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ pub(crate) const TOKEN: &str = dockless_meta::RowKind::Token.prefix();
 pub(crate) const PUBLIC: &str = dockless_meta::RowKind::Public.prefix();
 pub(crate) const WITHHELD: &str = dockless_meta::RowKind::Withheld.prefix();
 
-/// The longest chain of tokens that were made with each other. Each request checks the whole chain.
+/// Maximum length of a chain of tokens, each created with the previous one. Each request checks the whole chain.
 pub(crate) const LINEAGE_MAX: usize = 8;
 
 /// All accounts at one moment.
@@ -28,7 +28,7 @@ pub(crate) struct Directory {
     pub(crate) tokens: BTreeMap<String, Arc<ReadToken>>,
     /// What users may do in their own repositories and in those of their organisations.
     rights: HashMap<String, Arc<Policy>>,
-    /// The same with the teams of their groups, for users who have any.
+    /// `rights` plus the grants of the teams that a user is in through groups. Only for users with such teams.
     group_rights: HashMap<String, Arc<Policy>>,
     /// The ids of robots' tokens by their user names.
     robots: HashMap<String, String>,
@@ -39,7 +39,7 @@ pub(crate) struct Directory {
 #[derive(Debug)]
 pub(crate) struct ReadToken {
     pub(crate) record: Token,
-    /// `None` if it is as good as a password.
+    /// `None` if the token has all permissions of its user.
     pub(crate) grants: Option<Arc<Policy>>,
 }
 
@@ -87,7 +87,7 @@ impl Directory {
         self.users.get(name)
     }
 
-    /// A user who is not kept out.
+    /// A user, unless disabled.
     pub(crate) fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name).filter(|user| !user.disabled)
     }
@@ -105,12 +105,13 @@ impl Directory {
         self.public.clone()
     }
 
-    /// A token by its id, unless it or one with which it was made has expired, was deleted or has a disabled owner.
+    /// A token by its id; `None` if the token or any of its parents has expired, was deleted or has a disabled owner.
     pub(crate) fn token(&self, id: &str, now_ms: u64) -> Option<Arc<ReadToken>> {
         let is_valid = |token: &&Token| {
             token.expires_ms.is_none_or(|end| now_ms < end)
                 && self.users.get(&token.owner).is_none_or(|owner| {
-                    // A user's robot has grants only in the user's namespace.
+                    // A user's robot has grants only in the user's namespace, so it is invalid if the user does not own
+                    // that.
                     !owner.disabled && (!token.robot || gets_namespace(&token.owner))
                 })
         };
@@ -118,7 +119,7 @@ impl Directory {
         if reaches_root { self.tokens.get(id).cloned() } else { None }
     }
 
-    /// A token, the one with which it was made, and so on, as far as they exist.
+    /// A token, its parent, its parent's parent and so on, as far as they exist.
     pub(crate) fn lineage(&self, id: &str) -> impl Iterator<Item = &Token> {
         let chain = std::iter::successors(self.tokens.get(id), |token| {
             self.tokens.get(token.record.parent.as_ref()?)
@@ -136,7 +137,8 @@ impl Directory {
         self.robots.get(user).map(String::as_str)
     }
 
-    /// Whether a user may manage what belongs to a name: is that user, or owns that organisation.
+    /// Whether `user` may manage what belongs to `name`: `name` is the user's own, or an organisation that the user
+    /// owns.
     pub(crate) fn owns(&self, user: &str, name: &str) -> bool {
         let role = self.organisations.get(name).and_then(|organisation| organisation.members.get(user));
         role == Some(&Role::Owner) || (user == name && self.users.contains_key(user) && gets_namespace(user))
@@ -148,7 +150,7 @@ fn gets_namespace(user: &str) -> bool {
     Namespace::named(user).is_none_or(|namespace| !namespace.must_be_named(RuleKind::UserAccess))
 }
 
-/// Grants as a policy for whoever has them.
+/// Converts grants to a policy whose rules match any authenticated user.
 fn policy(grants: &[Grant]) -> Arc<Policy> {
     Arc::new(Policy::of_rules(
         grants.iter().map(|grant| rule(grant.repositories.clone(), grant.permission)).collect(),

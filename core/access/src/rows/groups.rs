@@ -1,4 +1,4 @@
-//! What follows from a user's groups at the identity provider. The node learns them only at a login, so they expire.
+//! Rules for a user's groups at the identity provider. The node learns the groups only at a login, so they expire.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::record::{Organisation, Team, User};
 pub struct GroupRules {
     /// Only members of these groups log in at the provider; everybody if it is empty.
     pub allowed: Vec<String>,
-    /// Their members are administrators.
+    /// The groups whose members are administrators.
     pub administrators: Vec<String>,
     /// How long the groups of a login count; `None` means until the next login.
     pub valid_for: Option<Duration>,

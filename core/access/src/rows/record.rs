@@ -81,13 +81,13 @@ impl Grant {
 /// A user.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
-    /// The bcrypt hash of the password; `None` for one who logs in elsewhere.
+    /// The bcrypt hash of the password; `None` for a user who logs in at an OpenID provider or LDAP directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<String>,
     /// Whether the user may do everything.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub administrator: bool,
-    /// Whether the user is kept out for now.
+    /// Whether the user is blocked from logging in.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disabled: bool,
     /// In milliseconds since 1970.
@@ -104,18 +104,19 @@ pub struct User {
     /// The user's groups at the OpenID provider as of the last login there, or in the LDAP directory as of the last check.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub groups: BTreeSet<String>,
-    /// When they were stored, in milliseconds since 1970. `None` while the LDAP directory has not confirmed the user.
+    /// When `groups` was stored, in milliseconds since 1970. `None` while the LDAP directory has not confirmed the
+    /// user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub groups_ms: Option<u64>,
 }
 
 impl User {
-    /// Whether an administrator added it for somebody who has not logged in yet.
+    /// Whether an administrator created the account for somebody who has not logged in yet.
     pub(crate) fn is_prepared(&self) -> bool {
         self.password.is_none() && self.identity.is_none() && self.link_id.is_none()
     }
 
-    /// Whether the name belongs to somebody else, in the password file. The account and its tokens are unusable then.
+    /// Whether a different person has this name in the password file. The account and its tokens are then unusable.
     pub(crate) fn is_shadowed(&self, name_is_in_file: bool) -> bool {
         name_is_in_file && !self.file_user && (self.identity.is_some() || self.link_id.is_some())
     }
@@ -174,25 +175,25 @@ pub struct Team {
 /// A token that is used as a password: of a user, or of a robot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
-    /// The user or organisation to which it belongs.
+    /// The user or organisation that owns the token.
     pub owner: String,
-    /// What the owner calls it; for a robot, the part of its user name after the `+`.
+    /// The name that the owner gave the token; for a robot, the part of its user name after the `+`.
     pub name: String,
-    /// Whether it is the password of a robot, which has only the rights of the token.
+    /// Whether the token is the password of a robot, which has only the rights of the token.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub robot: bool,
-    /// The SHA-256 of the secret part, in hexadecimal. The secret is random, so a slow hash would protect nothing more.
-    /// A token with a public key has that here.
+    /// The SHA-256 of the whole secret, in hexadecimal. The secret is random, so a slow hash would protect nothing
+    /// more. A token with a public key stores the key here instead.
     pub hash: String,
-    /// What it may be used for; empty for everything that its user may do.
+    /// The permissions of the token. If empty, a personal token may do everything that its user may.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub grants: Vec<Grant>,
     /// In milliseconds since 1970.
     pub created_ms: u64,
-    /// When it ends, in milliseconds since 1970.
+    /// When the token expires, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<u64>,
-    /// The id of the token with which it was made. It is valid only as long as that one.
+    /// The id of the token that was used to create this token. This token is valid only as long as its parent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<String>,
     /// The workloads that log in as this robot. Nobody has its secret then.
@@ -238,12 +239,12 @@ struct Versioned<T> {
     record: T,
 }
 
-/// Writes a value.
+/// Serialises a record as the JSON of a row, with the format version.
 pub(crate) fn encode(record: impl Serialize) -> String {
     serde_json::to_string(&Versioned { version: VERSION, record }).expect("records have only string keys")
 }
 
-/// Reads a value.
+/// Parses the JSON of a row. Refuses an unknown format version.
 pub(crate) fn decode<T: DeserializeOwned>(key: &str, value: &str) -> Result<T, RowError> {
     #[derive(Deserialize)]
     struct OnlyVersion {
@@ -269,11 +270,11 @@ pub(crate) fn namespace_of(pattern: &str) -> &str {
     pattern.split_once('/').map(|(first, _)| first).filter(|first| !first.contains('*')).unwrap_or_default()
 }
 
-/// The issuer in the identities of the directory. That of an OpenID provider is an address.
+/// The issuer of LDAP identities. The issuer of an OpenID identity is a URL, so the two cannot collide.
 pub(crate) const LDAP_ISSUER: &str = "ldap";
 
 impl Identity {
-    /// Whether it is that of a person in the LDAP directory.
+    /// Whether the identity belongs to a person in the LDAP directory.
     pub fn is_of_ldap(&self) -> bool {
         self.issuer == LDAP_ISSUER
     }

@@ -6,13 +6,13 @@ use dockless_runtime::async_trait;
 
 use crate::pattern::PatternError;
 
-/// How often a change is tried again when another one came first.
+/// Maximum number of attempts at a change that conflicts with concurrent changes.
 pub(crate) const ATTEMPTS_MAX: usize = 10;
 
 /// Why rows cannot be read or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum RowError {
-    /// The store failed. After a change, it is unknown whether that was made.
+    /// The store failed. If this happened during a change, the change may or may not have been applied.
     #[error(transparent)]
     Store(Box<dyn std::error::Error + Send + Sync>),
     /// The store is not open yet.
@@ -49,9 +49,9 @@ impl RowError {
 pub struct RowChange {
     /// The key of the row.
     pub key: String,
-    /// What the row must be at this moment; `None` if it must not exist.
+    /// The expected current value; `None` if the row must not exist.
     pub before: Option<String>,
-    /// What it becomes; `None` deletes it.
+    /// The new value; `None` deletes the row.
     pub after: Option<String>,
 }
 
@@ -73,7 +73,7 @@ pub trait AccountStore: Send + Sync {
     /// The rows of users, organisations, tokens and public or withheld repositories. Blocks.
     fn rows(&self) -> Result<Rows, RowError>;
 
-    /// Waits for the changes that a cluster has acknowledged. Returns false for a store that is in none.
+    /// Waits for the changes that a cluster has acknowledged. Returns `false` if the store is not in a cluster.
     async fn catch_up(&self) -> Result<bool, RowError> {
         Ok(false)
     }
@@ -83,9 +83,9 @@ pub trait AccountStore: Send + Sync {
         Ok(self.rows()?.rows.remove(key))
     }
 
-    /// Makes all changes, or none: `false` if a row is not what it must be.
+    /// Applies all changes or none. Returns `false` if a row differs from its `before` value.
     ///
     /// # Errors
-    /// Why it is unknown whether they were made.
+    /// The store failed, and the changes may or may not have been applied.
     async fn change(&self, changes: Vec<RowChange>) -> Result<bool, RowError>;
 }

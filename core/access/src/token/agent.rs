@@ -1,5 +1,5 @@
-//! Tokens that agents verify without asking their cluster. They have the claims of the node's own tokens, and are signed
-//! with Ed25519 (`EdDSA`, RFC 8037), so that an agent can check them but not make them.
+//! Tokens that agents verify without asking their cluster. They have the claims of the node's own tokens, and are
+//! signed with Ed25519 (`EdDSA`, RFC 8037), so that an agent can check them but not issue them.
 
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use dockless_oci::{RepositoryName, hex};

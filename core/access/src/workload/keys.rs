@@ -53,7 +53,7 @@ pub(super) struct Key {
 }
 
 impl Key {
-    /// The algorithm must fit the key, so a token cannot choose `none` or an HMAC.
+    /// Whether this key made the signature. The algorithm must fit the key, so a token cannot choose `none` or an HMAC.
     pub(super) fn verifies(&self, header: &Header, signed: &str, signature: &[u8]) -> bool {
         let bytes = |text: &str| URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).unwrap_or_default();
         let rsa = |parameters| {
@@ -87,7 +87,7 @@ pub(super) struct KeyCache {
     runtime: Runtime,
     http: reqwest::Client,
     reporter: Reporter,
-    /// With the time at which they were fetched.
+    /// The cached keys, with the time at which they were fetched.
     known: Mutex<Option<(Arc<[Key]>, Duration)>>,
     /// When the last request ended. Held during a request, so that concurrent logins share it.
     asked: tokio::sync::Mutex<Option<Duration>>,
@@ -120,7 +120,7 @@ impl KeyCache {
         let clock = &self.runtime.clock;
         let mut asked = self.asked.lock().await;
         if asked.is_none_or(|at| at + PAUSE_MIN <= clock.monotonic()) {
-            // Also noted before, because a client that disconnects cancels the request.
+            // Record the time before the fetch too, because a client that disconnects cancels the fetch.
             *asked = Some(clock.monotonic());
             let fetched = self.fetch(settings).await.map_err(|cause| format!("{}: {cause}", settings.name));
             self.reporter.record(&NO_KEYS, &fetched);
