@@ -1,7 +1,8 @@
 //! Accounts, settings, keys and jobs that all members share (ADR 15).
 //!
-//! `store` keeps the rows with their merge records in the ledger, `exchange` spreads and repairs them, and `freshness`
-//! says whether requests must wait for that. `ledger` passes the writes of the rest of the node through all three.
+//! Each item is a row in the ledger, the node's metadata store, and has a merge record with its versions. `store` keeps
+//! both, `exchange` spreads and repairs the records, and `freshness` says whether requests must wait for a repair.
+//! `ledger` passes the writes of the rest of the node through all three.
 
 pub(crate) mod exchange;
 pub(crate) mod freshness;
@@ -28,7 +29,8 @@ pub(crate) use self::exchange::{Exchange, ExchangeError};
 pub(crate) use self::freshness::Freshness;
 pub(crate) use self::store::Store;
 
-/// The number of members with other rows that wait for a comparison. More would mostly have the same differences.
+/// Maximum number of members with a different checksum that are queued for repair. Further members would mostly have
+/// the same differences.
 const DIFFERING_MAX: usize = 3;
 
 /// What a member has told the others about itself when it connected.
@@ -48,7 +50,8 @@ pub struct SharedAccounts {
     pub freshness: Freshness,
     /// Wakes the task that keeps the rows current.
     pub wake: Notify,
-    /// Read while a change is sent to the members, so that a reconnect which it causes can wait for that.
+    /// Read-locked while a change is sent to the members, so that a reconnect caused by the change can wait for the
+    /// send.
     pub spreading: RwLock<()>,
     is_unconfirmed: AtomicBool,
     /// Notified whenever a waiting request may be answered or refused.
@@ -63,7 +66,7 @@ pub struct SharedAccounts {
 }
 
 impl SharedAccounts {
-    /// For a node that is in no swarm yet.
+    /// Creates the state of a node that has not joined a swarm yet.
     pub fn new(runtime: Runtime, access: Arc<Access>, settings: &Settings) -> Arc<Self> {
         let changed = Arc::new(Notify::new());
         Arc::new(Self {
@@ -87,7 +90,8 @@ impl SharedAccounts {
         })
     }
 
-    /// Whether the node has shared accounts under another secret, and has not asked yet if that was one of this swarm.
+    /// Whether the node shared its accounts under a different swarm secret, and has not yet confirmed that this is the
+    /// same swarm.
     pub fn is_unconfirmed(&self) -> bool {
         self.is_unconfirmed.load(Ordering::SeqCst)
     }
@@ -97,7 +101,7 @@ impl SharedAccounts {
         self.changed.notify_waiters();
     }
 
-    /// The node has connected to its swarm, and has told it `announced`.
+    /// Records that the node has connected to its swarm, and what it announced.
     pub fn on_connect(&self, peers: &Arc<Peers>, announced: Announced) {
         *self.peers.lock() = Arc::downgrade(peers);
         *self.announced.lock() = Some(announced);
@@ -105,24 +109,25 @@ impl SharedAccounts {
         self.wake.notify_one();
     }
 
-    /// The node leaves its swarm, or reconnects.
+    /// Called when the node leaves its swarm, or before it reconnects.
     pub fn on_disconnect(&self) {
         *self.peers.lock() = Weak::new();
     }
 
-    /// `None` while the node is not connected.
+    /// The exchange with the other members; `None` while the node is not connected.
     pub fn exchange(self: &Arc<Self>) -> Option<Exchange> {
         Some(Exchange { accounts: self.clone(), peers: self.peers.lock().upgrade()? })
     }
 
-    /// Whether the members have an outdated description of the logins of this node.
+    /// Whether what this node announced to the members is out of date.
     pub fn is_misannounced(&self) -> bool {
         self.announced.lock().is_some_and(|announced| announced != self.to_announce())
     }
 
-    /// Takes the result of a comparison of checksums with a member.
+    /// Records the result of a checksum comparison with a member, and queues a repair if necessary.
     pub fn note_comparison(&self, node: NodeId, differs: bool) {
-        // Only a repair tells whether the member has what this node could not store.
+        // After a failed write, repair even if the checksums match: only a repair shows whether the member has the
+        // changes that this node could not store.
         if !differs && !self.freshness.has_unstored() {
             return self.freshness.note_contact();
         }

@@ -1,4 +1,6 @@
-//! Spreads changed records by gossip, and repairs differences by checksums.
+//! Spreads changed merge records to other members by gossip, and repairs differences that checksums reveal.
+//!
+//! A notice pushes changed records to a member. A page is one batch of the records that a member fetches in a repair.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,14 +34,14 @@ const PAGE_WITHIN: Duration = Duration::from_secs(20);
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(10);
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 
-/// The number of members to which a change is passed on. One that 48 others could tell is missed once in a million
-/// changes, until its next heartbeat.
+/// The number of members to which a change is forwarded. A member that 48 others could notify misses one change in a
+/// million, and only until its next heartbeat.
 const FANOUT: usize = 12;
 
-/// The number of members that a notice lists as told already.
+/// Maximum number of members that a notice lists as already notified.
 const TOLD_MAX: usize = 256;
 
-/// The number of members that a leaving node tries to give its records.
+/// Maximum number of members to which a leaving node tries to hand its records.
 const HANDED_TO_MAX: usize = 3;
 
 /// The size of a notice with records: below the 1 MiB that members read of a request.
@@ -52,7 +54,8 @@ const PAGE_BYTES: usize = 1 << 20;
 /// The number of discarded records that the log names.
 const LOGGED_MAX: usize = 100;
 
-/// The body of `POST /peer/v1/accounts/notice`. Without records it only compares the checksums.
+/// The body of `POST /peer/v1/accounts/notice`. A notice without records only compares the checksums, unless
+/// `is_too_large` is set.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Notice {
@@ -60,7 +63,7 @@ struct Notice {
     records: BTreeMap<String, VersionedRow>,
     /// Whether the receiver must fetch the change from the sender.
     is_too_large: bool,
-    /// The beginnings of the ids of members that need not be told again.
+    /// The id prefixes of the members that need not be notified again.
     told: Vec<u64>,
     /// How long the receiver may wait for the members to which it passes the change on.
     wait_ms: u64,
@@ -103,10 +106,10 @@ pub enum ExchangeError {
     /// The member did not answer.
     #[error(transparent)]
     Unreachable(PeerError),
-    /// Its rows differ, and did not arrive.
+    /// The member's rows differ, and fetching them failed.
     #[error("fetching its accounts failed: {0}")]
     Interrupted(#[source] PeerError),
-    /// They arrived, and could not be stored.
+    /// The member's records arrived, but could not be stored.
     #[error("storing its accounts failed: {0}")]
     Unstored(#[from] LedgerError),
 }
@@ -134,7 +137,7 @@ impl Exchange {
         let mut holders = BTreeSet::new();
         loop {
             holders.append(&mut self.announce(keys).await);
-            // Storage members with separate accounts can never have it.
+            // Do not wait if all storage members keep separate accounts: they will never store the change.
             let storage = self.peers.discovery.select(|one| (!one.is_cache).then_some(one.shares_accounts));
             let has_only_separate = !storage.is_empty() && !storage.contains(&true);
             if own + holders.len() >= required || has_only_separate {
@@ -157,7 +160,7 @@ impl Exchange {
         let (done, passed) = oneshot::channel();
         self.peers.spawn("gossip of accounts", async move {
             exchange.spread(&keys, told, FANOUT, wait).await;
-            // Nobody may be waiting.
+            // The receiver may have been dropped.
             let _ = done.send(());
         });
         passed
@@ -177,6 +180,7 @@ impl Exchange {
         if keys.is_empty() || targets.is_empty() || self.accounts.store.is_distrusted() {
             return BTreeSet::new();
         }
+        // Shuffle the targets by a random multiplier, so that `truncate` picks a random subset.
         let salt = self.accounts.store.new_writer();
         targets.sort_by_key(|(node, _)| short(node).wrapping_mul(salt | 1));
         targets.truncate(fanout);
@@ -200,7 +204,7 @@ impl Exchange {
                         let _ = done.send((!is_cache).then_some(node));
                     }
                     Err(PeerError::Timeout(_)) => peers.statuses.note_silence(node),
-                    // Its next heartbeat shows the difference.
+                    // Ignore other failures: the member's next heartbeat reveals the difference.
                     _ => {}
                 }
             });
@@ -239,8 +243,8 @@ impl Exchange {
         self.ask::<Receipt>(node, NOTICE_PATH, &notice, PAGE_WITHIN).await.map(drop)
     }
 
-    /// Lets a storage member fetch what only this node may have, before it leaves. Returns false if there are some that
-    /// share the accounts, and none has.
+    /// Before this node leaves, makes a storage member fetch the records that only this node may have. Returns `false`
+    /// if storage members share the accounts, but none of them fetched the records.
     pub async fn hand_over(&self) -> bool {
         let is_sharer = |one: &Member| one.shares_accounts && !one.is_cache;
         let members = self.peers.connected();
@@ -260,7 +264,8 @@ impl Exchange {
         let notice = Notice { checksum: self.accounts.store.checksum().unwrap_or(0), ..Notice::default() };
         let client = &self.peers.client;
         let notice = post(NOTICE_PATH, &notice);
-        // After an absence the libp2p connection may be missing or dead. Otherwise it saves a handshake.
+        // During a catch-up the libp2p connection may be missing or dead, so allow a new connection. Otherwise use
+        // libp2p, which saves a handshake.
         let answer = if self.accounts.freshness.pending().is_some() {
             client.ask(node, notice, NOTICED_WITHIN).await
         } else {
@@ -270,7 +275,8 @@ impl Exchange {
         let is_saved = self.accounts.store.read(|_| ()).await.is_some();
         let is_equal = Some(receipt.checksum) == self.accounts.store.checksum();
         let changed = match if is_equal { Ok(BTreeSet::new()) } else { self.fetch(node).await } {
-            // A member with a full disk serves no records, and must not keep this one from its clients.
+            // Not an error: a member with a full disk serves no records, and must not stop this node from serving
+            // clients.
             Err(ExchangeError::Interrupted(PeerError::Status(StatusCode::NOT_FOUND))) => {
                 return Ok((BTreeSet::new(), false));
             }
@@ -301,7 +307,7 @@ impl Exchange {
         }
     }
 
-    /// The first records of a member after a key.
+    /// Fetches one page of a member's records, starting after the key `after`.
     pub(crate) async fn page_of(&self, node: &NodeId, after: &str) -> Result<Page, PeerError> {
         let asked = PageRequest { buckets: Vec::new(), after: after.to_owned() };
         self.ask(node, PAGE_PATH, &asked, PAGE_WITHIN).await
@@ -321,12 +327,12 @@ impl Exchange {
         }
     }
 
-    /// Replaces distrusted records by those of one of the `members`, which serve none while they distrust their own.
-    /// Returns whether that is done.
+    /// Replaces distrusted records with those of one of the `members`. A member serves no records while it distrusts
+    /// its own. Returns whether the distrust has ended.
     pub async fn begin_again(&self, members: &[Member]) -> bool {
         let mut trusted = None;
         for member in members.iter().filter(|member| member.is_ready()) {
-            // A member that has just joined has none yet.
+            // Skip a member without token keys: it has just joined, and has no records yet.
             trusted = self.table_of(&member.node).await.ok().filter(|table| !table.token_keys().is_empty());
             if trusted.is_some() {
                 break;
@@ -359,7 +365,8 @@ impl Exchange {
         true
     }
 
-    /// Stores the records of another member. Returns those that have changed. With `has_more`, further ones follow.
+    /// Merges and stores the records of another member, and returns the keys of those that changed. `has_more` says
+    /// that further pages follow.
     async fn merge(
         &self,
         node: &NodeId,
@@ -372,7 +379,7 @@ impl Exchange {
         if records.is_empty() {
             return Ok(BTreeSet::new());
         }
-        // Without a key for tokens, the table was never loaded.
+        // A table without a token key was never loaded, so assume that the records may revoke something.
         let may_restrict = store.read_with_unsaved(|table| {
             table.token_keys().is_empty()
                 || records.iter().any(|(key, record)| table.may_restrict(key, record))
@@ -410,7 +417,8 @@ impl Exchange {
             Ok(changed) => {
                 self.accounts.wake.notify_one();
                 let wait = Duration::from_millis(wait_ms).min(NOTICED_WITHIN);
-                // The members that are not told in time get it a moment later.
+                // Ignore the timeout: forwarding continues in the background, so the remaining members get the change
+                // later.
                 let _ = timeout(&*self.peers.runtime.clock, wait, self.pass_on(changed, told, wait)).await;
             }
             Err(error) => return Response::refusal(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),

@@ -10,27 +10,27 @@ use tokio::sync::Notify;
 /// A process that has not run for this long was suspended. A writer waits as long for a silent member.
 const SUSPENDED_AFTER_MS: u64 = 2_000;
 
-/// A member that has compared its rows with nobody for this long has missed a heartbeat.
+/// A member that has not compared checksums with any other member for this long has missed a heartbeat.
 const OUT_OF_TOUCH_AFTER_MS: u64 = 5_000;
 
-/// Why a member answers no client now.
+/// Why a member is refusing clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotCaughtUp {
-    /// It is getting or applying changes.
+    /// The member is fetching or applying changes.
     #[error("this node is catching up with the accounts and settings of its swarm: try again in a moment")]
     Behind,
-    /// It knows of changes that it cannot store.
+    /// The member knows of changes that it cannot store.
     #[error(
         "this node cannot store changes of the accounts of its swarm: free space on its disk, or see its log"
     )]
     Unstored,
-    /// It has changes from a machine that was excluded.
+    /// The member has changes from a machine that was excluded from the swarm.
     #[error(
         "this node has taken changes of accounts from an excluded machine, and needs those of a member that has not: \
          connect one, or remove the other members with `dockless swarm forget`"
     )]
     Distrusted,
-    /// It has been cut off for too long.
+    /// The member has been cut off from its swarm for too long.
     #[error(
         "this node has reached no member of its swarm for 30 days, so it may accept revoked logins: connect it, or \
          remove lost members with `dockless swarm forget`"
@@ -42,7 +42,7 @@ pub enum NotCaughtUp {
 /// sleeps.
 pub struct Freshness {
     clock: Arc<dyn Clock>,
-    /// How often a catch-up became necessary, and how many of these are done.
+    /// `doubts` counts how often a catch-up became necessary, and `cleared` how many of those catch-ups are done.
     doubts: AtomicU64,
     cleared: AtomicU64,
     ticked_ms: AtomicU64,
@@ -80,6 +80,7 @@ impl Freshness {
         Some(self.doubts.load(SeqCst)).filter(|doubts| *doubts != self.cleared.load(SeqCst))
     }
 
+    /// Ends the catch-up for which `pending` returned `doubts`, and wakes the waiting requests.
     pub fn clear(&self, doubts: u64) {
         self.cleared.store(doubts, SeqCst);
         self.changed.notify_waiters();
@@ -90,12 +91,12 @@ impl Freshness {
         self.has_unstored.load(SeqCst)
     }
 
-    /// Returns whether that is news.
+    /// Sets the flag, and returns whether its value changed.
     pub(crate) fn set_unstored(&self, has_unstored: bool) -> bool {
         self.set(&self.has_unstored, has_unstored)
     }
 
-    /// Returns whether that is news.
+    /// Sets the flag, and returns whether its value changed.
     pub(crate) fn set_isolated(&self, is_isolated: bool) -> bool {
         self.set(&self.is_isolated, is_isolated)
     }
@@ -106,7 +107,7 @@ impl Freshness {
         before != value
     }
 
-    /// Notes that the process runs.
+    /// Records that the process is running. Requires a catch-up if it was suspended since the last tick.
     pub fn tick(&self) {
         if self.was_suspended() {
             self.doubt();
@@ -122,7 +123,7 @@ impl Freshness {
         self.clock.unix_ms().abs_diff(self.contact_ms.load(SeqCst)) > OUT_OF_TOUCH_AFTER_MS
     }
 
-    /// Why waiting does not help.
+    /// A reason to refuse clients that waiting for a catch-up would not resolve.
     pub(crate) fn problem(&self) -> Option<NotCaughtUp> {
         let unstored = self.has_unstored.load(SeqCst).then_some(NotCaughtUp::Unstored);
         unstored.or(self.is_isolated.load(SeqCst).then_some(NotCaughtUp::Isolated))

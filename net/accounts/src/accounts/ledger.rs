@@ -1,5 +1,7 @@
-//! The ledger as the rest of a node uses it. While the node shares its accounts, changes of shared rows get their merge
-//! records, and are acknowledged like pushes.
+//! Wraps the ledger, the node's metadata store, for the rest of the node.
+//!
+//! While the node shares its accounts, each change of a shared row also updates its merge record, and is acknowledged
+//! only when as many members have it as a push requires.
 
 use std::sync::Arc;
 
@@ -59,7 +61,7 @@ impl SharedLedger {
         Ok(Applied { index: changed.index, outcome: changed.value })
     }
 
-    /// Records who has the namespace of a repository before the first push to it.
+    /// Before the first push to a repository, records which account owns its namespace.
     async fn claim(&self, repository: &RepositoryName) -> Result<(), LedgerError> {
         let store = &self.accounts.store;
         let repository = repository.to_string();

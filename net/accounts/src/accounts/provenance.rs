@@ -1,5 +1,6 @@
-//! When a member last took changes that came from each other one, directly or not. If one of these turns out to have
-//! been excluded before, the member cannot trust its records.
+//! Tracks when this member last received changes from each other member, directly or indirectly.
+//!
+//! If a sender turns out to have been excluded from the swarm before that time, this member cannot trust its records.
 
 use std::collections::BTreeMap;
 
@@ -10,20 +11,20 @@ use super::store::unavailable;
 
 const ROW: &str = RowKind::Provenance.prefix();
 
-/// The number of members that are told apart. Each notice carries them.
+/// Maximum number of members that are tracked individually. Every notice carries the whole list.
 const SOURCES_MAX: usize = 64;
 
 /// The members from which changes have come. All times are in milliseconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Sources {
-    /// By the beginning of the id.
+    /// When changes last came from each member, by id prefix.
     latest_ms: BTreeMap<u64, u64>,
-    /// The latest time among those that have no room.
+    /// The latest time among the members that did not fit into `latest_ms`.
     others_ms: u64,
 }
 
-/// The row of a member.
+/// The provenance that a member stores in a row of its ledger.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Provenance {
@@ -32,7 +33,7 @@ pub(super) struct Provenance {
     pub(super) distrusted_ms: Option<u64>,
 }
 
-/// The beginning of an id.
+/// The first 8 bytes of a node id.
 pub(super) fn short(node: &NodeId) -> u64 {
     node.0.iter().take(8).fold(0, |number, byte| (number << 8) | u64::from(*byte))
 }
@@ -53,7 +54,7 @@ impl Sources {
         }
     }
 
-    /// Whether changes may have come from a member since then.
+    /// Whether changes may have come from `node` at or after `since_ms`.
     pub(super) fn include(&self, node: &NodeId, since_ms: u64) -> bool {
         *self.latest_ms.get(&short(node)).unwrap_or(&self.others_ms) >= since_ms
     }

@@ -18,7 +18,7 @@ use super::{Exchange, ExchangeError, SharedAccounts};
 /// How long a new member looks for others before it goes on alone. Multicast DNS may need five seconds.
 const FIRST_SEARCH: Duration = Duration::from_secs(5);
 
-/// How long a member tries those that it knows.
+/// How long a member keeps trying to reach the members that it knows.
 pub const SEARCH: Duration = Duration::from_secs(2);
 
 /// The number of members that are asked at the same time, and the pause between two such rounds.
@@ -31,9 +31,9 @@ const ISOLATED_AFTER_MS: u64 = 30 * 24 * 3_600_000;
 /// How a search for members to catch up with ended.
 #[derive(PartialEq, Eq)]
 pub enum Search {
-    /// The node has the rows of those that answered.
+    /// The node has the rows of the members that answered.
     Done,
-    /// A member has other rows, which did not arrive.
+    /// A member has different rows, but fetching them failed.
     Interrupted,
     /// No member answered.
     Alone,
@@ -58,7 +58,7 @@ impl Exchange {
             let knows_sharers = !members.is_empty();
             members.retain(|member| !asked.contains(&member.node));
             members.sort_by_key(|member| (!member.connected, std::cmp::Reverse(member.seen_ms)));
-            // A new member would fetch everything from each of them.
+            // A new member asks one member at a time, because it would fetch everything from each.
             members.truncate(if is_new { 1 } else { ASKED_AT_ONCE });
             let mut repairs = FuturesUnordered::new();
             for member in &members {
@@ -71,7 +71,7 @@ impl Exchange {
                     Err(ExchangeError::Interrupted(_)) if outcome == Search::Alone => {
                         outcome = Search::Interrupted
                     }
-                    // It may be reconnecting, so it is asked again.
+                    // The member may be reconnecting, so ask it again in the next round.
                     Err(_) if is_new || member.connected => continue,
                     Err(_) => {}
                 }
@@ -94,8 +94,8 @@ impl Exchange {
         }
     }
 
-    /// With another secret than its rows were shared under, the node may be in another swarm. It is the same one if a
-    /// member knows one of its keys for tokens.
+    /// Checks whether the node is still in the same swarm after its swarm secret has changed. It is if a member knows
+    /// one of the node's token keys.
     pub async fn confirm_swarm(&self, token: &Token) {
         let clock = &self.accounts.runtime.clock;
         let store = &self.accounts.store;
@@ -132,7 +132,8 @@ impl Exchange {
         }
     }
 
-    /// Gives the swarm a key for tokens, and logins if this node has accounts, unless another member has done that.
+    /// Creates the swarm's token key, and turns logins on if this node has accounts, unless a member has already done
+    /// so.
     pub async fn add_missing_rows(&self, exclusions: usize) {
         let has_accounts = self.accounts.access.accounts().is_some();
         let lacking = |table: &Table| {

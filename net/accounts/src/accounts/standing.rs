@@ -1,4 +1,4 @@
-//! Whether a node shares the accounts of its swarm, and whether they are current.
+//! Decides a node's standing: whether it shares the accounts of its swarm, and whether its copy is current.
 //!
 //! A node must not let a client in by accounts that its swarm may have changed. So it answers clients only while its
 //! [`Standing`] is `Current`. In any other standing a request waits for the catch-up, and is refused if that fails.
@@ -26,15 +26,15 @@ const WAIT_MAX: Duration = Duration::from_secs(15);
 /// Whether a node may decide about clients by the accounts that it has, or else why not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Standing {
-    /// It may. So may a node that is in no swarm.
+    /// The accounts are current, or the node is in no swarm.
     Current,
-    /// The members have not been told yet that it needs logins, or shares accounts, or no longer does.
+    /// The node has not yet told the members of a change in whether it requires logins or shares accounts.
     Unannounced,
-    /// It may have missed changes.
+    /// The node may have missed changes.
     Behind,
     /// The swarm needs logins, and this node has not switched them on yet.
     WithoutLogins,
-    /// It knows that it cannot rely on its accounts.
+    /// The node knows that it cannot rely on its accounts.
     Refusing(NotCaughtUp),
 }
 
@@ -72,13 +72,13 @@ impl SharedAccounts {
         let until = clock.monotonic() + WAIT_MAX;
         self.wake.notify_one();
         loop {
-            // Before the check, so that no change after it is missed.
+            // Subscribe before the check, so that no later change is missed.
             let changed = self.changed.notified();
             if self.is_caught_up() {
                 return Ok(());
             }
             let problem = self.problem();
-            // The changes of another member end the distrust, so that is waited out.
+            // Keep waiting while distrusted, because the records of another member can end the distrust.
             let is_lasting = problem.is_some_and(|problem| problem != NotCaughtUp::Distrusted);
             let left = until.saturating_sub(clock.monotonic());
             if is_lasting || left.is_zero() {
@@ -104,11 +104,11 @@ impl SharedAccounts {
         Announced { has_logins: self.access.required(), shares_accounts: self.is_shared() }
     }
 
-    /// Waits until a change of shared rows is as safe as a push.
+    /// Waits until as many members have stored a change of shared rows as a push requires.
     pub async fn acknowledge_rows(self: &Arc<Self>, keys: &BTreeSet<String>) -> Result<(), LedgerError> {
         let clock = &self.runtime.clock;
         let until = clock.monotonic() + WAIT_MAX;
-        // The node may reconnect meanwhile, even because of this change.
+        // Retry in a loop: the node may reconnect meanwhile, even because of this change.
         loop {
             let changed = self.changed.notified();
             if !self.is_shared() {
@@ -130,8 +130,8 @@ impl SharedAccounts {
         }
     }
 
-    /// Decides whether the node shares the accounts of the swarm that it is about to connect to. `before_first` runs if it
-    /// begins to as a new member.
+    /// Decides whether the node shares the accounts of the swarm that it is about to connect to. `before_first` runs
+    /// just before a new member starts sharing.
     pub async fn enter(
         &self,
         token: &Token,
@@ -154,7 +154,7 @@ impl SharedAccounts {
         match store.marker()? {
             _ if is_founder => store.begin(Table::default(), swarm, |_| true).await?,
             Some(known) if known == swarm => {
-                // A node with a full disk must start, so that space can be freed.
+                // Only log the error: a node with a full disk must start, so that space can be freed.
                 if let Err(error) = store.resume().await {
                     tracing::error!(%error, "loading the shared accounts failed; retrying");
                 }

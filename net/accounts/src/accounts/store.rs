@@ -1,4 +1,5 @@
-//! Keeps shared rows in the ledger, each in one command with the record from which it is derived.
+//! Stores shared rows in the ledger, the node's metadata store. Each row is written in the same command as the merge
+//! record from which it is derived.
 //!
 //! | key | value |
 //! | --- | --- |
@@ -29,13 +30,14 @@ use super::provenance::{Provenance, Sources};
 const MARKER: &str = RowKind::SwarmMarker.prefix();
 const RECORDS: &str = RowKind::MergeRecord.prefix();
 
-/// The prefixes of the rows of a ledger that have the keys which sign logins.
+/// The prefixes of the ledger rows that contain the keys for signing tokens.
 pub const LOGIN_KEY_ROWS: [&str; 2] = [TOKEN_KEY_ROWS, "~merge/key/token/"];
 
 /// The format of [`Marker`] and [`Stored`].
 const VERSION: u32 = 1;
 
-/// The size of a part of a record. A change holds it twice, within the limit of 1 MiB for a row.
+/// The size of a part of a record. A change holds a part twice (before and after), and must stay within the limit of 1
+/// MiB for a row.
 const PART_BYTES: usize = 400 << 10;
 
 /// The size of the rows in one command, below the ledger's limit of 4.5 MiB.
@@ -54,7 +56,8 @@ struct Marker {
 #[derive(Serialize, Deserialize)]
 struct Stored<R> {
     version: u32,
-    /// A fingerprint of the rows at the time of storing. It reveals writes of earlier releases.
+    /// A fingerprint of the rows at the time of storing. It reveals rows that an earlier release changed without their
+    /// record.
     rows: String,
     /// The versions that this node has written.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -147,8 +150,8 @@ impl Store {
         Ok(Provenance::read(&self.ledger()?.view()?)?.sources)
     }
 
-    /// Distrusts the records if changes have come from one of these members since the time of its exclusion. Returns
-    /// since when they are distrusted.
+    /// Marks the records as distrusted if changes have come from an `excluded` member since its exclusion. Returns the
+    /// time from which the records are distrusted, if they are.
     pub async fn distrust(&self, excluded: Vec<(NodeId, u64)>) -> Result<Option<u64>, LedgerError> {
         let _alone = self.state.write().await;
         let changes = Provenance::change(&self.ledger()?.view()?, |own| {
@@ -160,8 +163,8 @@ impl Store {
         Ok(Provenance::read(&self.ledger()?.view()?)?.distrusted_ms)
     }
 
-    /// Ends the distrust: begins again with the `trusted` records, or keeps all without any. Returns the keys of the
-    /// records that have lost changes.
+    /// Ends the distrust by starting over from the `trusted` records; with `None`, keeps all records. Returns the keys
+    /// of the records that have lost changes.
     pub(super) async fn rebase(
         self: &Arc<Self>,
         trusted: Option<Table>,
@@ -172,14 +175,15 @@ impl Store {
             Ok((discarded.unwrap_or_default(), Vec::new()))
         });
         let discarded = discarded.await?.value;
-        // Only now, because many records need several commands.
+        // Clear the provenance last, in its own change: storing many records takes several commands, and may fail
+        // midway.
         self.change(|_, _, view| Ok(((), Provenance::change(view, |own| *own = Provenance::default())?)))
             .await?;
         self.set(&self.is_distrusted, false);
         Ok(discarded)
     }
 
-    /// Sets a flag on which the standing of the node depends.
+    /// Sets a flag that affects whether the node serves clients, and wakes the waiting requests.
     fn set(&self, flag: &AtomicBool, value: bool) {
         flag.store(value, SeqCst);
         self.changed.notify_waiters();
@@ -203,7 +207,7 @@ impl Store {
         self.state.read().await.as_ref().map(|state| read(&state.table))
     }
 
-    /// Runs `work` unless the node shares its rows, and keeps it from beginning to meanwhile.
+    /// Runs `work` unless the node shares its rows. Sharing cannot begin while `work` runs.
     pub(super) async fn unless_sharing<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let state = self.state.read().await;
         if state.is_some() { None } else { Some(work.await) }
@@ -279,7 +283,7 @@ impl Store {
             || (self.access.required() && !view.repositories(None, 1)?.is_empty()))
     }
 
-    /// Whether the ledger has a row.
+    /// Whether the ledger has a row with this key.
     pub(crate) fn has_row(&self, key: &str) -> Result<bool, LedgerError> {
         Ok(self.ledger()?.view()?.row(key)?.is_some())
     }
@@ -301,8 +305,8 @@ impl Store {
         }
     }
 
-    /// Begins to share: adds the rows of this node to `table`, and stores that. It is refused unless `is_expected` holds
-    /// for them.
+    /// Starts sharing: adds this node's rows to `table`, and stores the result. Fails unless `is_expected` accepts the
+    /// node's current state.
     pub async fn begin(
         self: &Arc<Self>,
         mut table: Table,
@@ -350,13 +354,13 @@ impl Store {
         Ok(groups)
     }
 
-    /// Goes on sharing the records that the ledger has.
+    /// Resumes sharing, with the records that are stored in the ledger.
     pub(crate) async fn resume(self: &Arc<Self>) -> Result<(), LedgerError> {
         let store = self.clone();
         self.detached(async move { store.start(&mut *store.state.write().await).await }).await
     }
 
-    /// The node shares its rows after this even if it fails. The next change tries again.
+    /// Loads the table and starts sharing. The node counts as sharing even if loading fails; the next change retries.
     async fn start(&self, state: &mut Option<State>) -> Result<(), LedgerError> {
         let state = state.insert(State { table: Table::default(), writer: 0, is_stale: true });
         let loaded = self.reload(state).await;
@@ -407,7 +411,7 @@ impl Store {
         self.save(state, Vec::new()).await.map(drop)
     }
 
-    /// Lets the tokens among some rows sign for object storage at every member.
+    /// Adds the secret for object storage to the tokens among `rows`, so that every member accepts their signatures.
     pub(super) fn add_signing_secrets(&self, rows: &mut Rows) {
         for (key, text) in rows {
             if let Some(text) = text {
@@ -432,7 +436,8 @@ impl Store {
             for (key, after) in &rows {
                 group.extend(change(key, view.row(key)?, after.clone()));
             }
-            // If several commands are needed, nothing of one account is visible while another one has its name.
+            // Order the writes in case they need several commands: deletions, then accounts, then other rows. That way
+            // no row of one account is visible while another account has its name.
             let rank = match &rows[..] {
                 [(_, None)] => 0,
                 [_] => 3,
@@ -479,7 +484,7 @@ impl Store {
         Ok(index)
     }
 
-    /// Updates what is read without the lock of the table.
+    /// Updates the values that are read without locking the table.
     fn publish(&self, table: &Table) {
         self.checksum.store(table.checksum(), SeqCst);
         self.set(&self.needs_logins, table.needs_logins());
