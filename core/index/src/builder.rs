@@ -1,4 +1,5 @@
-//! Makes the index of a layer in one pass. The same layer always gives the same spans.
+//! Builds the index of a layer in one pass, dividing the layer into spans that can be decompressed independently. The
+//! same layer always gives the same spans.
 
 use dockless_oci::digest::Hasher;
 use dockless_oci::{Algorithm, Digest};
@@ -11,14 +12,14 @@ use crate::format::{
 use crate::gzip::{Checkpoint, Inflater, Pause, sparse_window};
 use crate::{IndexError, refused};
 
-/// The usual length of a span in the archive, for each GiB of a layer. Smaller spans make a start download less, and the
-/// index larger.
+/// The target length of a span in the tar archive. It is multiplied by the layer's size in GiB, up to 4. With smaller
+/// spans a container start downloads less, but the index is larger.
 const SPAN_BYTES: usize = 1 << 20;
-/// A layer may decompress to so many times its size, and [`TAR_BYTES_FREE`] more. Real layers stay below ten times.
+/// A layer may decompress to this multiple of its size, plus [`TAR_BYTES_FREE`]. Real layers stay below ten times.
 const RATIO_MAX: u64 = 100;
 const TAR_BYTES_FREE: u64 = 256 << 20;
 
-/// Takes the bytes of a layer in order. The caller verifies its digest.
+/// Builds an index from the bytes of a layer, pushed in order. The caller must verify the layer's digest.
 pub struct Builder {
     digest: Digest,
     size: u64,
@@ -42,7 +43,7 @@ enum Codec {
     Blocks(Inflater, Checkpoint),
 }
 
-/// The result so far.
+/// The finished spans and the entries collected so far.
 struct Spans {
     done: Vec<Span>,
     windows: Vec<u8>,
@@ -57,7 +58,7 @@ impl Builder {
     /// Begins the index of a layer.
     ///
     /// # Errors
-    /// There is no memory.
+    /// The zstd encoder cannot be allocated.
     pub fn new(digest: Digest, size: u64, layout: Layout) -> Result<Self, IndexError> {
         let spans = Spans {
             done: Vec::new(),
@@ -163,7 +164,7 @@ impl Builder {
         self.push(&start)
     }
 
-    /// The index as a file.
+    /// Finishes the index, and returns the bytes of its file.
     ///
     /// # Errors
     /// The layer is incomplete, or exceeds a limit.
@@ -216,12 +217,13 @@ impl Spans {
         self.entries.push(tar)
     }
 
-    /// Where the current span begins, stored and in the archive.
+    /// The start of the current span: its offset in the stored bytes, and in the tar archive.
     fn start(&self) -> (u64, u64) {
         self.done.last().map_or((0, 0), |last| (last.stored.end, last.tar.end))
     }
 
-    /// Whether the current span should end, with so many stored bytes, and so many of the archive that are not taken yet.
+    /// Whether the current span is long enough to end. `stored` is its stored length, and `tar` is the number of its
+    /// decompressed bytes that have not been passed to `take_tar` yet.
     fn is_full(&self, stored: usize, tar: usize) -> Result<bool, IndexError> {
         match stored.max(tar + (self.entries.position - self.start().1) as usize) {
             length if length > SPAN_BYTES_MAX => Err(IndexError::NotSeekable),

@@ -1,4 +1,4 @@
-//! The compressions of layers, and their decompression from the first byte.
+//! Detects the compression of a layer, and decompresses a layer sequentially from its first byte.
 
 use std::io;
 
@@ -22,7 +22,8 @@ pub enum Compression {
 }
 
 impl Compression {
-    /// The compression by the first four bytes. Engines also ignore the media type, which is often wrong.
+    /// Detects the compression from the first four bytes. Container engines also ignore the media type, which is often
+    /// wrong.
     #[must_use]
     pub fn of(start: &[u8]) -> Self {
         match start {
@@ -46,10 +47,10 @@ enum Codec {
 }
 
 impl Decompressor {
-    /// Before the first byte.
+    /// Creates a decompressor at the start of a layer.
     ///
     /// # Errors
-    /// There is no memory.
+    /// The zstd decoder cannot be allocated.
     pub fn new(compression: Compression) -> Result<Self, IndexError> {
         let codec = match compression {
             Compression::None => Codec::None,
@@ -61,11 +62,11 @@ impl Decompressor {
         Ok(Self { codec, output: Vec::new() })
     }
 
-    /// Consumes some of `input`, and returns the next output, which may be empty. `None` once both are used up. A step
-    /// ends at the end of a zstd frame.
+    /// Consumes some of `input`, and returns the next output, which may be empty. `None` once the input is used up and
+    /// no output is left. A step ends at the end of a zstd frame.
     ///
     /// # Errors
-    /// The compression is damaged.
+    /// The compressed data is damaged.
     pub fn step(&mut self, input: &mut &[u8]) -> Result<Option<&[u8]>, IndexError> {
         self.output.clear();
         let consumed = match &mut self.codec {

@@ -34,7 +34,7 @@ pub(crate) struct Collector {
     table: zstd::Encoder<'static, Vec<u8>>,
     table_bytes: usize,
     count: u64,
-    /// The bytes of the archive so far.
+    /// The number of archive bytes read so far.
     pub(crate) position: u64,
 }
 
@@ -123,8 +123,8 @@ impl Entries {
         Ok(Self { table, tar_size })
     }
 
-    /// Each entry with the offset of its content in the archive. They are validated again, because the index may come
-    /// from another node.
+    /// Each entry with the offset of its content in the archive. The entries are validated again, because the index may
+    /// come from another node.
     pub fn iter(&self) -> impl Iterator<Item = Result<(Entry, u64), IndexError>> {
         let mut rest = &self.table[..];
         std::iter::from_fn(move || {

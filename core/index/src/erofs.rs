@@ -10,8 +10,8 @@ use crate::tree::{Content, Inode, InodeId, Tree, attribute_prefix};
 use crate::{IndexError, refused};
 
 const BLOCK_BYTES: usize = 512;
-/// The metadata and each archive begin at a page, so that no page of the device has bytes of two of them. This
-/// is the largest page of arm64.
+/// The metadata and each archive begin at a page boundary, so that no page of the device mixes two of them. This is the
+/// largest page size of arm64.
 const PAGE_BYTES: u64 = 64 << 10;
 const SUPERBLOCK_START: usize = 1024;
 const UUID_START: usize = SUPERBLOCK_START + 48;
@@ -22,7 +22,7 @@ const INODE_BYTES: usize = 64;
 const DIRECTORY_ENTRY_BYTES: usize = 12;
 const MAGIC: u32 = 0xe0f5_e1e2;
 
-/// The start of a device.
+/// The metadata at the start of a device, and the layout of the rest.
 #[derive(Debug)]
 pub struct Metadata {
     /// Superblock, inodes, directories and link targets.
@@ -39,13 +39,13 @@ pub struct Metadata {
 /// The archives have more than 2 TiB together.
 ///
 /// # Panics
-/// If the tree has more layers.
+/// If the tree has files in more layers than `tar_sizes` has entries.
 pub fn write(tree: &Tree, tar_sizes: &[u64]) -> Result<Metadata, IndexError> {
     let inodes = tree.inodes();
     let mut positions = Vec::with_capacity(inodes.len());
     let mut end = INODES_START;
     for inode in inodes {
-        // Older kernels read an inode's fields from one block.
+        // Do not let an inode cross a block boundary: older kernels read its fields from one block.
         if end % BLOCK_BYTES + INODE_BYTES > BLOCK_BYTES {
             end = end.next_multiple_of(BLOCK_BYTES);
         }
@@ -91,13 +91,14 @@ pub fn write(tree: &Tree, tar_sizes: &[u64]) -> Result<Metadata, IndexError> {
     superblock.put_u64_le(inodes.len() as u64);
     superblock.put_bytes(0, 12);
     superblock.put_u32_le(blocks);
-    // overlayfs keeps the inode number of a changed file only if its layers have different UUIDs.
+    // Derive the UUID from the content: overlayfs keeps the inode number of a changed file only if its layers have
+    // different UUIDs.
     let uuid = &crate::format::span_sha256(&bytes)[..16];
     bytes[UUID_START..][..16].copy_from_slice(uuid);
     Ok(Metadata { bytes, starts, device_size })
 }
 
-/// An extended inode with the plain layout: its content is contiguous.
+/// Writes an extended inode with the plain layout, in which the content is contiguous.
 fn put_inode(mut to: &mut [u8], id: InodeId, inode: &Inode, start: u64, size: u64) {
     let attributes = attributes(inode);
     to.put_u16_le(1);
@@ -115,7 +116,7 @@ fn put_inode(mut to: &mut [u8], id: InodeId, inode: &Inode, start: u64, size: u6
     to.put_slice(&attributes);
 }
 
-/// Each block has entries of fixed size, then their names.
+/// Writes a directory. Each block has entries of fixed size, then their names.
 fn put_directory(to: &mut Vec<u8>, tree: &Tree, id: InodeId, parent: InodeId, positions: &[usize]) {
     let children = tree.inodes()[id].children().iter().map(|(name, child)| (&**name, *child));
     let mut entries: Vec<_> = children.chain([(&b"."[..], id), (b"..", parent)]).collect();

@@ -10,7 +10,8 @@
 //! parts    the entries, then the windows, each compressed with zstd. The head has their length and CRC-32 (4 each).
 //! ```
 //!
-//! Only the head stays in memory.
+//! A span is a part of the layer that can be decompressed alone. For gzip that takes its checkpoint (the bit at which
+//! it starts) and its window (the 32 KiB of output before it). Only the head stays in memory.
 
 use std::ops::Range;
 
@@ -24,7 +25,7 @@ use crate::gzip::{Checkpoint, Inflater, WINDOW_BYTES};
 
 /// The length of the prefix, which tells the length of the head.
 pub const PREFIX_BYTES: usize = 12;
-/// The largest index. A usual one has 1 % of its layer.
+/// The largest index. A typical index is 1 % of the size of its layer.
 pub const INDEX_BYTES_MAX: usize = 256 << 20;
 /// The longest span, stored or decompressed.
 pub(crate) const SPAN_BYTES_MAX: usize = 16 << 20;
@@ -37,9 +38,9 @@ const COMPRESSIONS: [Compression; 3] = [Compression::None, Compression::Gzip, Co
 /// What the spans of an index divide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Layout {
-    /// The layer. Each span can be downloaded alone.
+    /// The spans divide the layer itself. Each span can be downloaded alone.
     Seekable,
-    /// Its tar archive, which a reader gets by decompressing the layer from its beginning.
+    /// The spans divide the tar archive, which a reader gets by decompressing the layer from its beginning.
     Unpacked,
 }
 
@@ -48,7 +49,7 @@ pub enum Layout {
 pub struct LayerIndex {
     /// The digest of the layer.
     pub digest: Digest,
-    /// Its size.
+    /// The size of the layer in bytes.
     pub size: u64,
     /// The digest of its tar archive.
     pub diff_id: Digest,
@@ -70,7 +71,7 @@ pub(crate) struct Span {
     pub(crate) window: Part,
 }
 
-/// Bytes of the file after the head.
+/// A byte range of the index file after the head, with its CRC-32.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Part {
     pub(crate) range: Range<u64>,
@@ -168,7 +169,7 @@ impl LayerIndex {
         Ok(index)
     }
 
-    /// The file.
+    /// Encodes the whole index file.
     pub(crate) fn encode(&self, entries: &[u8], windows: &[u8]) -> Vec<u8> {
         let compression = COMPRESSIONS.iter().take_while(|known| **known != self.compression).count() as u8;
         let mut head =
@@ -219,25 +220,25 @@ impl LayerIndex {
         self.spans.partition_point(|span| span.stored.end <= offset)
     }
 
-    /// The stored bytes of a span.
+    /// The range of a span in the stored bytes.
     #[must_use]
     pub fn stored_range(&self, span: usize) -> Range<u64> {
         self.spans[span].stored.clone()
     }
 
-    /// Its bytes in the tar archive.
+    /// The range of a span in the tar archive.
     #[must_use]
     pub fn tar_range(&self, span: usize) -> Range<u64> {
         self.spans[span].tar.clone()
     }
 
-    /// Where the file has the window of a span.
+    /// The range of a span's window in the index file.
     #[must_use]
     pub fn window_range(&self, span: usize) -> Range<u64> {
         self.spans[span].window.range.clone()
     }
 
-    /// Where the file has the entries.
+    /// The range of the entries in the index file.
     #[must_use]
     pub fn entries_range(&self) -> Range<u64> {
         self.entries.range.clone()

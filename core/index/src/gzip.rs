@@ -5,7 +5,7 @@ use dockless_inflate::{Inflate, Status};
 
 use crate::{IndexError, refused};
 
-/// The CRC-32 and the size at the end of a member. The layer's diff ID is checked instead.
+/// The length of a member's trailer (CRC-32 and size). The trailer is skipped; the layer's diff ID is checked instead.
 const TRAILER_BYTES: usize = 8;
 
 /// Where a block begins within a byte.
@@ -22,7 +22,7 @@ pub(crate) struct Checkpoint {
 pub(crate) enum Pause {
     InputUsedUp,
     OutputFull,
-    /// A block begins; so many bits of the last byte belong to it.
+    /// A block begins. Holds the number of bits of the last consumed byte that belong to the block.
     Block(u8),
 }
 
@@ -40,14 +40,14 @@ pub(crate) struct Inflater {
     /// The window, then the output of the span.
     buffer: Vec<u8>,
     filled: usize,
-    /// The bytes of the span's input that were used.
+    /// The number of bytes of the span's input that were consumed.
     pub(crate) consumed: usize,
-    /// The headers that were read.
+    /// The number of gzip member headers read so far.
     pub(crate) members: u64,
 }
 
 impl Inflater {
-    /// At the beginning of a layer.
+    /// Creates an inflater at the beginning of a layer.
     pub(crate) fn new() -> Self {
         Self::with(Inflate::default(), Phase::Header, 0)
     }
@@ -109,7 +109,7 @@ impl Inflater {
         self.buffer.resize(self.buffer.len() + bytes, 0);
     }
 
-    /// The output before the span. Only the builder keeps it.
+    /// The 32 KiB of output before the span. Only valid in the builder: `resume` does not fill this part of the buffer.
     pub(crate) fn window(&self) -> &[u8] {
         &self.buffer[..WINDOW_BYTES]
     }
@@ -151,6 +151,7 @@ pub(crate) fn sparse_window(
     let high = Inflater::resume(checkpoint, &high, input, WINDOW_BYTES)?;
     let mut sparse = vec![0; WINDOW_BYTES];
     for (low, high) in low.output().iter().zip(high.output()).filter(|(low, high)| low != high) {
+        // `low` is the low byte of the window position, and `high - low - 1` is its high byte.
         let at = usize::from(high.wrapping_sub(*low) - 1) << 8 | usize::from(*low);
         sparse[at] = window[at];
     }

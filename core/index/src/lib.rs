@@ -2,7 +2,7 @@
 //!
 //! An index lists the entries of a layer, and divides the layer into spans. Each span has a digest, and can be
 //! decompressed alone. A [`Builder`] makes the index in one pass. A [`Tree`] merges the entries of an image's layers,
-//! an [`OverlayLayer`] keeps one apart, and [`erofs`] writes them for the kernel.
+//! an [`OverlayLayer`] holds a single layer for overlayfs, and [`erofs`] writes either as a file system for the kernel.
 
 mod builder;
 mod compression;
@@ -25,10 +25,10 @@ pub use tree::{Content, Inode, InodeId, OverlayLayer, OverlayLayers, Tree, TreeB
 /// Why a layer cannot be read in parts. Each message continues a sentence whose subject is the layer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IndexError {
-    /// It is damaged, uses something that is not supported, or exceeds a limit.
+    /// The layer is damaged, uses an unsupported feature, or exceeds a limit.
     #[error("{0}")]
     Refused(String),
-    /// Its compression allows no small spans. [`Layout::Unpacked`] works.
+    /// The layer's compression does not allow small spans. Index it with [`Layout::Unpacked`] instead.
     #[error("can only be decompressed from its beginning")]
     NotSeekable,
     /// The index is damaged or has an unknown format, or a span does not fit it.
@@ -46,7 +46,7 @@ fn refused(why: impl Into<String>) -> IndexError {
     IndexError::Refused(why.into())
 }
 
-/// A path of a layer, short and harmless enough for a terminal.
+/// Truncates and escapes a path from a layer, so that it is safe to print on a terminal.
 fn quoted(path: &[u8]) -> String {
     format!("{:?}", String::from_utf8_lossy(&path[..path.len().min(200)]))
 }

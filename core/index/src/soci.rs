@@ -1,4 +1,4 @@
-//! The index as a ztoc: the FlatBuffer that soci-snapshotter reads.
+//! Converts an index to a ztoc, the FlatBuffer that soci-snapshotter (SOCI, Seekable OCI) reads.
 
 use std::ops::Range;
 
@@ -15,10 +15,10 @@ use crate::gzip::WINDOW_BYTES;
 /// The name of this program in what it writes for SOCI.
 pub const BUILD_TOOL: &str = "dockless";
 
-/// A ztoc is made in memory, and has 32 KiB for each span.
+/// Maximum number of spans. A ztoc is built in memory, and takes 32 KiB for each span.
 const SPANS_MAX: usize = 8192;
 
-/// Whether SOCI can read a layer with this index. Releases before 0.14 stop at the end of a gzip member.
+/// Whether SOCI can read a layer with this index. SOCI releases before 0.14 stop at the end of a gzip member.
 #[must_use]
 pub fn is_supported(index: &LayerIndex) -> bool {
     (index.layout, index.compression) == (Layout::Seekable, Compression::Gzip)
@@ -26,12 +26,13 @@ pub fn is_supported(index: &LayerIndex) -> bool {
         && (2..=SPANS_MAX).contains(&index.spans.len())
 }
 
-/// The first of our spans in each span of SOCI, which has none for the gzip header. Its usual 4 MiB keep the ztoc small.
+/// The number of the first index span in each SOCI span. SOCI has no span for the gzip header, and its usual span size
+/// of 4 MiB keeps the ztoc small.
 fn first_spans(index: &LayerIndex) -> impl Iterator<Item = usize> {
     (1..index.spans.len()).step_by((4 / index.size.div_ceil(1 << 30).clamp(1, 4)) as usize)
 }
 
-/// The bytes of the layer in each span of SOCI. A byte in which a block begins belongs to two.
+/// The byte range of each SOCI span in the layer. If a deflate block begins within a byte, that byte is in both spans.
 #[must_use]
 pub fn span_ranges(index: &LayerIndex) -> Vec<Range<u64>> {
     let spans = || first_spans(index).map(|number| &index.spans[number]);

@@ -16,7 +16,7 @@ const INODES_MAX: usize = 1_000_000;
 const TEXT_BYTES_MAX: usize = 128 << 20;
 /// The most names that are looked up while a tree is built, so that chains of links cannot keep a core busy.
 const STEPS_MAX: u64 = 50_000_000;
-/// The symbolic links that Linux follows in one path.
+/// Maximum number of symbolic links that Linux follows in one path.
 const LINKS_MAX: u32 = 40;
 
 /// The position of an inode in a [`Tree`]. The same layers always give the same ids.
@@ -25,7 +25,7 @@ pub type InodeId = usize;
 /// A file of any kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inode {
-    /// What it is.
+    /// The file type, with the data specific to that type.
     pub content: Content,
     pub permissions: u32,
     /// The owner.
@@ -36,11 +36,11 @@ pub struct Inode {
     pub modified: (i64, u32),
     /// The number of hard links.
     pub links: u32,
-    /// The position in the image of the last layer that has it.
+    /// The index of the last layer of the image that has this inode.
     pub layer: usize,
     /// The extended attributes, ordered by name.
     pub attributes: Vec<(String, Vec<u8>)>,
-    /// Whether it is a directory without an entry of its own.
+    /// Whether this is a directory that is only implied by the paths below it, without a tar entry of its own.
     is_implied: bool,
 }
 
@@ -119,7 +119,7 @@ impl Inode {
         matches!(self.content, Content::Directory { .. })
     }
 
-    /// A directory without an entry of its own.
+    /// A directory that has no tar entry of its own, with default metadata.
     fn implied(layer: usize) -> Self {
         let content = Content::Directory { parent: Tree::ROOT, children: Vec::new() };
         Self {
@@ -150,7 +150,8 @@ impl Tree {
         &self.0
     }
 
-    /// The inode at a path, as a container would find it. `follows` decides about a symbolic link at its end.
+    /// The inode at a path, as a container would find it. A symbolic link at the end of the path is followed only if
+    /// `follows` is set.
     #[must_use]
     pub fn find(&self, path: &[u8], follows: bool) -> Option<InodeId> {
         let mut at = Self::ROOT;
@@ -173,7 +174,7 @@ impl Tree {
     }
 }
 
-/// Applies layers.
+/// Builds a `Tree` by applying the layers of an image in order.
 pub struct TreeBuilder {
     inodes: Vec<Inode>,
     /// The entries of directories, each with the last layer that named it.
@@ -186,7 +187,7 @@ pub struct TreeBuilder {
 #[derive(Default)]
 struct Directory {
     children: BTreeMap<Box<[u8]>, (InodeId, usize)>,
-    /// Nothing below it comes from a layer before this one.
+    /// Nothing below this directory comes from an earlier layer than this.
     oldest_layer: usize,
 }
 
@@ -228,7 +229,7 @@ impl TreeBuilder {
         Ok(())
     }
 
-    /// False for a hard link whose target does not exist yet.
+    /// Applies one entry. Returns `false` for a hard link whose target does not exist yet.
     fn add(&mut self, entry: &Entry, offset: u64) -> Result<bool, IndexError> {
         let (parent, name) = split(&entry.path);
         let attribute_bytes: usize =
@@ -280,6 +281,7 @@ impl TreeBuilder {
 
     fn inode(&self, entry: &Entry, offset: u64) -> Inode {
         let (major, minor) = entry.device;
+        // The kernel's 32-bit encoding: the low 8 bits of minor, 12 bits of major, then the rest of minor.
         let device = minor & 0xff | major << 8 | (minor & !0xff) << 12;
         let content = match entry.kind {
             Kind::File | Kind::HardLink => Content::File { offset, size: entry.size },
@@ -328,7 +330,8 @@ impl TreeBuilder {
         Ok(())
     }
 
-    /// Follows a path to a directory. With `creates`, missing directories are made, and all count as part of this layer.
+    /// Follows a path to a directory. With `creates`, missing directories are made, and every directory on the path
+    /// counts as part of this layer.
     fn directory(&mut self, path: &[u8], creates: bool) -> Result<Option<InodeId>, IndexError> {
         let mut above = Vec::new();
         let mut at = Tree::ROOT;
@@ -433,7 +436,8 @@ pub(crate) fn attribute_prefix(name: &str) -> Option<(u8, &str)> {
     }
 }
 
-/// Whether Linux has the namespace of an extended attribute. Those of overlayfs would change what a container sees.
+/// Whether an extended attribute is kept: Linux must know its namespace. overlayfs attributes are dropped, because they
+/// would change what a container sees.
 fn is_kept(name: &str) -> bool {
     attribute_prefix(name).is_some() && !name.starts_with("trusted.overlay.")
 }

@@ -12,9 +12,9 @@ use crate::{IndexError, quoted, refused};
 
 const OPAQUE_ATTRIBUTE: &str = "trusted.overlay.opaque";
 const SET_GROUP_ID: u32 = 0o2000;
-/// The most bytes of the paths of directories without an entry.
+/// Maximum total length of the paths of directories that have no tar entry.
 const IMPLIED_BYTES_MAX: usize = 16 << 20;
-/// The most of these paths that lead through symbolic links of one lower layer. Each may take a millisecond.
+/// Maximum number of those paths that lead through symbolic links of one lower layer. Each may take a millisecond.
 const LINKED_PATHS_MAX: usize = 10_000;
 
 /// The files of one layer. A whiteout is the character device 0:0.
@@ -49,19 +49,20 @@ impl OverlayLayer {
         Ok(Self { tree, depends_on_lower: !implied.is_empty(), implied })
     }
 
-    /// Its files.
+    /// The files of the layer.
     #[must_use]
     pub fn tree(&self) -> &Tree {
         &self.tree
     }
 
-    /// Whether it has directories whose metadata come from lower layers.
+    /// Whether the layer has directories whose metadata come from lower layers.
     #[must_use]
     pub fn depends_on_lower(&self) -> bool {
         self.depends_on_lower
     }
 
-    /// Whether the layers that [`OverlayLayer::inherit`] has not got yet would change nothing.
+    /// Whether all inherited metadata is known, so that further calls of [`OverlayLayer::inherit`] would change
+    /// nothing.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.implied.is_empty()
@@ -159,7 +160,7 @@ impl TreeBuilder {
             !name.starts_with("SCHILY.xattr.trusted.")
                 && (takes_user_attributes || !name.starts_with("SCHILY.xattr.user."))
         });
-        // Go's times end in 2262, and containerd has none before 1970.
+        // Reset times that containerd cannot represent: Go's times end in 2262, and containerd has none before 1970.
         if entry.mtime > i64::MAX.cast_unsigned() / 1_000_000_000 {
             (entry.mtime, entry.mtime_nanos) = (0, 0);
         }
@@ -189,7 +190,8 @@ impl TreeBuilder {
             self.inodes.push(Inode { content, permissions: 0, is_implied: false, ..Inode::implied(0) });
             return self.link(parent, hidden, self.inodes.len() - 1);
         }
-        // A directory keeps the attributes that its entry does not name, and a hard link changes its file.
+        // An existing directory keeps the attributes that its new entry does not name. A hard link entry changes the
+        // metadata of its target.
         let directory = existing(self, name)
             .filter(|id| entry.kind == Kind::Directory && self.inodes[*id].is_directory());
         if directory.is_none() && !self.add(&entry, offset)? {
@@ -200,7 +202,7 @@ impl TreeBuilder {
         let new = self.inode(&entry, offset);
         let old = &mut self.inodes[id];
         if !old.is_directory() {
-            // Linux removes it with the change of owner.
+            // Linux removes file capabilities when the owner is set.
             old.attributes.retain(|(name, _)| name != "security.capability");
         }
         if !matches!(old.content, Content::Symlink(_)) {
@@ -227,7 +229,7 @@ fn set_attributes(inode: &mut Inode, attributes: impl IntoIterator<Item = (Strin
     }
 }
 
-/// The inode at a path, or the first one on the way that is no directory.
+/// The inode at a path, or the first inode along the path that is not a directory.
 fn find_without_links(tree: &Tree, path: &[u8]) -> Option<InodeId> {
     let mut names = path.split(|byte| *byte == b'/');
     names.try_fold(
@@ -236,7 +238,7 @@ fn find_without_links(tree: &Tree, path: &[u8]) -> Option<InodeId> {
     )
 }
 
-/// The directories without an entry, with their paths. Each comes after the one above it.
+/// The directories without an entry, with their paths. Parents come before their children.
 fn implied_directories(tree: &Tree) -> Result<Vec<(InodeId, Vec<u8>)>, IndexError> {
     let mut found = Vec::new();
     let mut bytes = 0;
