@@ -1,4 +1,4 @@
-//! The time limits of a download, which tell busy senders from those that are gone.
+//! The time limits and retries of a download. A busy sender gets more time than a sender that is gone.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,13 +8,14 @@ use parking_lot::Mutex;
 /// The first time limit for a sender to respond, or to send more bytes.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// The limit doubles up to this while senders miss it. A cancelled request wastes their work, and the next adds to it.
+/// The time limit doubles up to this value while senders miss it. A cancelled request wastes the sender's work, and the
+/// retry adds to its load.
 const LATE_ANSWER_MAX: Duration = Duration::from_secs(20);
 
 /// How long a source is asked again after the last bytes: a short fault of the network should not break a download.
 pub(crate) const RETRIED_WITHIN: Duration = Duration::from_secs(20);
 
-/// The same while a late sender is still connected. A transfer waits longer for more bytes.
+/// Replaces `RETRIED_WITHIN` while a late sender is still connected. The stall timeout of a transfer is longer still.
 const BUSY_RETRIED_WITHIN: Duration = Duration::from_secs(120);
 
 /// What the download of one blob has tried. Clones share it. Times are those of the runtime's monotonic clock.

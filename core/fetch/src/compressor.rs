@@ -1,4 +1,5 @@
-//! Copies the image of an engine into the store with compressed layers, so that members exchange it like a pushed one.
+//! Copies an image from a container engine into the store and compresses its layers, so that swarm members can exchange
+//! it like a pushed image.
 
 use std::io::Write as _;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ const AT_ONCE: usize = 3;
 /// The annotation of a compressed layer with the digest of its plain form.
 const UNCOMPRESSED: &str = "vnd.dockless.uncompressed";
 
-/// Makes the copies. They are untagged manifests of the repository, like those that a member has pulled.
+/// Copies images of engines into the store. A copy is an untagged manifest, like an image that a member has pulled.
 pub struct ImageCompressor {
     fetcher: Arc<Fetcher>,
     /// The compressed form of each plain layer.
@@ -37,7 +38,7 @@ pub struct ImageCompressor {
 }
 
 impl ImageCompressor {
-    /// For the store of `fetcher`.
+    /// Creates a compressor that writes to the store of `fetcher`.
     pub fn new(fetcher: Arc<Fetcher>) -> Self {
         Self { fetcher, compressed: Lru::default(), running: SingleFlight::default() }
     }
@@ -68,6 +69,7 @@ impl ImageCompressor {
         })
     }
 
+    /// Reads from the annotations of the `earlier` copy which compressed layer belongs to which plain layer.
     fn learn_layers(&self, image: &EngineImage, earlier: &Digest) -> Option<()> {
         let local = &self.fetcher.local;
         let repository = &image.context.repository;
@@ -89,7 +91,8 @@ impl ImageCompressor {
         let Ok(mut parsed) = serde_json::from_slice::<ImageManifest>(&manifest.bytes) else {
             return Ok(manifest.clone());
         };
-        // An original manifest keeps its digest. Its layers are almost always compressed.
+        // Only a generated manifest is rewritten. An original manifest keeps its digest, and its layers are almost
+        // always compressed already.
         let part = |blob: &Descriptor| Part { digest: blob.digest.clone(), size: blob.size };
         let generated =
             image_manifest(&part(&parsed.config), &Vec::from_iter(parsed.layers.iter().map(part)));
@@ -108,7 +111,7 @@ impl ImageCompressor {
         Ok(rewritten(manifest, bytes))
     }
 
-    /// Stores a blob, as it is or compressed. `None` if the engine lacks it, as it does the layers of other platforms.
+    /// Stores a blob, as it is or compressed. `None` if the engine lacks the blob, such as a layer of another platform.
     fn store_blob(
         self: &Arc<Self>,
         image: &EngineImage,
@@ -161,7 +164,7 @@ async fn copy(
     digest: &Digest,
     compress: bool,
 ) -> Result<(Digest, u64), Error> {
-    // The store allocates for each write itself, but with the priority of a push.
+    // Check that the blob fits as cached content: the store allocates for each write with the priority of a push.
     local.runtime.budget.allocate(Priority::Cache, blob.size).await.map(drop).map_err(|_| Error::DiskFull)?;
     let algorithm = if compress { Algorithm::Sha256 } else { digest.algorithm() };
     let hint = Some(algorithm).filter(|algorithm| *algorithm != Algorithm::Sha256);
@@ -211,7 +214,7 @@ async fn write(
     Ok(writer.close().await.map(drop)?)
 }
 
-/// An index in which some manifests are replaced by others.
+/// A copy of `index` whose entries point to the new manifests in `replaced`.
 fn with_entries_replaced(index: &Manifest, replaced: &[(Digest, Manifest)]) -> Manifest {
     if replaced.is_empty() {
         return index.clone();

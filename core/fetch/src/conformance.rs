@@ -1,8 +1,8 @@
 //! Tests that every [`Source`] must pass, and sources for tests.
 //!
 //! Each of the [`cases`] gets a [`Subject`]: a source and what it offers. A case fails by panicking. [`MemorySource`]
-//! passes all cases; [`PrivateSource`] answers only one user; [`FaultySource`] passes none, but a registry with it and
-//! an honest source does.
+//! passes all cases; [`PrivateSource`] answers only one user; [`FaultySource`] passes none, but a registry that
+//! combines it with a correct source does.
 
 mod cases;
 pub mod faulty;
@@ -28,9 +28,9 @@ pub use self::private::PrivateSource;
 
 /// One test case.
 pub struct Case {
-    /// What it shows, as a sentence whose subject is the source.
+    /// What the case shows, as a sentence whose subject is the source.
     pub name: &'static str,
-    /// Runs it.
+    /// Runs the case.
     pub run: fn(Subject) -> BoxFuture<'static, ()>,
 }
 
@@ -38,11 +38,11 @@ pub struct Case {
 #[derive(Clone)]
 pub struct Subject {
     pub source: Arc<dyn Source>,
-    /// Everything that it offers, at least two repositories.
+    /// Everything that the source offers: at least two repositories.
     pub offers: Vec<Offer>,
-    /// A user whom it answers.
+    /// A user who has access to the source.
     pub principal: Principal,
-    /// A user whom it does not answer, if there is one.
+    /// A user who has no access, if there is such a user.
     pub denied_user: Option<Principal>,
 }
 

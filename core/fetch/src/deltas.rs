@@ -1,8 +1,9 @@
-//! Deltas between layers, as nodes exchange them. The format is that of `dockless-delta`.
+//! Transfers a layer as a delta from a similar layer, its base. `dockless-delta` defines the format: a sequence of
+//! windows, each of which rebuilds one range of the layer.
 //!
-//! A node that lacks a layer names [similar](similar_layers) ones that it has. The sender [makes](maker) the delta in the
-//! background and keeps it in its [`cache`]. Each response has the windows that are ready from an offset on, so the
-//! receiver begins before the delta is complete. It is `mirror/delta.rs`.
+//! A node that lacks a layer names [similar](similar_layers) layers that it has. The sender [makes](maker) the delta in
+//! the background and keeps it in its [`cache`]. Each response has the windows that are ready from an offset on, so the
+//! receiver begins before the delta is complete. The receiving side is in `download/delta.rs`.
 
 pub(crate) mod bases;
 pub(crate) mod cache;
@@ -31,10 +32,10 @@ pub(crate) use self::link::LinkMemory;
 /// The type of the responses to a [`DeltaRequest`].
 pub const DELTA_MEDIA_TYPE: &str = "application/vnd.dockless.delta.v1";
 
-/// What follows the digest in the path of a blob, to ask for a delta.
+/// The suffix after the digest in a blob's path that requests a delta.
 pub const DELTA_SUFFIX: &str = ".delta";
 
-/// What follows it to ask for similar layers, which the response lists one a line.
+/// The suffix that requests a list of similar layers. The response has one layer per line.
 pub const SIMILAR_SUFFIX: &str = ".similar";
 
 /// The most bases in a request.
@@ -49,10 +50,10 @@ pub const DELTA_BYTES_MAX: usize = RESPONSE_BYTES + WINDOW_BYTES_MAX;
 /// A response ends with the window that exceeds this size: enough to fill a link with a long round trip.
 const RESPONSE_BYTES: usize = 1 << 20;
 
-/// The windows that are rebuilt at once. Each takes a processor and about 30 MiB.
+/// The maximum number of windows that are rebuilt at once. Each takes a processor and about 30 MiB.
 const REBUILDS_MAX: usize = 2;
 
-/// A request for the delta to a layer, from any of some others.
+/// A request for a delta that rebuilds a layer from any one of several bases.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeltaRequest {
     /// The repository that has all these layers.
@@ -61,7 +62,7 @@ pub struct DeltaRequest {
     pub digest: Digest,
     /// Layers that the asking node has, the best first.
     pub bases: Vec<Digest>,
-    /// The first byte of the layer that it needs.
+    /// The first byte of the layer that the asking node needs.
     pub offset: u64,
 }
 
@@ -70,7 +71,7 @@ pub struct DeltaRequest {
 pub enum DeltaAnswer<T> {
     /// Consecutive windows, of which the first covers the offset.
     Windows(T),
-    /// They are not ready yet: ask again.
+    /// The windows are not ready yet: ask again.
     Pending,
     /// There is no delta, or it would save too little.
     Declined,
@@ -137,7 +138,7 @@ pub struct Deltas {
     pub(crate) cache: Option<Arc<DeltaCache>>,
     maker: Maker,
     rebuilds: Semaphore,
-    /// Until when a sender is not asked, because it knows no deltas.
+    /// The senders that do not support deltas, each with the time until which it is not asked again.
     pub(crate) unsupported: Lru<Arc<str>, Duration>,
     /// The links to upstream registries and servers, by their names.
     pub(crate) links: Lru<Arc<str>, Arc<LinkMemory>>,
@@ -149,7 +150,7 @@ pub struct Deltas {
 }
 
 impl Deltas {
-    /// Starts to trim the cache.
+    /// Creates the shared state, and starts the task that trims the cache.
     pub(crate) fn start(local: Arc<LocalStorage>, metrics: &MetricRegistry) -> Arc<Self> {
         let runtime = &local.runtime;
         let data = local.settings.data_directory.as_ref();
@@ -181,7 +182,7 @@ impl Deltas {
         })
     }
 
-    /// The bytes that a window rebuilds from its base. The inner error is one of the window.
+    /// The bytes that a window rebuilds from its base. The inner error means that the window cannot be applied.
     pub async fn apply_window(
         &self,
         base: &Blob,
@@ -235,7 +236,7 @@ impl Deltas {
     }
 }
 
-/// Ranges of a blob in a row. Those beyond its end are cut.
+/// Reads ranges of a blob and concatenates them. A range is cut off at the end of the blob.
 async fn read_ranges(blob: &Blob, ranges: &[Range<u64>]) -> Result<Vec<u8>, StoreError> {
     let mut bytes = window_buffer();
     for range in ranges {

@@ -1,7 +1,8 @@
 //! Blobs that are served while they are received from a source.
 //!
 //! Clients get bytes before the digest of the whole blob is verified. The end of the blob is held back until then, so
-//! that no download of wrong bytes completes. It need not be durable by then.
+//! that no download of wrong bytes completes. The end is served as soon as the digest is verified, even if the blob is
+//! not durable yet.
 
 pub(crate) mod delta;
 pub(crate) mod failover;
@@ -44,7 +45,7 @@ const READ_WITHIN: Duration = Duration::from_secs(10);
 /// After wrong bytes for a digest, its blob is verified completely before it is served, for this long.
 const SUSPECTED_FOR: Duration = Duration::from_secs(600);
 
-/// The maximum number of such digests.
+/// The maximum number of digests that are remembered for wrong bytes.
 const SUSPECTS_MAX: usize = 10_000;
 
 /// The beginning of a blob that clients may have read unverified.
@@ -58,7 +59,7 @@ type Key = (RepositoryName, Digest);
 
 /// The running transfers that can be read, and the digests for which wrong bytes were received.
 pub struct Downloads {
-    /// The deltas that may replace them.
+    /// The deltas that may replace a transfer.
     pub deltas: Arc<Deltas>,
     under_way: Mutex<HashMap<Key, Weak<Download>>>,
     suspects: Mutex<HashMap<Digest, Duration>>,
@@ -68,14 +69,14 @@ pub struct Downloads {
 /// An in-flight download.
 pub struct Download {
     size: u64,
-    /// The position of the source, and the node of it that sends the blob.
+    /// The position of the source in the list of sources. `from` names its node that sends the blob.
     pub(crate) source: usize,
     pub(crate) from: Arc<str>,
     /// As in [`StreamedBlob::ahead`](crate::source::StreamedBlob::ahead).
     ahead: Option<Arc<dyn BlobRead>>,
     /// As in [`StreamedBlob::file`](crate::source::StreamedBlob::file).
     arriving: Option<Weak<dyn ArrivingFile>>,
-    /// Reads that file. It is used until there is an upload.
+    /// Reads the `arriving` file. It is used until there is an upload.
     arriving_file: Option<Arc<dyn BlobRead>>,
     /// The file of the upload, if the store has one. Readers that are slower than the source are served from it.
     pub(crate) upload_file: OnceLock<Option<Arc<dyn BlobRead>>>,
@@ -92,7 +93,8 @@ struct State {
     upload: Option<UploadId>,
     /// The latest bytes, which may not be in the store yet.
     recent: VecDeque<Bytes>,
-    /// The number of bytes before them. They are in the upload, or in the file that `ahead` reads if there is no upload.
+    /// The offset of `recent`. The bytes before it are in the upload, or in the file that `ahead` reads if there is no
+    /// upload.
     recent_from: u64,
     /// The most bytes that the arriving file has had. Clients may have read them, also if an upload began again at 0.
     file_bytes: u64,
@@ -122,7 +124,7 @@ impl Downloads {
         self.under_way.lock().get(&(repository.clone(), digest.clone()))?.upgrade()
     }
 
-    /// A running transfer of a blob into any of some repositories.
+    /// A running transfer of a blob into any repository that `among` accepts.
     pub(crate) fn find_among(
         &self,
         digest: &Digest,
@@ -200,7 +202,7 @@ impl Download {
         })
     }
 
-    /// The blob for another reader.
+    /// Opens the blob for one more reader.
     pub fn read(self: &Arc<Self>) -> Blob {
         self.state.lock().readers += 1;
         Blob::new(self.size, Arc::new(Reader(self.clone())))
@@ -221,7 +223,7 @@ impl Download {
             if let Some(end) = &self.state.lock().end {
                 return end.clone().map(|blob| blob.size);
             }
-            // An error means that the sender is gone, and this holds it.
+            // `changed` cannot fail: the download owns the sender of the channel.
             let _ = changed.changed().await;
         }
     }
@@ -230,7 +232,7 @@ impl Download {
     pub async fn chain_list(&self, digest: &Digest) -> Result<Option<ChainList>, StoreError> {
         let Some(upload) = self.state.lock().upload.clone() else { return Ok(None) };
         match self.blobs.partial_chain_list(&upload, self.size).await {
-            // It has become the blob.
+            // The upload has finished and is now the stored blob.
             Err(StoreError::UploadUnknown) => self.blobs.chain_list(digest).await,
             list => list,
         }
@@ -241,12 +243,12 @@ impl Download {
         self.state.lock().joined.as_mut().map(|joined| joined.insert(repository.clone())).is_some()
     }
 
-    /// The repositories that have joined. No more can.
+    /// Returns the repositories that have joined, and lets no more join.
     pub(crate) fn close_joining(&self) -> BTreeSet<RepositoryName> {
         self.state.lock().joined.take().unwrap_or_default()
     }
 
-    /// Records the upload that the bytes are written to. It has those before `offset`.
+    /// Records the upload that the bytes are written to. The upload already has the bytes before `offset`.
     pub(crate) fn began(&self, upload: &UploadId, offset: u64) {
         let mut state = self.state.lock();
         state.upload = Some(upload.clone());
@@ -255,7 +257,7 @@ impl Download {
         self.changed.send_replace(());
     }
 
-    /// The first `held` bytes are in a file that `ahead` reads.
+    /// Records that the first `held` bytes are in the file that `ahead` reads.
     pub(crate) fn grew(&self, held: u64) {
         let mut state = self.state.lock();
         state.recent_from = held;
@@ -280,7 +282,7 @@ impl Download {
         self.changed.send_replace(());
     }
 
-    /// All bytes were written and have the right digest.
+    /// Records that all bytes were written and have the right digest.
     pub(crate) fn verified(&self) {
         let mut state = self.state.lock();
         state.recent.clear();
@@ -324,13 +326,13 @@ impl Download {
         self.changed.send_replace(());
     }
 
-    /// Whether it had no reader for [`UNREAD_MAX`].
+    /// Whether the download has had no reader for [`UNREAD_MAX`].
     pub(crate) fn is_abandoned(&self) -> bool {
         let state = self.state.lock();
         state.readers == 0 && self.clock.monotonic().saturating_sub(state.unread_since) > UNREAD_MAX
     }
 
-    /// Where the bytes begin that are held back.
+    /// The offset up to which bytes may be served. The rest is held back until the digest is verified.
     fn open_until(&self, state: &State) -> u64 {
         if state.is_verified { self.size } else { self.size.saturating_sub(HELD_BACK_BYTES) }
     }
@@ -445,7 +447,7 @@ impl BlobRead for Reader {
             {
                 return Ok(bytes);
             }
-            // An error means that the sender is gone, and this holds it.
+            // `changed` cannot fail: the download owns the sender of the channel.
             let _ = changed.changed().await;
         }
     }

@@ -19,16 +19,19 @@ use serde_json::json;
 use crate::deltas::{DeltaAnswer, DeltaRequest};
 use crate::source::{BlobStream, SourceError};
 
-/// The header of a `HEAD` for a manifest with which a copier asks for what the registry stores itself. With the value
-/// [`WITH_EARLIER`], the response has this header with the digests that the tag had before. A mirror that is asked for
-/// referrers with it lists those in its cache, and repeats the header.
+/// The header with which a copier's `HEAD` asks only for a manifest that the registry stores itself.
+///
+/// If its value is [`WITH_EARLIER`], the response lists the tag's earlier digests in the same header. On a request for
+/// referrers, the header makes a mirror list only its cached referrers and repeat the header.
 pub const STORED_HEADER: &str = "dockless-stored";
 
 /// See [`STORED_HEADER`].
 pub const WITH_EARLIER: &str = "earlier";
 
-/// The header with the time at which a tag was pushed, in milliseconds since 1970: of the response to a request with
-/// [`STORED_HEADER`], where 0 is an unknown time, and of a copier's `PUT`.
+/// The header with the time at which a tag was pushed, in milliseconds since 1970.
+///
+/// A copier sends it with a `PUT`. It is also in the response to a request with [`STORED_HEADER`], where 0 means that
+/// the time is unknown.
 pub const PUSHED_HEADER: &str = "dockless-pushed-ms";
 
 /// The header of a 404 for a request with [`WITH_EARLIER`], if the tag was deleted. Its value is a [`Deletion`].
@@ -57,14 +60,15 @@ pub const UNCONFIRMED_HEADER: &str = "dockless-unconfirmed";
 /// The header of a 503 for a tag that has a newer image than the node can get.
 pub const SUPERSEDED_HEADER: &str = "dockless-superseded";
 
-/// Its value until pulls fall back to the previous image. A cache must not serve its own copy of the tag meanwhile.
+/// The value of `SUPERSEDED_HEADER` until pulls fall back to the previous image. A cache must not serve its own copy of
+/// the tag meanwhile.
 pub const STILL_AWAITED: &str = "awaited";
 
 /// The header with the message of a 403 or 503, for a response whose body a client does not get or read.
 pub const ERROR_HEADER: &str = "dockless-error";
 
-/// The `Via` of requests to a registry that is being moved in. A node that moves one in refuses them, because the old
-/// address may lead to itself or to another member by now.
+/// The `Via` header of requests to a registry whose content is being moved into this one. A node that is moving a
+/// registry in refuses such requests, because the old address may by now lead to itself or to another member.
 pub const MOVE_IN_VIA: &str = "1.1 dockless-move-in";
 
 /// An upload that a copier has begun.
@@ -73,16 +77,16 @@ pub struct BlobUpload {
     pub repository: RepositoryName,
     /// The blob.
     pub digest: Digest,
-    /// Where it continues. Only the endpoint reads it.
+    /// Where the upload continues. Only the endpoint interprets this text.
     pub location: String,
     /// The repository from which the blob could not be mounted.
     pub from: Option<RepositoryName>,
 }
 
-/// What a registry tells of the past of a tag.
+/// The history of a tag, as a registry reports it.
 #[derive(Clone, Debug, Default)]
 pub struct TagPast {
-    /// The latest manifests that the tag has left.
+    /// The latest manifests that the tag pointed to before.
     pub earlier: Vec<Digest>,
     /// Set if the tag was deleted.
     pub deletion: Option<Deletion>,
@@ -91,13 +95,13 @@ pub struct TagPast {
 /// The deletion of a tag.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deletion {
-    /// The manifest that it had.
+    /// The manifest that the tag pointed to.
     pub digest: Digest,
-    /// When it was deleted, in milliseconds since 1970.
+    /// When the tag was deleted, in milliseconds since 1970.
     pub at_ms: u64,
     /// Whether a retention rule applies to its repository, and so may delete it again.
     pub has_retention: bool,
-    /// Whether that rule has known only a guess of its push time.
+    /// Whether the retention rule knew only a guess of the tag's push time.
     pub is_guessed: bool,
 }
 
@@ -122,8 +126,8 @@ impl Deletion {
     }
 }
 
-/// The empty index to which a tag is moved in order to delete it, where only manifests can be deleted. It is the same
-/// each time, so that an interrupted deletion is recognised.
+/// The empty index to which a tag is moved in order to delete it, where only manifests can be deleted. The index is the
+/// same each time, so that an interrupted deletion is recognised.
 #[must_use]
 pub fn deletion_placeholder(tag: &Tag, image: &Digest) -> Manifest {
     let index = json!({
@@ -140,27 +144,28 @@ pub fn deletion_placeholder(tag: &Tag, image: &Digest) -> Manifest {
 /// Each error names the registry. [`SourceError::Unavailable`] means that the same request may work in a moment.
 #[async_trait]
 pub trait CopyEndpoint: Send + Sync {
-    /// Its name in messages. Two endpoints with the same name are one registry.
+    /// The endpoint's name in messages. Two endpoints with the same name are one registry.
     fn name(&self) -> &str;
 
-    /// Checks that it answers, and accepts the login if there is one.
+    /// Checks that the endpoint answers, and that it accepts the login if there is one.
     async fn check(&self) -> Result<(), SourceError> {
         Ok(())
     }
 
-    /// How many of its lists have come with the warning that a member which may have more does not answer.
+    /// The number of lists that came with a warning that they may be incomplete, because a member did not answer.
     fn incomplete_lists(&self) -> u64 {
         0
     }
 
-    /// All repositories that it lists. Some registries accept names that the specification does not.
+    /// All repositories that the endpoint lists. They are strings because some registries accept names that the
+    /// specification does not.
     async fn repositories(&self) -> Result<Vec<String>, SourceError>;
 
     /// All tags of a repository; `None` if that does not exist.
     async fn tags(&self, repository: &RepositoryName) -> Result<Option<Vec<Tag>>, SourceError>;
 
-    /// The digest of a manifest. With `is_stored`, one that the registry only passes on from elsewhere does not count,
-    /// and every refusal to tell is [`SourceError::Denied`].
+    /// The digest of a manifest. With `is_stored`, a manifest that the registry only passes on from elsewhere does not
+    /// count, and every refusal to tell is [`SourceError::Denied`].
     async fn resolve(
         &self,
         repository: &RepositoryName,
@@ -191,7 +196,7 @@ pub trait CopyEndpoint: Send + Sync {
         subject: &Digest,
     ) -> Result<Option<Vec<Descriptor>>, SourceError>;
 
-    /// The referrers that it has without asking its upstream registry; `None` unless it mirrors the repository.
+    /// The referrers that a mirror has cached; `None` unless the endpoint mirrors the repository.
     async fn cached_referrers(
         &self,
         _repository: &RepositoryName,
@@ -207,7 +212,7 @@ pub trait CopyEndpoint: Send + Sync {
         digest: &Digest,
     ) -> Result<Option<u64>, SourceError>;
 
-    /// The `rest` of a blob, which ends with it; `None` if the repository lacks the blob.
+    /// Reads the range `rest`, which extends to the end of the blob; `None` if the repository lacks the blob.
     async fn read_blob(
         &self,
         repository: &RepositoryName,
@@ -215,12 +220,12 @@ pub trait CopyEndpoint: Send + Sync {
         rest: Range<u64>,
     ) -> Result<Option<BlobStream>, SourceError>;
 
-    /// The layers from which the registry may make a delta to one, the best first; `None` if it knows no deltas.
+    /// The possible bases of a delta to a layer, the best first; `None` if the registry does not support deltas.
     async fn similar_layers(&self, _repository: &RepositoryName, _digest: &Digest) -> Option<Vec<Digest>> {
         None
     }
 
-    /// A part of a delta.
+    /// Requests the next windows of a delta.
     async fn delta(&self, _request: &DeltaRequest) -> Result<DeltaAnswer<BlobStream>, SourceError> {
         Ok(DeltaAnswer::Unsupported)
     }
@@ -229,7 +234,7 @@ pub trait CopyEndpoint: Send + Sync {
 /// The target of a copy. It is read to find out what it has already.
 #[async_trait]
 pub trait CopyTarget: CopyEndpoint {
-    /// Mounts a blob from the repository `from`, or from any; or else begins its upload.
+    /// Mounts a blob from the repository `from`, or from any, and returns `None`. Otherwise begins its upload.
     async fn mount_or_begin(
         &self,
         repository: &RepositoryName,
@@ -253,7 +258,8 @@ pub trait CopyTarget: CopyEndpoint {
     /// Cancels an upload. If that fails, it expires.
     async fn cancel(&self, _upload: &BlobUpload) {}
 
-    /// Appends to an upload what windows rebuild. Only for a registry that answers [`CopyEndpoint::similar_layers`].
+    /// Appends the bytes that the delta `windows` rebuild to an upload. Only for a registry that answers
+    /// [`CopyEndpoint::similar_layers`].
     async fn append_delta(&self, upload: &mut BlobUpload, windows: Bytes) -> Result<(), SourceError>;
 
     /// Stores a manifest; `false` if the tag does not meet `only_if`. A new tag gets the time `pushed_ms`. Other
@@ -271,13 +277,13 @@ pub trait CopyTarget: CopyEndpoint {
 /// Either side of a replication rule.
 #[async_trait]
 pub trait ReplicationEndpoint: CopyTarget {
-    /// Whether it has logins and is read without one, so that its lists have only what is public.
+    /// Whether the registry has logins but is read without one, so that its lists show only public content.
     async fn lists_only_public(&self) -> Result<bool, SourceError>;
 
     /// The past of a tag, as far as the registry tells.
     async fn past(&self, repository: &RepositoryName, tag: &Tag) -> Result<TagPast, SourceError>;
 
-    /// Whether its retention would remove a tag that it lacks, if that had been pushed at `pushed_ms`.
+    /// Whether the registry's retention rules would remove a tag that it lacks, had the tag been pushed at `pushed_ms`.
     async fn would_expire(
         &self,
         repository: &RepositoryName,

@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::download::transfer::bytes_of;
 use crate::source::{RequestContext, Source, SourceBlob, SourceError};
 
-/// The entries of an index that are tried, of which an engine may have only one.
+/// The maximum number of index entries that are tried. An engine may have only one of them.
 const PLATFORMS_MAX: usize = 64;
 
 /// An image of a container engine.
@@ -28,10 +28,10 @@ pub struct EngineImage {
 }
 
 impl EngineImage {
-    /// The image of a tag that was built last.
+    /// The most recently built image that any of `engines` has under a tag.
     ///
     /// # Errors
-    /// That of an engine which did not answer, unless another one has the tag.
+    /// The error of an engine that did not answer, unless another engine has the tag.
     pub async fn latest(
         engines: &[Arc<dyn Source>],
         context: &RequestContext,
@@ -73,7 +73,7 @@ impl EngineImage {
         Ok(Some(image))
     }
 
-    /// The manifest itself, or those of an index that the engine has.
+    /// The image's manifest, or for an index the platform manifests that the engine has.
     pub(crate) async fn platforms(&self) -> Result<Vec<Manifest>, SourceError> {
         if !media_type::is_index(&self.manifest.media_type) {
             return Ok(vec![self.manifest.clone()]);

@@ -61,7 +61,7 @@ impl Fetcher {
         Self::with_downloads(Arc::new(Downloads::new(Deltas::start(local, metrics))), names, sources, metrics)
     }
 
-    /// A fetcher with other sources for the same storage. It does not ask other members for names.
+    /// A fetcher with other sources for the same storage. It does not ask other members about tags and manifests.
     pub fn with_sources(&self, sources: Vec<Arc<dyn Source>>, metrics: &MetricRegistry) -> Self {
         Self::with_downloads(self.downloads.clone(), NameSync::default(), sources, metrics)
     }
@@ -149,12 +149,12 @@ impl Fetcher {
             if let Some(content) = content {
                 return Ok(Won { content, source, from: None });
             }
-            // An unshared lookup keeps its result.
+            // Another request took the single-use result. Ask again with a lookup that is not shared.
             asked = self.begin(&key, &ask).await.map_err(|refused| refused.error);
         }
     }
 
-    /// The size of a blob according to a source. Only if the source does not know it, the blob is copied.
+    /// The size of a blob according to a source. The blob is copied only if the source does not know its size.
     pub async fn size(&self, context: &RequestContext, digest: &Digest) -> Result<u64, Error> {
         let wanted = digest.clone();
         let ask = move |request: SourceRequest| request.size(wanted.clone()).boxed();

@@ -1,4 +1,4 @@
-//! Lists that all sources are asked for at once: tags, repositories, and who holds a name.
+//! Asks all sources at once for their tags or repositories, or for whether they have a tag or manifest.
 
 pub(crate) mod referrers;
 
@@ -77,7 +77,7 @@ impl SourceLists {
         if lists.is_empty() { Err(Error::NameUnknown) } else { Ok(lists.concat()) }
     }
 
-    /// Like [`SourceLists::tags`]. A client that `continues` with a later page gets the list that was read for its first.
+    /// Like [`SourceLists::tags`]. A client that `continues` with a later page gets the list read for its first page.
     pub async fn paged_tags(&self, context: &RequestContext, continues: bool) -> Result<Arc<[Tag]>, Error> {
         let clock = &self.local.runtime.clock;
         let kept = &self.tag_lists;
@@ -239,7 +239,8 @@ impl SourceLists {
     }
 }
 
-/// Tags are searched in the list of tags, because some sources would have to create a manifest first.
+/// Whether a source has a tag or manifest. A tag is looked up in the tag list, because some sources would have to
+/// create its manifest first.
 async fn holds(
     tracked: &TrackedSource,
     context: &RequestContext,

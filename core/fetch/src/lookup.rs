@@ -48,11 +48,11 @@ impl LookupKey {
 pub(crate) enum Response<T> {
     /// The content, verified.
     Good(T),
-    /// It has the content; this future copies it.
+    /// The source has the content; this future copies it.
     Promise(BoxFuture<'static, Response<T>>),
-    /// It does not have it.
+    /// The source does not have the content.
     No,
-    /// It failed or sent wrong bytes.
+    /// The source failed or sent wrong bytes.
     Failed(SourceError),
     /// This node failed, so asking other sources does not help.
     Broken(Error),
@@ -137,11 +137,11 @@ impl<T> From<TransferError> for Response<T> {
     }
 }
 
-/// The running lookups. One is cancelled when no caller waits for it any more.
+/// The running lookups. A lookup is cancelled when no caller waits for it any more.
 pub(crate) type SharedLookups<T> = SingleFlight<LookupKey, Result<T, LookupError>>;
 
 /// The result of the running lookup for this key, or of a new one. With `together`, users share a lookup, unless a
-/// source refused the one who began it: others may have access.
+/// source refused the user who began it: other users may have access.
 pub(crate) async fn look_up<T: Clone + Send + Sync>(
     running: &SharedLookups<T>,
     key: &LookupKey,

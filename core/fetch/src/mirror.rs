@@ -1,4 +1,5 @@
-//! Tags of upstream registries. They are requested again when the last answer is older than `fresh_for`.
+//! Keeps the tags of mirrored registries current. A tag is requested again when the last answer is older than
+//! `fresh_for`.
 
 pub(crate) mod handover;
 
@@ -23,7 +24,8 @@ const FAILURE_HOLDS: Duration = Duration::from_secs(2);
 /// previous image if the registry is down by then.
 const MOVING_HOLDS: Duration = Duration::from_secs(1);
 
-/// How long a pull of a cached tag waits for a registry that has failed last time. One that is back answers by then.
+/// How long a pull of a cached tag waits for a registry that has failed last time. A recovered registry answers by
+/// then.
 const RECOVERED_WITHIN: Duration = Duration::from_millis(500);
 
 /// The maximum number of remembered answers, about 300 bytes each.
@@ -53,7 +55,7 @@ struct Check {
 /// The result of asking for a tag.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Outcome {
-    /// The tag in the ledger is current.
+    /// The stored tag is current.
     Current,
     /// The tag has moved to an image that is not complete here yet.
     Moving,
@@ -80,7 +82,7 @@ impl Outcome {
 }
 
 impl Mirror {
-    /// For the upstream registries among the sources of `fetcher`.
+    /// Creates a mirror of the upstream registries among the sources of `fetcher`.
     pub fn new(fetcher: Arc<Fetcher>) -> Self {
         Self {
             fetcher,
@@ -93,7 +95,7 @@ impl Mirror {
     /// must not overlap.
     pub fn replace_upstreams(&self, upstreams: &[Arc<dyn Source>], announce: impl FnOnce(&[String])) {
         if self.fetcher.sources.replace(upstreams, announce) {
-            // The answers were given by another address, or to other credentials.
+            // Forget the cached answers: they came from another address, or were given for other credentials.
             self.known.store(Arc::new(Lru::new(CHECKS_MAX)));
             self.fetcher.visibilities.forget();
         }
@@ -117,7 +119,7 @@ impl Mirror {
         let key = LookupKey::manifest(&RequestContext::anonymous(repository), &reference);
         let runtime = &self.fetcher.local.runtime;
         let has_copy = self.fetcher.local.view()?.tag(repository, tag)?.is_some();
-        // The copy may have been deleted here.
+        // A cached `Current` counts only with a copy of the tag, which may have been deleted here since.
         let known = self.find(&key, runtime.clock.monotonic());
         if let Some(outcome) = known.filter(|outcome| *outcome != Outcome::Current || has_copy) {
             return outcome.freshness();
@@ -154,7 +156,8 @@ impl Mirror {
             };
             let arrived = clock.monotonic();
             let (outcome, began) = look_up(&self.under_way, &key, true, begin).await?;
-            // A check that was running already may have missed a push. All that have joined it share the next one.
+            // A check that was running already may have missed a push. The requests that joined it share a second
+            // check.
             if began >= arrived || self.find(&key, clock.monotonic()).is_some() {
                 return Ok(outcome);
             }

@@ -44,11 +44,11 @@ pub fn named(upstream: &str, context: &RequestContext) -> Option<UpstreamName> {
     Some(UpstreamName { repository, explicit })
 }
 
-/// The repository that has the images which a client asks this node for as a mirror, if they were imported.
+/// The local repository with the imported images, if any, that a client asks for when it uses this node as a mirror.
 #[must_use]
 pub fn imported(context: &RequestContext) -> Option<UpstreamName> {
     let host = context.namespace.as_deref().filter(|host| !is_docker(host)).unwrap_or(DOCKER);
-    // An agent asks with a word that is no host.
+    // An agent sends a namespace that is not a host name.
     if !is_host(host) && !host.contains(':') {
         return None;
     }

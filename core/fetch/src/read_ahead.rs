@@ -1,8 +1,8 @@
 //! Fetches the next layers of an image from other members while a client pulls the earlier ones.
 //!
-//! Clients download about three layers at a time. Three small ones have too few pieces to keep the links of a swarm busy.
-//! Engines lack the layers of an image from some position on, so those after the first requested one are likely wanted, and
-//! those before it are never fetched.
+//! Clients download about three layers at a time. Three small layers have too few pieces to keep the links of a swarm
+//! busy. Engines lack the layers of an image from some position on, so the layers after the first requested one are
+//! likely wanted, and the layers before it are never fetched.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use crate::source::RequestContext;
 /// also the most that a wrong guess costs.
 const AHEAD_BYTES_MAX: u64 = 16 << 20;
 
-/// The same as a number of layers.
+/// The most layers that were fetched and that the client has not asked for.
 const AHEAD_LAYERS_MAX: usize = 16;
 
-/// A client that asks for fewer layers inspects the image, or has all the others.
+/// Read-ahead begins after this many layers. A client that asks for fewer inspects the image, or has the other layers.
 const REQUESTED_MIN: usize = 2;
 
 /// The number of pulls that are remembered.
@@ -56,7 +56,7 @@ struct Layer {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Unrequested,
-    /// This node had it before, so the engine probably has it too.
+    /// This node had the layer before, so the engine probably has it too.
     Known,
     Fetched,
     Requested,
@@ -68,13 +68,13 @@ impl ReadAhead {
         Self { fetcher, pulls: Lru::new(PULLS_MAX) }
     }
 
-    /// A client has got a manifest.
+    /// Records that a client has received a manifest, which begins a pull.
     pub fn begin_pull(&self, repository: &RepositoryName, client: Option<IpAddr>, manifest: &Digest) {
         let pull = Pull { manifest: manifest.clone(), layers: None };
         self.pulls.insert((repository.clone(), client), Arc::new(Mutex::new(pull)));
     }
 
-    /// A client downloads a blob, from another member if `is_from_member`.
+    /// Records that a client downloads a blob, and fetches the next layers once a blob has come from another member.
     pub fn continue_pull(
         self: &Arc<Self>,
         context: &RequestContext,
@@ -85,7 +85,7 @@ impl ReadAhead {
         let Some(pull) = self.pulls.get(&(context.repository.clone(), client)) else { return };
         let mut pull = pull.lock();
         if pull.layers.is_none() && is_from_member {
-            // An error of the ledger shows in the requests of the client.
+            // Ignore an error of the metadata store: the client's own requests report it.
             pull.layers = self.layers_of(&context.repository, &pull.manifest).ok();
         }
         let Some(layers) = &mut pull.layers else { return };
@@ -111,7 +111,7 @@ impl ReadAhead {
             let state = if is_known { State::Known } else { State::Unrequested };
             Ok(Layer { digest: reference.digest, size: reference.size, state })
         };
-        // The first one is the configuration.
+        // The first reference is the configuration.
         let layers = references.into_iter().skip(1);
         layers.filter(|layer| layer.kind == ReferenceKind::Blob && !layer.foreign).map(layer).collect()
     }

@@ -52,7 +52,7 @@ pub enum SourceKind {
     Engine,
     /// Another registry on the same machine (`swarm.beside`), or the storage of one that this node replaces.
     Beside,
-    /// The other nodes of a cluster. Their ledger is the same, so their content is linked here already.
+    /// The other nodes of a cluster. They share all metadata, so their blobs are linked to repositories here already.
     Cluster,
     /// The other members of a swarm. Their content is copied, including manifests.
     Member,
@@ -86,14 +86,14 @@ pub struct SourceTraits {
     /// Its name in logs and metrics, such as `docker unix:///var/run/docker.sock`; unique in a node.
     pub label: String,
     pub kind: SourceKind,
-    /// How long to remember that it does not have something. Zero for engines, whose images can change at any time.
+    /// How long to remember that the source lacks something. Zero for engines, whose images can change at any time.
     pub absence_holds: Duration,
-    /// Whether it restricts access, so that its answers must not be shared with other users.
+    /// Whether the source restricts access, so that its answers must not be shared with other users.
     pub private: bool,
 }
 
 impl SourceTraits {
-    /// Those of a source that everybody may read, and that is asked again for what it lacked.
+    /// The properties of a source that everybody may read, and whose negative answers are not cached.
     #[must_use]
     pub fn new(label: impl Into<String>, kind: SourceKind) -> Self {
         Self { label: label.into(), kind, absence_holds: Duration::ZERO, private: false }
@@ -107,19 +107,20 @@ pub type BlobStream = BoxStream<'static, Result<Bytes, SourceError>>;
 pub struct BlobSender {
     /// Its name, as in [`StreamedBlob::from`].
     pub name: Arc<str>,
-    /// Dropping it gives the transfer up.
+    /// The bytes in order. Dropping the stream cancels the transfer.
     pub bytes: BlobStream,
 }
 
 /// A blob of a source.
 pub enum SourceBlob {
-    /// It is read in place, for one client. The source verifies it while it is read, see [`Blob::read`].
+    /// The blob is read from the source without a copy in the store, for one client. The source verifies it while it is
+    /// read, see [`Blob::read`].
     InPlace(Blob),
     /// Unverified bytes. They are copied to the store and verified before they are served.
     Foreign {
         /// The size in bytes according to the source, if it knows it.
         size: Option<u64>,
-        /// The bytes in order. Dropping it gives the transfer up.
+        /// The bytes in order. Dropping the stream cancels the transfer.
         bytes: BlobStream,
     },
     /// Unverified bytes of one of several nodes. Clients may read them while they are received.
@@ -137,7 +138,8 @@ pub trait ArrivingFile: Send + Sync {
         None
     }
 
-    /// A client waits for the blob. Until then it arrives in the background, after those that clients wait for.
+    /// Signals that a client waits for the blob. Until then the blob arrives in the background, after the blobs that
+    /// clients wait for.
     fn awaited(&self) {}
 
     /// The bytes of the blob that other nodes have received meanwhile, on average. They will pass them on.
@@ -151,19 +153,19 @@ pub trait ArrivingFile: Send + Sync {
         Vec::new()
     }
 
-    /// A faster sender takes over, so the file will not become complete.
+    /// Signals that a faster sender takes over, so the file will not become complete.
     fn overtaken(&self) {}
 
-    /// A delta takes over, so the file will not become complete. Its senders have done nothing wrong.
+    /// Signals that a delta takes over, so the file will not become complete. Its senders have done nothing wrong.
     fn replaced(&self) {}
 
-    /// No further parts are requested while it is paused, because a delta may make them needless.
+    /// Pauses or resumes the requests for further parts, which a delta may make needless.
     fn set_paused(&self, _is_paused: bool) {}
 
     /// The complete file; `None` if its pieces do not prove its digest.
     fn whole(&self) -> Option<VerifiedFile>;
 
-    /// The store has moved the file.
+    /// Signals that the store has taken the file over and moved it.
     fn taken(&self);
 }
 
@@ -173,13 +175,13 @@ pub struct StreamedBlob {
     pub size: u64,
     /// The name of the node.
     pub from: Arc<str>,
-    /// The bytes in order. Dropping it gives the transfer up.
+    /// The bytes in order. Dropping the stream cancels the transfer.
     pub bytes: BlobStream,
     /// The number of all bytes that have arrived so far, if some arrive out of order. While it grows, the transfer is
     /// not given up.
     pub arrived: Option<Arc<AtomicU64>>,
-    /// Reads other parts of the blob before their turn, if the node can send them: for clients that ask for a range. An
-    /// error means that they must wait.
+    /// Reads other parts of the blob before their turn, if the node can send them: for clients that ask for a range.
+    /// After an error, the client must wait for the bytes to arrive in order.
     pub ahead: Option<Arc<dyn BlobRead>>,
     /// The file in which it arrives, if there is one: `ahead` reads what is there, and the store can take it over at the
     /// end. If it does not become complete, `bytes` still has all bytes.
@@ -199,8 +201,8 @@ impl StreamedBlob {
     }
 }
 
-/// Whether to store a blob whose `size` is only the word of another member. It may take half of the space that is
-/// free for caches, so that a wrong size neither fills the disk nor evicts anything.
+/// Whether to store a blob whose `size` only another member states. The blob may take half of the space that is free
+/// for caches, so that a wrong size neither fills the disk nor evicts anything.
 pub async fn fits_unconfirmed(runtime: &Runtime, size: u64) -> bool {
     let budget = runtime.budget.clone();
     let available =
@@ -225,22 +227,22 @@ impl fmt::Debug for SourceBlob {
 /// Errors of a source. Missing content is an answer, not an error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SourceError {
-    /// It denies access to this user.
+    /// The source denies access to this user.
     #[error("{0}")]
     Denied(String),
-    /// It is unreachable, too busy or does not answer.
+    /// The source is unreachable, is too busy or does not answer.
     #[error("{0}")]
     Unavailable(String),
-    /// It cannot provide this content, but works otherwise.
+    /// The source cannot provide this content, but works otherwise.
     #[error("{0}")]
     Refused(String),
-    /// A tag has moved there to an image that it cannot get yet, so a copy of the tag is outdated.
+    /// A tag has moved to an image that the source cannot get yet, so a copy of the tag is outdated.
     #[error("{0}")]
     Superseded(String),
-    /// Its content is damaged or incomplete.
+    /// The content of the source is damaged or incomplete.
     #[error("{0}")]
     Damaged(String),
-    /// It has a manifest that names this blob, but not the blob.
+    /// The source has a manifest that names this blob, but not the blob.
     #[error("{registry} lacks the blob {digest}")]
     BlobMissing { registry: String, digest: Digest },
 }
@@ -252,7 +254,7 @@ pub struct SourceStatus {
     pub description: String,
     /// The number of images or repositories that it offers, if known.
     pub images: Option<u64>,
-    /// Why it does not work, if so.
+    /// Why the source does not work; `None` if it works.
     pub problem: Option<String>,
     /// A hint for the operator, such as that layers cannot be read in place.
     pub note: Option<String>,
@@ -265,13 +267,13 @@ pub trait Source: Send + Sync {
     /// Its fixed properties.
     fn traits(&self) -> &SourceTraits;
 
-    /// Whether it can have content at present. A swarm without other members cannot, so it must not count as a source
-    /// that answered.
+    /// Whether the source can have content at present. A swarm without other members cannot, so it must not count as a
+    /// source that answered.
     fn is_present(&self) -> bool {
         true
     }
 
-    /// Whether it restricts access at present. Overridden where that can change.
+    /// Whether the source restricts access at present. Overridden where that can change.
     fn is_private(&self) -> bool {
         self.traits().private
     }
@@ -298,8 +300,8 @@ pub trait Source: Send + Sync {
         digest: &Digest,
     ) -> Result<Option<SourceBlob>, SourceError>;
 
-    /// The `rest` of a blob, for a source of one machine; the range ends with the blob. `None` if the
-    /// source does not have the blob, or cannot begin in the middle.
+    /// The `rest` of a blob, up to its end, for a source that is a single machine. `None` if the source does not have
+    /// the blob, or cannot begin in the middle.
     async fn resume_blob(
         &self,
         _context: &RequestContext,
@@ -367,8 +369,9 @@ pub trait Source: Send + Sync {
         Ok(Vec::new())
     }
 
-    /// The next of its repositories after `last`, for a source with too many to list at once; `None` for all others. It
-    /// sets its own time limits. The page is complete up to its `next`, and has about `limit` items of each node.
+    /// The next page of repositories after `last`, for a source with too many to list at once; `None` for other
+    /// sources. The source sets its own time limits. The page is complete up to its `next`, and has about `limit` items
+    /// per node.
     async fn page_of_repositories(
         &self,
         _principal: &Principal,
@@ -393,7 +396,7 @@ pub trait Source: Send + Sync {
 pub struct Swept {
     /// The files whose space is free now.
     pub files: u64,
-    /// Their bytes.
+    /// The total size of those files, in bytes.
     pub bytes: u64,
 }
 

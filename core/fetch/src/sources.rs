@@ -17,8 +17,8 @@ use dockless_runtime::{Clock, MetricRegistry};
 use crate::source::{RequestContext, Source, SourceError, SourceKind, Swept, UpstreamName};
 use crate::sources::tracked::{Answers, TrackedSource};
 
-/// The sources of a node, in the configured order. Other code refers to a source by its position, so a name keeps its
-/// position.
+/// The sources of a node, in the configured order. Other code refers to a source by its position, so a source keeps its
+/// position when the list changes.
 pub struct Sources {
     list: ArcSwap<Arc<[Arc<TrackedSource>]>>,
     answers: Answers,
@@ -46,10 +46,10 @@ impl Sources {
         self.list.load().iter().any(|tracked| tracked.source.is_private())
     }
 
-    /// Lets each of them [sweep](Source::sweep).
+    /// Lets each source [sweep](Source::sweep) away the files of deleted images.
     ///
     /// # Errors
-    /// That of the first one that fails.
+    /// The error of the first source that fails.
     pub async fn sweep(&self) -> Result<Swept, SourceError> {
         let mut all = Swept::default();
         for tracked in self.all().iter() {
@@ -73,7 +73,8 @@ impl Sources {
         sources.into_iter().map(|tracked| tracked.source.clone()).collect()
     }
 
-    /// Fetchers share downloads, so `source` may be a position among other sources. Such a blob counts as stored here.
+    /// Where a blob came from. Fetchers share downloads, so `source` may be a position in another fetcher's list; if it
+    /// is beyond this list, the blob counts as stored here.
     pub fn origin_of_blob(&self, source: usize) -> Origin {
         if source < self.list.load().len() { Origin::Source(source) } else { Origin::Store }
     }

@@ -1,4 +1,5 @@
-//! The tags that have moved upstream to an image that is not complete here yet.
+//! Tracks the tags that have moved upstream to an image that is not complete here yet. The new image is the tag's
+//! successor; a handover downloads it and then moves the stored tag.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};

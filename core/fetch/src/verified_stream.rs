@@ -1,8 +1,8 @@
-//! Reads a blob from the streams of a source, without storing it and without returning unverified bytes.
+//! Reads a blob from the streams of a source without storing it. The end is returned only if the digest is right.
 //!
-//! When a client reads sequentially, each window is returned when it arrives, except the last one, which must wait for
-//! the digest. When it starts at another offset, the whole blob is hashed first; bytes that are fetched again must
-//! have the same checksum.
+//! The blob is fetched in windows of a fixed size. When a client reads sequentially, each window is returned when it
+//! arrives, except the last one, which must wait for the digest. When a client starts at another offset, the whole blob
+//! is hashed first; bytes that are fetched again must have the same checksum.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Which mirrored repositories needed the credentials of this node, and so are private in a swarm.
+//! Finds out which mirrored repositories need the credentials of this node, and so are private in a swarm.
 //!
 //! Many nodes log in only for a higher rate limit, so the registry is asked whether it shows a repository to anonymous
 //! callers too. Until it has said so, the repository is private.
@@ -19,7 +19,7 @@ use crate::sources::Sources;
 /// The maximum number of remembered answers, about 150 bytes each.
 const REPOSITORIES_MAX: usize = 20_000;
 
-/// The minimum time between two checks of a repository, so that the manifests of one pull cause one.
+/// The minimum time between two checks of a repository, so that the manifests of one pull cause only one check.
 const CHECK_HOLDS: Duration = Duration::from_secs(10);
 
 /// The time limit for a check, which a pull may wait for.
@@ -59,6 +59,8 @@ impl Visibilities {
         self.known.load().get(repository)?.is_public
     }
 
+    /// Whether a mirrored repository is private. A stored repository without an answer yet counts as private, and is
+    /// checked in the background.
     pub fn is_private(self: &Arc<Self>, repository: &RepositoryName) -> bool {
         if self.upstream_with_credentials(repository).is_none() {
             return false;
@@ -80,6 +82,7 @@ impl Visibilities {
         true
     }
 
+    /// Asks the upstream registry whether a repository is public, if a check is due. `new` is a manifest just fetched.
     pub async fn check(self: &Arc<Self>, repository: &RepositoryName, new: Option<&Digest>) {
         let Some(manifest) = self.manifest_to_check(repository, new) else { return };
         let this = self.clone();
@@ -110,7 +113,7 @@ impl Visibilities {
         }
         let view = self.local.view().ok()?;
         view.member().ok()??;
-        // Registries delete untagged manifests, which would look like a refusal.
+        // Prefer a tagged manifest: registries delete untagged ones, which would look like a refusal.
         let tagged = || Some(view.tags(repository, None, 1).ok()?.pop()?.1);
         new.cloned().or_else(tagged).or_else(|| view.manifests(repository, None, 1).ok()?.pop())
     }

@@ -1,4 +1,4 @@
-//! The test cases.
+//! The conformance cases that every source must pass.
 
 use std::collections::BTreeSet;
 

@@ -21,7 +21,7 @@ const SILENCE: Duration = Duration::from_secs(30);
 /// What is wrong about an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SourceFault {
-    /// Nothing.
+    /// The answer is correct.
     None,
     /// One byte is wrong.
     WrongBytes,
@@ -41,7 +41,7 @@ pub enum SourceFault {
     Break,
     /// The blob in place turns out to be damaged half-way.
     DamagedInPlace,
-    /// After half a minute without an answer, it fails.
+    /// The request fails after half a minute without an answer.
     Silence,
     /// The source cannot be reached.
     Unreachable,
@@ -56,7 +56,7 @@ pub enum SourceFault {
 }
 
 impl SourceFault {
-    /// All of them.
+    /// Every variant.
     pub const ALL: [Self; 16] = [
         Self::None,
         Self::WrongBytes,

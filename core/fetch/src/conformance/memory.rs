@@ -1,4 +1,4 @@
-//! A source in memory.
+//! A source for tests that keeps its content in memory.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,11 +24,11 @@ const PART_BYTES: usize = 10_000;
 /// How a source in memory returns blobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bring {
-    /// They are read in place.
+    /// The caller reads the blob in place, at any offset.
     InPlace,
-    /// They are sent, with their size.
+    /// The blob is streamed, and its size is stated.
     Foreign,
-    /// They are sent, and their size is only known at the end.
+    /// The blob is streamed, and its size is known only at the end.
     ForeignWithoutSize,
 }
 
@@ -58,7 +58,7 @@ struct Calls {
     at_once_max: usize,
 }
 
-/// Exists as long as a call.
+/// A guard that counts a call as running until the guard is dropped.
 struct Counted<'a>(&'a MemorySource, (RequestContext, String));
 
 impl Drop for Counted<'_> {
@@ -91,7 +91,7 @@ impl MemorySource {
         Arc::new(Self { runtime, traits, bring, state })
     }
 
-    /// Replaces its content.
+    /// Replaces the content of the source.
     pub fn offer(&self, offers: Vec<Offer>) {
         self.state.lock().offers = offers;
     }
@@ -112,7 +112,7 @@ impl MemorySource {
         std::mem::take(&mut self.state.lock().requests)
     }
 
-    /// How often it was asked for a manifest or a blob.
+    /// The total number of calls for a manifest or a blob.
     #[must_use]
     pub fn calls(&self) -> usize {
         self.state.lock().calls.values().map(|calls| calls.all).sum()

@@ -16,7 +16,7 @@ pub struct Offer {
     pub tags: BTreeMap<Tag, Digest>,
     /// The manifests, tagged or not.
     pub manifests: BTreeMap<Digest, Manifest>,
-    /// Their configs and layers.
+    /// The configs and layers of the manifests.
     pub blobs: BTreeMap<Digest, Bytes>,
 }
 
@@ -31,7 +31,7 @@ impl Offer {
         Self { repository, tags: BTreeMap::new(), manifests: BTreeMap::new(), blobs: BTreeMap::new() }
     }
 
-    /// Adds a tagged image with these layers. Images with the same layers and other tags have other configs.
+    /// Adds a tagged image with these layers. The config contains the tag, so each tag gets a different image.
     ///
     /// # Panics
     /// If `tag` is not a valid tag.

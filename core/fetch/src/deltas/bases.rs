@@ -1,4 +1,4 @@
-//! Guesses from manifests which layers resemble a new one.
+//! Chooses the bases for a delta: guesses from manifests which layers resemble a new layer.
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
@@ -12,7 +12,7 @@ use dockless_trust::encryption::is_encrypted;
 
 use super::Deltas;
 
-/// The newest tags whose images are looked at.
+/// The number of tags, newest first, whose images are searched.
 const TAGS_MAX: usize = 64;
 
 /// The most manifests that are looked at for these tags, and again for images without a tag.
@@ -21,17 +21,18 @@ const MANIFESTS_MAX: usize = 256;
 /// The largest manifest that is read: that of an image has a few KiB.
 const MANIFEST_BYTES_MAX: u64 = 64 << 10;
 
-/// The manifests with a layer that are looked at for its type.
+/// The maximum number of manifests that are read to find the media type of a layer.
 const PARENTS_MAX: usize = 16;
 
-/// A base is at most this many times larger or smaller than its target. A larger one takes longer to index than it saves.
+/// A base is at most this many times larger or smaller than its target. A larger base takes longer to index than it
+/// saves.
 const SIZE_FACTOR_MAX: u64 = 8;
 
 /// The layers of `earlier` images from which `layer` of the image `new` may be patched, the most promising first. Each
 /// earlier image comes with its time in any unit.
 ///
-/// A rebuilt layer keeps its place, counted from either end, and about its size. Among such layers the newest has changed
-/// least, and other nodes probably name it too.
+/// A rebuilt layer keeps its position, counted from either end, and roughly its size. Among the layers that match, the
+/// newest has changed least, and other nodes probably choose it as their base too.
 #[must_use]
 pub fn similar_layers(
     new: &ImageManifest,
@@ -66,7 +67,7 @@ pub fn similar_layers(
         .collect()
 }
 
-/// A delta reveals both of its layers, so encrypted ones have none.
+/// Whether a layer may be part of a delta. An encrypted layer may not, because a delta reveals both of its layers.
 fn is_patchable(layer: &Descriptor) -> bool {
     layer.media_type.contains(".tar") && !is_encrypted(&layer.media_type)
 }
@@ -96,7 +97,7 @@ impl Deltas {
             .await?
     }
 
-    /// Reads some hundred manifests, which blocks.
+    /// The blocking part of `bases`: reads up to several hundred manifests.
     fn find_bases(
         &self,
         repository: &RepositoryName,

@@ -1,5 +1,5 @@
-//! The deltas on the disk: one file for each pair of layers, which gives way when the disk is needed. The
-//! [bases](super::pushed) of an agent are kept in the same way.
+//! The disk cache of deltas: one file for each pair of layers, evicted when the space is needed. The layers that an
+//! agent keeps as [bases](super::pushed) are stored here too.
 
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
@@ -17,7 +17,8 @@ use dockless_runtime::{
 
 use super::{DELTA_WINDOWS_MAX, Pair, RESPONSE_BYTES};
 
-/// How long a delta is kept. A release has reached most nodes by then, and a late one has it made again.
+/// How long a delta is kept. A release has reached most nodes by then, and the delta is made again for a node that asks
+/// later.
 const KEPT_MS: u64 = 7 * 24 * 3_600 * 1_000;
 
 /// How often old deltas, and those of deleted layers, are removed.
@@ -32,11 +33,11 @@ pub(crate) enum Stage {
     Making,
     Arriving,
     Complete,
-    /// No delta, but the layer `target` itself. `base` stands for its repository.
+    /// The file is not a delta but the layer `target` itself. `base` identifies its repository.
     Pushed,
 }
 
-/// The directory `deltas`.
+/// The cached deltas, in the directory `deltas` of the data directory.
 pub(crate) struct DeltaCache {
     runtime: Runtime,
     directory: PathBuf,
@@ -63,7 +64,7 @@ impl DeltaCache {
         Arc::new(Self { runtime, directory })
     }
 
-    /// Two whole digests of SHA-512 would be too long for a name.
+    /// The path of a delta's file. The base's digest is cut to 64 digits: two SHA-512 digests are too long for a name.
     fn path(&self, Pair { base, target }: &Pair, stage: Stage) -> PathBuf {
         let extension = match stage {
             Stage::Making => ".making",
@@ -109,7 +110,7 @@ impl DeltaCache {
         self.on_disk(read).await.ok()?
     }
 
-    /// The pushed layers of the repository for which `owner` stands, with their sizes, the newest first.
+    /// The pushed layers of the repository that `owner` identifies, with their sizes, the newest first.
     pub(super) async fn pushed(&self, owner: &Digest) -> Vec<(Digest, u64)> {
         let mut files = self.list().await;
         let suffix = format!("-{}{PUSHED}", owner.hex());
@@ -127,7 +128,7 @@ impl DeltaCache {
         self.remove(self.path(pair, Stage::Pushed)).await;
     }
 
-    /// `AlreadyExists` if the delta is being written.
+    /// Creates the file of a delta. Fails with `AlreadyExists` if the delta is being written.
     pub(crate) async fn create(self: &Arc<Self>, pair: &Pair, stage: Stage) -> io::Result<DeltaWriter> {
         let (cache, pair, path) = (self.clone(), pair.clone(), self.path(pair, stage));
         let create = move |disk: &dyn Disk| {
@@ -224,7 +225,7 @@ impl DeltaWriter {
         self.cache.on_disk(move |_| write_all_at(&*file, &window, offset).map(|()| drop(allocation))).await
     }
 
-    /// Nothing is synced: each window is verified whenever it is read.
+    /// Marks the delta as complete. The file is not synced, because each window is verified whenever it is read.
     pub(crate) async fn finish(self) -> io::Result<()> {
         let pair = self.pair.clone();
         self.finish_as(&pair, Stage::Complete).await

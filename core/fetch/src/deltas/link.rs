@@ -1,4 +1,4 @@
-//! Decides from the bytes that cross a link whether it is slow enough for a delta. No I/O and no clock.
+//! Measures a network link, and decides whether it is slow enough for a delta to save time. No I/O and no clock.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 /// Below this many bytes per second (64 Mbit/s), making and applying a delta takes less time than it saves.
 pub(crate) const SLOW_RATE: u64 = 8_000_000;
 
-/// The length of a sample. The bytes of two samples are what the measurement costs.
+/// The duration of a sample. A measurement takes two samples, during which the layer is sent without a delta.
 const SAMPLE: Duration = Duration::from_millis(200);
 
 /// How long a fast sample counts. A pause of the sender or its disk does not make a link slow.
@@ -18,28 +18,28 @@ const FAST_HOLDS: Duration = Duration::from_secs(5);
 const AT_ONCE_BYTES_MIN: u64 = 128 << 10;
 const AT_ONCE_TIME_MIN: Duration = Duration::from_millis(200);
 
-/// After so many layers without a measurement, the link is measured again. It may have become fast.
+/// After this many layers without a measurement, the link is measured again, because it may have become fast.
 const USES_MAX: u32 = 16;
 
-/// A whole transfer shows a fast link only with so many bytes, and a slow one only after this time.
+/// A whole transfer needs this many bytes to prove a link fast, and must last `TRANSFER_TIME_MIN` to prove it slow.
 const TRANSFER_BYTES_MIN: u64 = 1 << 20;
 const TRANSFER_TIME_MIN: Duration = Duration::from_millis(500);
 
-/// A shorter wait for a delta says little about the time that making one takes.
+/// A shorter wait for a delta never pauses deltas: it says little about how long a delta takes to make.
 const WAIT_MIN: Duration = Duration::from_secs(2);
 
-/// How long no deltas are used after one did not pay.
+/// How long deltas are paused after a delta did not save time.
 const PAUSED_FOR: Duration = Duration::from_secs(10 * 60);
 
 /// What is known about the speed of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LinkSpeed {
-    /// It was not measured.
+    /// The link was not measured.
     #[default]
     Unknown,
-    /// Deltas pay. In bytes per second.
+    /// Deltas save time. The rate is in bytes per second.
     Slow(u64),
-    /// They do not.
+    /// Deltas do not save time.
     Fast,
 }
 
@@ -67,7 +67,7 @@ impl LinkMemory {
         (known.speed, known.uses) = (speed, 0);
     }
 
-    /// Learns from a transfer that runs. `measured` is the result of [`LinkSamples::record`].
+    /// Updates the speed from a running transfer. `measured` is the result of [`LinkSamples::record`].
     pub fn note_samples(&self, now: Duration, samples: &LinkSamples, measured: Option<u64>) {
         match measured {
             _ if samples.was_fast(now) => self.set_speed(LinkSpeed::Fast),
@@ -76,7 +76,7 @@ impl LinkMemory {
         }
     }
 
-    /// Learns that the link is fast, if it has carried enough bytes in this time. Returns whether it has.
+    /// Marks the link as fast if it has carried enough bytes in the time `took`. Returns whether it has.
     pub fn note_burst(&self, bytes: u64, took: Duration) -> bool {
         let is_fast = bytes >= TRANSFER_BYTES_MIN && time_for(bytes, SLOW_RATE) >= took;
         if is_fast {
@@ -85,7 +85,7 @@ impl LinkMemory {
         is_fast
     }
 
-    /// Learns from a whole transfer, which waited only for the link.
+    /// Updates the speed from a finished transfer, which must have waited for nothing but the link.
     pub fn note_transfer(&self, bytes: u64, took: Duration) {
         let rate = (bytes as f64 / took.as_secs_f64()) as u64;
         if !self.note_burst(bytes, took) && took >= TRANSFER_TIME_MIN && rate > 0 {
@@ -105,14 +105,14 @@ impl LinkMemory {
         Some(rate)
     }
 
-    /// Learns how long a delta has taken to begin, for a layer of `size` bytes.
+    /// Pauses deltas if the wait for a delta was longer than the transfer of the layer's `size` bytes would be.
     pub fn note_wait(&self, now: Duration, waited: Duration, size: u64) {
         if matches!(self.speed(), LinkSpeed::Slow(rate) if waited > time_for(size, rate).max(WAIT_MIN)) {
             self.pause_deltas(now);
         }
     }
 
-    /// Lets no deltas be used for a while.
+    /// Turns deltas off on this link for a while.
     pub fn pause_deltas(&self, now: Duration) {
         self.0.lock().paused_until = now + PAUSED_FOR;
     }
@@ -133,15 +133,15 @@ fn time_for(bytes: u64, rate: u64) -> Duration {
 pub struct LinkSamples {
     /// When the current sample began, and the bytes by then.
     began: Option<(Duration, u64)>,
-    /// For how much of it the node itself has held the download up.
+    /// How long the node itself has delayed the download during the current sample.
     held_up: Duration,
-    /// The rate of the sample before.
+    /// The rate of the previous sample.
     latest: Option<u64>,
     fast_until: Duration,
 }
 
 impl LinkSamples {
-    /// The node itself has kept bytes from arriving for this long.
+    /// Records that the node itself, and not the link, has delayed the download for `time`.
     pub(crate) fn hold_up(&mut self, time: Duration) {
         self.held_up += time;
     }
@@ -160,7 +160,7 @@ impl LinkSamples {
         }
         let is_of_link = std::mem::take(&mut self.held_up) < took / 4;
         let earlier = std::mem::replace(&mut self.latest, is_of_link.then_some(current))?;
-        // TCP doubles its rate with each round trip until it has found that of the link.
+        // A rate that still rises is not the link's: TCP slow start doubles the rate with each round trip.
         let is_steady = current <= earlier + earlier / 2;
         Some(earlier.midpoint(current))
             .filter(|rate| is_of_link && is_steady && *rate > 0 && !self.was_fast(now))

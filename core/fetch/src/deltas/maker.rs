@@ -18,10 +18,10 @@ use super::bases::have_similar_sizes;
 use super::cache::{DeltaCache, Stage};
 use super::{DeltaAnswer, DeltaEvent, DeltaRequest, Deltas, Pair, read_ranges};
 
-/// The deltas that are made at once. Each takes a processor and up to 90 MiB.
+/// The maximum number of deltas that are made at once. Each takes a processor and up to 90 MiB.
 const RUNNING_MAX: usize = 2;
 
-/// The deltas that are made or wait for it. Further requests are declined.
+/// The maximum number of deltas that are being made or are queued. Further requests are declined.
 const QUEUED_MAX: usize = 16;
 
 /// How long a request waits for windows, and how often it looks for them.
@@ -32,16 +32,16 @@ const CHECK_EVERY: Duration = Duration::from_millis(50);
 const SAVED_PERCENT_MIN: u64 = 30;
 const SAVED_BYTES_MIN: u64 = 32 << 20;
 
-/// It is discarded if that has not happened within so many bytes of the layer.
+/// A delta is discarded if it has not saved enough within this many bytes of the layer.
 const TRIED_BYTES_MAX: u64 = 512 << 20;
 
 /// How long a pair is declined after its delta has saved too little, and after a failure such as a full disk.
 const DISCARDED_FOR: Duration = Duration::from_secs(24 * 3_600);
 const FAILED_FOR: Duration = Duration::from_secs(60);
 
-/// The deltas that are being made, and those that could not be.
+/// Tracks the deltas that are being made, and the pairs of layers for which that failed or saved too little.
 pub(super) struct Maker {
-    /// Whether each is offered already.
+    /// The deltas in progress, each with whether it has saved enough to be offered already.
     making: Mutex<HashMap<Pair, bool>>,
     declined_until: Lru<Pair, Duration>,
     permits: Semaphore,
@@ -105,7 +105,7 @@ impl Deltas {
                 return Ok(DeltaAnswer::Windows(windows));
             }
             if is_offered.is_none() {
-                // At once, so that the receiver stops the download that the delta replaces.
+                // Answer without waiting, so that the receiver stops the download that the delta replaces.
                 return Ok(self.begin_delta(cache, repository, pair));
             }
             if clock.monotonic() >= until {
@@ -115,7 +115,7 @@ impl Deltas {
         }
     }
 
-    /// The first base with a delta, or else the first that may give one.
+    /// Chooses the first base whose delta is cached or in progress, or else the first usable base not declined lately.
     async fn choose_pair(
         &self,
         cache: &DeltaCache,
@@ -182,7 +182,7 @@ let Pair { base, target } = &pair;
         DeltaAnswer::Pending
     }
 
-    /// Returns the size of the delta.
+    /// Encodes a delta into the cache, and returns its size.
     async fn make_delta(
         &self,
         cache: &Arc<DeltaCache>,

@@ -1,7 +1,8 @@
-//! The layers that clients push through an agent. They are kept as bases, so that the next one leaves as a delta.
+//! Keeps the layers that clients push through an agent (a cache in front of a cluster). They serve as bases, so that
+//! the agent can forward the next push as a delta.
 //!
-//! They are files in the cache of deltas, and no blobs: nothing serves them, and a damaged one only gives windows that
-//! the cluster refuses.
+//! These layers are files in the delta cache, not blobs. They are never served, and a damaged file only produces delta
+//! windows that the cluster refuses.
 
 use std::io;
 use std::ops::Range;
@@ -20,10 +21,10 @@ use super::bases::have_similar_sizes;
 use super::cache::{DeltaCache, DeltaWriter, Stage};
 use super::{DeltaEvent, Deltas, Pair, read_ranges};
 
-/// The pushed layers that are kept for each repository.
+/// The maximum number of pushed layers that are kept for each repository.
 const KEPT_MAX: usize = 16;
 
-/// The pulled blobs of a repository that are considered as bases.
+/// The maximum number of pulled blobs of a repository that are considered as bases.
 const PULLED_MAX: usize = 1_000;
 
 /// The earlier layers of one repository on an agent: those that were pushed through it, and its copies of pulled ones.
@@ -32,7 +33,7 @@ pub struct PushedLayers {
     deltas: Arc<Deltas>,
     cache: Arc<DeltaCache>,
     repository: RepositoryName,
-    /// Stands for the repository in the names of files.
+    /// Identifies the repository in file names: the SHA-256 of its name.
     owner: Digest,
 }
 
@@ -44,7 +45,7 @@ pub struct IncomingLayer {
     length: u64,
 }
 
-/// Makes the delta to an [`IncomingLayer`] while that arrives.
+/// Makes the delta to an [`IncomingLayer`] while the layer arrives.
 pub struct LayerDelta {
     layers: PushedLayers,
     base: Base,
@@ -58,7 +59,7 @@ enum Base {
 }
 
 impl Deltas {
-    /// The earlier layers of the repository whose copies have this name; `None` without a data directory.
+    /// The earlier layers of the repository that is cached under the name `copy`; `None` without a data directory.
     pub fn pushed_layers(self: &Arc<Self>, copy: &RepositoryName) -> Option<PushedLayers> {
         let owner = Digest::sha256(copy.as_str().as_bytes());
         Some(PushedLayers {
@@ -75,8 +76,8 @@ impl PushedLayers {
         Pair { base: self.owner.clone(), target }
     }
 
-    /// The layers from which one of `size` bytes may be patched, with their sizes, the most promising first. Its manifest
-    /// comes later, so only the size tells which one was rebuilt.
+    /// The possible bases for a new layer of `size` bytes, with their sizes, the most promising first. The manifest is
+    /// pushed later, so only the size suggests which layer was rebuilt.
     pub async fn bases(&self, size: Option<u64>) -> Vec<(Digest, u64)> {
         let mut bases = self.cache.pushed(&self.owner).await;
         let pulled =
@@ -88,7 +89,7 @@ impl PushedLayers {
         }
         if let Some(size) = size {
             bases.retain(|(_, other)| have_similar_sizes(*other, size));
-            // Of those within a hundredth, the newest has changed least.
+            // Sort in steps of 1% of the size. Within a step the newest stays first, since it has changed least.
             bases.sort_by_key(|(_, other)| other.abs_diff(size) / (size / 100).max(1));
         }
         bases
@@ -118,7 +119,7 @@ impl PushedLayers {
         Some(LayerDelta { layers: self.clone(), base, encoder })
     }
 
-    /// Counts a delta that has saved so many bytes.
+    /// Counts a sent delta and the bytes that it has saved in the metrics.
     pub fn note_sent(&self, saved: u64) {
         self.deltas.count(DeltaEvent::Made);
         self.deltas.saved_bytes.inc_by(saved);
@@ -165,7 +166,7 @@ impl IncomingLayer {
         self.layers.read(self.writer.file(), vec![range], Vec::new()).await.map(Bytes::from)
     }
 
-    /// Keeps a complete layer as a base, in the place of the oldest.
+    /// Keeps a complete layer as a base, and removes the repository's oldest layers beyond the limit.
     pub async fn keep(self) {
         let Self { layers, writer, hasher, .. } = self;
         if let Err(error) = writer.finish_as(&layers.pair(hasher.finish()), Stage::Pushed).await {
@@ -188,7 +189,7 @@ impl LayerDelta {
         }
     }
 
-    /// Takes the next step, which may give a window and the offset up to which that rebuilds the layer.
+    /// Runs the next step of the encoder. Returns a window if one is ready, and the layer offset at which it ends.
     pub async fn advance(&mut self, layer: &IncomingLayer) -> Option<(Vec<u8>, u64)> {
         let mut encoder = self.encoder.take()?;
         let layers = &self.layers;

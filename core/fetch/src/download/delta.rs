@@ -1,8 +1,10 @@
 //! Decides when a download on a slow link changes to a delta.
 //!
 //! Every download begins with the layer itself, so a fast link never waits for anything. If the link turns out to be
-//! slow, its sender is asked for a delta, which the download then [`receive`]s from the byte that it has reached.
-//! An upstream whose link is known to be slow is asked at once.
+//! slow, its sender is asked for a delta, which the download then [`receive`]s from the byte that it has reached. An
+//! upstream registry whose link is known to be slow is asked at once.
+//!
+//! In an *exchange*, swarm members send each other the pieces of a blob, so the download has many senders.
 
 mod receive;
 
@@ -24,29 +26,29 @@ use crate::source::{ArrivingFile, BlobStream};
 /// A delta is asked for only if the rest of the layer would take this long.
 const REST_MIN: Duration = Duration::from_secs(1);
 
-/// The pause after a sender has declined. It may be receiving the layer itself. The pause doubles each time.
+/// The back-off after a sender has declined, perhaps because it is still receiving the layer. It doubles each time.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
-/// How long an exchange of pieces rests while the delta is made. After ten seconds it would count as stalled.
+/// How long an exchange of pieces is paused while the delta is made. After ten seconds it would count as stalled.
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 
-/// A node leaves an exchange with other receivers only for a delta of at most this part of the layer. Pieces spread with
-/// one copy from each node, a delta with several.
+/// A node leaves an exchange with other receivers only if the layer is at least this many times larger than the delta.
+/// To spread pieces, each node sends one copy; to spread a delta, a node sends several.
 const SHARED_PART: u64 = 10;
 
 /// Another sender must be this many times faster than the link was, to beat a delta.
 const BEATING_FACTOR: u64 = 8;
 
-/// A download as it is now.
+/// A snapshot of a running download.
 pub(super) struct Status<'a> {
     pub(super) now: Duration,
     /// The position of its source, and the name of the sender.
     pub(super) source: usize,
     pub(super) sender: &'a Arc<str>,
-    /// Set while it is an exchange of pieces.
+    /// The file in which the pieces arrive, while the download is an exchange.
     pub(super) file: Option<&'a Weak<dyn ArrivingFile>>,
     pub(super) offset: u64,
-    /// Its own rate in bytes per second; `None` before its first bytes.
+    /// The rate of this download in bytes per second; `None` before its first bytes.
     pub(super) rate: Option<u64>,
     /// The bytes that the whole node has received.
     pub(super) total: u64,
@@ -68,12 +70,12 @@ pub(crate) struct DeltaSwitch {
     lacks_base: bool,
     state: State,
     retry_after: Duration,
-    /// That of the delta, kept until the layer is stored.
+    /// The guard from `Deltas::expect`, kept until the layer is stored.
     expected: Option<Arc<(RepositoryName, Digest)>>,
 }
 
 enum State {
-    /// Nobody is asked before this time.
+    /// The link is being measured. No delta is requested before this time.
     Measuring(Duration),
     Asking(Shared<BoxFuture<'static, Offer>>),
     Receiving,
@@ -97,12 +99,12 @@ impl DeltaSwitch {
         }
     }
 
-    /// The node itself has held the download up for this long.
+    /// Records that the node itself has delayed the download for `time`.
     pub(super) fn hold_up(&mut self, time: Duration) {
         self.link.hold_up(time);
     }
 
-    /// Measures the link and asks for a delta if that pays.
+    /// Measures the link and asks for a delta if that would save time.
     pub(super) fn observe(&mut self, failover: &Failover, status: &Status<'_>) {
         let measured = self.link.record(status.now, status.total);
         let State::Measuring(due) = self.state else { return };
@@ -126,7 +128,7 @@ impl DeltaSwitch {
         let is_long = remembered.is_some() || rest / link_rate >= REST_MIN.as_secs();
         let memory = memory.clone();
         // An exchange falls silent while the member that fetches for all waits for a delta. A node without a base then
-        // asks too, only to wait with it instead of turning to the far sender itself.
+        // asks too, only so that it waits with that member instead of turning to the distant sender itself.
         let has_reason = !self.lacks_base || status.file.is_some() && self.link.is_silent();
         let is_unsupported =
             || self.deltas.unsupported.get(status.sender).is_some_and(|until| status.now < until);
@@ -152,7 +154,7 @@ impl DeltaSwitch {
         self.state = State::Asking(ask(download, status.file.cloned(), self.lacks_base).boxed().shared());
     }
 
-    /// The answer of the sender, if it is being asked. It must be passed to [`DeltaSwitch::accept`].
+    /// The pending answer of the sender, if a delta was requested. Pass its result to [`DeltaSwitch::accept`].
     pub(super) fn answer(&self) -> Option<Shared<BoxFuture<'static, Offer>>> {
         if let State::Asking(answer) = &self.state { Some(answer.clone()) } else { None }
     }
@@ -178,7 +180,7 @@ impl DeltaSwitch {
         None
     }
 
-    /// The download has changed to another sender of the layer itself.
+    /// Resets the measurements after the download has changed to another sender of the layer itself.
     pub(super) fn restart(&mut self) {
         self.state = match self.state {
             State::Measuring(_) | State::Asking(_) => State::Measuring(Duration::ZERO),
@@ -187,7 +189,8 @@ impl DeltaSwitch {
         (self.link, self.link_rate, self.memory, self.expected) = Default::default();
     }
 
-    /// The least rate with which another sender can win. A delta is silent while it is made, so any would beat it.
+    /// The minimum rate that another sender needs to take over. Without it, any sender would beat a delta that is still
+    /// being made and so sends nothing.
     pub(super) fn rate_to_beat(&self) -> u64 {
         if matches!(self.state, State::Asking(_) | State::Receiving) {
             self.link_rate * BEATING_FACTOR
@@ -202,8 +205,8 @@ impl DeltaSwitch {
     }
 }
 
-/// Asks for the delta. A download from one sender can be resumed at any time, so it changes on a promise. An exchange
-/// cannot, and changes only when windows have arrived.
+/// Asks for the delta. A download from one sender can be resumed at any time, so it switches as soon as a delta is
+/// promised. An exchange cannot be resumed, so it switches only when windows have arrived.
 async fn ask(mut download: DeltaDownload, file: Option<Weak<dyn ArrivingFile>>, lacks_base: bool) -> Offer {
     if lacks_base {
         // The sender answers once its own delta has arrived.
@@ -235,7 +238,7 @@ async fn ask(mut download: DeltaDownload, file: Option<Weak<dyn ArrivingFile>>, 
     Ok((download, batch))
 }
 
-/// Lets an exchange rest until it is dropped.
+/// A guard that pauses an exchange until the guard is dropped.
 struct Pause(Weak<dyn ArrivingFile>);
 
 impl Pause {

@@ -19,7 +19,7 @@ pub(super) const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// The number of senders of one source that are tried against a slow one.
 const SENDERS_TRIED: usize = 2;
 
-/// A download that outlasts its senders.
+/// What a download needs to find another sender for its blob.
 pub(crate) struct Failover {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) sources: Arc<[Arc<TrackedSource>]>,
@@ -30,21 +30,24 @@ pub(crate) struct Failover {
 }
 
 impl Failover {
-    /// The sources whose senders are tried against a slow one of the source `current`, in order.
+    /// The sources whose senders are tried against a slow sender of the source `current`, in order.
     pub(super) fn candidates(&self, current: usize, is_exchange: bool) -> VecDeque<usize> {
         let key = LookupKey::blob(&self.context, &self.digest);
         let selection = Selection::of(&self.sources, &key, self.clock.monotonic());
         let sources = selection.candidates.iter().map(|candidate| candidate.source);
         let mut sources: Vec<usize> =
             sources.filter(|source| !self.sources[*source].source.is_private()).collect();
-        // An exchange has asked the members already. Otherwise the order of the lookup spares the upstream.
+        // An exchange of pieces has asked the members already, so its source goes last. Otherwise keep the order of the
+        // lookup, which spares the upstream registry.
         sources.sort_by_key(|source| is_exchange && *source == current);
         sources.into_iter().flat_map(|source| [source; SENDERS_TRIED]).collect()
     }
 
-    /// The sender of the blob from `offset` on and the position of its source, after a sender of the source `failed` has
-    /// stopped. The other senders of that source come first, then the later sources. If the failure `may_pass`, the
-    /// source is asked again for a while. `tried` has its senders that failed since all were last asked.
+    /// Finds a sender for the blob from `offset` on, after a sender of the source `failed` has stopped. Returns the
+    /// position of its source too.
+    ///
+    /// The other senders of the failed source come first, then the later sources. With `may_pass` (the failure may be
+    /// temporary), the failed source is retried for a while. `tried` lists its senders that have failed in this round.
     pub(super) async fn next_sender(
         &self,
         failed: usize,
@@ -67,7 +70,8 @@ impl Failover {
                     Ok(None) | Err(_) => {}
                 }
             }
-            // Earlier sources lacked the blob, and a member may be receiving it from this node.
+            // Ask only later sources: the earlier ones lacked the blob, and a member may be receiving it from this
+            // node.
             if std::mem::take(&mut is_first) {
                 let rank = |source: usize| (self.sources[source].traits.kind, source);
                 let selection = Selection::of(&self.sources, &key, self.clock.monotonic());

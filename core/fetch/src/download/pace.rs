@@ -1,7 +1,9 @@
 //! Decides when a download tries another sender, and whether it moves there. No I/O and no clock.
 //!
-//! What another sender could deliver is measured in a *trial*: it sends the next bytes beside the current one for a
-//! moment. It is compared with all that the node receives, because a download on a full link only waits for its turn.
+//! A *trial* measures another sender: for a moment, it sends the next bytes in parallel with the current sender. Its
+//! rate is compared with the total rate of the node, because a download on a saturated link only waits for its turn. In
+//! an *exchange*, a download gets the pieces of its blob from many swarm members.
+//!
 //! Rates are in bytes per second, and times are those of the runtime's monotonic clock.
 
 #[cfg(test)]
@@ -20,37 +22,38 @@ const SLOT: Duration = Duration::from_millis(100);
 /// The rate that is expected of a link of which nothing is known.
 const ASSUMED_RATE: u64 = 4 << 20;
 
-/// A rate is slow below this part of the expected one. Busy swarms vary by less.
+/// A rate is slow if it is this many times below the expected rate. The rates of busy swarms vary by less.
 const SLOW_PART: u64 = 8;
 
-/// A sender wins with this multiple of the rate before, which it cannot reach if the link is the limit.
+/// A sender wins if it exceeds this multiple of the rate before the trial, which is impossible if the link is the
+/// limit.
 const WINNING_FACTOR: u64 = 2;
 
-/// The expected rate returns to the assumed one by a factor of two in this time. So after trials that found nothing
-/// better, the next ones follow in a minute.
+/// In this time, the expected rate halves or doubles towards `ASSUMED_RATE`. So after trials that found nothing better,
+/// the next ones follow in a minute.
 const EXPECTATION_HOLDS: Duration = Duration::from_secs(20);
 
-/// How long the trials of one download keep others from theirs. Its client may have stopped reading.
+/// The longest time that one download's trials block those of other downloads, in case its client stops reading.
 const TRIALS_MAX: Duration = Duration::from_secs(10);
 
-/// The pause of a download after its trials.
+/// How long a download waits after its trials before it begins new ones.
 const RETRIED_AFTER: Duration = Duration::from_secs(5);
 
 /// How long a download may get almost nothing while others use the link. In an exchange of pieces, layers wait for
-/// their turn; a connection of its own gets its share at once.
+/// their turn; a download with its own connection gets its share at once.
 const TURN_IN_EXCHANGE: Duration = Duration::from_secs(90);
 const TURN: Duration = Duration::from_secs(10);
 
-/// Almost nothing is less than this part of what the node receives.
+/// A download gets almost nothing if its rate is this many times below the total rate of the node.
 const STARVED_PART: u64 = 64;
 
 /// How long the first bytes may take before a slow sender wins. Another member may be fetching the first piece.
 const BEGUN_WITHIN: Duration = Duration::from_secs(10);
 
-/// For this long after a sender has lost, its downloads begin with a trial. Then it is trusted again.
+/// For this long after a sender has lost, each download from it begins with a trial of other senders.
 const LOSS_HOLDS: Duration = Duration::from_secs(30);
 
-/// The number of such senders that are remembered.
+/// The maximum number of senders that are remembered as having lost.
 const LOSERS_MAX: usize = 64;
 
 /// What a node knows about the speed of its link and of its senders.
@@ -62,7 +65,7 @@ pub(crate) struct Pace {
     pub(super) total: u64,
     /// The rate that the link was last seen to be capable of, and when.
     capacity: Option<(Duration, u64)>,
-    /// Trials run one at a time, so that they do not measure each other. The next may begin then.
+    /// When the next trial may begin. Trials run one at a time, so that they do not measure each other.
     trial_until: Duration,
     losers: VecDeque<(Duration, Arc<str>)>,
 }
@@ -77,7 +80,7 @@ pub(super) struct SenderProgress {
     served: (Duration, u64),
     /// No trial begins earlier.
     judged_from: Duration,
-    /// Whether it has had a trial.
+    /// Whether the download has had a trial against this sender.
     was_tried: bool,
 }
 
@@ -95,7 +98,7 @@ pub(super) struct Trial {
 pub(super) enum Outcome {
     /// Another sender is faster.
     Won,
-    /// The best of the others had this rate.
+    /// No other sender won. The fastest of them had this rate.
     Lost(u64),
     /// No other sender has the blob, or the download has ended.
     Void,
@@ -108,12 +111,12 @@ impl SenderProgress {
         Self { sender, is_exchange, began: now, bytes: 0, served, judged_from, was_tried: false }
     }
 
-    /// Its average rate; `None` before its first bytes.
+    /// The average rate of the sender; `None` before its first bytes.
     pub(super) fn rate(&self, now: Duration) -> Option<u64> {
         (self.bytes > 0).then(|| rate(self.bytes, now.saturating_sub(self.began)))
     }
 
-    /// The node itself has held the download up, which says nothing about the sender.
+    /// Postpones the next trial, because the node itself has delayed the download and the sender is not to blame.
     pub(super) fn interrupt(&mut self, now: Duration) {
         self.served = (now, self.bytes);
         self.judged_from = self.judged_from.max(now + WINDOW);
@@ -121,8 +124,8 @@ impl SenderProgress {
 }
 
 impl Pace {
-    /// Records bytes of a download, and those that its neighbours in an exchange have received on average. While these
-    /// make progress, the turn of this node is coming.
+    /// Records the bytes that a download has received, and the average that its neighbours in an exchange have
+    /// received. While the neighbours make progress, the turn of this node is coming.
     pub(super) fn record(
         &mut self,
         now: Duration,

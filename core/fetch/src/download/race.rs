@@ -1,7 +1,8 @@
 //! Moves a blob download to a faster sender, at the byte that it has reached. [`Pace`] makes the decisions.
 //!
-//! The current sender goes on during a trial, so a download never gives up a slow sender without a better one. A
-//! delta from the same sender takes over like a winner, when the [`DeltaSwitch`] says so.
+//! The current sender goes on during a trial, so a download never gives up a slow sender without a better one. In a
+//! trial, a second sender sends the same bytes for a moment, and wins if it is clearly faster. A delta from the same
+//! sender takes over like a winner, when the [`DeltaSwitch`] says so.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -27,13 +28,13 @@ const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// How long another sender may take to respond.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// How long it then sends on trial: ten round trips across an ocean, after which TCP has found its rate.
+/// How long a sender sends during a trial: ten round trips across an ocean, after which TCP has found its rate.
 const TRIAL_FOR: Duration = Duration::from_secs(1);
 
-/// A trial ends early with so many bytes, which wait in memory.
+/// A trial ends early after this many bytes, because they are buffered in memory.
 const TRIAL_BYTES_MAX: u64 = 4 << 20;
 
-/// A download is not judged after the node itself, its disk or its client has held it up for this long.
+/// Trials are postponed once the node itself, its disk or its client has delayed the download for this long.
 const HELD_UP_MAX: Duration = Duration::from_secs(1);
 
 /// A running download, and its trials of other senders.
@@ -50,7 +51,7 @@ pub(crate) struct Race {
     trials: Trials,
 }
 
-/// A sender of the source at a position, whose bytes begin at `offset`.
+/// A sender, with the position of its source and the offset of its next byte.
 struct Feed {
     source: usize,
     sender: BlobSender,
@@ -68,9 +69,9 @@ struct Trials {
     /// As in [`StreamedBlob`](crate::source::StreamedBlob), while the first sender is the current one.
     arrived: Option<Arc<AtomicU64>>,
     file: Option<Weak<dyn ArrivingFile>>,
-    /// The bytes of this node and of its neighbours that are recorded.
+    /// The byte counts of this node and of its neighbours that were already passed to `Pace`.
     recorded: (u64, u64),
-    /// When the download last ran, and for how long it has not since it was last excused.
+    /// When the download last ran. `held_up` sums the delays by this node since the last call of `excuse`.
     active_at: Duration,
     held_up: Duration,
     round: Option<Round>,
@@ -81,7 +82,7 @@ struct Trials {
 /// The trials of the senders that may have the blob, one after the other.
 struct Round {
     trial: Trial,
-    /// Positions of sources.
+    /// The positions of the sources that are still to be tried.
     candidates: VecDeque<usize>,
     tried: Vec<Arc<str>>,
     best: Option<u64>,
@@ -103,8 +104,8 @@ struct Challenger {
 }
 
 impl Race {
-    /// The bytes of the blob from `offset` on, and the file in which they arrive as long as `sender` of the source at
-    /// this position sends them.
+    /// Begins a download from `sender`, which belongs to the source at position `source`. Returns the bytes from
+    /// `offset` on, and the file in which they arrive until another sender takes over.
     pub(crate) fn begin(
         failover: Failover,
         downloads: Arc<Downloads>,
@@ -165,7 +166,7 @@ impl Race {
             };
             self.trials.record(bytes.len() as u64);
             self.trials.failover.attempts.progressed(self.trials.active_at);
-            // The sender before went on during the trial.
+            // Skip the bytes that the previous sender delivered during the trial.
             let known = usize::try_from(self.offset - self.current.offset).unwrap_or(usize::MAX);
             self.current.offset += bytes.len() as u64;
             if known < bytes.len() {
@@ -183,7 +184,7 @@ impl Race {
         let Feed { source: failed, sender: BlobSender { name, .. }, is_delta, .. } = &self.current;
         let on_trial = self.trials.end(Outcome::Void).filter(|feed| feed.offset <= offset && !is_delta);
         if *is_delta {
-            // Its sender may still send the layer itself.
+            // Do not exclude the sender of a failed delta: it may still send the layer itself.
             failover.attempts.progressed(failover.clock.monotonic());
         } else {
             self.tried.push(name.clone());
@@ -236,7 +237,7 @@ impl Race {
 }
 
 impl Trials {
-    /// The caller wants more bytes.
+    /// Called when the caller wants more bytes. The time since the last activity counts as a delay by this node.
     fn resume(&mut self) {
         let now = self.failover.clock.monotonic();
         let held_up = now.saturating_sub(std::mem::replace(&mut self.active_at, now));
@@ -249,6 +250,7 @@ impl Trials {
         }
     }
 
+    /// Ends the running trials and postpones the next, because this node has caused the delay and not the sender.
     fn excuse(&mut self, now: Duration) {
         self.held_up = Duration::ZERO;
         self.progress.interrupt(now);

@@ -19,18 +19,19 @@ use crate::sources::tracked::TrackedSource;
 /// A transfer fails if it receives less than [`PROGRESS_BYTES`] within this time.
 pub(crate) const PROGRESS_WITHIN: Duration = Duration::from_secs(20);
 
-/// The same for the swarm, which waits two minutes for busy members, and gives up on others earlier by itself.
+/// The stall timeout for the swarm, which waits two minutes for busy members and gives up on other members earlier.
 pub(crate) const MEMBERS_WITHIN: Duration = Duration::from_secs(3 * 60);
 
-/// The same for an upstream registry, which may spool a blob for ten minutes. Its source resumes stalled downloads.
+/// The stall timeout for an upstream registry, which may spool a blob for ten minutes. Its source resumes stalled
+/// downloads.
 pub(crate) const UPSTREAM_WITHIN: Duration = Duration::from_secs(11 * 60);
 
-/// The same for a blob that is read in place. The source reads each file of a layer completely before it sends the
-/// first byte of it; this is enough for a file of 180 GB at 100 MB/s.
+/// The stall timeout for a blob that is read in place. The source reads each file of a layer completely before it sends
+/// the first byte of it; this is enough for a file of 180 GB at 100 MB/s.
 pub(crate) const IN_PLACE_WITHIN: Duration = Duration::from_secs(30 * 60);
 
-/// How often the store records the length of an upload that outlasts the process. By itself it goes by bytes, which
-/// takes long on a slow link.
+/// How often the length of a resumable download is recorded, so that it survives a restart. By itself the store records
+/// it after a number of bytes, which takes long on a slow link.
 const RECORD_EVERY: Duration = Duration::from_secs(2);
 
 /// See [`PROGRESS_WITHIN`]: the minimum is about 3 KiB per second.
@@ -38,17 +39,17 @@ const PROGRESS_BYTES: u64 = 64 << 10;
 
 /// Copies a blob into the store. It becomes visible only after its size and digest were verified.
 ///
-/// With `link`, the blob is added to the repository, as if it had been pushed. Without (for sources that restrict
-/// access) the file belongs to no repository: the client reads it from the open file, other clients must ask the
-/// source, and it will be garbage-collected. The blob is transferred even if the store has it already, because only a
-/// source that has the bytes can grant access to them.
+/// With `link`, the blob is added to the repository, as if it had been pushed. Without `link` (for sources that
+/// restrict access) the file belongs to no repository: the client reads it from the open file, other clients must ask
+/// the source, and it will be garbage-collected. The blob is transferred even if the store has it already, because only
+/// a source that has the bytes can grant access to them.
 pub(crate) struct Transfer {
     pub(crate) local: Arc<LocalStorage>,
     pub(crate) tracked: Arc<TrackedSource>,
     pub(crate) repository: RepositoryName,
     pub(crate) digest: Digest,
     pub(crate) link: bool,
-    /// What its space on the disk is needed for.
+    /// The priority with which disk space is allocated for the blob.
     pub(crate) priority: Priority,
     /// The size according to the source.
     pub(crate) size: Option<u64>,
@@ -57,7 +58,7 @@ pub(crate) struct Transfer {
     pub(crate) arrived: Option<Arc<AtomicU64>>,
     /// As in [`StreamedBlob::file`](crate::source::StreamedBlob::file).
     pub(crate) file: Option<Arc<dyn ArrivingFile>>,
-    /// The time for [`PROGRESS_BYTES`].
+    /// The stall timeout: the time within which [`PROGRESS_BYTES`] must arrive.
     pub(crate) progress_within: Duration,
     /// Readers that follow the transfer.
     pub(crate) download: Option<Arc<Download>>,
@@ -69,13 +70,13 @@ pub(crate) struct Transfer {
 pub(crate) struct Upload {
     local: Arc<LocalStorage>,
     id: Option<UploadId>,
-    /// The bytes that it had before this transfer.
+    /// The length of the upload before this transfer.
     pub(crate) offset: u64,
     is_kept: bool,
 }
 
 impl Upload {
-    /// What an interrupted download has left of a blob with this size.
+    /// Takes over the upload that an interrupted download has left, if it is shorter than the blob's `size`.
     pub(crate) async fn resume(
         local: &Arc<LocalStorage>,
         repository: &RepositoryName,
@@ -132,7 +133,7 @@ impl Transfer {
             if let Some(blob) = self.take_file(&*file, &mut allocation).await? {
                 return Ok(blob);
             }
-            // The bytes that are in the file are written once more.
+            // The store did not take the file over, so its bytes are written again and need a new allocation.
             drop(allocation);
             allocation = self.allocate().await?;
         }
@@ -174,7 +175,7 @@ impl Transfer {
         )
     }
 
-    /// Keeps the space for the bytes after `received`. Fails if the disk is needed for something more important.
+    /// Shrinks the allocation to the bytes after `received`. Fails if it was revoked for something more important.
     fn advance(&self, allocation: &mut Allocation, received: u64) -> Result<(), Error> {
         allocation.resize(self.size.unwrap_or(0).saturating_sub(received));
         if allocation.is_revoked() { Err(Error::DiskFull) } else { Ok(()) }
@@ -236,7 +237,7 @@ impl Transfer {
     /// Begins an upload. If the caller is gone meanwhile, the new upload is dropped.
     fn begin(&self) -> BoxFuture<'static, Result<Upload, Error>> {
         let algorithm = self.digest.algorithm();
-        // Only these are continued: see `SourceRequest::request_blob`.
+        // Only readable downloads from an upstream registry are resumed: see `SourceRequest::request_blob`.
         let is_kept = self.download.is_some() && self.tracked.source.upstream().is_some();
         let new = NewUpload {
             repository: self.repository.clone(),
@@ -318,13 +319,13 @@ impl Transfer {
     }
 }
 
-/// Notices that a transfer stands still.
+/// Detects a stalled transfer.
 struct StallTimer {
     clock: Arc<dyn Clock>,
     digest: Digest,
     arrived: Option<Arc<AtomicU64>>,
     within: Duration,
-    /// The progress after which the time was extended.
+    /// The byte count at which the deadline was last extended.
     progress: u64,
     until: Duration,
 }
@@ -356,7 +357,7 @@ impl StallTimer {
             if let Ok(next) = timeout(&*self.clock, left, &mut next).await {
                 return Ok(next);
             }
-            // Other bytes may have arrived.
+            // Check again after a timeout: bytes may have arrived out of order.
         }
     }
 }

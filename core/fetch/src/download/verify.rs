@@ -58,7 +58,7 @@ pub(crate) async fn small_blob(blob: &Blob, digest: &Digest) -> Result<Bytes, So
     Ok(bytes.freeze())
 }
 
-/// Converts an error of reading a blob in place to one of its source.
+/// Converts an error from reading a blob in place into a `SourceError`.
 pub(crate) fn of_read(error: StoreError, digest: &Digest) -> SourceError {
     match error {
         StoreError::Damaged(_) => SourceError::Damaged(format!("the blob {digest} is damaged")),

@@ -1,4 +1,4 @@
-//! Copying content from sources into the store: blobs and manifests that a pushed manifest references and that only a
+//! Adopts content: copies into the store the blobs and manifests that a pushed manifest references and that only a
 //! source has.
 //!
 //! Clients ask for each blob before they upload it, and skip those that a source has. Without a copy, the pushed image
@@ -29,9 +29,10 @@ const AT_ONCE: usize = 4;
 const DEPTH_MAX: usize = 3;
 
 impl Fetcher {
-    /// Copies what a manifest references, the repository does not have and a source has, for the user who pushes it.
-    /// This includes sources that restrict access, because pushing a manifest means to publish what it references. What
-    /// no source has stays missing.
+    /// Copies from the sources, as the pushing user, what a manifest references and the repository lacks.
+    ///
+    /// This includes sources that restrict access, because pushing a manifest publishes what it references. Content
+    /// that no source has stays missing.
     ///
     /// [`Error::Unavailable`] if sources that may have it do not answer: the client may have skipped its upload because
     /// of them.
@@ -66,11 +67,11 @@ impl Fetcher {
         let name = Reference::Digest(put.digest.clone());
         let change = self.local.view()?.change(&put.repository, &name)?;
         if change.is_some_and(|change| change.target.is_none()) {
-            // A deletion from a cache says nothing about the image.
+            // The manifest was deleted here only from the cache, so store it again.
             if self.sources.is_mirrored(&put.repository) {
                 return self.local.commit(put, true).await;
             }
-            // Another node has a manifest that was deleted, so it may have been pushed again.
+            // The manifest was deleted, yet another node has it. Ask the members whether it was pushed again.
             self.names.refresh(&put.repository, Some(&[name])).await;
         }
         self.local.submit(Command::CopyManifest(put)).await??;
@@ -129,7 +130,7 @@ impl Fetcher {
     ) -> Result<(), Error> {
         let reference = Reference::Digest(digest.clone());
         let (manifest, held) = match self.local.manifest(&context.repository, &reference).await {
-            // It counts as not held, because a full disk may have refused it.
+            // Treat the manifest as not stored, because a full disk may have refused it.
             Err(Error::ManifestUnknown) if self.sources.is_mirrored(&context.repository) => {
                 (self.missing_manifest(context, &reference).await?.0, false)
             }

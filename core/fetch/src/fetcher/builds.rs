@@ -9,7 +9,7 @@ use crate::engine_image::EngineImage;
 use crate::source::{RequestContext, SourceKind};
 
 impl Fetcher {
-    /// The digest to serve for a tag that the ledger lacks; `None` if the sources are to be asked for the tag itself.
+    /// The digest to serve for a tag that is not stored here; `None` if the sources are to be asked for the tag itself.
     pub(super) fn latest_build<'a>(
         &'a self,
         context: &'a RequestContext,
@@ -20,7 +20,7 @@ impl Fetcher {
             if self.sources.is_mirrored(&context.repository) {
                 return Ok(None);
             }
-            // An engine has what it has pulled under the address of this node.
+            // Ask without the host: under this node's address, an engine has only copies that it pulled from here.
             let without_copies = RequestContext { host: None, ..context.clone() };
             let mut engines = self.sources.of(&context.repository);
             engines.retain(|source| source.traits().kind == SourceKind::Engine);

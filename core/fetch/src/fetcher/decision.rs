@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use crate::sources::selection::Candidate;
 
-/// Something that happened.
+/// An event that the caller passes to the state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Input {
     /// The lookup begins.
     Start,
-    /// A source answered that was not cancelled.
+    /// The source at this position answered a request that was not cancelled.
     Answer(usize, Answer),
     /// The time of [`Output::WaitUntil`] has come.
     Time,
@@ -22,13 +22,13 @@ pub(super) enum Input {
 /// The answer of a source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
-    /// It has the content, which was verified.
+    /// The source has the content, which was verified.
     Good,
-    /// It has the content, which is now being copied and verified. A second answer of this source follows.
+    /// The source has the content, which is now being copied and verified. A second answer of this source follows.
     Promise,
-    /// It does not have the content.
+    /// The source does not have the content.
     No,
-    /// It refused, failed, or sent wrong bytes.
+    /// The source refused, failed, or sent wrong bytes.
     Nothing,
 }
 
@@ -50,7 +50,7 @@ pub(super) enum Output {
 pub(super) enum Outcome {
     /// The content of this source.
     Won(usize),
-    /// At least one source said that it does not have it, and none has it.
+    /// No source delivered the content, and at least one said that it does not have it.
     Absent,
     /// No source answered.
     Unanswered,
@@ -109,7 +109,7 @@ impl Decision {
         }
     }
 
-    /// Takes [`Decision::repeat_after`] back.
+    /// Removes `source` from the queue, which undoes [`Decision::repeat_after`].
     pub(super) fn skip(&mut self, source: usize) {
         self.queue.retain(|candidate| candidate.source != source);
     }

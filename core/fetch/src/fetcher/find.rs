@@ -59,7 +59,7 @@ impl Fetcher {
         Ok(ManifestHead { digest, media_type, size: bytes.len() as u64 })
     }
 
-    /// The manifest to serve instead of the one that the ledger has for a tag.
+    /// The new image to serve for a mirrored tag that has moved upstream, while the stored tag still names the old one.
     fn successor(&self, repository: &RepositoryName, reference: &Reference) -> Option<Reference> {
         let Reference::Tag(tag) = reference else { return None };
         self.sources.upstream_of(repository)?;
@@ -125,7 +125,7 @@ impl Fetcher {
         }
     }
 
-    /// Fails unless a name that was not found is known not to exist; without a name, the repository.
+    /// Fails unless a tag or digest that was not found is known not to exist. Without `name`, checks the repository.
     pub async fn confirm_absent(
         &self,
         repository: &RepositoryName,

@@ -21,10 +21,12 @@ pub(super) struct InPlace {
 }
 
 impl InPlace {
+    /// Wraps the blob, so that its read errors are recorded for the source.
     pub(super) fn watched(self) -> Blob {
         Blob::new(self.blob.size, Arc::new(self))
     }
 
+    /// Records a read error for the source, and returns an error that names the source.
     fn told(&self, error: StoreError) -> StoreError {
         let problem = verify::of_read(error, &self.digest);
         let label = &self.tracked.traits.label;

@@ -1,4 +1,5 @@
-//! Copies a manifest of an upstream registry, which counts each download against a rate limit.
+//! Gets a missing manifest. Concurrent requests share one download from an upstream registry, because such a registry
+//! counts each download against a rate limit.
 
 use std::sync::Arc;
 
@@ -26,7 +27,8 @@ impl Fetcher {
         Ok((manifest, Origin::Source(source)))
     }
 
-    /// Requests share this until the manifest is stored. Otherwise, one that arrives during the write would download it again.
+    /// Downloads and stores a manifest. Requests share this future until the manifest is stored; otherwise a request
+    /// that arrives during the write would download it again.
     async fn copy_mirrored(self: Arc<Self>, key: LookupKey) -> Result<(Manifest, Origin), LookupError> {
         let repository = &key.context.repository;
         let ours = |error| LookupError { error, denied: None };

@@ -52,12 +52,12 @@ struct PassThrough {
 
 /// A stream, and the latest bytes of it.
 struct Cursor {
-    /// Its offset is that after `latest`.
+    /// The stream, whose offset is the end of all bytes received so far.
     stream: SourceStream,
     latest: Bytes,
     /// The last bytes of the blob, until they are verified.
     held_back: Vec<u8>,
-    /// `None` if the stream does not begin with the blob.
+    /// `None` if the stream does not begin at offset 0, so that the digest cannot be verified.
     hasher: Option<Hasher>,
 }
 
@@ -123,7 +123,7 @@ impl PassThrough {
         self.download.lock().as_ref().map(|(_, blob)| blob.clone())
     }
 
-    /// Lets go of a download that has ended for lack of space, and so of its file; `false` if it failed otherwise.
+    /// Releases a download that has ended for lack of space, and with it its file; `false` if it failed otherwise.
     fn leave_download(&self) -> bool {
         let mut download = self.download.lock();
         if let Some((ended, _)) = &*download {
@@ -137,7 +137,7 @@ impl PassThrough {
     async fn read_source(&self, offset: u64, max: usize) -> Result<Bytes, SourceError> {
         let mut slot = self.cursor.lock().await;
         let end = self.end.load(Ordering::Relaxed).max(offset + 1);
-        // Only the whole blob can be verified, but a range before its end need not be.
+        // Only the whole blob can be verified, so a range that reaches the held-back end is read from offset 0.
         let start = if end <= self.size.saturating_sub(HELD_BACK_BYTES) { offset } else { 0 };
         let fits = |cursor: &Cursor| {
             cursor.start() <= offset

@@ -31,17 +31,18 @@ use crate::sources::tracked::TrackedSource;
 /// Manifests up to this size are hashed and parsed without another thread: that takes less than 0.1 ms.
 const INLINE_BYTES_MAX: usize = 64 << 10;
 
-/// The maximum number of repositories with a blob that are searched. Finding none costs a download.
+/// The maximum number of repositories with a blob that are searched. If none of them fits, the blob is downloaded
+/// again.
 const HOLDERS_MAX: usize = 1_000;
 
 /// The blob for all requests that share a lookup.
 #[derive(Clone)]
 pub(super) enum Found {
-    /// All of them can use it.
+    /// Every request can use the content.
     Shared(BlobContent),
-    /// Only one of them can use it, because a reader in place verifies what is read in order. The others ask again.
+    /// Only one request can use the content, because an in-place reader verifies bytes in order. The others ask again.
     Once(Arc<Mutex<Option<BlobContent>>>),
-    /// It is being received from another node, and all of them can follow.
+    /// The blob is being received from another node, and every request can read along.
     Arriving(Arc<Download>),
 }
 
@@ -57,7 +58,7 @@ pub(super) struct SourceRequest {
     /// The position of the source.
     pub(super) source: usize,
     pub(super) context: RequestContext,
-    /// What a blob is stored for.
+    /// The priority with which disk space is allocated for a blob.
     pub(super) priority: Priority,
 }
 
@@ -183,7 +184,8 @@ impl SourceRequest {
         let sender = BlobSender { name: from.clone(), bytes };
         let is_suspect = downloads.is_suspect(&digest, clock.monotonic());
         let counter = arrived.clone().unwrap_or_default();
-        // The size in the manifest limits what a delta may give. The wrong bytes of a suspect may have come from one.
+        // A delta needs the manifest's size as a limit for its output. A suspect digest gets no delta, because its
+        // wrong bytes may have come from a delta.
         let delta = (stated.is_some() && !is_suspect)
             .then(|| DeltaSwitch::new(downloads.deltas.clone(), counter.clone()));
         let offset = resumed.as_ref().map_or(0, |upload| upload.offset);
@@ -318,7 +320,7 @@ impl SourceRequest {
         let has_file = blob.file.is_some();
         let StreamedBlob { size, from, bytes, verdict, attempts, .. } = blob;
         let mut first = (BlobSender { name: from, bytes }, 0);
-        // Bytes that arrive in a file take space too.
+        // Ask for a plain stream to start at an offset, or to avoid an arriving file, which takes disk space too.
         if (offset > 0 || has_file)
             && let Ok(Some(sender)) = source.sender(context, &digest, offset..size, &[], &attempts).await
         {
@@ -410,9 +412,9 @@ impl SourceRequest {
 
 /// A blob that is being received from another node.
 enum Arriving {
-    /// Clients can read it meanwhile.
+    /// Clients can read the blob while it arrives.
     Readable(Arc<Download>),
-    /// It must be verified completely before it is served.
+    /// The blob must be verified completely before it is served.
     Unread(Storing),
 }
 
@@ -460,9 +462,9 @@ async fn content(blob: Blob, digest: &Digest) -> Response<Found> {
 
 /// A blob that was downloaded for another repository.
 enum Reused {
-    /// It is stored, and was added to the repository.
+    /// The blob is stored, and was added to the repository.
     Stored(Blob),
-    /// It is being downloaded, and will be added.
+    /// The blob is being downloaded, and will be added to the repository.
     Arriving(Arc<Download>),
 }
 

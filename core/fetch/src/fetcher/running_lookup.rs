@@ -41,7 +41,8 @@ pub(super) struct RunningLookup<T> {
     slots: Vec<Option<Slot<T>>>,
     problems: Vec<(String, SourceError)>,
     won: Option<T>,
-    /// The position of the upstream registry that the swarm relies on, so that it does not wait for slow members.
+    /// The position of a reliable upstream registry for this content. With one, the swarm does not wait for slow
+    /// members.
     relied_on: Option<usize>,
     /// The position of the swarm, once it has given up in favour of that registry.
     hurried: Option<usize>,
@@ -49,7 +50,7 @@ pub(super) struct RunningLookup<T> {
 }
 
 struct Slot<T> {
-    /// For an OpenTelemetry collector.
+    /// The trace span of the request, for an OpenTelemetry collector.
     span: Span,
     asked_at: Duration,
     promised: bool,
@@ -204,7 +205,8 @@ impl<T: Send + 'static> RunningLookup<T> {
         }
     }
 
-    /// Asks the swarm again, and then patiently, unless the upstream registry answers.
+    /// Queues a second, patient request to a swarm that gave up in favour of the upstream registry. Withdraws the
+    /// request if that registry lacks the content or denies access.
     fn plan_second_request(&mut self, source: usize, response: &Response<T>) {
         let Some(upstream) = self.relied_on else { return };
         let is_swarm = self.sources[source].traits.kind == SourceKind::Member;
@@ -223,7 +225,7 @@ impl<T: Send + 'static> RunningLookup<T> {
     fn end(&mut self, outcome: Outcome) -> Result<Won<T>, LookupError> {
         let was_denied = self.problems.iter().any(|(_, error)| matches!(error, SourceError::Denied(_)));
         let denied = was_denied.then(|| self.key.context.principal.clone());
-        // That other sources lack the content of an upstream registry does not mean that it is gone there.
+        // If an authoritative source, such as the upstream registry, failed, the other sources cannot prove an absence.
         let is_tag = matches!(self.key.reference, Reference::Tag(_));
         let mut upstreams = self.sources.iter().filter(|one| {
             one.source.upstream().is_some()

@@ -1,4 +1,5 @@
-//! The referrers that the registry beside this node lists, or one that is being moved in. They are not stored.
+//! Lists the referrers of another registry on this machine (the registry "beside" this node), or of a registry whose
+//! content is being moved in. These referrers are not stored.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,8 +95,8 @@ impl SourceLists {
         if is_pushed { Ok(None) } else { Err(unanswered(&[problem])) }
     }
 
-    /// Up to `limit` referrers after a digest: those in the ledger, and those that the registry beside this node has
-    /// listed.
+    /// Up to `limit` referrers after a digest: those that this node stores, and those that the registry beside this
+    /// node has listed.
     pub fn referrers(
         &self,
         view: &View,

@@ -1,7 +1,7 @@
-//! The handover of a tag that moved upstream from its last complete image to the successor.
+//! Switches a tag that has moved upstream from its last complete image to the new image, its successor.
 //!
-//! The tag in the ledger stays on the complete image, so that restarts, backups and garbage collection keep it. The
-//! successor is downloaded for the same platforms, and is served meanwhile as long as the upstream registry delivers.
+//! The stored tag stays on the complete image, so that restarts, backups and garbage collection keep it. The successor
+//! is downloaded for the same platforms, and is served meanwhile as long as the upstream registry delivers.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -42,7 +42,8 @@ impl Mirror {
                 used.push(image);
             }
         }
-        // Each manifest counts towards a pull limit, and not every engine pulls attestations.
+        // Fetch attestations only if a client pulled one before: each manifest counts towards a pull limit, and not
+        // every engine pulls attestations.
         if self.has_attestation(repository, &previous)? {
             let index = self.index(repository, successor)?;
             let attestations =
@@ -52,7 +53,7 @@ impl Mirror {
         let mut images = Vec::new();
         for image in used {
             if !self.has_references(repository, &image).await? {
-                // A pull limit may allow the index and refuse this, which must be known before a client gets the index.
+                // Fetch the manifest before a client gets the index: a pull limit may allow the index but not this.
                 self.fetcher
                     .find_manifest(&RequestContext::by_owner(repository), &Reference::Digest(image.clone()))
                     .await?;
@@ -106,7 +107,7 @@ impl Mirror {
                 return Ok(());
             }
             match self.fetcher.copy_image(repository, image).await {
-                // It will never be complete here, and is passed through.
+                // The image does not fit on the disk. Move the tag anyway; its blobs are passed through to clients.
                 Err(Error::DiskFull) => break,
                 copied => copied?,
             }

@@ -51,7 +51,7 @@ pub(crate) struct Health {
     failures: u32,
     paused_until: Option<Duration>,
     problem: Option<String>,
-    /// Until when it counts as late.
+    /// Until when the source counts as late.
     late_until: Duration,
     /// Whether a request is checking at present if the source is back.
     probed: bool,
@@ -60,13 +60,13 @@ pub(crate) struct Health {
 /// Whether a source is asked now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Availability {
-    /// Yes, in the usual order.
+    /// The source is asked in the usual order.
     Healthy,
-    /// After the healthy ones.
+    /// The source is asked after the healthy sources.
     Doubtful,
-    /// After the healthy ones, and by one request only.
+    /// The source is asked after the healthy sources, and by one request only.
     Probe,
-    /// No, it is paused.
+    /// The source is paused and is not asked.
     Paused,
 }
 
@@ -75,7 +75,7 @@ impl Health {
     pub(super) fn of(kind: SourceKind) -> Self {
         let pause_max = match kind {
             SourceKind::Engine => Some(PAUSE_OF_ENGINE_MAX),
-            // A failure is that of some members. The others have other content.
+            // The swarm is never paused: a failure concerns some members, and the others have other content.
             SourceKind::Member => None,
             SourceKind::Beside
             | SourceKind::Cluster
@@ -152,12 +152,12 @@ impl Health {
             pause_max.map(|max| now + took.saturating_mul(PAUSE_FACTOR).clamp(PAUSE_MIN, max));
     }
 
-    /// Records that a request begins or ends that checks whether the source is back.
+    /// Records the start or the end of a probe: a request that checks whether the source is back.
     pub(super) fn probe(&mut self, probed: bool) {
         self.probed = probed;
     }
 
-    /// Records that a lookup has gone on without its answer.
+    /// Records that a lookup has gone on without the answer of this source.
     pub(crate) fn was_late(&mut self, now: Duration) {
         self.late_until = now + LATE_FOR;
     }

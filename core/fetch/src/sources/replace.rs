@@ -16,7 +16,7 @@ impl Sources {
         self.list.load().iter().any(|tracked| tracked.is_moved_in())
     }
 
-    /// Returns whether anything has changed.
+    /// Replaces the upstream and moved-in registries, and returns whether anything has changed.
     pub(crate) fn replace(&self, upstreams: &[Arc<dyn Source>], announce: impl FnOnce(&[String])) -> bool {
         let track = |source: Arc<dyn Source>| TrackedSource::new(source, self.answers.clone());
         let mut sources = self.all().to_vec();
@@ -59,6 +59,7 @@ impl TrackedSource {
     }
 }
 
+/// An empty placeholder for a removed source, so that the other sources keep their positions.
 struct Removed(SourceTraits);
 
 #[async_trait]

@@ -16,15 +16,15 @@ pub const STATUS_MAX: Duration = Duration::from_secs(10);
 /// The status of a source, and what this node has observed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceReport {
-    /// Its properties.
+    /// The fixed properties of the source.
     pub traits: SourceTraits,
-    /// Its own status; a timeout is reported as a problem.
+    /// The status that the source reports; a timeout is reported as a problem.
     pub status: SourceStatus,
     /// The number of failures since the last answer.
     pub failures: u32,
     /// The latest error, unless the source has answered since.
     pub last_problem: Option<String>,
-    /// Whether it is paused after failures.
+    /// Whether the source is paused after failures.
     pub rests: bool,
     /// The 95th percentile of its latest response times; `None` before the first answer.
     pub answers_within: Option<Duration>,

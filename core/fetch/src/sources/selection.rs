@@ -8,8 +8,8 @@ use super::tracked::{Probe, TrackedSource};
 use crate::lookup::{Kind, LookupKey};
 use crate::source::{SourceError, SourceKind};
 
-/// The delay before an upstream registry is asked for a blob as well. Many busy nodes that are less patient would each
-/// fetch a copy.
+/// The delay before an upstream registry is asked for a blob as well. With a shorter delay, many busy nodes would each
+/// fetch a copy from that registry.
 const UPSTREAM_BLOB_AFTER: Duration = Duration::from_secs(10);
 
 /// The sources for a lookup.
@@ -20,7 +20,7 @@ pub(crate) struct Selection {
     pub(crate) absent: bool,
     /// The sources that are not asked, with the reasons.
     pub(crate) left_out: Vec<(String, SourceError)>,
-    /// To be kept until the lookup has ended.
+    /// The permissions to probe paused sources. Keep them until the lookup has ended.
     pub(crate) probes: Vec<Probe>,
 }
 

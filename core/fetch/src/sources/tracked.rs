@@ -20,7 +20,7 @@ const DAMAGE_HOLDS: Duration = Duration::from_secs(60);
 /// The number of answers, by source and kind of answer.
 pub(super) type Answers = Family<[(&'static str, String); 2], Counter>;
 
-/// The repositories of the registry beside this node that are remembered.
+/// The maximum number of remembered repositories of the registry beside this node (on the same machine).
 const SERVED_MAX: usize = 10_000;
 
 /// A source of a node.
@@ -76,12 +76,13 @@ impl TrackedSource {
         }
     }
 
-    /// Whether no other source can say that a tag does not exist. Other repositories stay usable during an outage.
+    /// Whether this source has served the repository, so that only it can say that a tag there does not exist. Other
+    /// repositories stay usable while the source is down.
     pub(crate) fn may_have_tags_of(&self, repository: &RepositoryName) -> bool {
         self.served.get(repository).is_some()
     }
 
-    /// Whether it may be asked now, with the [`Probe`] if only one request may.
+    /// Whether the source may be asked now, with the [`Probe`] if only one request may ask it.
     pub(crate) fn admit(self: &Arc<Self>, now: Duration) -> (Availability, Option<Probe>) {
         let mut health = self.health.lock();
         let availability = health.availability(now);
@@ -99,17 +100,17 @@ impl TrackedSource {
         (self.traits.label.clone(), SourceError::Unavailable(why))
     }
 
-    /// Whether it said recently that it does not have this.
+    /// Whether the source said recently that it does not have this content.
     pub(super) fn is_known_to_lack(&self, key: &LookupKey, now: Duration) -> bool {
         !self.traits.absence_holds.is_zero() && self.absences.lock().holds(&self.cache_key(key), now)
     }
 
-    /// Whether this was damaged there recently.
+    /// Whether this content was damaged at the source recently.
     pub(super) fn is_known_to_be_damaged(&self, key: &LookupKey, now: Duration) -> bool {
         self.damages.lock().holds(&self.cache_key(key), now)
     }
 
-    /// Whether this could not be read there recently.
+    /// Whether this content could not be read at the source recently.
     pub(super) fn is_known_to_be_unreadable(&self, key: &LookupKey, now: Duration) -> bool {
         self.unreadable.lock().holds(&self.cache_key(key), now)
     }
@@ -140,14 +141,14 @@ impl TrackedSource {
         self.lists.lock().availability(now) == Availability::Paused
     }
 
-    /// Records that it returned a list. The time of that does not count as a response time.
+    /// Records that the source returned a list. The time for a list does not count as a response time.
     pub(crate) fn listed(&self) {
         self.count("list");
         self.lists.lock().worked();
         self.recovered(Health::worked);
     }
 
-    /// Records that it returned no list within `limit`; returns the error.
+    /// Records that the source returned no list within `limit`; returns the error.
     pub(crate) fn took_too_long_to_list(&self, now: Duration, limit: Duration) -> SourceError {
         self.count("list too late");
         let error = SourceError::Unavailable(format!("no list within {limit:?}"));
@@ -161,12 +162,12 @@ impl TrackedSource {
         self.recovered(Health::worked);
     }
 
-    /// Records that a download left a sender of it for a faster one.
+    /// Records that a download left a sender of this source for a faster sender.
     pub(crate) fn was_overtaken(&self) {
         self.count("overtaken");
     }
 
-    /// Records that it does not have this.
+    /// Records that the source does not have this content.
     pub(crate) fn lacks(&self, key: &LookupKey, now: Duration, took: Duration) {
         self.answered(took, "no");
         if !self.traits.absence_holds.is_zero() {

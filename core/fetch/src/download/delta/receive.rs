@@ -26,14 +26,14 @@ use crate::source::{BlobStream, Source, SourceError};
 /// The time limit for a response to begin.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 
-/// The pause before a sender is asked again. It has waited itself, except for the first request.
+/// The pause before a sender is asked again. It is short because the sender holds every request but the first.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
-/// How long a sender that knows no deltas is not asked.
+/// How long a sender that does not support deltas is not asked again.
 const UNSUPPORTED_FOR: Duration = Duration::from_secs(3_600);
 
-/// The limits of the time that a delta may take to begin, which is half of that for the layer itself. A transfer
-/// fails after three silent minutes.
+/// A delta may take half of the layer's own download time to begin, within these limits. A transfer fails after three
+/// minutes without bytes.
 const PATIENCE_MIN: Duration = Duration::from_secs(5);
 const PATIENCE_MAX: Duration = Duration::from_secs(150);
 
@@ -66,7 +66,7 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// The number of bytes that it rebuilds.
+    /// The number of layer bytes that the windows rebuild.
     pub(super) fn covered(&self) -> u64 {
         self.windows.iter().map(|window| window.target.end - window.target.start).sum()
     }
@@ -92,7 +92,7 @@ pub(crate) struct DeltaDownload {
     pub(super) outage: Arc<Mutex<Duration>>,
     /// See [`Deltas::expect`](crate::deltas::Deltas::expect).
     pub(super) expected: Option<Arc<(RepositoryName, Digest)>>,
-    /// The windows of a response that has begun.
+    /// The body of a response that has begun and was not read yet.
     pub(super) unread: Arc<Mutex<Option<BlobStream>>>,
 }
 
@@ -151,7 +151,7 @@ impl DeltaDownload {
         Ok(batch)
     }
 
-    /// Asks until there are windows. An upstream that cannot be reached is waited for, as it would be for the layer.
+    /// Asks until windows arrive. An unreachable upstream registry is retried, as it would be for the layer itself.
     pub(super) async fn next_batch(&mut self) -> Result<Batch, DeltaFailure> {
         let clock = self.deltas.local.runtime.clock.clone();
         let mut until = None;
@@ -195,7 +195,7 @@ impl DeltaDownload {
         self.deltas.local.runtime.clock.monotonic().saturating_sub(self.began.0 + *self.outage.lock())
     }
 
-    /// Fails if the layer itself would be well beyond `offset` by now, as with a busy sender or a slow processor.
+    /// Fails if a plain download would be well beyond `offset` by now, as with a busy sender or a slow processor.
     fn check_pace(&self, offset: u64) -> Result<(), DeltaFailure> {
         let (_, first) = self.began;
         let plain_time = |end: u64| Duration::from_secs(end.saturating_sub(first) / self.plain_rate);
@@ -252,10 +252,10 @@ struct Rebuild {
     download: DeltaDownload,
     batches: mpsc::Receiver<Result<Batch, DeltaFailure>>,
     windows: std::vec::IntoIter<Window>,
-    /// Opened with the first window, so that it can be deleted meanwhile.
+    /// The base layer. It is opened with the first window and stays open, so that deleting it meanwhile does no harm.
     base: Option<Blob>,
-    /// The copy for other nodes, if the delta arrives from its beginning and has room. It counts only if it gives
-    /// the digest by itself, without the bytes that came before it.
+    /// The copy of the delta that is cached for other nodes, if the delta arrives from its start and the disk has room.
+    /// The copy is kept only if it alone rebuilds a layer with the right digest.
     kept: Option<(DeltaWriter, Hasher)>,
     /// Rebuilt bytes that end at `offset`.
     unsent: Bytes,
@@ -310,7 +310,7 @@ impl Rebuild {
             if let Some((kept, hasher)) = self.kept.take()
                 && hasher.finish() == request.digest
             {
-                // It can be made again.
+                // Ignore a failure: the delta can be made again.
                 let _ = kept.finish().await;
             }
             deltas.count(DeltaEvent::Received);
