@@ -19,7 +19,7 @@ pub struct Element<'a> {
     pub tag: u8,
     /// The bytes after tag and length.
     pub content: &'a [u8],
-    /// All its bytes.
+    /// The whole element, including tag and length.
     pub encoded: &'a [u8],
 }
 

@@ -1,7 +1,7 @@
 //! Encrypted images as OCIcrypt defines them, which skopeo, podman and containerd read and write.
 //!
-//! Each layer is encrypted with a [`LayerKey`] of its own. The layer's descriptor carries that key in key packets for
-//! the [`Recipients`], and [`DecryptionKeys`] open them.
+//! Each layer is encrypted with a [`LayerKey`] of its own. The layer's descriptor carries that key in key packets:
+//! copies of the key that are encrypted for the [`Recipients`]. [`DecryptionKeys`] open the packets.
 
 mod aes;
 mod cipher;
@@ -24,7 +24,7 @@ pub use layer::{EncryptedLayer, Recipient, encrypted_type, is_encrypted};
 pub use manifest::{CONFIG_BYTES_MAX, ManifestEditor, diff_ids, is_attestation};
 pub use provider::{Operation, Provider, ProviderAddress, ProviderTransport, provider_address};
 
-/// The most recipients in one key packet. Each costs a reader an operation with each of its private keys.
+/// The most recipients in one key packet. A reader tries each of its private keys for each recipient.
 const RECIPIENTS_MAX: usize = 100;
 
 /// Why an image cannot be encrypted or decrypted.
@@ -33,8 +33,8 @@ pub enum EncryptionError {
     /// The manifest or the annotations of a layer are malformed, or use something that is not supported.
     #[error("{0}")]
     Invalid(String),
-    /// No key opens a key packet. It does not tell at which step, because that would help to guess the content of RSA
-    /// packets.
+    /// No key opens a key packet. The error does not say which step failed, because that would help to guess the
+    /// content of RSA packets.
     #[error("no key fits layer {layer}: it is encrypted for {recipients}; tried {tried}")]
     NoKey {
         /// The digest of the encrypted layer.
@@ -61,7 +61,7 @@ pub enum EncryptionError {
     #[error("the key provider `{name}` failed: {cause}")]
     Provider {
         name: String,
-        /// What it said, or why it was not reached.
+        /// The provider's error message, or why the provider was not reached.
         cause: String,
     },
 }

@@ -149,7 +149,7 @@ fn rsa_kind(pkcs1: &[u8]) -> Result<KeyKind, KeyError> {
     }
 }
 
-/// An X.509 certificate. Reading one checks neither its signature nor its dates.
+/// An X.509 certificate. Parsing checks neither its signature nor its dates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
     der: Vec<u8>,
@@ -315,7 +315,7 @@ impl Contents {
                 "RSA PUBLIC KEY" => contents.public_keys.push(PublicKey::from_pkcs1(&block.bytes)?),
                 "CERTIFICATE" => contents.certificates.push(Certificate::from_der(&block.bytes)?),
                 label if label.ends_with("PRIVATE KEY") => contents.private_keys.push(block),
-                // Such as the parameters that `openssl ecparam -genkey` writes before the key.
+                // Ignore other blocks, such as the parameters that `openssl ecparam -genkey` writes before the key.
                 _ => {}
             }
         }

@@ -25,7 +25,7 @@ pub(crate) use self::rsa::key_pair as rsa_key_pair;
 /// The size of the registry's key: what rkt's library reads, and considered safe until 2030.
 const KEY_BITS: u32 = 2048;
 
-/// Keys of one keyring. Each can be tried for a signature.
+/// The most keys in a keyring. Each may have to be tried for a signature.
 const KEYS_MAX: usize = 100;
 
 /// The largest signature with its armour. Real ones have 1 KiB.
@@ -34,10 +34,10 @@ pub const SIGNATURE_BYTES_MAX: usize = 64 << 10;
 /// Why a signature or key cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SignatureError {
-    /// It is malformed.
+    /// The signature or key is malformed.
     #[error("{0} cannot be read: {1}")]
     Unreadable(&'static str, String),
-    /// It uses a hash that can be forged, or is not over a file.
+    /// The signature uses a hash that can be forged, or is not over a file.
     #[error("the signature is not a detached one over a file with SHA-256, SHA-384 or SHA-512")]
     Kind,
     /// No key fits.
@@ -55,7 +55,7 @@ pub struct SigningKey(SignedSecretKey);
 impl SigningKey {
     /// A new RSA key. `seed` must be secret and random; `now` is in seconds since 1970.
     pub fn generate(seed: [u8; 32], user: &str, now: u32) -> Result<Self, SignatureError> {
-        // The builder of `pgp` would sign the user's name with the `rsa` crate.
+        // Build the key by hand: the builder of `pgp` would sign the user's name with `rsa`, which leaks timing.
         let generate = || {
             let mut random = StdRng::from_seed(seed);
             let kind = KeyType::Rsa(KEY_BITS);
@@ -100,7 +100,7 @@ impl SigningKey {
         Self::keyring(std::slice::from_ref(self))
     }
 
-    /// The public keys as one armoured block, since rkt reads only the first.
+    /// The public keys as one armoured block, since rkt reads only the first block.
     pub fn keyring(keys: &[Self]) -> Result<String, SignatureError> {
         let (keys, mut text): (Vec<_>, _) =
             (keys.iter().map(|key| key.0.to_public_key()).collect(), Vec::new());
@@ -206,7 +206,7 @@ impl Verifier {
         if config.typ() != SignatureType::Binary || !strong.contains(&config.hash_alg) {
             return Err(SignatureError::Kind);
         }
-        // Only signatures of version 4 need no salt in front.
+        // Accept only version 4: newer signatures hash a salt before the content.
         if config.version() != packet::SignatureVersion::V4 {
             return Err(SignatureError::Kind);
         }

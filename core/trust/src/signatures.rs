@@ -78,16 +78,16 @@ impl fmt::Display for Format {
 /// The result of checking one signature.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checked {
-    /// Its format.
+    /// The format of the signature.
     pub format: Format,
     /// Who signed. If there is a problem, this is only what the signature claims.
     pub signer: Option<String>,
-    /// Why it is not accepted; `None` if a trusted signer made it for this image.
+    /// Why the signature is not accepted; `None` if a trusted signer made it for this image.
     pub problem: Option<String>,
 }
 
 impl Checked {
-    /// Whether a trusted signer made it for this image.
+    /// Whether a trusted signer made the signature for this image.
     pub fn is_valid(&self) -> bool {
         self.problem.is_none()
     }
@@ -95,7 +95,7 @@ impl Checked {
 
 /// Why none of these signatures is accepted, as one phrase.
 pub fn explain(signatures: &[Checked]) -> String {
-    /// More would not fit the one line that engines print.
+    /// More causes would not fit the one line that engines print.
     const CAUSES_MAX: usize = 3;
     let mut causes: Vec<String> = Vec::new();
     for Checked { format, signer, problem } in signatures {
@@ -158,7 +158,7 @@ pub fn layers(manifest: &[u8]) -> Vec<Layer> {
     layers.unwrap_or_default().into_iter().rev().filter_map(signature).take(SIGNATURES_MAX).collect()
 }
 
-/// Something that is trusted, with the name of its file.
+/// A trusted key or certificate, with the name of its file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Named<T> {
     file: String,
@@ -246,7 +246,7 @@ impl Trust {
     }
 }
 
-/// One verification. A format notes the signer as soon as it knows one, so that refusals can name it too.
+/// The state of one verification. Each format sets `signer` as soon as it is known, so that a refusal can name it too.
 struct Check<'a> {
     trust: &'a Trust,
     image: &'a Digest,
@@ -319,7 +319,7 @@ fn parse_date(text: &str) -> Verified<i64> {
     text.parse().map(jiff::Timestamp::as_second).map_err(|_| VerifyError::Time(text.to_owned()))
 }
 
-/// Text from a signature ends up in terminals and logs.
+/// Shortens text from a signature and replaces its control characters, because it ends up in terminals and logs.
 fn printable(text: String) -> String {
     const CHARACTERS_MAX: usize = 400;
     text.chars().map(|one| if one.is_control() { '?' } else { one }).take(CHARACTERS_MAX).collect()

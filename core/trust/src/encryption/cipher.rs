@@ -81,7 +81,8 @@ impl LayerKey {
     /// An independent key for data that must be as secret as the layer.
     #[must_use]
     pub fn derive(&self, purpose: &[u8]) -> Self {
-        // The layer's own key also authenticates a ciphertext, which others may choose. So it is only hashed here.
+        // Hash the layer's key instead of using it as the HMAC key: it also authenticates the ciphertext, which an
+        // attacker may choose.
         let key = hmac::Key::new(
             hmac::HMAC_SHA256,
             &[b"dockless derived key", &self.key[..], &self.nonce].concat(),
@@ -127,7 +128,7 @@ impl Mac {
     }
 }
 
-/// A JSON string with `N` bytes in base64.
+/// Decodes a JSON string that holds exactly `N` bytes in base64.
 pub(super) fn decode<const N: usize>(value: &Value) -> Option<[u8; N]> {
     STANDARD.decode(value.as_str()?).ok()?.try_into().ok()
 }

@@ -31,7 +31,7 @@ impl<'de> Visitor<'de> for Members<'de> {
     }
 }
 
-/// Where `part`, which borrows from `text`, is in it.
+/// The byte range of `part` in `text`. `part` must borrow from `text`.
 fn position(text: &str, part: &RawValue) -> Range<usize> {
     let start = part.get().as_ptr().addr() - text.as_ptr().addr();
     start..start + part.get().len()
@@ -72,7 +72,7 @@ pub(super) fn map(array: &str, edit: impl Fn(usize, &str) -> Option<Option<Strin
     join(array, array.find('[')? + 1, items.collect::<Option<Vec<_>>>()?)
 }
 
-/// Writes a container again whose items begin at `at`. Each item keeps the text before its value.
+/// Rewrites an object or array whose items begin at `at`. Each remaining item keeps the text before its value.
 fn join<'a>(
     text: &str,
     mut at: usize,

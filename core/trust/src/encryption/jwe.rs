@@ -65,7 +65,7 @@ impl Recipient {
         Ok(Self { key, algorithm: algorithm.to_owned(), id: jwk["kid"].as_str().map(str::to_owned) })
     }
 
-    /// The header and the encrypted content key.
+    /// Encrypts the content key for this recipient; returns the header and the encrypted key.
     fn wrap(&self, content_key: &[u8]) -> Option<(Value, Vec<u8>)> {
         let mut header = json!({ "alg": self.algorithm });
         if let Some(id) = &self.id {

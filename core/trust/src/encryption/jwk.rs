@@ -118,7 +118,7 @@ pub(super) fn private_key(jwk: &Value) -> Result<PrivateKey, KeyError> {
 }
 
 fn rsa_public(jwk: &Value) -> Option<PublicKeyComponents<Vec<u8>>> {
-    // Some libraries write the sign byte of DER.
+    // Strip leading zeros: some libraries write the sign byte of DER.
     let number = |name: &str| Some(decode(&jwk[name])?.into_iter().skip_while(|byte| *byte == 0).collect());
     Some(PublicKeyComponents { n: number("n")?, e: number("e")? })
 }

@@ -6,7 +6,7 @@ use super::layer::Packet;
 use super::{EncryptedLayer, EncryptionError, LayerKey, Provider, RECIPIENTS_MAX, jwe, jwk, openpgp, pkcs7};
 use crate::keys::{Certificate, KeyError, KeyKind, PrivateKey};
 
-/// Those who shall be able to decrypt an image. Times are in seconds since 1970.
+/// The public keys and key providers for which an image is encrypted. Times are in seconds since 1970.
 #[derive(Default)]
 pub struct Recipients {
     jwe: Vec<jwe::Recipient>,
@@ -50,7 +50,7 @@ impl Recipients {
         self.providers.push(provider);
     }
 
-    /// Adds packets with `key` to a layer. Blocks.
+    /// Encrypts `key` for all recipients, and adds the key packets to a layer. This call blocks.
     pub fn wrap(&self, key: &LayerKey, layer: &mut EncryptedLayer) -> Result<(), EncryptionError> {
         let options = key.options();
         let jwe = self.jwe.chunks(RECIPIENTS_MAX).map(|some| ("jwe", jwe::seal(some, &options)));
@@ -115,7 +115,8 @@ impl DecryptionKeys {
         self.private.is_empty() && self.pgp.is_empty() && self.providers.is_empty()
     }
 
-    /// The key of a layer. Providers are asked only if no private key fits. Blocks.
+    /// Recovers the key of a layer from its key packets. Providers are asked only if no private key fits. This call
+    /// blocks.
     pub fn unwrap(&self, layer: &EncryptedLayer) -> Result<LayerKey, EncryptionError> {
         let parse = |options: Vec<u8>| LayerKey::parse(&options, layer.public_nonce);
         let open = |Packet { scheme, bytes }: &Packet| match scheme.as_str() {
@@ -145,7 +146,7 @@ impl DecryptionKeys {
     }
 }
 
-/// The kinds of the keys.
+/// Lists the kinds of the keys, without any secret.
 impl std::fmt::Display for DecryptionKeys {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let private = self.private.iter().map(|key| key.kind().to_string());

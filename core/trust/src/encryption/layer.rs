@@ -16,7 +16,8 @@ const PUBLIC_OPTIONS: &str = "org.opencontainers.image.enc.pubopts";
 const KEYS: &str = "org.opencontainers.image.enc.keys.";
 const CIPHER: &str = "AES_256_CTR_HMAC_SHA256";
 
-/// The most key packets of a layer. Each call of a tool adds one for each scheme, and each may start a key provider.
+/// The most key packets of a layer. Each run of an encryption tool adds one packet per scheme, and opening a packet may
+/// start a key provider.
 const PACKETS_MAX: usize = 64;
 
 /// The most recipients that an error names.
@@ -150,8 +151,8 @@ impl EncryptedLayer {
         self.descriptor.media_type.strip_suffix(SUFFIX).unwrap_or_default()
     }
 
-    /// The digest of the decrypted layer, if `key` tells it. podman and buildah compress a layer on its way to the
-    /// cipher, and state the digest from before: one of the image's `diff_ids`.
+    /// The digest of the decrypted layer, if `key` tells it. podman and buildah compress a layer before they encrypt
+    /// it, but state its uncompressed digest. Such a digest is among the image's `diff_ids`, and is ignored.
     pub fn plain_digest(&self, key: &LayerKey, diff_ids: &[Digest]) -> Option<Digest> {
         let is_compressed = !self.plain_type().ends_with(".tar");
         key.digest().filter(|stated| !(is_compressed && diff_ids.contains(stated))).cloned()
@@ -208,7 +209,7 @@ fn without_keys(descriptor: &Descriptor) -> Descriptor {
     Descriptor { annotations: Some(annotations).filter(|all| !all.is_empty()), ..descriptor.clone() }
 }
 
-/// Text of others, short and harmless enough for a terminal.
+/// Shortens untrusted text and replaces its control characters, so that it is safe to print in a terminal.
 pub(super) fn printable(text: &str) -> String {
     text.trim().chars().map(|char| if char.is_control() { ' ' } else { char }).take(300).collect()
 }

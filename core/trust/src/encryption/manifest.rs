@@ -1,4 +1,4 @@
-//! Writes manifests and indexes again with other layers or other entries.
+//! Rewrites manifests and indexes with different layers or entries.
 
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::{Descriptor, Digest, media_type};
@@ -70,7 +70,8 @@ impl ManifestEditor {
         Ok(())
     }
 
-    /// The descriptor and the bytes of the manifest with other children, one for each. `None` removes a child.
+    /// The descriptor and bytes of the manifest with each child replaced by its entry in `children`. `None` removes a
+    /// child.
     pub fn with_children(
         &self,
         children: &[Option<Descriptor>],
@@ -105,7 +106,7 @@ fn replace(text: &str, old: &Descriptor, new: &Descriptor) -> Option<String> {
     }
     if new.digest != old.digest {
         text = set(&set(&text, "digest", &string(new.digest.as_str()))?, "size", &new.size.to_string())?;
-        // They hold the former content, or point to it.
+        // `data` holds the former content, and `urls` points to it.
         text = remove(&text, |name| name == "data" || name == "urls")?;
     }
     if new.annotations == old.annotations {
@@ -132,7 +133,7 @@ pub fn is_attestation(entry: &Descriptor) -> bool {
     kind.is_some_and(|kind| kind == "attestation-manifest")
 }
 
-/// The digests of the uncompressed layers in an image's configuration; none if it is something else.
+/// The digests of the uncompressed layers in an image's configuration; empty if `config` is not such a configuration.
 pub fn diff_ids(config: &[u8]) -> Vec<Digest> {
     #[derive(Deserialize)]
     struct Config {

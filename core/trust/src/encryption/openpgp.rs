@@ -41,7 +41,7 @@ fn read_keys<K: Deserializable>(file: &[u8], kind: &str, option: &str) -> Result
         .filter(|line| !line.trim().is_empty() && !line.contains(": "))
         .map(|line| {
             let line = line.trim();
-            // The empty line that ends the armour's headers.
+            // Restore the empty line that ends the armour's headers.
             if line.starts_with(ARMOUR) { format!("{line}\n\n") } else { format!("{line}\n") }
         })
         .collect();
@@ -93,7 +93,7 @@ fn name(id: &KeyId) -> String {
     hex::encode(id.as_ref()).to_uppercase()
 }
 
-/// A secret key or subkey without its password.
+/// A secret key or subkey that is unlocked, so that it needs no password.
 pub(super) struct SecretKey {
     key: Box<dyn DecryptionKey + Send + Sync>,
     /// Used in place of `key` if that is RSA: the `rsa` crate, which `pgp` would use, leaks timing.

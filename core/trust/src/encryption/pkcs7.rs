@@ -62,8 +62,9 @@ pub(super) fn open(packet: &[u8], keys: &[PrivateKey]) -> Option<Vec<u8>> {
     })
 }
 
-/// Decrypts a key with the padding of PKCS#1 v1.5. A wrong padding gives `substitute`, a random key, so that it fails at
-/// the same later step as a wrong key: who can tell the two apart can decrypt other packets (RFC 3218).
+/// Decrypts a key with the padding of PKCS#1 v1.5. A wrong padding gives `substitute`, a random key, so that decryption
+/// fails at the same later step as with a wrong key. An attacker who can tell the two failures apart can decrypt other
+/// packets (RFC 3218).
 pub(super) fn decrypt_pkcs1(
     key: &PrivateDecryptingKey,
     wrapped: &[u8],

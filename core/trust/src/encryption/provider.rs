@@ -15,9 +15,9 @@ use crate::text;
 /// What a provider is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// To make a key packet.
+    /// Encrypt the key of a layer into a key packet.
     Wrap,
-    /// To open one.
+    /// Decrypt a key packet.
     Unwrap,
 }
 
@@ -34,11 +34,11 @@ pub trait ProviderTransport: Send + Sync {
 /// A provider with the parameters that the user gave for it.
 #[derive(Clone)]
 pub struct Provider {
-    /// Its name in the configuration file and in annotations.
+    /// The provider's name in the configuration file and in annotations.
     pub name: String,
-    /// Only the provider knows their meaning; usually the name of a key.
+    /// Text that only the provider interprets, usually the name of a key.
     pub parameters: Option<String>,
-    /// How it is reached.
+    /// How the provider is reached.
     pub transport: Arc<dyn ProviderTransport>,
 }
 
@@ -60,7 +60,7 @@ impl Provider {
         self.ask(Operation::Unwrap, &request, ["keyunwrapresults", "optsdata"])
     }
 
-    /// OCIcrypt's library sends `Enabled` if there are none.
+    /// The parameters as JSON. Without any, this sends `Enabled`, as the OCIcrypt library does.
     fn parameters(&self) -> Value {
         json!({ &self.name: [STANDARD.encode(self.parameters.as_deref().unwrap_or("Enabled"))] })
     }

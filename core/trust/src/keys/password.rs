@@ -15,14 +15,14 @@ use crate::der::{OCTET_STRING, OID, Reader, SEQUENCE};
 
 /// Ten times what is recommended today; a few seconds of work.
 const MAX_PBKDF2_ITERATIONS: u32 = 6_000_000;
-/// The most of `N * r * p` in scrypt: 256 MiB of memory, twice cosign's strongest setting.
+/// The limit for `N * r * p` in scrypt: 256 MiB of memory, twice cosign's strongest setting.
 const MAX_SCRYPT_COST: u64 = 1 << 21;
 
 const PBES2: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x05\x0d";
 const PBKDF2: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x05\x0c";
 const SCRYPT: &[u8] = b"\x2b\x06\x01\x04\x01\xda\x47\x04\x0b";
 
-/// The key of a block in DER. A block without a password is returned as it is.
+/// Decrypts a PEM block to a key in DER. A block without a password is returned as it is.
 pub(super) fn decrypt(block: &PemBlock, password: &[u8]) -> Result<Vec<u8>, KeyError> {
     let decrypted = match (block.label.as_str(), &block.cipher) {
         ("ENCRYPTED SIGSTORE PRIVATE KEY" | "ENCRYPTED COSIGN PRIVATE KEY", _) => {
@@ -42,7 +42,7 @@ pub(super) fn decrypt(block: &PemBlock, password: &[u8]) -> Result<Vec<u8>, KeyE
     if is_padding { Ok(key.encoded.to_vec()) } else { Err(KeyError::WrongPassword) }
 }
 
-/// scrypt and NaCl's secretbox, described in JSON. A wrong password gives no bytes.
+/// Decrypts cosign's format: JSON with scrypt parameters and a NaCl secretbox. A wrong password gives no bytes.
 fn cosign(json: &[u8], password: &[u8]) -> Option<Vec<u8>> {
     let file: serde_json::Value = serde_json::from_slice(json).ok()?;
     let bytes = |path| STANDARD.decode(file.pointer(path)?.as_str()?).ok();
@@ -60,7 +60,7 @@ fn cosign(json: &[u8], password: &[u8]) -> Option<Vec<u8>> {
     Some(if is_authentic { stream.split_off(32) } else { Vec::new() })
 }
 
-/// `EncryptedPrivateKeyInfo` with PBES2 (RFC 8018).
+/// Decrypts an `EncryptedPrivateKeyInfo` with PBES2 (RFC 8018).
 fn pkcs8(der: &[u8], password: &[u8]) -> Option<Vec<u8>> {
     let mut info = Reader(der).enter(SEQUENCE)?;
     let mut algorithm = info.enter(SEQUENCE)?;
@@ -68,6 +68,7 @@ fn pkcs8(der: &[u8], password: &[u8]) -> Option<Vec<u8>> {
     let mut parameters = algorithm.enter(SEQUENCE)?;
     let mut derivation = parameters.enter(SEQUENCE)?;
     let mut encryption = parameters.enter(SEQUENCE)?;
+    // The identifiers of AES-128-CBC; AES-192-CBC and triple DES; and AES-256-CBC.
     let mut key = match encryption.take(OID)? {
         b"\x60\x86\x48\x01\x65\x03\x04\x01\x02" => vec![0; 16],
         b"\x60\x86\x48\x01\x65\x03\x04\x01\x16" | b"\x2a\x86\x48\x86\xf7\x0d\x03\x07" => vec![0; 24],
@@ -100,7 +101,7 @@ fn pkcs8(der: &[u8], password: &[u8]) -> Option<Vec<u8>> {
     cbc(&key, encryption.take(OCTET_STRING)?, info.take(OCTET_STRING)?)
 }
 
-/// What `openssl ec -aes256` writes: the key is derived with MD5 from the password and the start of the IV.
+/// Decrypts what `openssl ec -aes256` writes: the key is derived with MD5 from the password and the start of the IV.
 fn traditional(header: &str, ciphertext: &[u8], password: &[u8]) -> Option<Vec<u8>> {
     let (name, iv) = header.split_once(',')?;
     let iv = dockless_oci::hex::decode(&iv.to_ascii_lowercase())?;
@@ -123,7 +124,7 @@ fn scrypt(password: &[u8], salt: &[u8], [n, r, p]: [u32; 3], key: &mut [u8]) -> 
     scrypt::scrypt(password, salt, &scrypt::Params::new(n.ilog2() as u8, r, p, key.len()).ok()?, key).ok()
 }
 
-/// AES, or triple DES if the IV has 8 bytes; `openssl req` 3.0 still chooses that. The padding stays.
+/// Decrypts with AES, or with triple DES if the IV has 8 bytes, as `openssl req` 3.0 still writes. Keeps the padding.
 fn cbc(key: &[u8], iv: &[u8], ciphertext: &[u8]) -> Option<Vec<u8>> {
     let mut plain = ciphertext.to_vec();
     if let Ok(mut previous) = <[u8; 8]>::try_from(iv) {

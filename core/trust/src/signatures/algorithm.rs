@@ -95,12 +95,12 @@ fn verifier(key: &PublicKey, scheme: Scheme, hash: Hash) -> Option<UnparsedPubli
     Some(UnparsedPublicKey::new(algorithm, key.raw()))
 }
 
-/// Verifies a signature that does not name its hash. Versions of cosign choose different ones for the same key.
+/// Verifies a signature that does not name its hash. Versions of cosign choose different hashes for the same key.
 pub(super) fn verify_any_hash(key: &PublicKey, message: &[u8], signature: &[u8]) -> bool {
     Hash::ALL.into_iter().any(|hash| verify(key, Scheme::X509, hash, message, signature))
 }
 
-/// `None` if the key cannot be used this way.
+/// Signs `message`; `None` if the key cannot be used with this scheme and hash.
 pub(super) fn sign(key: &PrivateKey, scheme: Scheme, hash: Hash, message: &[u8]) -> Option<Vec<u8>> {
     use {Hash::*, KeyKind::*, Scheme::*};
     let der = key.pkcs8_der();

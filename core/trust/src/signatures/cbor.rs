@@ -1,6 +1,6 @@
 //! The part of CBOR (RFC 8949) that COSE envelopes use: items of definite length. Tags are skipped.
 
-/// An envelope has three levels.
+/// The maximum nesting depth. A COSE envelope has three levels.
 const DEPTH_MAX: usize = 8;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -23,6 +23,7 @@ impl<'a> Item<'a> {
     fn read(input: &mut &'a [u8], depth: usize) -> Option<Self> {
         let first = *input.split_off_first()?;
         let depth = depth.checked_sub(1)?;
+        // The low five bits hold the argument or select its size. The high three bits are the major type.
         let argument = match first & 31 {
             small @ 0..24 => u64::from(small),
             size @ 24..28 => {

@@ -1,4 +1,4 @@
-//! Checks of certificates: dates, purpose, subject, and the chain to a trusted one.
+//! Checks of certificates: dates, purpose, subject, and the chain to a trusted certificate.
 
 use std::time::Duration;
 

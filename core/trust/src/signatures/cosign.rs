@@ -116,7 +116,7 @@ pub(super) fn dsse_message(payload_type: &str, payload: &[u8]) -> Vec<u8> {
     [format!("DSSEv1 {} {payload_type} {} ", payload_type.len(), payload.len()).as_bytes(), payload].concat()
 }
 
-/// `proofs` are read only for a keyless signature.
+/// Checks that a trusted key, certificate or identity made the signature. Only a keyless signature calls `proofs`.
 fn check_signer(
     check: &mut Check<'_>,
     signed: &Signed<'_>,

@@ -20,22 +20,22 @@ pub enum VerifyError {
     /// A time cannot be parsed.
     #[error("`{0}` is not a time")]
     Time(String),
-    /// A key or certificate in it cannot be read.
+    /// A key or certificate in the signature cannot be read.
     #[error("it {0}")]
     Key(#[from] KeyError),
-    /// It uses a type, algorithm or header that is not accepted.
+    /// The signature uses a type, algorithm or header that is not accepted.
     #[error("{0}")]
     Unsupported(String),
-    /// It does not match the signed content.
+    /// The signature does not match the signed content.
     #[error("it does not match its content, which was changed after signing")]
     Changed,
-    /// It signs another image.
+    /// The signature is for another image.
     #[error("it is for another digest, {0}")]
     OtherDigest(String),
-    /// Its signer, authority or proof is not trusted.
+    /// The signer, authority or proof is not trusted.
     #[error("{0}")]
     Untrusted(&'static str),
-    /// It or one of its certificates has expired.
+    /// The signature or one of its certificates has expired.
     #[error("{what} expired at {}", date(*.at))]
     Expired {
         /// The signature or certificate.
@@ -57,10 +57,10 @@ pub enum VerifyError {
          keyUsage=critical,digitalSignature and extendedKeyUsage=codeSigning"
     )]
     NotForSigning(String),
-    /// Its certificate chain is invalid.
+    /// The certificate chain is invalid.
     #[error("its certificate chain is invalid ({0})")]
     Chain(#[source] webpki::Error),
-    /// The chain of its timestamp is rejected.
+    /// The certificate chain of the timestamp is rejected.
     #[error("its timestamp is not trusted: {0}")]
     Timestamp(#[source] Box<VerifyError>),
 }
@@ -74,7 +74,7 @@ pub enum SignError {
     /// A verifier would reject one of the certificates.
     #[error(transparent)]
     Certificate(#[from] VerifyError),
-    /// Other tools write this format.
+    /// GPG signatures can only be verified here; other tools write them.
     #[error("GPG signatures are made by `podman push --sign-by` or `skopeo copy --sign-by`")]
     Gpg,
     /// The signing operation failed.

@@ -46,7 +46,7 @@ pub(super) fn read_keys(file: &[u8]) -> Result<Option<Vec<Key>>, KeyError> {
         return Err(KeyError::Invalid(DAMAGED.to_owned()));
     }
     for key in &mut keys {
-        // What others have certified cannot be checked here, and does not matter.
+        // Drop certifications by other keys: they cannot be checked here, and do not matter.
         let primary = &key.primary_key;
         for user in &mut key.details.users {
             user.signatures.retain(|signature| names(signature, primary));
@@ -77,6 +77,7 @@ pub(super) fn check(check: &mut Check<'_>, content: &[u8]) -> Verified {
         signature.issuer_key_id().first().map(|id| format!("GPG key {}", id.to_string().to_uppercase()));
 
     let now = u32::try_from(check.now).unwrap_or(u32::MAX);
+    // For the key that the signature names: whether the signature verifies, and whether that key may sign.
     let made_it = |key: &'_ Key| -> Option<(bool, bool)> {
         let verifies = |key: &dyn VerifyingKey| message.verify(key).is_ok();
         if names(signature, &key.primary_key) {

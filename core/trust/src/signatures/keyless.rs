@@ -12,7 +12,8 @@ use super::{Base64, TrustError, Verified, VerifyError, json, parse_date, sct, ti
 use crate::der::Reader;
 use crate::keys::{Certificate, KeyError, PublicKey};
 
-/// The log entries of a signature that are read, and its timestamps. Signers use one log and one or two authorities.
+/// The most log entries, and the most timestamps, that are read of a signature. Signers use one log and one or two
+/// timestamp authorities.
 pub(super) const PROOFS_MAX: usize = 4;
 
 /// Fulcio's extensions for the issuer of the identity: the current one holds DER, the former one plain text.
@@ -74,7 +75,7 @@ impl std::fmt::Display for Identity {
 /// The authorities and logs of a Sigstore instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrustedRoot {
-    /// Chains, the root last.
+    /// The chain of each certificate authority, root last, and the period in which it is trusted.
     authorities: Vec<(Vec<Certificate>, Period)>,
     timestampers: Vec<(Vec<Certificate>, Period)>,
     /// The logs of signatures.
@@ -83,7 +84,7 @@ pub struct TrustedRoot {
     certificate_logs: Vec<Log>,
 }
 
-/// Seconds since 1970.
+/// A period of validity, in seconds since 1970.
 type Period = std::ops::RangeInclusive<i64>;
 
 /// A transparency log.
@@ -98,7 +99,7 @@ pub(super) struct Log {
 pub(super) struct Signed<'a> {
     pub message: Message<'a>,
     pub signature: Vec<u8>,
-    /// Leaf first; empty for a plain key.
+    /// The certificate chain, leaf first; empty for a plain key.
     pub chain: Vec<Certificate>,
 }
 

@@ -9,7 +9,7 @@ use crate::keys::PublicKey;
 pub(super) enum Message<'a> {
     /// The payload of a signature under cosign's tag.
     Payload(&'a [u8]),
-    /// A DSSE envelope: its payload, and the encoding of that which is signed.
+    /// A DSSE envelope: its payload, and the encoded form of the payload that the signature covers.
     Envelope { payload: &'a [u8], encoded: Vec<u8> },
     /// The manifest with this digest.
     Manifest(&'a Digest),

@@ -17,7 +17,7 @@ pub(super) const X509_SCHEME: &str = "notary.x509";
 const EXPIRY: &str = "io.cncf.notary.expiry";
 const TIMESTAMP: &str = "io.cncf.notary.timestampSignature";
 
-/// What both envelopes carry.
+/// The fields that JWS and COSE envelopes have in common.
 struct Envelope {
     message: Vec<u8>,
     signature: Vec<u8>,

@@ -14,13 +14,13 @@ use crate::keys::Certificate;
 /// The bytes of a log's id with which each signature of a checkpoint begins.
 const KEY_HINT_BYTES: usize = 4;
 
-/// The signatures of a checkpoint that are read: the log's, and those of its witnesses.
+/// The most signatures of a checkpoint that are read. The log and its witnesses each add one.
 const CHECKPOINT_SIGNATURES_MAX: usize = 32;
 
 /// An entry of a log.
 pub(super) struct LogEntry {
     body: Vec<u8>,
-    /// Seconds since 1970. Only the promise proves it.
+    /// When the log added the entry, in seconds since 1970. Only `promise` proves this time.
     time: u64,
     index: u64,
     pub log_id: Vec<u8>,
@@ -226,7 +226,7 @@ struct Promise {
     signed_entry_timestamp: Base64,
 }
 
-/// The size and root that it repeats from the checkpoint are not signed, and so not read.
+/// An inclusion proof in a bundle. Its copies of the checkpoint's size and root are not signed, and so are not read.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct BundleProof {
@@ -240,7 +240,7 @@ struct Checkpoint {
     envelope: String,
 }
 
-/// The JSON of protocol buffers has 64-bit numbers as strings, and leaves out zero.
+/// A 64-bit number in the JSON of protocol buffers, which writes it as a string and leaves out zero.
 #[derive(Default, Deserialize)]
 #[serde(try_from = "Value")]
 struct Number(u64);

@@ -19,7 +19,7 @@ use crate::keys::{Certificate, KeyKind, PrivateKey};
 #[derive(Clone, Debug)]
 pub struct Artifact {
     pub manifest: Bytes,
-    /// Its config and its layer.
+    /// The config and the layer of the manifest.
     pub blobs: [Bytes; 2],
 }
 
@@ -231,8 +231,8 @@ fn self_signed(key: &PrivateKey) -> Option<Certificate> {
     Certificate::from_der(&sequence(&[&signed, &algorithm, &encode(BIT_STRING, &[&[0], &signature])])).ok()
 }
 
-/// `new` with the signatures of `current` that it lacks. `None` if `new` can be used as it is: it has all of them, adds
-/// none of its own, or one of the two is not a manifest of cosign.
+/// Adds the signatures of `current` that `new` lacks to `new`. `None` if `new` can be used as it is: it has all of
+/// them, it adds none of its own, or one of the two is not a manifest of cosign.
 pub fn merge_cosign_manifests(current: &[u8], new: &[u8]) -> Option<Bytes> {
     let current: Value = serde_json::from_slice(current).ok()?;
     let mut merged: Value = serde_json::from_slice(new).ok()?;
