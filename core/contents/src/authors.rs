@@ -1,7 +1,8 @@
-//! Who has made a push or deletion.
+//! Records and looks up the author of each push or deletion: the user who made it.
 //!
-//! The commands of the ledger have no room for a user, so the names are rows of their own, written just after the
-//! change. A cluster replicates them. A member of a swarm asks for them when it learns of a change, and keeps them too.
+//! The commands of the ledger (the metadata database) have no field for a user, so user names are separate rows,
+//! written just after the change. A cluster replicates these rows. A member of a swarm asks for the rows when it learns
+//! of a change, and stores a copy.
 
 mod rows;
 
@@ -23,10 +24,10 @@ use crate::jobs::{JobError, QueryHandler, Rank, Topology, Unanswered};
 /// The kind of the queries between members.
 const KIND: &str = "authors";
 
-/// How long a list waits for other members, in each of its two rounds. A name is only an addition to it.
+/// How long a list waits for other members, in each of its two rounds. The list is useful without the user names.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-/// The keys of one query.
+/// The maximum number of keys in one query.
 const KEYS_MAX: usize = 1_000;
 
 /// The pause after rows were written or fetched, so that a busy node handles many at once.
@@ -35,7 +36,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// The pause after a failure, as on a full disk.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// How far the stamp of a deletion is ahead of its time if the clocks of the members differ a little.
+/// How far a deletion's timestamp may differ from its time, because the members' clocks differ a little.
 const STAMP_LEAD_MS_MAX: u64 = 100;
 
 /// How often old rows are deleted.
@@ -50,7 +51,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 #[derive(Default)]
 pub struct Author {
     pub user: Option<String>,
-    /// Its request, on the node that took it.
+    /// The request that made the change; known only on the node that received it.
     pub request: Option<Arc<Requester>>,
 }
 
@@ -61,7 +62,7 @@ pub struct Authors {
 }
 
 impl Authors {
-    /// Starts to write, fetch and delete the rows.
+    /// Starts the background tasks that write, fetch and delete the rows.
     pub(crate) fn start(holders: Holders) -> Arc<Self> {
         let authors = Arc::new(Self { local: holders.fetcher.local.clone(), holders });
         authors.holders.jobs.queries().handle(KIND, Arc::<Self>::downgrade(&authors));
@@ -117,7 +118,7 @@ impl Authors {
         Ok(latest.filter(|(at_ms, _)| *at_ms >= since_ms).map(|(_, user)| user))
     }
 
-    /// The user of each deletion, which is given with its time.
+    /// The user who made each deletion. Each deletion comes with its time in milliseconds since 1970.
     pub async fn of_deletions(
         &self,
         deletions: Vec<(ImageChange, u64)>,
@@ -125,7 +126,7 @@ impl Authors {
         let (changes, times): (Vec<_>, Vec<_>) = deletions.into_iter().unzip();
         let user = |(latest, deleted_ms): (Option<(u64, String)>, u64)| {
             let (at_ms, user) = latest?;
-            // Otherwise it is of another deletion of that name.
+            // An entry with a different time belongs to another deletion of the same name.
             (at_ms.abs_diff(deleted_ms) <= STAMP_LEAD_MS_MAX).then_some(user)
         };
         Ok(self.latest(changes).await?.into_iter().zip(times).map(user).collect())
@@ -141,7 +142,8 @@ impl Authors {
         Ok(wanted.iter().map(|one| Some(one.pick(&found)?.1.clone())).collect())
     }
 
-    /// The author of the change with this number in a command. If that was applied just now, it is waited for.
+    /// The author of the change with this number in a command. If the command was applied just now, waits briefly for
+    /// the author to be recorded.
     pub async fn of_change(&self, command: &CommandChanges, number: usize) -> Result<Author, Error> {
         let clock = &self.local.runtime.clock;
         let wanted = Wanted::of_command(command).nth(number);
@@ -185,7 +187,7 @@ impl Authors {
         Ok(wanted.iter().map(|one| one.pick(&found).cloned()).collect())
     }
 
-    /// What this node knows, and in a swarm the others about the rest.
+    /// Reads the entries that this node has. In a swarm, asks other members for the missing ones.
     async fn find(&self, wanted: &[Wanted]) -> Result<BTreeMap<Key, Entries>, Error> {
         let mut found = self.read(wanted.iter().map(|one| one.key.clone()).collect()).await?;
         if self.local.view()?.member()?.is_some_and(|member| member.accounts) {
@@ -196,7 +198,7 @@ impl Authors {
     }
 
     async fn read(&self, keys: BTreeSet<Key>) -> Result<BTreeMap<Key, Entries>, Error> {
-        // In this order, no row is missed that is saved meanwhile.
+        // List the unsaved users before taking the view, so that a row that is saved meanwhile is not missed.
         let unsaved = self.local.unsaved_authors.list();
         let view = self.local.view()?;
         self.local.runtime.blocking("read authors", move || rows::read(&view, &keys, &unsaved)).await?

@@ -1,5 +1,7 @@
-//! Tells images from attachments: signatures, attestations and SBOMs. These need no signature of their own, so an image
-//! must not pass as one. The pusher chooses types and annotations, so the content decides.
+//! Tells images from attachments: signatures, attestations and SBOMs.
+//!
+//! Attachments need no signature of their own, so an image must not pass as an attachment. The pusher chooses types and
+//! annotations, so the content decides.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,13 +18,13 @@ use crate::reader::Reader;
 /// The entries of each cache: the manifests and layers of a few thousand images.
 const REMEMBERED_MAX: usize = 20_000;
 
-/// The most bytes that are read to see that an attachment is text. Large SBOMs have some 50 MB.
+/// The most bytes that are read to check that an attachment is text. Large SBOMs have some 50 MB.
 const TEXT_BYTES_MAX: u64 = 256 << 20;
 
-/// The tags of a manifest that are read. An attachment has one.
+/// The maximum number of tags of a manifest that are read. An attachment has only one tag.
 const TAGS_MAX: usize = 8;
 
-/// The largest config that is read. A manifest with a larger one counts as runnable.
+/// The largest config that is read. A manifest with a larger config counts as runnable.
 const CONFIG_BYTES_MAX: usize = 4 << 20;
 
 /// How a manifest is requested.
@@ -34,7 +36,8 @@ pub enum Wanted {
     Digest,
     /// A manifest by a tag such as `sha256-HEX.sig`.
     SignatureTag,
-    /// As the user of a requested blob. An index that lists blobs is not covered by the signature of an entry.
+    /// A manifest that references a requested blob. An index that lists blobs is not covered by the signature of one of
+    /// its entries.
     ForBlob,
 }
 
@@ -81,7 +84,8 @@ impl Classifier {
         if wanted == Wanted::Image || has_name || !is_attached || parts.is_unreadable {
             return Ok(false);
         }
-        // No engine unpacks layers that the config does not list. Its media type proves nothing: some engines ignore it.
+        // No engine unpacks layers that the config does not list. The config's media type proves nothing: some engines
+        // ignore it.
         if parts.config.as_ref().is_some_and(|config| is_empty_config(&config.digest)) {
             return Ok(true);
         }
@@ -123,7 +127,7 @@ impl Classifier {
         Ok(is_text)
     }
 
-    /// Whether a manifest is an image that an engine could run, or that cannot be told. An index is none.
+    /// Whether an engine could run a manifest. True if that cannot be determined; false for an index.
     pub fn is_runnable<'a>(
         &'a self,
         context: &'a RequestContext,
@@ -137,7 +141,7 @@ impl Classifier {
             if let Some(known) = self.runnable.get(&key) {
                 return known;
             }
-            // The missing blob may arrive later.
+            // On an error, assume that it is runnable and cache nothing: a missing blob may arrive later.
             let Ok(runs) = Box::pin(self.examine_content(context, manifest)).await else { return true };
             self.runnable.insert(key, runs);
             runs
@@ -169,7 +173,7 @@ impl Classifier {
     }
 }
 
-/// Whether a config has `rootfs` for an engine. Go reads names in any case, and more than strict JSON.
+/// Whether an engine might find `rootfs` in a config. Go ignores the case of names, and accepts more than strict JSON.
 fn may_list_layers(config: &[u8]) -> bool {
     match serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(config) {
         Ok(members) => members.keys().any(|name| name.to_uppercase() == "ROOTFS"),

@@ -44,6 +44,6 @@ pub struct Contents {
     pub(crate) history: Arc<TagHistory>,
     pub(crate) listing: Listing,
     pub(crate) tag_orders: Arc<TagOrders>,
-    /// For each repository, the number of the newest command up to which its objects are complete.
+    /// For each repository, the newest ledger command up to which this node has the manifests of all its S3 objects.
     pub(crate) gathered: Arc<Lru<RepositoryName, u64>>,
 }

@@ -1,4 +1,4 @@
-//! Passes a question about a repository to the members that have a replica of it.
+//! Sends requests about a repository to its holders: the members of a swarm that have a replica of it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +43,7 @@ impl Holders {
         workers.topology == Topology::Swarm && workers.others.iter().any(|one| one.rank != Rank::Cache)
     }
 
-    /// The ids of the reachable members of a swarm that are no caches.
+    /// The ids of the reachable members of a swarm that are not caches.
     pub(crate) fn storage_members(&self) -> Vec<String> {
         let workers = self.jobs.workers();
         let members = if workers.topology == Topology::Swarm { workers.others } else { Vec::new() };
@@ -54,7 +54,8 @@ impl Holders {
             .collect()
     }
 
-    /// The answer of a member's handler for `kind`; `None` if it has none, as in an earlier release.
+    /// Sends a request to a member's handler for `kind`. `None` if the member has no such handler, as in an earlier
+    /// release.
     pub async fn ask<T: DeserializeOwned>(
         &self,
         member: &str,

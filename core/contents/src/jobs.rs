@@ -1,7 +1,7 @@
 //! Work that one member of a cluster or swarm does for all: which members offer a job, and which of them does it.
 //!
-//! Each member chooses by itself, from the members that it reaches. When one is lost, the next takes over; both sides
-//! of a partition may do a job.
+//! Each member chooses by itself, from the members that it reaches. When the chosen member is lost, the next takes
+//! over; both sides of a partition may do a job.
 
 mod queries;
 
@@ -67,7 +67,7 @@ pub enum Topology {
 /// This node and its members, at one moment.
 #[derive(Clone, Debug)]
 pub struct Workers {
-    /// What they form.
+    /// Whether they form a cluster, a swarm or neither.
     pub topology: Topology,
     /// This node.
     pub own: Worker,
@@ -145,7 +145,7 @@ pub trait JobHandler: Send + Sync {
     /// Handles a request.
     async fn handle(&self, request: JobRequest) -> Result<Value, JobError>;
 
-    /// The same for a worker whose answer depends on what the asking member may learn.
+    /// Like `handle`, for a worker whose answer depends on what the asking member may learn.
     async fn handle_for(&self, _member: &str, request: JobRequest) -> Result<Value, JobError> {
         self.handle(request).await
     }
@@ -162,7 +162,7 @@ pub trait JobPeers: Send + Sync {
         true
     }
 
-    /// Sends a request to a member. A cluster needs none, because its members see the same events.
+    /// Sends a request to a member. A cluster needs no requests, because its members see the same events.
     async fn request(&self, _member: &str, _request: JobRequest) -> Result<Value, JobError> {
         Err(JobError::Refused)
     }
@@ -171,7 +171,7 @@ pub trait JobPeers: Send + Sync {
     async fn query(&self, member: &str, kind: &str, body: Value) -> Result<Value, JobError>;
 }
 
-/// The jobs that this node offers, and its way to the other members.
+/// The jobs that this node offers, and its connection to the other members.
 #[derive(Default)]
 pub struct Jobs {
     offers: Mutex<Arc<Offers>>,
@@ -214,7 +214,7 @@ impl Jobs {
         Offer { jobs: self.clone(), job, details }
     }
 
-    /// Questions about no single repository.
+    /// Sends and answers the queries that do not concern a single repository.
     #[must_use]
     pub fn queries(&self) -> Queries<'_> {
         Queries(self)
@@ -246,7 +246,7 @@ impl Jobs {
         self.joined().is_some_and(|peers| peers.shares_with(member, repository))
     }
 
-    /// Passes the requests of a kind to `handler`, for as long as that exists.
+    /// Passes the requests of a kind to `handler`, for as long as the handler exists.
     pub fn handle(&self, kind: &'static str, handler: Weak<dyn JobHandler>) {
         self.handlers.lock().insert(kind, handler);
     }

@@ -30,10 +30,10 @@ pub const MODELPACK_MODEL: &str = "ModelPack model";
 /// The name of what `kit` pulls.
 pub const KITOPS_MODEL: &str = "KitOps model";
 
-/// The newest tags among which one is sought that is no build cache.
+/// How many of the newest tags are searched for a tag that is not a build cache.
 pub(crate) const CANDIDATES_MAX: usize = 8;
 
-/// The names of artifacts, by a part of their type or of that of their first layer.
+/// The names of artifacts, by a substring of the artifact's type or of its first layer's media type.
 const KINDS: [(&str, &str); 25] = [
     ("cosign.artifact.sig", "signature (cosign)"),
     ("cosign.simplesigning", "signature (cosign)"),
@@ -92,7 +92,7 @@ impl Category {
         let Some(digest) = view.tag(repository, tag)? else { return Ok(None) };
         let Some(manifest) = read(&digest)? else { return Ok(None) };
         let own = of(&manifest.bytes);
-        // An index is what its first entry is.
+        // An index has the category of its first entry.
         let mut entries = manifest.facts.references.iter().filter(|one| one.kind == ReferenceKind::Manifest);
         Ok(Some(match entries.next() {
             Some(entry) if own == Self::Image => read(&entry.digest)?.map_or(own, |first| of(&first.bytes)),

@@ -2,6 +2,9 @@
 //!
 //! [`Contents`] answers for the whole registry, and asks other members as needed. [`Stored`] says what this node has.
 //! [`Views`] wires them.
+//!
+//! A *member* is a node of the same swarm or cluster. A *source* is any other place that has images: a member, an
+//! upstream registry or a container engine. The *ledger* is the node's metadata database.
 
 mod authors;
 mod classifier;

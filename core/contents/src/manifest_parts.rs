@@ -1,4 +1,4 @@
-//! The members of a manifest that say what it is, read as an engine would read them.
+//! Parses the JSON fields that say what kind of content a manifest is, as an engine would read them.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ pub(crate) const STATEMENTS: [&str; 3] = [
 /// The config of a build cache of BuildKit.
 const CACHE_CONFIG: &str = "application/vnd.buildkit.cacheconfig.v0";
 
-/// The members of a manifest that say what it is.
+/// The JSON fields that say what kind of content a manifest is.
 #[derive(Default, Deserialize)]
 pub struct ManifestParts {
     pub(crate) config: Option<Config>,
@@ -73,7 +73,7 @@ impl ManifestParts {
         manifests.map(|entry| entry.digest.clone()).collect()
     }
 
-    /// Whether it says that it is a build cache: by its config, or as an index of a config and layers.
+    /// Whether the manifest claims to be a build cache: by its config, or as an index of a config and layers.
     pub fn claims_to_be_build_cache(&self) -> bool {
         let listed = self.manifests.as_deref().unwrap_or_default();
         match &self.config {

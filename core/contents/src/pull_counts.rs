@@ -1,5 +1,5 @@
-//! How often this node has served each image and repository. The counts are for people: nothing is deleted by them, and a
-//! crash loses those of the last minute.
+//! How often this node has served each image and repository. The counts are for people: no deletion depends on them,
+//! and a crash loses the counts of the last minute.
 //!
 //! Each line of the file is `PULLS MILLISECONDS REPOSITORY`, followed by ` DIGEST` for a manifest.
 
@@ -24,10 +24,10 @@ const FILE: &str = "pulls.txt";
 
 const SAVED_EVERY: Duration = Duration::from_secs(60);
 
-/// The most manifests and repositories with a count, about 30 MB. Beyond it, the half that was pulled longest ago goes.
+/// The most manifests and repositories with a count, about 30 MB. Beyond it, the least recently pulled half is dropped.
 const ENTRIES_MAX: usize = 200_000;
 
-/// More than the entries take with the longest names.
+/// The size limit of the file: more than all entries take with the longest names.
 const FILE_BYTES_MAX: usize = 128 << 20;
 
 /// The pulls of a manifest or repository from this node.
@@ -48,13 +48,13 @@ impl PullCount {
 #[derive(Clone, Copy, Default)]
 struct PullTally {
     pulls: PullCount,
-    /// Whether a pull of the manifest counts for its repository; unknown until the first one since the start.
+    /// Whether a pull of the manifest counts for its repository; unknown until the first pull since the start.
     is_content: Option<bool>,
 }
 
 #[derive(Default)]
 struct Table {
-    /// Without a digest, the repository itself.
+    /// A key without a digest counts the pulls of the whole repository.
     entries: HashMap<(RepositoryName, Option<Digest>), PullTally>,
     is_changed: bool,
 }
@@ -74,7 +74,8 @@ impl PullCounts {
         Self { path, table: Mutex::default(), is_loaded: Mutex::default() }
     }
 
-    /// Counts a pull. An index and the signatures are fetched together with an image, which counts for the repository.
+    /// Counts a pull. Only an image also counts for its repository: an index and signatures are fetched along with the
+    /// image.
     pub(crate) fn count(&self, repository: &RepositoryName, manifest: &Manifest, now_ms: u64) {
         let mut table = self.table.lock();
         let entry = table.entries.entry((repository.clone(), Some(manifest.digest.clone()))).or_default();

@@ -160,7 +160,7 @@ impl Pulls {
         }
     }
 
-    /// Takes the names of all sources after some were appended.
+    /// Replaces the labels of the sources after sources were added. `sources` lists all of them.
     pub fn add_sources(&self, sources: &[String]) {
         self.sources.store(Arc::new(sources.iter().map(|label| Place::new(label, &self.counters)).collect()));
     }
@@ -238,7 +238,7 @@ impl Pulls {
 /// How long after its download a layer may be pulled for the saving to be shown with that pull, in milliseconds.
 const SAVING_SHOWN_MS: u64 = 10 * 60 * 1_000;
 
-/// Shows what a delta has saved with the first pull of its layer. `pulls` are the newest first.
+/// Sets `saved`, the bytes that a delta has saved, on the first pull of each layer. `pulls` are ordered newest first.
 pub fn add_savings(deltas: &Deltas, pulls: &mut [Pull]) {
     let mut shown = HashSet::new();
     for pull in pulls.iter_mut().rev().filter(|pull| pull.content == PulledContent::Blob) {

@@ -1,4 +1,5 @@
-//! The steps of a pull before and after the `Gate`: resolving names, and recording what was sent.
+//! Finds the manifests and blobs of a pull, and records what was sent. The `Gate` of `core/registry` checks permissions
+//! and the trust policy around these steps.
 
 mod names;
 pub(crate) mod parts;
@@ -21,7 +22,7 @@ use crate::pull_counts::PullCounts;
 use crate::pulls::{ClientInfo, Delivery, NewPull, PulledContent, Pulls};
 use crate::resolver::Resolver;
 
-/// A manifest with signatures, and the tag under which cosign keeps it.
+/// A manifest that holds signatures, and its tag if cosign keeps it under one.
 pub type Holder = (Digest, Option<Tag>);
 
 /// Finds manifests and blobs on this node or at its sources, and records their use. Content reaches clients only through
@@ -132,7 +133,7 @@ impl Reader {
     }
 
     /// Copies a manifest that was pushed to another member, so that this node can change it. Does nothing if there is
-    /// none.
+    /// no such manifest.
     pub async fn copy_manifest_of_members(
         &self,
         context: &RequestContext,
@@ -191,7 +192,7 @@ impl Reader {
 
     /// The GPG signatures of a manifest.
     ///
-    /// [`Error::Unavailable`] if none is here and one that another node lists cannot be copied.
+    /// [`Error::Unavailable`] if no signature is here, and a signature that another node lists cannot be copied.
     pub async fn read_gpg_signatures(
         &self,
         context: &RequestContext,
@@ -210,14 +211,15 @@ impl Reader {
                 );
             }
         }
-        // An outage upstream must not stop podman, which asks here on every pull, from using the copies of a mirror.
+        // Ignore the error for a mirror: podman asks for signatures on every pull, and must get cached images during an
+        // upstream outage.
         if found.is_empty() && !self.fetcher.sources.is_mirrored(&context.repository) {
             gathered?;
         }
         Ok(found)
     }
 
-    /// See [`InternalRegistry::look_up`].
+    /// A manifest from the repository or from a source. Does not count as a use.
     pub async fn find_manifest(
         &self,
         context: &RequestContext,
@@ -226,7 +228,7 @@ impl Reader {
         Ok(self.fetcher.find_manifest(context, reference).await?.0)
     }
 
-    /// See [`InternalRegistry::manifest`].
+    /// Like `find_manifest`, but counts as a use, which protects the manifest from garbage collection.
     pub async fn use_manifest(
         &self,
         context: &RequestContext,

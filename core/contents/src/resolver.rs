@@ -1,4 +1,4 @@
-//! The steps of a pull that give out no content.
+//! Resolves tags and checks whether content exists: the steps of a pull that return no content.
 
 use std::sync::Arc;
 
@@ -49,7 +49,7 @@ impl Resolver {
     }
 
     /// The size of a blob. Blobs whose files were found missing or damaged count as unknown, so that clients push them
-    /// again; so do blobs while the sources that may have them do not answer.
+    /// again; so does a blob whose possible sources do not answer.
     pub fn blob_size<'a>(
         &'a self,
         context: &'a RequestContext,

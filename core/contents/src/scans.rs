@@ -1,6 +1,8 @@
-//! The results of scans. They are referrers of their images, so they are replicated, backed up and collected like others.
-//! A result counts only with the seal of this registry
-//! ([ADR 14](../../../docs/internals/adr/0014-scans-and-workloads.md)).
+//! The results of scans. They are referrers of their images, so they are replicated, backed up and collected like other
+//! referrers.
+//!
+//! A result counts only with a seal, which proves that it was written with a secret key of this registry ([ADR
+//! 14](../../../docs/internals/adr/0014-scans-and-workloads.md)).
 
 use std::sync::Arc;
 
@@ -25,7 +27,7 @@ pub use record::{
 pub use summary::{ScanRow, ScanSummary};
 pub use vulnerability::{Counts, Severity, Vulnerability};
 
-/// The row with the key of the seals of this ledger. Members of a cluster that run the previous release read only this.
+/// The row with this ledger's key for seals. Members of a cluster that run the previous release read only this row.
 pub(crate) const KEY_ROW: &str = dockless_meta::RowKind::ScanKey.prefix();
 
 /// The purpose of the shared keys of the seals.
@@ -34,7 +36,7 @@ const KEY_PURPOSE: &str = "scan";
 /// The prefix of the rows with all shared keys of the seals.
 pub const SCAN_KEY_ROWS: &str = "key/scan/";
 
-/// The purpose of the keys that were made when a member was shut out. While there is one, no other key counts.
+/// The purpose of the keys that were made when a member was shut out. While such a key exists, no other key counts.
 const REPLACEMENT_PURPOSE: &str = "scan/replacement";
 
 /// Reads the results of scans.

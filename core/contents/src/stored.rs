@@ -19,8 +19,8 @@ use dockless_runtime::BoxFuture;
 use crate::stored::name_cache::NameCache;
 use crate::stored::usage::RecentUsage;
 
-/// What this node stores. In a swarm that is a part of the registry, and may be outdated: [`Contents`](crate::contents::Contents)
-/// answers for the whole.
+/// What this node stores. In a swarm this is only a part of the registry, and may be outdated:
+/// [`Contents`](crate::contents::Contents) answers for the whole.
 #[derive(Clone)]
 pub struct Stored {
     pub(crate) local: Arc<LocalStorage>,

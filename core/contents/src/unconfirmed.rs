@@ -1,5 +1,8 @@
-//! The answers that a node gave without confirmation. No client shows a `Warning` header, so they are kept for
-//! `dockless pulls`, the metrics and the list of problems.
+//! Records the tags that a node served, and the pushes that it acknowledged, without confirmation by other members or
+//! the upstream registry.
+//!
+//! No client shows a `Warning` header, so these answers are kept for `dockless pulls`, the metrics and the list of
+//! problems.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,9 +33,9 @@ pub enum Doubt {
     Members,
     /// This member does not follow the leader of its cluster.
     Cluster,
-    /// The registry whose cache this is does not answer.
+    /// The upstream registry of a mirrored repository does not answer.
     Upstream,
-    /// Only a member that is away has the newest image, so the tag gave an earlier one.
+    /// Only a member that is away has the newest image, so an earlier image was served.
     PreviousImage,
     /// A push ended before another member had the image.
     OneCopy,
@@ -106,7 +109,7 @@ pub struct UnconfirmedAnswers {
 impl UnconfirmedAnswers {
     pub(crate) fn new(clock: Arc<dyn Clock>, metrics: &MetricRegistry) -> Self {
         let counts = Family::<_, Counter>::default();
-        // An alert on an increase misses the first value of a new series.
+        // Start every series at 0: an alert on an increase misses the first value of a new series.
         for doubt in Doubt::ALL {
             counts.get_or_create(&[("reason", doubt.name())]).inc_by(0);
         }
@@ -128,7 +131,8 @@ impl UnconfirmedAnswers {
         self.latest.lock().iter().take(limit).cloned().collect()
     }
 
-    /// A failing upstream registry and missing replicas have problems of their own.
+    /// The problem to list if a tag was recently served without confirmation. A failing upstream registry and missing
+    /// replicas are left out, because they have problems of their own.
     pub fn problem(&self) -> Option<Problem> {
         let now_ms = self.clock.unix_ms();
         let latest = self.latest.lock();

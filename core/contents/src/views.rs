@@ -25,10 +25,11 @@ use crate::stored::name_cache::NameCache;
 use crate::stored::usage::RecentUsage;
 use crate::unconfirmed::UnconfirmedAnswers;
 
-/// The number of promised blobs that are remembered: those of about a thousand pushes.
+/// How many blobs are remembered that a client was told exist while only a source had them: about a thousand pushes.
 const PROMISED_MAX: usize = 20_000;
 
-/// The number of repositories whose objects are remembered as complete. Those of the others are looked at again.
+/// The number of repositories whose objects are remembered as complete. The objects of other repositories are checked
+/// again.
 const GATHERED_MAX: usize = 10_000;
 
 /// The number of images that are remembered as pulled from a source.
@@ -69,7 +70,7 @@ pub struct SharedViews {
 }
 
 impl Views {
-    /// Starts their background tasks, which end with the storage. `scans` are those of this node.
+    /// Creates the views and starts their background tasks, which end with the storage. `scans` are this node's scans.
     pub fn start(
         upkeep: Arc<Upkeep>,
         fetcher: &Arc<Fetcher>,

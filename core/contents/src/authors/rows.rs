@@ -1,5 +1,7 @@
-//! The rows `author/REPOSITORY TAG DIGEST`, in which `-` stands for a missing part and ` deleted` may follow. Each has the
-//! times and users of the latest such changes.
+//! The ledger rows that record who pushed or deleted an image.
+//!
+//! A key is `author/REPOSITORY TAG DIGEST`, in which `-` stands for a missing part and ` deleted` may follow. The value
+//! lists the times and users of the latest changes with that key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,14 +16,14 @@ use serde_json::json;
 
 const PREFIX: &str = RowKind::Author.prefix();
 
-/// The changes that a row remembers, and the longest user name in it.
+/// The maximum number of changes in a row, and the maximum length of a user name.
 const ENTRIES_MAX: usize = 4;
 const USER_BYTES_MAX: usize = 256;
 
-/// The rows of one command. With their previous values, they stay below its limit.
+/// The rows that one command writes. Together with their previous values, they stay below the command's limit.
 const ROWS_AT_ONCE: usize = ACCOUNT_CHANGES_MAX / 4;
 
-/// How long a row stays whose image is gone: 30 days.
+/// How long the row of an image that is gone is kept: 30 days.
 const KEPT_MS: u64 = 30 * 24 * 3600 * 1000;
 
 /// Times in milliseconds since 1970 with their users, the latest first.
@@ -42,7 +44,7 @@ impl Key {
         RepositoryName::parse(self.0.split(' ').next()?).ok()
     }
 
-    /// Objects are written too often to get a row each.
+    /// Whether the key belongs to an S3 bucket. Objects are written too often to get a row each.
     pub(super) fn is_of_data(&self) -> bool {
         self.repository().is_none_or(|name| is_bucket(&name))
     }
@@ -51,7 +53,7 @@ impl Key {
         format!("{PREFIX}{}", self.0)
     }
 
-    /// Whether it is about a push whose image, or tag, this node still has.
+    /// Whether the key describes a push whose image, or tag, this node still has.
     fn is_current(&self, view: &View) -> Result<bool, LedgerError> {
         let [_, tag, digest] = self.0.split(' ').collect::<Vec<_>>()[..] else { return Ok(false) };
         let Some((repository, digest)) = self.repository().zip(Digest::parse(digest).ok()) else {
@@ -96,7 +98,7 @@ pub(super) fn of_unsaved(view: &View, unsaved: &Users) -> Result<BTreeMap<Key, E
             commands => commands?,
         };
         for command in commands.iter().filter(|command| command.index == *index) {
-            // A request also merges the changes of other members.
+            // Skip the changes of other members that the request merged: its user did not make them.
             for (change, origin) in
                 command.changes.iter().filter(|(_, origin)| !matches!(origin, Origin::Merged(_)))
             {
@@ -127,7 +129,7 @@ pub(super) fn read(
     Ok(found)
 }
 
-/// Adds entries to their rows. Fails if another member of a cluster has changed one meanwhile.
+/// Adds entries to their rows. Fails if another member of a cluster has changed a row meanwhile.
 pub(super) async fn write(local: &LocalStorage, new: BTreeMap<Key, Entries>) -> Result<(), Error> {
     let mut new = new.into_iter().peekable();
     while new.peek().is_some() {

@@ -40,7 +40,7 @@ impl Contents {
         self.checked(ListOf::Repositories, Box::pin(read))
     }
 
-    /// Whether a namespace has repositories: those of members that answer, of engines, or mirrored ones.
+    /// Whether a namespace has a repository: on a member that answers, in an engine, or in a mirror.
     pub async fn has_namespace(&self, name: &str) -> Result<bool, Error> {
         let owner = Caller::administrator();
         let terms = SearchTerms::default();

@@ -1,4 +1,4 @@
-//! Decides whether a list may be given to a client: it is complete, or an error.
+//! Decides whether a list is complete, or may lack the entries of members that did not answer.
 
 use dockless_local::{Error, Freshness, ListOf};
 use dockless_runtime::BoxFuture;
@@ -26,7 +26,7 @@ impl<T> Checked<T> {
         Ok((self.found, self.completeness?))
     }
 
-    /// The same result, which is incomplete after an error of an `earlier` step.
+    /// Marks the result as incomplete if an `earlier` step failed.
     pub(super) fn after(self, earlier: Result<(), Error>) -> Self {
         Self { completeness: earlier.and(self.completeness), ..self }
     }
@@ -48,7 +48,8 @@ impl Contents {
         self.fetcher.names.0.as_ref().is_some_and(|names| names.is_one_of_two())
     }
 
-    /// Like [`Contents::check`]. A repository is not unknown while entries may be missing.
+    /// Like [`Contents::check`]. While entries may be missing, an unknown repository is reported as unavailable
+    /// instead.
     pub(super) fn checked<'a, T: Send + 'a>(
         &'a self,
         list: ListOf,
@@ -75,7 +76,8 @@ impl Contents {
             }
             ListOf::Repositories => false,
         };
-        // Acknowledgements do not wait for a member that is slow or has just returned.
+        // Catch up first: a cluster acknowledges changes without waiting for a member that is slow or has just
+        // returned.
         let is_behind = match self.local.membership() {
             Some(cluster) if !is_mirrored => {
                 cluster.catch_up().await.is_err() || self.local.follows_cluster().is_err()

@@ -1,4 +1,4 @@
-//! Gives a member of a swarm all manifests of a repository, for work that needs the whole of it.
+//! Copies all manifests of a repository to this member of a swarm, for work that needs the whole repository.
 
 use std::collections::BTreeSet;
 
@@ -16,10 +16,10 @@ use super::Contents;
 /// The manifests that are fetched, and the blobs that are looked for, at the same time.
 const AT_ONCE: usize = 16;
 
-/// How often manifests are fetched for tags that have arrived meanwhile.
+/// The maximum number of rounds. Each further round fetches the manifests of tags that have arrived meanwhile.
 const ROUNDS_MAX: usize = 3;
 
-/// What this member lacks to hold the whole swarm.
+/// The content of the swarm that this member does not have.
 #[derive(Debug, Default)]
 pub struct Elsewhere {
     /// The blobs that only other members have.
@@ -29,7 +29,8 @@ pub struct Elsewhere {
 }
 
 impl Contents {
-    /// Copies the manifests that only other members have, also those without a tag, but no layer. That counts as no pull.
+    /// Copies the manifests that only other members have, also those without a tag, but no layers. This does not count
+    /// as a pull.
     pub fn gather_manifests<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -47,7 +48,7 @@ impl Contents {
             let context = RequestContext::by_owner(repository);
             let copy = |digest| {
                 let copied = self.reader.copy_manifest_of_members(&context, digest);
-                // It was deleted meanwhile.
+                // An unknown manifest was deleted meanwhile, which is no error.
                 copied
                     .map(|copied| if copied == Err(Error::ManifestUnknown) { Ok(()) } else { copied })
                     .boxed()
@@ -59,11 +60,11 @@ impl Contents {
         })
     }
 
-    /// A view with the tags and manifests of all repositories of the swarm, and the blobs that it lacks for them.
+    /// A view with the tags and manifests of all repositories of the swarm, and the blobs that this node lacks.
     pub fn gather_swarm<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<(View, Elsewhere), Error>> {
         Box::pin(async move {
             let mut repositories = BTreeSet::from_iter(self.repositories().await?.complete()?.0);
-            // Those of which this member has outdated tags, too.
+            // Add the repositories of this member's own ledger, whose tags may be outdated.
             let view = self.local.view()?;
             for name in scan(|after, limit| view.repositories(after.map(RepositoryName::as_str), limit)) {
                 repositories.insert(name?);
@@ -100,7 +101,8 @@ impl Contents {
         })
     }
 
-    /// A blob counts only if a member has it in this repository: a mention in a manifest grants nothing.
+    /// Adds the blobs of a repository that only other members have to `elsewhere`. A blob counts only if a member has
+    /// it in this repository: a mention in a manifest grants nothing.
     async fn find_blobs(
         &self,
         view: &View,

@@ -1,4 +1,4 @@
-//! The images that a tag has named, and that still exist.
+//! The history of a tag: the images that it has pointed to, and that still exist.
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
@@ -51,7 +51,8 @@ impl TaggedImage {
     }
 }
 
-/// Reads the history in this node's ledger, also for other members. In a swarm, only the holders of an image have it.
+/// Reads the history in this node's ledger, also for other members. In a swarm, only the members that store an image
+/// have its history entry.
 pub(crate) struct TagHistory {
     local: Arc<LocalStorage>,
     fetcher: Weak<Fetcher>,
@@ -74,7 +75,8 @@ impl TagHistory {
 impl JobHandler for TagHistory {
     async fn handle(&self, request: JobRequest) -> Result<Value, JobError> {
         let tag: Tag = serde_json::from_value(request.body).map_err(|_| JobError::Refused)?;
-        // The history gets its entry when this node learns that the tag has changed elsewhere.
+        // Refresh the tag first: the history gets its entry only when this node learns that the tag has changed
+        // elsewhere.
         let is_here =
             self.local.view().is_ok_and(|view| matches!(view.tag(&request.repository, &tag), Ok(Some(_))));
         if let Some(fetcher) = self.fetcher.upgrade()
@@ -112,7 +114,8 @@ impl Contents {
         })
     }
 
-    /// Whether a manifest was pushed to this registry, and still exists. One that only a source has does not count.
+    /// Whether a manifest was pushed to this registry, and still exists. A manifest that only a source has does not
+    /// count.
     pub fn has_manifest<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -133,7 +136,7 @@ impl Contents {
     }
 
     /// Whether a push of a tag or manifest to any member is known. A copy that a pull has left does not count, nor does
-    /// what only a member has that does not answer.
+    /// a push that only an unreachable member knows of.
     pub fn was_pushed<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -161,7 +164,7 @@ impl Contents {
         })
     }
 
-    /// The image of a tag, if it has one, and then those that it had, the latest first.
+    /// The current image of a tag, if any, and then its earlier images, the latest first.
     ///
     /// [`Error::Unavailable`] if neither this node nor a member that answers has a replica.
     pub fn tag_history<'a>(

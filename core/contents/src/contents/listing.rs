@@ -26,19 +26,19 @@ use crate::stored::catalog::{SearchTerms, prefixes};
 /// The most repositories in the index, some 300 MB. A larger registry is listed by name, from the ledger.
 const INDEXED_MAX: u64 = 1_000_000;
 
-/// The most repositories that one page examines. Only a search or filter that finds little gets that far.
+/// The most repositories that one page examines. Only a search or filter with few matches reaches this limit.
 const EXAMINED_MAX: usize = 100_000;
 
-/// The names that each source is asked for, unless they are searched. Many are of repositories that this node has too.
+/// How many names each source is asked for, except in a search. This node has many of those repositories too.
 const NAMES_ASKED: usize = 1_000;
 
 /// The order of a list. Equal repositories are ordered by name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ListOrder {
-    /// The one with the newest tag first.
+    /// The repository with the newest tag first.
     #[default]
     Pushed,
-    /// The one that this node has served most often first.
+    /// The repository that this node has served most often first.
     Pulls,
     /// The largest first.
     Size,
@@ -71,9 +71,9 @@ pub struct Listed {
     pub name: RepositoryName,
     /// When its newest tag was set, in milliseconds since 1970.
     pub pushed_ms: Option<u64>,
-    /// The number of its tags without those of signatures, if the index has all of them.
+    /// The number of its tags, not counting signature tags; `None` unless the index has all its tags.
     pub tags: Option<usize>,
-    /// Its newest tags, without those of signatures. None if the caller may not pull.
+    /// Its newest tags, without signature tags. Empty if the caller may not pull.
     pub newest: Vec<Tag>,
     /// The first images that the search found in it.
     pub found: Vec<Reference>,
@@ -81,7 +81,7 @@ pub struct Listed {
 }
 
 impl Listed {
-    /// The `last` of the page that begins after it.
+    /// The `last` parameter for the page that begins after this repository.
     #[must_use]
     pub fn cursor(&self) -> String {
         cursor(&self.place)
@@ -103,13 +103,13 @@ fn parse_cursor(text: &str) -> Option<Place> {
     Some((Reverse(rank.parse().ok()?), RepositoryName::parse(name).ok()?))
 }
 
-/// The index, which the first list builds.
+/// The in-memory index of repositories. The first request for a list builds it.
 #[derive(Clone, Default)]
 pub(crate) struct Listing(Arc<Mutex<Index>>);
 
 type Searched = (Page<Listed>, Result<(), Error>);
 
-/// One page that is read from the index.
+/// A request for one page of the index.
 struct Request {
     caller: Caller,
     fetcher: Arc<Fetcher>,
@@ -121,13 +121,13 @@ struct Request {
 }
 
 impl Request {
-    /// The repositories, and the place up to which the list was read if it goes on.
+    /// Returns the repositories of the page and, if the list continues, the position up to which it was read.
     fn read(&self, index: &Index, view: &View) -> Result<(Vec<Listed>, Option<Place>), Error> {
         let caller = &self.caller;
         let search = Search::new(&self.query.text, view)?;
         let places = index.places(self.query.order, &prefixes(caller), &self.pulls, self.after.as_ref());
         let mut items: Vec<Listed> = Vec::new();
-        // Only visible repositories count, so that a page never ends with the name of another one.
+        // Only visible repositories count, so that a page never ends with the name of a hidden repository.
         for (examined, place) in places.filter(|(_, name)| caller.sees(name)).enumerate() {
             if let Some(listed) = self.examine(index, view, &search, &place)? {
                 if items.len() == self.limit {
@@ -143,7 +143,7 @@ impl Request {
         Ok((items, None))
     }
 
-    /// The repository at `place`, if it is wanted. Who may not pull learns nothing about its content.
+    /// The repository at `place`, if it matches the query. A caller who may not pull learns nothing about its content.
     fn examine(
         &self,
         index: &Index,
@@ -239,6 +239,8 @@ impl Contents {
             let (mut items, mut end) = self.local.runtime.blocking("list of repositories", read).await??;
             let mut searched = Ok(());
             let is_unranked = |place: &Place| place.0 == Reverse(0);
+            // Merge in the repositories that only sources have. They have rank 0, so they belong at the end of the
+            // list.
             if query.category.is_none()
                 && !self.fetcher.sources.is_empty()
                 && end.as_ref().is_none_or(is_unranked)

@@ -1,4 +1,5 @@
-//! Objects of other nodes: their manifests are copied, so that the ledger can list them. Their data stay where they are.
+//! Copies the manifests of the S3 objects of other nodes, so that this node can list the objects. Their data is not
+//! copied.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,7 @@ use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
 use crate::contents::Contents;
 
-/// With more events since the last time, all tags are looked at again.
+/// If there were more events since the last run, all tags are checked again.
 const EVENTS_MAX: usize = 20_000;
 
 /// Manifests that are copied at the same time.
@@ -74,7 +75,7 @@ impl Contents {
     }
 }
 
-/// The manifests of objects that this node lacks or does not list, of all tags.
+/// Checks all tags, and returns the manifests of the objects that this node lacks or does not list.
 fn missing_objects(view: &View, repository: &RepositoryName) -> Result<BTreeSet<Digest>, Error> {
     let mut missing = BTreeSet::new();
     for row in scan(|after: Option<&(Tag, _)>, limit| {
@@ -88,7 +89,8 @@ fn missing_objects(view: &View, repository: &RepositoryName) -> Result<BTreeSet<
     Ok(missing)
 }
 
-/// Like [`missing_objects`], but only of names that changed after a command. `None` if there are too many.
+/// Like [`missing_objects`], but checks only the tags and digests that changed after command `index`. `None` if there
+/// are too many.
 fn missing_since(
     view: &View,
     repository: &RepositoryName,

@@ -8,10 +8,10 @@ use super::Contents;
 use crate::reader::referrers::ReferrersPage;
 
 impl Contents {
-    /// One page of the referrers of a digest; neither it nor the repository needs to exist. `artifact_types` filters by
-    /// type, unless it is empty.
+    /// One page of the referrers of a digest; neither the digest nor the repository needs to exist. `artifact_types`
+    /// filters by type, unless it is empty.
     ///
-    /// [`Error::Unavailable`] if members that may have some do not answer.
+    /// [`Error::Unavailable`] if members that may have referrers do not answer.
     pub fn referrers<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -45,8 +45,8 @@ impl Contents {
         self.reader.referrers(repository, subject, &[], after)
     }
 
-    /// The referrers that the members and sources which answer have, without their annotations. For a copier, which
-    /// must not wait for a member that is away, and compares again later.
+    /// The referrers from all members and sources that answer, without annotations. Meant for a copier, which must not
+    /// wait for an absent member, and compares again later.
     pub fn available_referrers<'a>(
         &'a self,
         repository: &'a RepositoryName,

@@ -1,4 +1,4 @@
-//! The tags of one repository, after those of the other members were merged.
+//! A snapshot of one repository, taken after the tags of the other members were merged into this node's.
 
 use std::collections::BTreeSet;
 
@@ -13,14 +13,14 @@ use super::Contents;
 use super::check::Checked;
 use crate::kind;
 
-/// A snapshot of one repository with all its tags. An open one keeps disk space from being used again.
+/// A snapshot of one repository with all its tags. While it is open, disk space cannot be reused.
 pub struct RepositoryView {
     pub(super) view: View,
     pub(super) name: RepositoryName,
 }
 
 impl Contents {
-    /// A repository, which need not exist.
+    /// Takes a snapshot of a repository, which need not exist.
     pub fn repository<'a>(
         &'a self,
         name: &'a RepositoryName,
@@ -56,7 +56,8 @@ impl Contents {
     async fn gather_image(&self, context: &RequestContext, image: &Digest) -> Result<(), Error> {
         let (Some(names), repository) = (&self.fetcher.names.0, &context.repository) else { return Ok(()) };
         names.gather_referrers(repository, image).await?;
-        // Looking for the platforms of an engine's image would ask that engine for each.
+        // Stop at an image that was not pushed: looking for the platforms of an engine's image would ask the engine for
+        // each.
         if !self.reader.is_known_as_pushed(repository, image)? {
             return Ok(());
         }
@@ -70,7 +71,7 @@ impl Contents {
 }
 
 impl RepositoryView {
-    /// Whether it has a tag, or this node has other content of it.
+    /// Whether the repository has a tag, or any other content on this node.
     pub fn exists(&self) -> Result<bool, Error> {
         Ok(self.view.repository_exists(&self.name)?)
     }
@@ -80,7 +81,7 @@ impl RepositoryView {
         Ok(self.view.usage(&self.name)?.tags)
     }
 
-    /// Its first tags in byte order. Those that only a source has are not among them.
+    /// Its first tags in byte order. Tags that only a source has are left out.
     pub fn first_tags(&self, limit: usize) -> Result<Vec<Tag>, Error> {
         Ok(self.view.tags(&self.name, None, limit)?.into_iter().map(|(tag, _)| tag).collect())
     }
@@ -125,7 +126,7 @@ impl RepositoryView {
 }
 
 /// The size of a manifest and of everything that it references, each counted once. Platforms that the ledger lacks are
-/// left out. `None` if it lacks the manifest itself, or the image has too many manifests.
+/// left out. `None` if the ledger lacks the manifest itself, or the image has too many manifests.
 pub(super) fn image_size(
     view: &View,
     repository: &RepositoryName,

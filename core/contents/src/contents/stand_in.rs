@@ -1,8 +1,8 @@
-//! Tags whose newest image is only on a member that is away.
+//! Decides what a tag serves when its newest image is only on an unreachable member.
 //!
-//! A deployment may be waiting for that image, so the previous one is not served in its place: a pull waits a while and
-//! then fails. Only after `swarm.absent_after` do pulls fall back to the previous image. Whatever stores its result
-//! never does, because the old image would stay under the new name for good.
+//! A deployment may be waiting for that image, so the previous image is not served in its place: a pull waits a while
+//! and then fails. Only after `swarm.absent_after` do pulls fall back to the previous image. Operations that store the
+//! image (copy, tag, sign) never fall back, because the old image would stay under the new name for good.
 
 use std::time::Duration;
 
@@ -34,7 +34,8 @@ pub enum TagUse {
 }
 
 impl TagUse {
-    /// By the `User-Agent` of a request. The node's own commands, rules and mirrors begin with `dockless`.
+    /// Guesses the use from the `User-Agent`. That of the node's own commands, rules and mirrors begins with
+    /// `dockless`.
     #[must_use]
     pub fn of_client(user_agent: Option<&str>) -> Self {
         let writers = ["dockless", "cosign", "crane", "notation", "oras", "regclient", "skopeo"];
@@ -43,7 +44,7 @@ impl TagUse {
     }
 }
 
-/// A tag has a newer image than any member that answers.
+/// The newest image of a tag is only on a member that does not answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the newest image of {repository}:{tag} is only on {holder}, which does not answer: start that member, push the \
@@ -53,7 +54,7 @@ pub struct Superseded {
     repository: RepositoryName,
     tag: Tag,
     holder: String,
-    /// The latest earlier image that a member has whole.
+    /// The latest earlier image of which a member has all parts.
     pub previous: Digest,
     /// Whether pulls fall back to it by now.
     pub is_overdue: bool,
@@ -65,19 +66,21 @@ impl From<Superseded> for Error {
     }
 }
 
-/// What one member has whole.
+/// The newest image of a tag of which one member has all parts.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Candidate {
     Newest,
-    /// With the time at which the tag left it, in milliseconds since 1970.
+    /// An earlier image, with the time at which the tag moved away from it, in milliseconds since 1970.
     Earlier(u64, Digest),
     Nothing,
 }
 
 impl Contents {
-    /// `None` if a member that answers has the newest image of a tag, or none has an earlier one. In the usual case that
-    /// is known at once, because the member that set the tag answers.
+    /// Checks whether the newest image of a tag is out of reach.
+    ///
+    /// `None` if a member that answers has that image, or if no member has an earlier one. Usually this returns at
+    /// once, because the member that set the tag answers.
     pub async fn superseded(
         &self,
         repository: &RepositoryName,
@@ -100,7 +103,7 @@ impl Contents {
         Ok(previous.map(|previous| Superseded { repository, tag, holder, previous, is_overdue }))
     }
 
-    /// For whatever stores the image of a tag under another name.
+    /// Fails if the newest image of a tag is out of reach. For operations that store the image under another name.
     pub async fn refuse_superseded(&self, repository: &RepositoryName, tag: &Tag) -> Result<(), Error> {
         match self.superseded(repository, tag).await? {
             Some(superseded) => Err(superseded.into()),
@@ -126,7 +129,7 @@ impl Contents {
         let mut latest = None;
         for candidate in answers.into_iter().flatten().chain([Some(own)]) {
             match candidate {
-                // An earlier release does not tell, and may have it.
+                // A member with an earlier release gives no answer, but may have the newest image.
                 None | Some(Candidate::Newest) => return Ok(None),
                 Some(Candidate::Earlier(until_ms, image)) => latest = latest.max(Some((until_ms, image))),
                 Some(Candidate::Nothing) => {}
@@ -150,7 +153,7 @@ impl Contents {
         let earlier = view.earlier_targets(repository, tag, EARLIER_MAX)?;
         let earlier = earlier.into_iter().map(|one| (one.until_ms, one.digest));
         for (until_ms, image) in current.into_iter().chain(earlier) {
-            // What a user has deleted must not return, nor anything before it.
+            // Stop at an image that a user has deleted: neither that image nor an older one may return.
             let unused = view.unused_since(ReferenceKind::Manifest, repository, &image)?;
             if unused.is_some_and(|one| one.cause == UnusedCause::Released) {
                 break;
@@ -163,7 +166,7 @@ impl Contents {
     }
 }
 
-/// Whether this node has all that was pushed of an image. An index may name platforms that never were.
+/// Whether this node has all pushed parts of an image. An index may list platforms that were never pushed.
 fn is_whole(view: &View, repository: &RepositoryName, image: &Digest) -> Result<bool, LedgerError> {
     let mut has_blobs = false;
     let mut lacks_part = false;

@@ -1,4 +1,5 @@
-//! The sizes and scans of images, and the size of a repository. A member without a replica asks the holders.
+//! The sizes and scans of images, and the size of a repository. A member without a replica asks the members that have
+//! one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,7 +32,7 @@ pub struct ImageSummary {
     pub size: Option<u64>,
     /// The worst state of its scans.
     pub scan: Option<ScanState>,
-    /// The vulnerabilities that they list.
+    /// The vulnerabilities that its scans list.
     pub vulnerabilities: Option<Counts>,
 }
 
@@ -40,7 +41,7 @@ pub struct ImageSummary {
 pub struct RepositorySize {
     /// The number of its manifests.
     pub manifests: u64,
-    /// Their bytes, and those of its blobs.
+    /// The bytes of its manifests and blobs.
     pub bytes: u64,
 }
 
@@ -84,14 +85,15 @@ impl Contents {
         })
     }
 
-    /// The summaries of images. Those that no member describes are left out. Other sources are not asked.
+    /// The summaries of images. Images that no member describes are left out. Other sources are not asked.
     pub fn summaries<'a>(
         &'a self,
         repository: &'a RepositoryName,
         images: &'a BTreeSet<Digest>,
     ) -> BoxFuture<'a, Result<BTreeMap<Digest, ImageSummary>, Error>> {
         Box::pin(async move {
-            // A node that has only pulled an image may lack its other platforms, and its scans.
+            // Ask the replica holders first: a node that has only pulled an image may lack its other platforms and its
+            // scans.
             let mut known = BTreeMap::new();
             for holder in self.holders.of(repository).await {
                 let wanted: Vec<_> =

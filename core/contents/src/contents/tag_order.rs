@@ -13,7 +13,7 @@ use dockless_runtime::{BoxFuture, Lru};
 use crate::contents::Contents;
 use crate::contents::check::Checked;
 
-/// Fewer tags are sorted for each request, within a millisecond.
+/// The order is cached from this many tags on. Fewer tags are sorted for each request, within a millisecond.
 const KEPT_FROM: usize = 1_000;
 
 /// The most tags in memory, some 60 MB.
@@ -35,7 +35,7 @@ impl Default for TagOrders {
 }
 
 impl TagOrders {
-    /// The sorted tags, and the names that have changed since. Blocks.
+    /// The sorted tags, and the tags that have changed since they were sorted. Blocks.
     fn get(&self, view: &View, repository: &RepositoryName) -> Result<(Arc<[Dated]>, BTreeSet<Tag>), Error> {
         if let Some((index, sorted)) = self.0.get(repository)
             && let Some(names) = view.names_since(repository, index, EVENTS_MAX)?

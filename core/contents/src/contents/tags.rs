@@ -20,7 +20,7 @@ impl Contents {
         self.checked(ListOf::Tags(context.repository.clone()), self.tag_page(context, n, last))
     }
 
-    /// Like [`Contents::tags`], with those of the members that answer.
+    /// Like [`Contents::tags`], but does not check for completeness: it lists the tags of the members that answer.
     pub fn tag_page<'a>(
         &'a self,
         context: &'a RequestContext,
@@ -46,8 +46,8 @@ impl Contents {
         })
     }
 
-    /// Like [`Contents::tags`], but for a mirrored repository the list of its registry is complete, or there is an
-    /// error. Programs that copy or update by this list would take a missing tag for a deleted one.
+    /// Like [`Contents::tags`], but fails for a mirrored repository unless the upstream registry's list is complete.
+    /// Programs that copy or update by this list would take a missing tag for a deleted one.
     pub fn all_tags<'a>(
         &'a self,
         context: &'a RequestContext,

@@ -1,5 +1,7 @@
-//! Questions to other members that are about no single repository, such as their problems. Only members that share
-//! their accounts and settings answer each other, because the answers are meant for administrators.
+//! Queries to other members that do not concern a single repository, such as for their problems.
+//!
+//! Only members that share their accounts and settings answer each other, because the answers are meant for
+//! administrators.
 
 use std::collections::BTreeMap;
 use std::sync::Weak;
@@ -41,7 +43,7 @@ pub enum Unanswered {
 pub struct Queries<'a>(pub(super) &'a Jobs);
 
 impl Queries<'_> {
-    /// Passes the queries of a kind to `handler`, for as long as that exists.
+    /// Passes the queries of a kind to `handler`, for as long as the handler exists.
     pub fn handle(self, kind: &'static str, handler: Weak<dyn QueryHandler>) {
         self.0.query_handlers.lock().insert(kind, handler);
     }

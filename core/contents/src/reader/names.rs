@@ -8,8 +8,10 @@ use dockless_runtime::BoxFuture;
 use crate::reader::Reader;
 
 impl Reader {
-    /// The repositories that a client may mean, the most likely first. `library/alpine` can be one of docker.io, unless
-    /// somebody has pushed to that name. `reference` is the requested tag or digest.
+    /// The repositories that a client may mean, the most likely first.
+    ///
+    /// `library/alpine` can mean the repository on docker.io, unless somebody has pushed to that name. `reference` is
+    /// the requested tag or digest.
     pub fn meant<'a>(
         &'a self,
         context: &'a RequestContext,
@@ -39,7 +41,8 @@ impl Reader {
             if self.was_pushed_to(asked)? {
                 return Ok(vec![context.clone()]);
             }
-            // A digest means the same content in both, and a copy here spares the upstream registry a request.
+            // Try the local repository first: a digest means the same content in both, and a copy here saves an
+            // upstream request.
             if is_by_digest && self.local.view()?.repository_exists(asked)? {
                 return Ok(vec![context.clone(), upstream]);
             }

@@ -12,8 +12,10 @@ use super::Holder;
 use crate::reader::Reader;
 
 impl Reader {
-    /// Fetches the parts of an image that only sources have, before it is copied to another repository, where they
-    /// would not be found. A part that was never pushed here stays missing, as clients may push single platforms.
+    /// Fetches the parts of an image that only sources have, before it is copied to another repository, where the parts
+    /// would not be found.
+    ///
+    /// A part that was never pushed here stays missing, as clients may push single platforms.
     ///
     /// [`Error::Unavailable`] names a part that could not be fetched, or that an upstream registry lacks.
     pub async fn fetch_parts(&self, context: &RequestContext, image: &Digest) -> Result<(), Error> {
@@ -44,7 +46,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Returns the manifests that it references and its signatures on other members, with their names for messages.
+    /// Fetches a manifest and its blobs. Returns the manifests that it references and its signatures on other members,
+    /// each with a name for messages.
     async fn fetch_manifest_and_blobs(
         &self,
         context: &RequestContext,

@@ -55,8 +55,10 @@ impl Reader {
         })
     }
 
-    /// One page of the referrers of a digest; neither it nor the repository needs to exist. `artifact_types` filters by
-    /// type, unless it is empty. A page has at most [`REFERRERS_PAGE_BYTES_MAX`], or one descriptor.
+    /// One page of the referrers of a digest; neither the digest nor the repository needs to exist.
+    ///
+    /// `artifact_types` filters by type, unless it is empty. A page has at most [`REFERRERS_PAGE_BYTES_MAX`], or one
+    /// descriptor.
     pub fn referrers(
         &self,
         repository: &RepositoryName,

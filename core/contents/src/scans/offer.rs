@@ -1,4 +1,5 @@
-//! The scans that the members of a registry offer. Each member has its own programs, and their results count on all.
+//! The scans that the members of a registry offer. Each member has its own programs, and their results count on all
+//! members.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -75,7 +76,7 @@ impl ScanResults {
         workers.topology == Topology::Swarm && workers.own.shares_state && workers.all().any(may_scan)
     }
 
-    /// Fetches the results and requests for an image from the other members of a swarm. Those that cannot be fetched
+    /// Fetches the results and requests for an image from the other members of a swarm. Any that cannot be fetched
     /// count as missing.
     pub fn gather_scans<'a>(
         &'a self,

@@ -33,12 +33,12 @@ const SEAL: &str = "vnd.dockless.scan.seal";
 /// The annotation with the requests that a result answers, separated by commas.
 const ANSWERS: &str = "vnd.dockless.scan.answers";
 
-/// The requests that one result answers. Concurrent requests at different members make a few.
+/// The maximum number of requests that one result answers. Concurrent requests at different members create a few.
 const ANSWERS_MAX: usize = 100;
 
 const KEY_BYTES: usize = 32;
 
-/// The largest table of vulnerabilities that is read: some 200,000.
+/// The largest table of vulnerabilities that is read: some 200,000 entries.
 const TABLE_BYTES_MAX: usize = 64 << 20;
 
 /// What a scan says about an image, the worst last.
@@ -107,9 +107,10 @@ pub struct NewResult {
 /// The registry's own results for one image, and the requests for new ones.
 #[derive(Debug, Default)]
 pub struct ImageScans {
-    /// With the digests of their manifests, newest first.
+    /// The results with the digests of their manifests, newest first.
     pub results: Vec<(Digest, ScanResult)>,
-    /// Results that somebody tagged. They do not count: an immutable tag would keep one beyond its successor.
+    /// Results that somebody tagged. They do not count: an immutable tag would keep a result after a newer one has
+    /// replaced it.
     pub tagged: Vec<Digest>,
     /// The manifests of requests.
     pub requests: Vec<Digest>,
@@ -163,13 +164,14 @@ pub(super) fn keys(view: &View) -> Result<Vec<String>, Error> {
     Ok(key(view)?.into_iter().chain(keys_in(view, KEY_PURPOSE)?).collect())
 }
 
-/// The row of a new key for seals. It also ends the key that each member has of its own, which the others know.
+/// The row of a new key for seals. This key also invalidates each member's own key, which the other members know.
 #[must_use]
 pub fn replacement_key_row(runtime: &Runtime) -> (String, String) {
     key_row(REPLACEMENT_PURPOSE, &hex_id(&*runtime.entropy, KEY_BYTES), runtime.clock.unix_ms())
 }
 
-/// Changes whenever the keys for seals are replaced, after which all images need new scans.
+/// The id of the replacement key. It changes whenever the keys for seals are replaced, after which all images need new
+/// scans.
 pub fn replacement_key_id(view: &View) -> Result<Option<String>, Error> {
     Ok(view.accounts(&format!("key/{REPLACEMENT_PURPOSE}/"), None, 1)?.pop().map(|(name, _)| name))
 }
@@ -214,7 +216,8 @@ impl ScanResults {
             if referrer.artifact_type.as_deref() == Some(REQUEST_TYPE) {
                 scans.requests.extend((!is_tagged).then_some(referrer.digest));
             } else if let Some(result) = sealed(&keys, repository, image, &referrer) {
-                // A copy of the annotations alone would not keep the blobs.
+                // The manifest must reference the result's blobs: a mere copy of the annotations would not keep them
+                // stored.
                 let references = view.facts(repository, &referrer.digest)?.unwrap_or_default().references;
                 let is_kept = |blob: &Digest| references.iter().any(|reference| reference.digest == *blob);
                 if is_tagged {
@@ -241,7 +244,7 @@ impl ScanResults {
         mut result: ScanResult,
         requests: &[Digest],
     ) -> Result<Value, Error> {
-        // It must be the newest, also if the clock of an earlier leader was ahead.
+        // The new result must be the newest, even if the clock of an earlier leader was ahead.
         let earlier = self.image_scans(repository, image)?;
         result.at_ms = result.at_ms.max(earlier.latest(&result.name).map_or(0, |last| last.at_ms + 1));
         let record = json!(result).to_string();
@@ -272,7 +275,7 @@ impl ScanResults {
         if keys(&self.local.view()?)?.is_empty() {
             let after = Some(hex_id(&*self.local.runtime.entropy, KEY_BYTES));
             let changes = vec![AccountChange { key: KEY_ROW.to_owned(), before: None, after }];
-            // Refused only if another node was first.
+            // Ignore a rejection: it only means that another node created the key first.
             let _ = self.local.submit(Command::ChangeAccounts { changes }).await?;
         }
         self.share_scan_key().await?;

@@ -29,7 +29,7 @@ const PAGE: usize = 1_000;
 /// Blobs that are looked up at the same time, because the bucket has not listed them.
 const OPENED_AT_ONCE: usize = 32;
 
-/// The missing blobs that are named.
+/// The maximum number of missing blobs that are listed by digest.
 const NAMED_MAX: usize = 10_000;
 
 /// The blobs of a snapshot that are neither in the bucket nor on the disk, or have another size there.
@@ -49,8 +49,9 @@ impl Stored {
     }
 
     /// Writes a snapshot of the ledger into `directory` and returns its number. An older snapshot there is deleted.
-    /// With a bucket, whose blobs the caller does not copy, it also returns what that lacks. `added_blobs` are those that
-    /// the caller gets from other members.
+    ///
+    /// With a bucket, whose blobs the caller does not copy, it also returns the blobs that the bucket lacks.
+    /// `added_blobs` are the blobs that the caller gets from other members.
     ///
     /// # Errors
     /// If the disk or the bucket fails, or the prefix belongs to another registry.
@@ -94,7 +95,7 @@ impl Stored {
         BackupTimes::read(&self.local.view()?)
     }
 
-    /// Records that a complete backup has ended, or else that no further one is expected.
+    /// Records that a complete backup has ended, or, without `has_ended`, that no further backup is expected.
     pub async fn note_backup(&self, has_ended: bool) -> Result<(), Error> {
         loop {
             let ended_ms = has_ended.then(|| self.local.runtime.clock.unix_ms());
@@ -114,7 +115,7 @@ impl Stored {
         let mut page = view.blobs(None, PAGE)?;
         while let Some((last, _)) = page.last().cloned() {
             let mut unlisted = Vec::new();
-            // Other digests never move to a bucket.
+            // Only blobs with a SHA-256 digest move to a bucket.
             for (digest, size) in page.into_iter().filter(|blob| blob.0.algorithm() == Algorithm::Sha256) {
                 let first = digest.bytes().next().unwrap_or_default();
                 if listed != Some(first) {
@@ -122,7 +123,7 @@ impl Stored {
                 }
                 job.advance(1);
                 if folder.get(&digest) != Some(&size) {
-                    // It may be on the disk, or have moved since the listing.
+                    // Look the blob up: it may be on the disk, or have moved since the listing.
                     let open = async move {
                         let found = blobs.open(&digest).await?;
                         Ok::<_, Error>(found.is_none_or(|blob| blob.size != size).then_some(digest))

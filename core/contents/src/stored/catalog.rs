@@ -78,7 +78,7 @@ impl Stored {
     }
 
     /// One page of the repositories that [`Stored::search`] finds in the ledger, the largest first, after `last`: the
-    /// `next` of the page before. Reads what each repository holds; 100,000 take about 50 ms.
+    /// `next` of the page before. Reads the usage of every repository; 100,000 take about 50 ms.
     pub fn largest<'a>(
         &'a self,
         caller: &'a Caller,
@@ -98,7 +98,7 @@ impl Stored {
             let caller = caller.clone();
             let terms = terms.clone();
             let read = move || {
-                // The worst of the best is at the top.
+                // Keeps the `limit + 1` largest repositories. The smallest of them is at the top of the heap.
                 let mut best: BinaryHeap<(Reverse<u64>, String)> = BinaryHeap::with_capacity(limit + 2);
                 let mut visit = |name: &RepositoryName, usage: Usage| {
                     let place = (Reverse(usage.bytes), name.as_str());
@@ -171,13 +171,13 @@ impl Stored {
 pub struct SearchTerms(Vec<String>);
 
 impl SearchTerms {
-    /// The terms of a text, in any case; none match everything.
+    /// Splits a text into lower-case terms. A text without terms matches everything.
     #[must_use]
     pub fn new(text: &str) -> Self {
         Self(text.split_whitespace().map(str::to_lowercase).collect())
     }
 
-    /// Whether a name, which is lower-case, has all of them.
+    /// Whether a name, which is lower-case, contains all terms.
     #[must_use]
     pub fn are_in(&self, name: &str) -> bool {
         self.0.iter().all(|word| name.contains(word.as_str()))

@@ -31,13 +31,15 @@ pub struct PastChange {
 pub struct ChangesPage {
     /// The changes, newest first.
     pub changes: Vec<PastChange>,
-    /// If there are older ones, the `before` of the next page.
+    /// If there are older changes, the `before` of the next page.
     pub next: Option<u64>,
 }
 
 impl Stored {
-    /// The latest changes before command `before` in repositories that the caller sees, about `n` of them: those of one
-    /// command are never separated. A page can be short or empty although older changes follow.
+    /// The latest changes before command `before` in repositories that the caller sees, about `n` of them: the changes
+    /// of one command are never separated.
+    ///
+    /// A page can be short or empty although older changes follow.
     pub fn changes<'a>(
         &'a self,
         caller: &'a Caller,

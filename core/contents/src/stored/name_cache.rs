@@ -1,5 +1,5 @@
-//! The names of all repositories in memory, for searches in a large registry. Names that are newer are read from the
-//! ledger's events.
+//! The names of all repositories in memory, for searches in a large registry. Repositories that were created since are
+//! read from the ledger's events.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,7 +9,8 @@ use dockless_meta::{Event, EventFollower, View};
 use dockless_oci::RepositoryName;
 use parking_lot::Mutex;
 
-/// The numbers of repositories for which it is used. Fewer are read within milliseconds; the most take some 60 MB.
+/// The cache is used for registries with this many repositories. Fewer names are read within milliseconds; the maximum
+/// takes some 60 MB.
 pub(crate) const REPOSITORIES: std::ops::RangeInclusive<u64> = 1_000..=1_000_000;
 
 /// After more events, the names are read again.

@@ -35,7 +35,7 @@ pub struct Settled {
 }
 
 impl Stored {
-    /// Moves the blobs after `after` to where new ones are kept; stops after about `limit`.
+    /// Moves the blobs after `after` to the store that receives new blobs; stops after about `limit`.
     pub fn settle_blobs(
         &self,
         after: Option<Digest>,
@@ -73,7 +73,7 @@ impl Stored {
     }
 
     async fn settle_blob(&self, digest: Digest) -> Result<Option<u64>, StoreError> {
-        // Garbage collection must not delete it in between.
+        // The lock keeps garbage collection from deleting the blob during the move.
         let _moving = self.local.file_lock(&digest).read().await;
         self.local.blobs.settle(&digest).await
     }

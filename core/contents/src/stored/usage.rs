@@ -1,4 +1,4 @@
-//! What the files of the data directory take, by their kind.
+//! Measures the disk usage of the data directory, by kind of file.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::{self, ErrorKind};
@@ -19,7 +19,7 @@ use crate::stored::Stored;
 /// How long a result counts as recent.
 const AGE_MAX: Duration = Duration::from_secs(60);
 
-/// The repositories of a blob that are looked at. With more, it counts as stored.
+/// The maximum number of repositories that are checked for a blob. With more, the blob does not count as cached.
 const HOLDERS_MAX: usize = 1_000;
 
 /// A kind of files.
@@ -103,7 +103,7 @@ pub(crate) struct RecentUsage {
 }
 
 impl Stored {
-    /// What the data directory takes; empty for a registry in memory. Looks at every file.
+    /// The disk usage of the data directory; empty for a registry in memory. Looks at every file.
     pub fn disk_usage(&self) -> BoxFuture<'_, Result<DiskUsage, Error>> {
         Box::pin(async move {
             let this = self.clone();
@@ -134,7 +134,7 @@ impl Stored {
         })
     }
 
-    /// Blocks.
+    /// Walks the data directory, and adds up the sizes of its files. Blocks.
     fn measure(&self) -> Result<DiskUsage, Error> {
         let disk = &*self.local.runtime.disk;
         let mut usage = DiskUsage::new();
@@ -163,7 +163,7 @@ impl Stored {
                 };
                 let bytes = unless_gone(disk.used_bytes(&data.join(&path))).map_err(failed)?;
                 *usage.entry(kind).or_default() += bytes;
-                // Operators move directories such as `store` to another disk, and leave a link.
+                // Follow top-level links: operators move directories such as `store` to another disk, and leave a link.
                 let is_link =
                     || path.iter().count() == 1 && disk.stat(&data.join(&path)).is_ok_and(|stat| stat.is_dir);
                 if entry.is_dir || is_link() {
@@ -175,7 +175,8 @@ impl Stored {
         Ok(usage)
     }
 
-    /// `path` is `store/blobs/ALGORITHM/SHARD/HEX`. `cached` remembers the answers about repositories.
+    /// Whether a blob is stored, cached or unreferenced. `path` is `store/blobs/ALGORITHM/SHARD/HEX`. `cached`
+    /// remembers which repositories are caches.
     fn kind_of_blob(
         &self,
         view: &View,
@@ -197,7 +198,7 @@ impl Stored {
     }
 }
 
-/// Files come and go meanwhile, and `lost+found` belongs to root.
+/// Treats a missing or forbidden path as empty: files are deleted meanwhile, and `lost+found` belongs to root.
 fn unless_gone<T: Default>(result: io::Result<T>) -> io::Result<T> {
     match result {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {

@@ -1,4 +1,5 @@
-//! The repositories in memory, in the orders of a list. They are read once, and then follow the ledger's events.
+//! An in-memory index of the repositories, in each sort order of the list. It is read once from the ledger (the
+//! metadata database), and then updated from the ledger's events.
 
 use std::cell::OnceCell;
 use std::cmp::Reverse;
@@ -12,7 +13,7 @@ use dockless_oci::{RepositoryName, Tag};
 use super::ListOrder;
 use crate::kind::{CANDIDATES_MAX, Category, describing_tag};
 
-/// The tags in memory, some 30 MB. With more, each repository keeps an equal share: its newest.
+/// The maximum number of tags in memory, some 30 MB. Beyond it, each repository keeps an equal share: its newest tags.
 const TAGS_MAX: u64 = 500_000;
 
 /// The most tags of one repository, which are sorted at each of its changes.
@@ -21,10 +22,10 @@ const TAGS_OF_ONE_MAX: usize = 10_000;
 /// After more events, everything is read again.
 const EVENTS_MAX: usize = 100_000;
 
-/// The tags of a manifest whose time is read again after it was pushed again.
+/// When a manifest is pushed again, the push time of at most this many of its tags is read again.
 const REPUSHED_MAX: usize = 100;
 
-/// A place in a list: the highest rank first, and then by name.
+/// A position in a list: by descending rank (push time, pulls or size), and then by name.
 pub(super) type Place = (Reverse<u64>, RepositoryName);
 
 /// The tags that may have changed, by repository.
@@ -34,7 +35,7 @@ type Changes = BTreeMap<RepositoryName, BTreeSet<Tag>>;
 #[derive(Default)]
 pub(super) struct IndexedRepository {
     bytes: u64,
-    /// The newest tags first, each with the time of its push or 0. Those of signatures are left out.
+    /// The newest tags first, each with the time of its push or 0. Signature tags are left out.
     newest: Vec<(u64, Tag)>,
     /// Whether it has older tags than these.
     pub(super) has_older: bool,
@@ -51,7 +52,7 @@ impl IndexedRepository {
         self.newest.iter().map(|(_, tag)| tag)
     }
 
-    /// What the tag that stands for the repository is.
+    /// The category of the tag that represents the repository.
     pub(super) fn category(&self, view: &View, name: &RepositoryName) -> Result<Option<Category>, Error> {
         if let Some(known) = self.category.get() {
             return Ok(*known);
@@ -66,7 +67,7 @@ impl IndexedRepository {
 /// The repositories that have a manifest.
 #[derive(Default)]
 pub(super) struct Index {
-    /// The number of the newest command that it reflects; `None` until it is complete.
+    /// The number of the newest command that the index reflects; `None` until it is complete.
     applied: Option<u64>,
     entries: BTreeMap<String, (RepositoryName, IndexedRepository)>,
     by_push: BTreeSet<Place>,
@@ -94,7 +95,8 @@ impl Index {
         Ok(())
     }
 
-    /// Reads a repository again, and keeps at most `kept` tags. Of a known one, only the `changed` tags are read.
+    /// Reads a repository again, and keeps at most `kept` tags. If it is indexed already, only the `changed` tags are
+    /// read.
     fn read(
         &mut self,
         view: &View,
@@ -148,8 +150,8 @@ impl Index {
         self.entries.range::<str, _>((Bound::Included(first), Bound::Unbounded)).map(|(_, entry)| entry)
     }
 
-    /// The places after `after` of the repositories that begin with one of `prefixes`, in order. Only the repositories
-    /// below narrow prefixes, and those with `pulls`, are sorted for this.
+    /// The places after `after` of the repositories that begin with one of `prefixes`, in order. This sorts only the
+    /// repositories below non-empty prefixes, or else those in `pulls`.
     pub(super) fn places<'a>(
         &'a self,
         order: ListOrder,

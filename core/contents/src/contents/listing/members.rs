@@ -16,7 +16,7 @@ use crate::contents::Contents;
 use crate::contents::summaries::{KIND, Question};
 use crate::stored::catalog::prefixes;
 
-/// The repositories in the answer of one member.
+/// The maximum number of repositories in the answer of one member.
 const FOUND_MAX: usize = 200;
 
 /// The members that are asked at once, and how long each may take. A user waits for them.
@@ -31,7 +31,8 @@ pub(crate) struct Matches {
 }
 
 impl Contents {
-    /// The images that members find, and whether these are all. `names` are repositories that they have.
+    /// The images that other members find, and an error if some may be missing. `names` are repositories of those
+    /// members.
     pub(super) async fn search_elsewhere(
         &self,
         text: &str,

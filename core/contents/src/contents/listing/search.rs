@@ -15,10 +15,10 @@ const WORDS_MAX: usize = 8;
 /// Fewer digits of a digest would match by chance.
 const DIGITS_MIN: usize = 8;
 
-/// The repositories with a digest that are read: as many as one request to the ledger returns.
+/// The maximum number of repositories that are read for a digest: as many as one request to the ledger returns.
 const HOLDERS_MAX: usize = 10_000;
 
-/// The images that are named for one repository.
+/// The maximum number of matching images that are listed for one repository.
 const FOUND_MAX: usize = 5;
 
 pub(super) struct Search<'a> {
@@ -55,8 +55,8 @@ impl<'a> Search<'a> {
         self.words.iter().all(|word| contains(name.as_str(), word))
     }
 
-    /// The images with the digest, or with a layer or config of that digest; and the tags that have all words that the
-    /// name lacks.
+    /// Finds the images whose manifest, layer or config has the digest. If there are none, finds the tags that contain
+    /// all words that the repository's name lacks.
     pub(super) fn find(
         &self,
         view: &View,
@@ -94,7 +94,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Whether `text` has a word, which is not empty, in any case.
+/// Whether `text` contains `word`, ignoring case. `word` must not be empty.
 fn contains(text: &str, word: &str) -> bool {
     text.as_bytes().windows(word.len()).any(|part| part.eq_ignore_ascii_case(word.as_bytes()))
 }
