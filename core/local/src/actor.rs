@@ -1,4 +1,5 @@
-//! Carries a request and its user to the commands that it submits, whichever protocol it came by.
+//! Passes a request and its user, in a task-local variable, to the ledger commands that the request submits. This works
+//! the same for every protocol.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,10 +10,10 @@ use dockless_oci::Tag;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// The commands whose users wait to be written, as on a full disk. The oldest are dropped.
+/// The maximum number of commands whose users are not saved yet, as on a full disk. The oldest are dropped.
 const UNSAVED_MAX: usize = 20_000;
 
-/// The commands whose requests are remembered. They are needed only until the webhooks have been told.
+/// The number of commands whose requests are remembered. A request is needed only until its webhooks are sent.
 const REQUESTS_MAX: usize = 2_000;
 
 /// The deleted tags that are remembered for one request.
@@ -44,7 +45,7 @@ pub struct Requester {
 #[derive(Clone, Default)]
 pub struct Actor {
     acting: Option<Arc<Acting>>,
-    /// When the deletion began that the task is a part of, in milliseconds since 1970.
+    /// If the task is part of a larger deletion, when that began, in milliseconds since 1970.
     deletion_ms: Option<u64>,
 }
 
@@ -58,14 +59,14 @@ struct Acting {
 /// The tags that a request has deleted without naming them.
 #[derive(Clone, Debug, Default)]
 pub struct DeletedTags {
-    /// The first ones.
+    /// The first tags, up to `DELETED_MAX`.
     pub tags: Vec<Tag>,
-    /// The number of the others.
+    /// The number of further tags.
     pub more: usize,
 }
 
 impl Actor {
-    /// For a request. If the registry `has_logins`, [`Actor::identify`] will name its user.
+    /// The actor for a request. If the registry `has_logins`, [`Actor::identify`] will name its user.
     #[must_use]
     pub fn of_request(request: Requester, has_logins: bool) -> Self {
         let request = Arc::new(request);
@@ -76,21 +77,22 @@ impl Actor {
         }
     }
 
-    /// That of the running task, for deletions that the bin lists and restores together. They all get the time
-    /// `now_ms`, unless the task is a part of such a deletion already.
+    /// The actor of the running task, for deletions that the bin lists and restores together. All of them get the time
+    /// `now_ms`, unless the task is already part of such a deletion.
     #[must_use]
     pub fn deleting_at(now_ms: u64) -> Self {
         let current = Self::current();
         Self { deletion_ms: current.deletion_ms.or(Some(now_ms)), ..current }
     }
 
-    /// The time for a deletion by the running task, if it is a part of a larger one.
+    /// The time for a deletion by the running task, if the task is part of a larger deletion.
     pub fn deletion_ms(now_ms: u64) -> Option<u64> {
         let began_ms = Self::current().deletion_ms?;
+        // The start of the deletion, moved forward in steps of `DELETION_MS_MAX`.
         Some(now_ms - now_ms.saturating_sub(began_ms) % DELETION_MS_MAX)
     }
 
-    /// That of the running task.
+    /// The actor of the running task.
     pub(crate) fn current() -> Self {
         ACTOR.try_with(Self::clone).unwrap_or_default()
     }
@@ -118,7 +120,7 @@ impl Actor {
             .filter(|deleted| !deleted.tags.is_empty())
     }
 
-    /// Runs `work` on its behalf.
+    /// Runs `work` on behalf of this actor.
     pub fn run<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         ACTOR.scope(self, work)
     }
@@ -127,7 +129,7 @@ impl Actor {
 /// The users of commands, by their numbers.
 pub type Users = BTreeMap<u64, Arc<str>>;
 
-/// The users that are not in the ledger yet, and the latest requests, which never get there.
+/// The users that are not in the ledger yet, and the latest requests, which are never stored.
 #[derive(Default)]
 pub struct Unsaved {
     users: Mutex<Users>,
@@ -157,7 +159,7 @@ impl Unsaved {
             }
             self.added.notify_one();
         }
-        // Last, so that whoever finds the request finds its user too.
+        // Insert the request last, so that whoever finds it finds its user too.
         let mut requests = self.requests.lock();
         requests.insert(applied.index, acting.request.clone());
         if requests.len() > REQUESTS_MAX {
@@ -165,7 +167,7 @@ impl Unsaved {
         }
     }
 
-    /// The request that has submitted a command, if this node took it a short while ago.
+    /// The request that has submitted a command, if this node received it a short while ago.
     pub fn request(&self, command: u64) -> Option<Arc<Requester>> {
         self.requests.lock().get(&command).cloned()
     }

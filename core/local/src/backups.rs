@@ -1,4 +1,5 @@
-//! When the latest backups ended. All members have this row, because a backup at any of them counts.
+//! Records when the latest backups ended, to detect that regular backups have stopped. All members share this row of
+//! the ledger, because a backup at any member counts.
 
 use dockless_meta::{AccountChange, RowKind, View};
 use serde::{Deserialize, Serialize};
@@ -7,26 +8,26 @@ use crate::error::Error;
 
 const ROW: &str = RowKind::Backups.prefix();
 
-/// Backups that follow each other more closely count as one for the schedule, so trials make no schedule.
+/// Backups that follow each other more closely count as one for the schedule, so test runs do not look regular.
 const APART_MS: u64 = 12 * 3600 * 1000;
 
 /// The backups that are remembered: more than a week, so that a pause at weekends is known.
 const TIMES_MAX: usize = 16;
 
-/// From so many on, backups are regular.
+/// The number of backups from which they count as regular.
 const REGULAR_FROM: usize = 3;
 
 /// The ends of complete backups, in milliseconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupTimes {
-    /// That of the last one.
+    /// The end of the last backup.
     pub last_ms: Option<u64>,
-    /// Earlier ones that are [`APART_MS`] apart, the oldest first.
+    /// The ends of backups that are at least [`APART_MS`] apart, the oldest first.
     schedule_ms: Vec<u64>,
 }
 
 impl BackupTimes {
-    /// Those that a ledger has.
+    /// Reads the times from the ledger.
     pub fn read(view: &View) -> Result<Self, Error> {
         Ok(view.row(ROW)?.and_then(|row| serde_json::from_str(&row).ok()).unwrap_or_default())
     }
@@ -42,7 +43,7 @@ impl BackupTimes {
     }
 
     fn add(&mut self, ended_ms: u64) {
-        // The pause of an outage is no part of the schedule.
+        // Start a new schedule after an outage, whose pause is not a regular one.
         if self.overdue_from_ms().is_some_and(|overdue_ms| overdue_ms < ended_ms) {
             self.schedule_ms.clear();
         }
@@ -55,7 +56,7 @@ impl BackupTimes {
         }
     }
 
-    /// The change that records the end of a backup. Without one, no further backup is expected.
+    /// The change that records the end of a backup. Without `ended_ms`, it records that no further backup is expected.
     pub fn change(view: &View, ended_ms: Option<u64>) -> Result<AccountChange, Error> {
         let mut times = Self::read(view)?;
         match ended_ms {

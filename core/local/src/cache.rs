@@ -14,7 +14,7 @@ pub const ITEM_BYTES_MAX: usize = 64 << 10;
 /// The memory that an item needs in addition to its bytes: the digest and the entry in the map.
 const ITEM_OVERHEAD: usize = 256;
 
-/// Four manifests of the largest size.
+/// The capacity of `LargeManifests`: four manifests of the largest size.
 const LARGE_BYTES_MAX: u64 = 16 << 20;
 
 /// The number of parts with their own lock, so that threads rarely wait for each other.
@@ -72,7 +72,7 @@ impl Default for LargeManifests {
 }
 
 impl LargeManifests {
-    /// Runs one `load` at a time.
+    /// Returns the cached manifest, or else loads it. Only one `load` runs at a time.
     pub(crate) async fn get_or_load<E>(
         &self,
         digest: &Digest,

@@ -1,4 +1,4 @@
-//! Garbage collection, as operators and pushes use it. [`gc`](crate::gc) does the work.
+//! The interface to garbage collection for operators and pushes. [`gc`](crate::gc) does the work.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::gc::forecast::Space;
 use crate::gc::plan::Planned;
 use crate::gc::{Collected, Cursor, GarbageCollector, Wait};
 
-/// Frees the disk of this node from what nothing uses.
+/// Removes unused content from the disk of this node.
 pub struct Collector {
     pub(crate) fetcher: Arc<dyn Fetch>,
     pub(crate) gc: Arc<GarbageCollector>,
@@ -37,7 +37,7 @@ impl Collector {
         Box::pin(async move { self.gc.want_everywhere(repository, digest).await })
     }
 
-    /// Those of the blobs and manifests that a push at this node relies on, for a member that is about to remove them.
+    /// Returns the part of `content` that a push at this node relies on. A member asks before it removes that content.
     pub fn wanted_here(
         &self,
         content: Vec<(RepositoryName, Digest)>,
@@ -59,7 +59,7 @@ impl Collector {
         Box::pin(async move { Ok(self.collect_from(Cursor::default(), wait, limit).await?.0) })
     }
 
-    /// Like [`Registry::collect`], from where an earlier run has stopped. Also returns where this one has.
+    /// Like `collect`, but continues where an earlier run stopped. Also returns where this run stopped.
     pub fn collect_from(
         &self,
         cursor: Cursor,
@@ -84,8 +84,8 @@ impl Collector {
         Box::pin(async move { self.gc.space(self.fetcher.clone()).await })
     }
 
-    /// As [`Registry::space`], at most a minute old. Waits for a new calculation no longer than `wait`, and then returns an
-    /// older one, or `None`: after a large import it can take seconds.
+    /// Like `space`, but up to a minute old. Waits for a new calculation no longer than `wait`, and then returns an
+    /// older result or `None`: after a large import the calculation can take seconds.
     pub fn recent_space(&self, wait: Duration) -> BoxFuture<'_, Result<Option<Space>, Error>> {
         Box::pin(async move { self.gc.recent_space(self.fetcher.clone(), wait).await })
     }

@@ -12,7 +12,7 @@ use crate::storage::LocalStorage;
 /// The sources of a node, asked on behalf of its owner.
 #[async_trait]
 pub trait Fetch: Send + Sync {
-    /// The other members of the swarm, for changes of names.
+    /// The other members of the swarm, with which changes of tags and manifests are exchanged.
     fn names(&self) -> &NameSync;
 
     /// Whether the repository mirrors an upstream registry.
@@ -21,10 +21,10 @@ pub trait Fetch: Send + Sync {
     /// The blobs that are being downloaded.
     fn running_downloads(&self) -> Vec<(RepositoryName, Digest)>;
 
-    /// Whether the sources have answered that none has a manifest.
+    /// Whether the sources have answered that none of them has the manifest.
     async fn lacks_manifest(&self, repository: &RepositoryName, digest: &Digest) -> bool;
 
-    /// Fetches a manifest, and stores it if it is of another member.
+    /// Fetches a manifest, and stores it if it comes from another member.
     async fn fetch_manifest(
         self: Arc<Self>,
         repository: &RepositoryName,
@@ -36,8 +36,8 @@ pub trait Fetch: Send + Sync {
 }
 
 impl LocalStorage {
-    /// Stores the manifests of an image that only other members have, before a decision that depends on them. `false` if
-    /// the image itself does not exist; its platforms need not.
+    /// Stores the manifests of an image that only other members have, before a decision that depends on them. `false`
+    /// if the image itself does not exist; missing platforms are no error.
     pub async fn fetch_manifests_of(
         &self,
         fetcher: &Arc<dyn Fetch>,

@@ -1,8 +1,9 @@
 //! Garbage collection: unused content is removed after a grace period, concurrently with all other work.
 //!
-//! The ledger lists content that may be unused ([`Unused`]) and blobs without a repository ([`OrphanBlob`]). A run goes
-//! through both lists, and the ledger checks each entry again when it is removed. Content that a client was told to
-//! exist ([`want`](crate::collector::Collector::want)) is kept until its push had time to finish.
+//! The ledger (the metadata database) lists content that may be unused ([`Unused`]) and blobs without a repository
+//! ([`OrphanBlob`]). A run goes through both lists, and the ledger checks each entry again when it is removed. If a
+//! client was told that content exists ([`want`](crate::collector::Collector::want)), the content is kept until the
+//! client's push has had time to finish.
 
 pub mod bin;
 pub mod cached_image;
@@ -55,7 +56,7 @@ pub const USAGE_JOB: &str = "disk usage";
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// If the clock is ahead by more than this at once, it was set; smaller steps are normal corrections.
+/// A larger jump forward means that the clock was set; smaller steps are normal corrections.
 const CLOCK_STEP_MAX_MS: u64 = 60_000;
 
 /// A push counts as unfinished for this long after its last request. Docker retries for about a minute.
@@ -67,7 +68,8 @@ const PAGE: usize = 256;
 /// Files whose sizes are read at the same time. In a bucket, each takes a round trip.
 const SIZES_AT_ONCE: usize = 32;
 
-/// The deleted images whose signature tags wait for the grace period, about 2 MB. Further ones keep these tags.
+/// The maximum number of deleted images whose signature tags wait for the grace period, about 2 MB. The signature tags
+/// of further images are not removed.
 const DELETED_MAX: usize = 10_000;
 
 /// How long the calculated space counts as recent.
@@ -76,9 +78,9 @@ const SPACE_AGE_MAX: Duration = Duration::from_secs(60);
 /// Whether a run waits for the grace period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// It does.
+    /// The run waits for the whole grace period.
     Full,
-    /// It does not, except for content that a push is using.
+    /// The run does not wait, except for content that a push is using.
     None,
 }
 
@@ -114,7 +116,7 @@ pub enum Cursor {
     Tags(Option<RepositoryName>),
     /// The bin, after the entry with this key.
     Bin(Option<String>),
-    /// Unused manifests, after an entry; and whether this round has removed any, so that another one must follow.
+    /// Unused manifests, after an entry. The flag says that this round has removed some, so another round must follow.
     Manifests(Option<(RepositoryName, Digest)>, bool),
     /// Unused blobs, after an entry.
     Blobs(Option<(RepositoryName, Digest)>),
@@ -136,7 +138,7 @@ pub(crate) async fn run(
     stopping: Shutdown,
 ) {
     let Some(grace) = gc.upgrade().map(|gc| gc.local.settings.gc_grace) else { return };
-    // Pushes may continue after a restart, but it is no longer known what they rely on.
+    // Delay the first run: pushes may continue after a restart, but it is no longer known what they rely on.
     let first = grace.clamp(INTERVAL_MIN, INTERVAL_MAX);
     let mut interval = first;
     let mut offset_ms = offset_ms(&runtime);
@@ -150,8 +152,8 @@ pub(crate) async fn run(
         let Some((gc, fetcher)) = gc.upgrade().zip(fetcher.upgrade()) else { return };
         let before_ms = std::mem::replace(&mut offset_ms, self::offset_ms(&runtime));
         if offset_ms > before_ms + CLOCK_STEP_MAX_MS {
-            // Content from before looks older than it is, as on a machine that gets the time from the network after its
-            // start.
+            // Skip this run: after the jump, content looks older than it is. This happens on a machine that gets the
+            // time from the network after its start.
             tracing::info!("the clock jumped forward; garbage collection is paused for a while");
             interval = first;
             continue;
@@ -166,7 +168,7 @@ pub(crate) async fn run(
             Ok(Collected { tags, manifests, blobs, files, bytes, .. }) => {
                 tracing::info!(tags, manifests, blobs, files, bytes, "removed unused content");
             }
-            // These are listed as problems already.
+            // Only log these errors: they are listed as problems already.
             Err(error) if gc.local.writable().is_err() || gc.deletion_problem.lock().is_some() => {
                 tracing::warn!(%error, "garbage collection failed; the next run tries again");
             }
@@ -226,7 +228,8 @@ impl GarbageCollector {
         Ok(())
     }
 
-    /// The fetcher is passed in, because its sources own handles of the registry, which own this collector.
+    /// Creates a `Pruner`. The fetcher is passed in, because its sources own handles of the registry, which own this
+    /// collector.
     pub fn pruner(&self, fetcher: &Arc<dyn Fetch>, job: Job) -> Pruner {
         Pruner { local: self.local.clone(), uses: self.uses.clone(), fetcher: fetcher.clone(), job }
     }
@@ -236,7 +239,7 @@ impl GarbageCollector {
         if local.settings.read_only {
             return Ok(());
         }
-        // Before the lookup, so that it cannot be removed in between.
+        // Protect the content before the lookup, so that it cannot be removed in between.
         if !self.wanted.want(repository, digest, local.runtime.clock.unix_ms()) {
             return Err(Error::BlobUnknown);
         }
@@ -259,14 +262,15 @@ impl GarbageCollector {
         self.postpone_removal(repository, digest).await
     }
 
-    /// Whether a push that may still be running was told that this exists, and so does not upload it.
+    /// Whether a push that may still be running was told that this content exists, and so does not upload it.
     pub fn is_promised(&self, repository: &RepositoryName, digest: &Digest) -> bool {
         let now_ms = self.local.runtime.clock.unix_ms();
         let pause_ms = millis(push_pause(&self.local.settings));
         self.wanted.promised_at(repository, digest).is_some_and(|at_ms| at_ms + pause_ms > now_ms)
     }
 
-    /// Whether one of these was deleted from a repository so recently that a running push may have uploaded it before.
+    /// Whether one of `digests` was deleted from a repository so recently that a running push may have uploaded it
+    /// before.
     pub fn was_just_deleted(&self, repository: &RepositoryName, digests: &[Digest]) -> Result<bool, Error> {
         let since_ms =
             self.local.runtime.clock.unix_ms().saturating_sub(millis(push_pause(&self.local.settings)));
@@ -281,8 +285,8 @@ impl GarbageCollector {
         Ok(view.has_removed_since(repository, digests, since_ms)?)
     }
 
-    /// Those of `content` that `gc --now` would keep here for a push. A push that asks for the others afterwards
-    /// postpones their removal through the log.
+    /// The part of `content` that `gc --now` would keep here for a push. If a push later asks for any of the rest, it
+    /// postpones the removal through the cluster's log.
     pub(crate) async fn wanted_here(
         &self,
         mut content: Vec<(RepositoryName, Digest)>,
@@ -349,7 +353,7 @@ impl GarbageCollector {
         // A member that does not follow its cluster cannot know which of its files are in use.
         self.local.writable()?;
         match self.uses.note_pulls().await {
-            // The use log has them too, and this run may be what makes room.
+            // Continue on a full disk: the use log has the pulls too, and this run may be what makes room.
             Ok(()) | Err(Error::DiskFull) => {}
             Err(error) => return Err(error),
         }
@@ -390,7 +394,7 @@ impl GarbageCollector {
         }
         self.local.statistics.collected(run.done.manifests, run.done.blobs, run.done.files, run.done.bytes);
         if is_continued && run.inquiry.problem.is_none() {
-            // That of an earlier part still holds.
+            // A problem that an earlier part of this collection found still holds.
             run.inquiry.problem = self.uses.problem();
         }
         run.inquiry.report(&self.uses);
@@ -455,7 +459,7 @@ impl GarbageCollector {
         }
         let this = self.clone();
         let calculating = self.local.detached("forecast", async move {
-            // One at a time: the others wait for the next request.
+            // Only one calculation runs at a time. Concurrent callers get the older result, if there is one.
             let Ok(_alone) = this.forecasting.try_lock() else { return Ok(None) };
             let space = this.space(fetcher).await?;
             let known = Some((this.local.runtime.clock.monotonic(), space.clone()));
@@ -473,7 +477,8 @@ impl GarbageCollector {
         digests: &[Digest],
         is_due: impl Fn(&OrphanBlob) -> bool,
     ) -> Result<(u64, u64), Error> {
-        // Without a quorum, the link of an upload may be in the log, and take effect later.
+        // Without a quorum, the command that links an upload may already be in the cluster's log, and take effect
+        // later.
         let may_be_linked = matches!(self.local.writable(), Err(Error::Unavailable(_)));
         let view = self.local.view()?;
         let mut loose = Vec::new();
@@ -500,7 +505,8 @@ impl GarbageCollector {
         Ok((loose.len() as u64, bytes))
     }
 
-    /// Lists unused content again, so that removals that were decided before have no effect.
+    /// Renews the content's entry in the list of unused content, so that removals that were decided earlier have no
+    /// effect.
     async fn postpone_removal(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
         let view = self.local.view()?;
         let before_ms =
@@ -511,7 +517,8 @@ impl GarbageCollector {
         let repository = repository.clone();
         let digest = digest.clone();
         if is_at_risk(view.unused_since(ReferenceKind::Blob, &repository, &digest)?) {
-            // From itself: refused if it was removed meanwhile.
+            // Mounting the blob from its own repository renews the entry, and is refused if the blob was removed
+            // meanwhile.
             let mount = Command::MountBlob { from: repository.clone(), repository, digest };
             return self.local.submit(mount).await?.map(drop).map_err(|_| Error::BlobUnknown);
         }
@@ -552,7 +559,7 @@ struct OpenUploads {
 }
 
 impl OpenUploads {
-    /// Whether one may belong to a push that made a request at `by_push_ms`, because it began within the pause.
+    /// Whether an upload may belong to a push that made a request at `by_push_ms`, because it began within the pause.
     fn continues(&self, repository: &RepositoryName, by_push_ms: u64) -> bool {
         let mut began = self.began_ms.get(repository).into_iter().flatten();
         by_push_ms > 0 && began.any(|began_ms| *began_ms <= by_push_ms + self.pause_ms)
@@ -630,7 +637,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Removes the signature tags of images that are gone for good, so the bin does not keep them.
+    /// Removes the signature tags of images that are gone for good, and drops those signatures from the bin.
     async fn remove_signature_tags(
         &mut self,
         pruner: &Pruner,
@@ -647,7 +654,8 @@ impl<'a> Run<'a> {
         bin::forget(self.local, repository, &signatures, u64::MAX).await
     }
 
-    /// Goes on in the list after the entry `after`, which it advances. Returns whether it has reached the end.
+    /// Removes the unused content that is due, starting after the entry `after`, which it advances. Returns whether it
+    /// has reached the end of the list.
     async fn remove_unused(
         &mut self,
         kind: ReferenceKind,
@@ -715,7 +723,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Whether the grace period is over and no push can rely on it.
+    /// Whether the grace period is over and no push can rely on the content.
     fn is_due(&self, unused: &Unused, pulled_ms: u64) -> bool {
         let settings = &*self.local.settings();
         let pause_ms = millis(push_pause(settings));
@@ -731,7 +739,8 @@ impl<'a> Run<'a> {
         is_time && !self.uploads.continues(&unused.repository, by_push_ms)
     }
 
-    /// Leaves out what pushes at other members rely on. Within a grace period, they say so through the log.
+    /// Drops from `due` what pushes at other members rely on. A run with a grace period need not ask: those pushes
+    /// postpone the removal through the cluster's log.
     async fn spare_wanted_elsewhere(&mut self, due: &mut Vec<Unused>) {
         let Some(membership) = self.local.membership() else { return };
         if self.wait != Wait::None {
@@ -755,7 +764,8 @@ impl<'a> Run<'a> {
         self.remove_unless_wanted(due, until_ms, paused_ms).await
     }
 
-    /// The same, but keeps only what a push has asked this node for after `until_ms`. See [`Wanted::begin_removal`].
+    /// Like `remove_all`, but keeps only what a push has asked this node for after `until_ms`. See
+    /// [`Wanted::begin_removal`].
     async fn remove_unless_wanted(
         &mut self,
         due: Vec<Unused>,
@@ -772,7 +782,7 @@ impl<'a> Run<'a> {
         };
         let used = due.iter().map(is_used).collect::<Result<Vec<_>, _>>()?;
         drop(view);
-        // What is used again is only taken off the list, so it exists for everybody meanwhile.
+        // Content that is in use again is only taken off the list, so it is not hidden from pushes meanwhile.
         let due: Vec<Unused> = due
             .into_iter()
             .zip(used)

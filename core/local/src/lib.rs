@@ -1,7 +1,8 @@
 //! What one node stores, and the work that keeps it within its limits and intact.
 //!
-//! [`LocalStorage`] combines the ledger with the blob store. [`Upkeep`] adds uploads, quotas, garbage collection and
-//! scrubbing. They know other nodes and registries only through the traits [`Names`], [`Membership`] and [`Fetch`].
+//! [`LocalStorage`] combines the ledger (the database of repositories, tags and manifests) with the blob store.
+//! [`Upkeep`] adds uploads, quotas, garbage collection and scrubbing. They know other nodes and registries only through
+//! the traits [`Names`], [`Membership`] and [`Fetch`].
 
 mod actor;
 mod backups;

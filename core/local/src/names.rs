@@ -1,4 +1,5 @@
-//! The trait [`Names`]: other nodes that may know newer changes of tags.
+//! The trait [`Names`]: how a node exchanges changes with the other members of its swarm. A *name* is a tag or the
+//! digest of a manifest in a repository.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,13 +15,13 @@ use crate::error::Error;
 /// Whether a tag in the ledger is current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freshness {
-    /// It is, according to the nodes that answered.
+    /// The tag is current, according to the nodes that answered.
     Current,
-    /// Nodes that may know a newer one did not answer.
+    /// Nodes that may know a newer change did not answer.
     Unconfirmed,
-    /// The upstream registry did not answer, so there may be a newer one.
+    /// The upstream registry did not answer, so it may have a newer image.
     Stale,
-    /// Only for all names of a repository: another node has more of them, which are still arriving.
+    /// Another node has more names of the repository, which are still arriving. Only for a refresh of all names.
     Partial,
 }
 
@@ -40,7 +41,7 @@ pub struct AwaitedImage {
     pub newest: Option<Digest>,
     /// The name of that member.
     pub holder: String,
-    /// Whether it has been away for `swarm.absent_after`.
+    /// Whether that member has been away for `swarm.absent_after`.
     pub is_overdue: bool,
 }
 
@@ -177,7 +178,7 @@ pub trait Names: Send + Sync {
     async fn refresh(&self, repository: &RepositoryName, names: Option<&[Reference]>) -> Freshness;
 
     /// Like [`Names::refresh`] for all names, without reusing an earlier answer. Returns whether every node that may
-    /// have changed one has answered.
+    /// have changed a name has answered.
     async fn refresh_completely(&self, repository: &RepositoryName) -> bool;
 
     /// Like [`Names::refresh`], before this node changes the names, so that its change becomes the latest.
@@ -197,10 +198,10 @@ pub trait Names: Send + Sync {
     /// Like [`Names::pushed`], for a deletion.
     async fn deleted(&self, repository: &RepositoryName) -> Result<(), NamesError>;
 
-    /// `None` unless the latest push of a tag was to a member that does not answer.
+    /// The newest image of a tag, if its latest push went to a member that does not answer.
     fn awaited_image(&self, repository: &RepositoryName, tag: &Tag) -> Option<AwaitedImage>;
 
-    /// Whether the blobs of a repository are spread, so that a replica lacks some on purpose.
+    /// Whether the blobs of a repository are spread over the members, so that a replica lacks some on purpose.
     fn is_spread(&self, repository: &RepositoryName) -> bool;
 
     /// Confirms that a tag or digest that was not found does not exist; without a name, that the lists of the
@@ -218,7 +219,7 @@ pub trait Names: Send + Sync {
     /// monotonic clock. [`Freshness::Unconfirmed`] for the replica of a node that reaches no other member.
     ///
     /// # Errors
-    /// Why it may lack entries.
+    /// Why the list may lack entries.
     fn confirm_list(&self, list: &ListOf, begun: Duration) -> Result<Freshness, NamesError>;
 
     /// Whether this node is one of two servers, each of which has all that the other has confirmed.
@@ -227,7 +228,8 @@ pub trait Names: Send + Sync {
     /// The links of a blob on the nodes that respond: in one repository, or in any.
     async fn links(&self, digest: &Digest, repository: Option<&RepositoryName>) -> Vec<BlobLink>;
 
-    /// Manifests or blobs that other nodes store in a repository: some thousand at most, and none only if they have none.
+    /// Manifests or blobs that other nodes store in a repository: a few thousand at most. Empty only if those nodes
+    /// store none.
     ///
     /// # Errors
     /// No node with a replica of the repository has responded.
@@ -246,14 +248,15 @@ pub trait Names: Send + Sync {
     /// Whether this node has a replica of a repository, or has pushed to it.
     fn has_replica(&self, repository: &RepositoryName) -> bool;
 
-    /// Whether this node may delete an unused manifest for the whole swarm. One that has only pulled it does not know what
-    /// keeps it. `pusher` is `None` if that is unknown.
+    /// Whether this node may delete an unused manifest for the whole swarm. A node that has only pulled the manifest
+    /// does not know what keeps it. `pusher` is `None` if that is unknown.
     fn may_prune(&self, repository: &RepositoryName, pusher: Option<NodeId>) -> bool;
 
     /// The other reachable nodes with a replica of a repository, and then its other writers.
     async fn replica_holders(&self, repository: &RepositoryName) -> Vec<NodeId>;
 
-    /// Whether this node is a cache of a repository, whose rules must not delete what the others store.
+    /// Whether this node only caches a repository. Its retention rules must then not delete what the other members
+    /// store.
     fn leaves_retention_to_others(&self, repository: &RepositoryName) -> bool;
 
     /// The other nodes that mirror the upstream registry of a repository, and whose tags this node trusts.
@@ -262,18 +265,18 @@ pub trait Names: Send + Sync {
     /// Asks the members for the images that their engines offer under a tag.
     ///
     /// # Errors
-    /// None was found, and an engine that offers the repository does not answer.
+    /// No image was found, and an engine that offers the repository does not answer.
     async fn latest_build(&self, repository: &RepositoryName, tag: &Tag) -> Result<LatestBuild, Error>;
 
     /// Copies the referrers of `subject` from other nodes.
     ///
     /// # Errors
-    /// One that a node lists could not be copied, or a node that may be the only one with some did not respond.
+    /// A listed referrer could not be copied, or a node that may be the only one with some referrers did not respond.
     async fn gather_referrers(&self, repository: &RepositoryName, subject: &Digest)
     -> Result<(), NamesError>;
 }
 
-/// The [`Names`] of a swarm. Without one, every name is current and nobody is told of changes.
+/// The [`Names`] of a swarm. Without a swarm, every name is current and nobody is told of changes.
 #[derive(Clone, Default)]
 pub struct NameSync(pub Option<Arc<dyn Names>>);
 
@@ -319,7 +322,7 @@ impl NameSync {
         others.pushed(repository).await.map_err(Error::from)
     }
 
-    /// Tells other nodes of a deletion. Too few replicas are no error, because a client cannot repeat it.
+    /// Tells other nodes of a deletion. Too few replicas are no error, because a client cannot repeat a deletion.
     pub async fn deleted(&self, repository: &RepositoryName) {
         let Some(others) = &self.0 else { return };
         if let Err(error) = others.deleted(repository).await {

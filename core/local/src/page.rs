@@ -1,4 +1,4 @@
-//! Pages of long lists.
+//! Pagination: splits long lists into pages, and merges the pages of several lists.
 
 use std::iter::successors;
 
@@ -48,7 +48,8 @@ impl<T: Ord + AsRef<str>> Page<T> {
         Self { items, next: end }
     }
 
-    /// Like [`Page::merged`], with items of a list that may continue too. The result ends with the shorter one.
+    /// Like [`Page::merged`], with items of a list that may continue too. The result ends where the first of the two
+    /// pages ends.
     pub fn merged_with_page(self, elsewhere: Self, last: Option<&str>, limit: usize) -> Self {
         let next = self.next.into_iter().chain(elsewhere.next).min();
         Self { items: Vec::new(), next }.merged(self.items.into_iter().chain(elsewhere.items), last, limit)
@@ -58,7 +59,8 @@ impl<T: Ord + AsRef<str>> Page<T> {
 /// Rows that [`scan`] reads at once.
 const SCANNED_AT_ONCE: usize = 1_000;
 
-/// All rows of a list of the ledger. `read` returns at most so many rows after a given one. Ends after an error.
+/// Iterates over all rows of a list in the ledger, and ends after an error. `read(after, limit)` returns at most
+/// `limit` rows after the row `after`.
 pub fn scan<T>(
     read: impl Fn(Option<&T>, usize) -> Result<Vec<T>, LedgerError>,
 ) -> impl Iterator<Item = Result<T, LedgerError>> {

@@ -39,14 +39,14 @@ pub struct QuotaUse {
 pub struct Quotas {
     local: Arc<LocalStorage>,
     bin: Arc<LocalBin>,
-    /// Replaced only under the lock of `state`, which refers to them by position.
+    /// Replaced only under the lock of `state`, which refers to the quotas by position.
     rules: ArcSwap<Vec<Quota>>,
     state: Mutex<State>,
     /// The volumes, which count for the quotas of their repositories.
     pub volumes: OnceLock<Weak<dyn VolumeStorage>>,
 }
 
-/// The quota by its position, and the repository if each has its own.
+/// Identifies a counter of bytes: the position of a quota, and the repository if each repository has its own limit.
 type Pool = (usize, Option<RepositoryName>);
 
 #[derive(Default)]
@@ -62,7 +62,7 @@ struct State {
 /// What bytes are needed for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose<'a> {
-    /// An upload, for which they are reserved.
+    /// An upload, for which the bytes are reserved.
     Upload(&'a UploadId),
     /// A blob or manifest.
     Content,
@@ -261,7 +261,8 @@ impl Quotas {
         Ok(())
     }
 
-    /// As [`Quotas::reserve`], but deleted images and abandoned uploads that count towards the same quotas give way.
+    /// As [`Quotas::reserve`], but if needed releases deleted images and cancels abandoned uploads that count towards
+    /// the same quotas.
     async fn make_room(
         &self,
         repository: &RepositoryName,
@@ -318,11 +319,12 @@ impl Quotas {
             if self.used(&mut state, pool, quota, false)? + reserved + more <= quota.bytes {
                 continue;
             }
-            // Content may have been deleted since the sum was cached.
+            // Sum up again before refusing: content may have been deleted since the sum was cached.
             let mut used = self.used(&mut state, pool, quota, true)?;
             let mut charged = more;
             let view = self.local.view()?;
             let mut counted = reserved;
+            // The size of a volume also pays for its snapshots, so do not count their bytes twice.
             for volume in &volumes {
                 let stored = view.usage(&volume.repository)?.bytes;
                 let uploads = state.uploads.values().filter(|(other, _)| *other == volume.repository);
@@ -371,14 +373,14 @@ impl Quotas {
     }
 }
 
-/// Abandoned uploads give way on a full disk too.
+/// Abandoned uploads are also cancelled when the disk is full.
 impl Evictable for Quotas {
     fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>> {
         Box::pin(async move {
             let entry = |UploadStatus { id, offset: bytes, touched_ms: used_ms, .. }| {
                 let this = self.clone();
                 let evict = Box::pin(async move {
-                    // It may have been resumed since.
+                    // Check again: the upload may have been resumed since it was listed.
                     let upload = Vec::from_iter(this.local.blobs.upload(&id).await);
                     let is_abandoned = !this.local.open_uploads.abandoned(upload).is_empty();
                     if is_abandoned && this.discard(&id).await.is_ok() { bytes } else { 0 }

@@ -31,7 +31,7 @@ const NOTED_EVERY: usize = 100;
 const SMALL_BYTES_MAX: u64 = 256 << 10;
 const SMALL_AT_ONCE: usize = 16;
 
-/// After so many attempts that failed at the same blob, the pass goes on behind it.
+/// After this many failed attempts at the same blob, the pass skips that blob.
 const ATTEMPTS_MAX: u32 = 3;
 
 /// The maximum number of damaged blobs that are remembered.
@@ -51,11 +51,11 @@ pub struct ScrubStatus {
     pub began_ms: u64,
     /// When the latest pass ended; `None` while it runs.
     pub finished_ms: Option<u64>,
-    /// The number of blobs that it has read.
+    /// The number of blobs that the pass has read.
     pub blobs: u64,
     /// Their size in bytes.
     pub bytes: u64,
-    /// The last blob that it has read; the order is that of the digests.
+    /// The last blob that the pass has read; the order is that of the digests.
     pub after: Option<Digest>,
     /// Damaged or missing blobs without a replacement so far.
     pub damaged: Vec<Digest>,
@@ -133,7 +133,7 @@ impl Scrubber {
     /// The progress, and the blobs that are still damaged.
     pub async fn status(&self) -> Result<ScrubStatus, Error> {
         let mut status = self.read_status().await?;
-        // Requests find most of them before the scrub does.
+        // Add the blobs that requests found damaged: requests find most damage before the scrub does.
         self.local.all_missing().iter().for_each(|digest| status.note_damaged(digest));
         let mut checks = Vec::new();
         for digest in std::mem::take(&mut status.damaged) {
@@ -167,7 +167,7 @@ impl Scrubber {
         loop {
             let mut page = self.local.view()?.blobs(status.after.as_ref(), NOTED_EVERY)?;
             let Some((last, _)) = page.last().cloned() else { break };
-            // One member downloads what all share.
+            // Only the leader verifies the blobs in a shared bucket, so that each is downloaded once.
             if self.local.membership().is_some_and(|membership| !membership.leads()) {
                 page.retain(|(digest, _)| self.local.blobs.sharing(digest) != Sharing::Stored);
             }
@@ -201,7 +201,7 @@ impl Scrubber {
         self.write_status(&status).await
     }
 
-    /// Verifies the small ones of some blobs, which share the rate.
+    /// Verifies the small blobs among `blobs` concurrently. They share the read rate.
     async fn read_small(&self, blobs: &[(Digest, u64)]) -> HashMap<Digest, Result<Option<u64>, StoreError>> {
         let mut reading = Vec::new();
         for (digest, _) in blobs.iter().filter(|(_, size)| *size <= SMALL_BYTES_MAX) {
@@ -211,7 +211,7 @@ impl Scrubber {
         stream::iter(reading).buffer_unordered(SMALL_AT_ONCE).collect().await
     }
 
-    /// Counts a failure at a blob. Returns whether it would otherwise end every pass.
+    /// Counts a failure at a blob. Returns whether to skip the blob, which would otherwise end every pass.
     fn gives_up(&self, digest: &Digest) -> bool {
         let mut failing = self.failing.lock();
         let earlier = failing.take().filter(|(failed, _)| failed == digest).map_or(0, |(_, count)| count);
@@ -219,7 +219,7 @@ impl Scrubber {
         earlier + 1 >= ATTEMPTS_MAX
     }
 
-    /// Counts a blob that was read, or replaces it.
+    /// Counts a blob that was read, or tries to replace a damaged or missing blob from a source.
     async fn note_result(
         &self,
         fetcher: &dyn Fetch,

@@ -28,11 +28,12 @@ pub struct StorageSettings {
     pub retention: Vec<Retention>,
     /// The retention rules in the ledger. Where one of them and one of `retention` match, a tag stays if either keeps it.
     pub shared_retention: Vec<Retention>,
-    /// That list as each of several members has written it at the same time. A tag stays if any of them keeps it.
+    /// The versions of `shared_retention` that several members wrote concurrently. A tag stays if any version keeps it.
     pub contested_retention: Vec<Vec<Retention>>,
-    /// The retention rules of owners. All that match apply beside those of administrators, so they only keep more.
+    /// The retention rules of owners. Every matching rule applies in addition to the administrators' rules, so these
+    /// rules only keep more.
     pub owners_retention: Vec<Retention>,
-    /// Repositories that hold the signatures of others. The registry takes them from its trust policy.
+    /// Repositories that hold the signatures of other repositories. The registry takes them from its trust policy.
     pub signature_repositories: Vec<RepositoryName>,
     /// `storage.quotas`: the maximum size of repositories.
     pub quotas: Vec<Quota>,
@@ -176,7 +177,8 @@ pub struct Retention {
 }
 
 impl Retention {
-    /// What the members of a cluster compare. A rule without the later conditions has the form of earlier releases.
+    /// The form of the rule that the members of a cluster compare. Without `untagged_for`, it equals the form of
+    /// earlier releases.
     #[must_use]
     pub fn comparable(&self) -> Value {
         let Keep { newest, pushed_within, pulled_within, tags, untagged_for } = &self.keep;
@@ -189,7 +191,8 @@ impl Retention {
         }
     }
 
-    /// The rule that keeps what this one or `other` keeps. `untagged_for` is the time of a rule that names none.
+    /// The rule that keeps what this one or `other` keeps. `untagged_for` is the default for a rule that does not set
+    /// it.
     fn or(mut self, other: Self, untagged_for: Duration) -> Self {
         self.keep.newest = self.keep.newest.max(other.keep.newest);
         self.keep.pushed_within = self.keep.pushed_within.max(other.keep.pushed_within);

@@ -12,7 +12,7 @@ use crate::storage::LocalStorage;
 /// The format of the rows.
 const VERSION: u32 = 1;
 
-/// The keys of one purpose that are read. A swarm has one for each member that created its own.
+/// The maximum number of keys that are read for one purpose. A swarm has a key for each member that created its own.
 const KEYS_MAX: usize = 1_000;
 
 /// The value of a row `key/PURPOSE/ID`.
@@ -52,7 +52,7 @@ impl<'a> SharedKeys<'a> {
         Box::pin(async move {
             let (key, value) = key_row(purpose, secret, self.0.runtime.clock.unix_ms());
             if self.0.view()?.row(&key)?.is_none() {
-                // Refused only if another member has stored the same key.
+                // Ignore a conflict: it only means that another member has stored the same key.
                 self.0.change_rows(vec![AccountChange { key, before: None, after: Some(value) }]).await?;
             }
             Ok(())

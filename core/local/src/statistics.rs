@@ -149,7 +149,7 @@ impl std::fmt::Debug for TotalsCollector {
 
 impl Collector for TotalsCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        // The readiness reports a ledger that cannot be read; zeros here would be wrong.
+        // Report nothing if the ledger cannot be read: zeros would be wrong, and the readiness check reports the fault.
         let Ok(view) = self.0.view() else { return Ok(()) };
         let (Ok(totals), Ok(backups)) = (view.totals(), crate::BackupTimes::read(&view)) else {
             return Ok(());

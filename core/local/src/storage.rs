@@ -1,4 +1,5 @@
-//! What this node stores: the ledger and the blobs, with their locks and their cache. It never asks a source.
+//! What this node stores: the ledger (the metadata database) and the blobs, with their locks and their cache. This
+//! module never fetches from other nodes or registries.
 
 pub(crate) mod expiry;
 pub(crate) mod index_demand;
@@ -43,8 +44,8 @@ const REPOSITORY_LOCKS: usize = 64;
 /// The number of locks for blob files: one for each first byte of a digest, like the directories.
 const FILE_LOCKS: usize = 256;
 
-/// The maximum number of digests that are remembered as missing on the disk. The others are found missing again when
-/// they are pulled.
+/// The maximum number of digests that are remembered as missing on the disk. Beyond it, all are forgotten, and found
+/// missing again when they are pulled.
 const MISSING_MAX: usize = 10_000;
 
 /// Learns of the tags that retention rules delete on this node.
@@ -58,7 +59,7 @@ pub trait Membership: Send + Sync {
     /// The name of the node, if it is in one.
     fn name(&self) -> Option<String>;
 
-    /// Whether this node does what one member does for all.
+    /// Whether this node does the work that one member does for the whole cluster.
     fn leads(&self) -> bool;
 
     /// Whether all members are known to have this node's retention rules and immutable tags.
@@ -73,8 +74,8 @@ pub trait Membership: Send + Sync {
     /// The node did not get them in time.
     fn catch_up(&self) -> BoxFuture<'_, Result<(), LedgerError>>;
 
-    /// Those of the blobs and manifests that a push at another member relies on. Members that do not answer are added
-    /// to `absent`, and not asked again.
+    /// The part of `content` that a push at another member relies on. Members that do not answer are added to `absent`,
+    /// and not asked again.
     fn wanted_elsewhere<'a>(
         &'a self,
         content: Vec<(RepositoryName, Digest)>,
@@ -87,7 +88,7 @@ pub struct LocalStorage {
     pub ledger: Arc<dyn Ledger>,
     pub blobs: Arc<dyn BlobStore>,
     pub runtime: Runtime,
-    /// As they were at the start. Rules are read through [`LocalStorage::settings`].
+    /// The settings as they were at the start. Read the current rules through [`LocalStorage::settings`].
     pub settings: StorageSettings,
     pub(crate) current_settings: ArcSwap<StorageSettings>,
     cache: Cache,
@@ -118,7 +119,7 @@ impl LocalStorage {
         self.current_settings.load_full()
     }
 
-    /// Registers its metrics.
+    /// Creates the storage, and registers its metrics.
     pub fn new(
         ledger: Arc<dyn Ledger>,
         blobs: Arc<dyn BlobStore>,
@@ -162,7 +163,7 @@ impl LocalStorage {
         self.stop.trigger();
     }
 
-    /// Requested by [`LocalStorage::begin_stop`], and when this is dropped.
+    /// The shutdown signal, which [`LocalStorage::begin_stop`] triggers, as does dropping the storage.
     pub fn stopping(&self) -> Shutdown {
         self.stopping.clone()
     }
@@ -182,8 +183,8 @@ impl LocalStorage {
         result.await.unwrap_or_else(|_| Err(Error::Unavailable("the registry is stopping".to_owned())))
     }
 
-    /// Refuses changes on a read-only registry, and while the nodes of a cluster cannot agree on any: a client should not
-    /// upload layers in vain.
+    /// Refuses changes on a read-only registry, and while the nodes of a cluster cannot agree on changes: a client
+    /// should not upload layers in vain.
     pub fn writable(&self) -> Result<(), Error> {
         if self.settings.read_only {
             return Err(Error::ReadOnly);
@@ -202,7 +203,8 @@ impl LocalStorage {
     /// Submits a command to the ledger; returns its events, or why it was refused.
     pub async fn submit(&self, command: Command) -> Result<Result<Vec<Event>, Rejection>, Error> {
         let command = match command {
-            // The lock of its file does not keep other members from collecting it.
+            // Link a shared blob with another command: the local file lock does not keep other members from collecting
+            // it.
             Command::LinkBlob { repository, digest, size } if self.blobs.sharing(&digest) != Sharing::Own => {
                 Command::ChangeShared(SharedChange::Link { repository, digest, size })
             }
@@ -210,7 +212,7 @@ impl LocalStorage {
         };
         let is_deletion = match &command {
             Command::DeleteTag { .. } | Command::DeleteManifest { .. } | Command::UnlinkBlob { .. } => true,
-            // Those of other members are signed.
+            // The changes of other members are signed, so unsigned deletions are this node's own.
             Command::MergeChanges { changes } => {
                 changes.iter().all(|change| change.target.is_none() && change.signature.is_none())
             }

@@ -24,7 +24,7 @@ const FAILED: ProblemKind = ProblemKind::warning(
     "check the disk of the data directory",
 );
 
-/// Deletes expired uploads now and then regularly, until the shutdown or until the registry is dropped.
+/// Deletes expired uploads at once and then at regular intervals, until the shutdown or until the registry is dropped.
 pub(crate) async fn run(
     local: Weak<LocalStorage>,
     quotas: Weak<Quotas>,
@@ -54,13 +54,13 @@ async fn sweep_uploads(local: &LocalStorage, quotas: &Quotas) -> Result<usize, E
     let mut failed = None;
     let counted = quotas.uploads();
     let uploads = local.blobs.uploads().await?;
-    // Uploads that ended unexpectedly, for example because the disk failed.
+    // Release the quota of uploads that ended unexpectedly, for example because the disk failed.
     for id in counted.iter().filter(|id| uploads.iter().all(|upload| upload.id != **id)) {
         quotas.release(id, false);
     }
     for upload in uploads {
         let kept_ms = match interrupted::digest_of(&upload) {
-            // Unless another source has sent the blob since.
+            // Keep an interrupted download longer, unless another source has sent the blob since.
             Some(digest) if !local.has_file(&digest).await.unwrap_or(false) => {
                 interrupted::KEPT_FOR.as_millis() as u64
             }
@@ -81,6 +81,6 @@ async fn sweep_uploads(local: &LocalStorage, quotas: &Quotas) -> Result<usize, E
             Err(error) => failed = Some(error),
         }
     }
-    // An upload that cannot be deleted does not prevent the others.
+    // An upload that cannot be deleted does not keep the others from being deleted.
     failed.map_or(Ok(dropped), |error| Err(error.into()))
 }

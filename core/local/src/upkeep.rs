@@ -30,7 +30,7 @@ pub struct Upkeep {
 }
 
 impl Upkeep {
-    /// Starts their background tasks, which end with the storage.
+    /// Creates the parts and starts their background tasks, which end with the storage.
     pub fn start(local: &Arc<LocalStorage>, fetcher: &Arc<dyn Fetch>, metrics: &MetricRegistry) -> Self {
         let runtime = &local.runtime;
         let StorageSettings { data_directory, index, .. } = local.settings.clone();

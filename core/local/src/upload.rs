@@ -1,4 +1,4 @@
-//! Uploads of blobs.
+//! Receives the blobs that clients upload, and checks their permissions, quotas and shares of open uploads.
 
 use std::sync::Arc;
 
@@ -57,7 +57,8 @@ impl Uploads {
         })
     }
 
-    /// A place within the caller's share. Abandoned uploads give way: first the caller's own, and then any.
+    /// Takes a slot for an upload within the caller's share. If none is free, cancels abandoned uploads: the caller's
+    /// own if there are any, or else those of other clients.
     async fn take_place(&self, caller: &Caller) -> Result<Lease, Error> {
         let open = &self.local.open_uploads;
         let consumer = caller.consumer();
@@ -207,7 +208,8 @@ impl Uploads {
     ) -> BoxFuture<'a, Result<Digest, Error>> {
         Box::pin(async move {
             let digest = Digest::sha256(&bytes);
-            // What is being received counts for quotas, so that several pushes cannot exceed one together.
+            // Under a quota, always use an upload: its bytes count at once, so concurrent pushes cannot exceed the
+            // quota together.
             if bytes.len() <= SMALL_BYTES_MAX && !self.quotas.apply_to(repository) {
                 self.store_small(caller, repository, &digest, bytes).await?;
                 return Ok(digest);
@@ -251,8 +253,8 @@ impl Uploads {
         Ok(())
     }
 
-    /// Links a repository to a blob whose file lies in the store's directory for files to take over; its size, or `None`
-    /// when there is no such file. No byte is copied. For the owner of the node.
+    /// Takes over a file from the store's directory for such files, without copying, and links the blob to a
+    /// repository. Returns its size, or `None` if there is no such file. For the owner of the node.
     ///
     /// [`Error::DigestInvalid`] when the file has other bytes; it is then removed.
     pub fn take_over<'a>(
@@ -299,7 +301,7 @@ impl Uploads {
         })
     }
 
-    /// Deletes an upload with wrong bytes.
+    /// Deletes the upload if `error` says that its bytes have another digest. Returns `error`.
     async fn refuse_seal(&self, id: &UploadId, error: Error) -> Error {
         if let Error::DigestInvalid(_) = &error {
             self.local.statistics.upload(UploadStep::Mismatched);

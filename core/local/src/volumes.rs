@@ -11,7 +11,7 @@ use crate::error::Error;
 /// What the registry needs to know about volumes.
 #[async_trait]
 pub trait VolumeStorage: Send + Sync {
-    /// What each volume counts for.
+    /// The size of each volume, for quotas.
     fn sizes(&self) -> Vec<VolumeSize>;
 
     /// What the operator should correct, as sentences.
@@ -24,7 +24,7 @@ pub trait VolumeStorage: Send + Sync {
 /// A volume as quotas see it.
 #[derive(Clone, Debug)]
 pub struct VolumeSize {
-    /// The repository that it counts for, which has its snapshots.
+    /// The repository whose quota the volume counts towards, and which holds its snapshots.
     pub repository: RepositoryName,
     /// Its size in bytes.
     pub size: u64,
@@ -33,7 +33,7 @@ pub struct VolumeSize {
 }
 
 impl VolumeSize {
-    /// The bytes in its repository that its size pays for: enough for a snapshot, however full it is.
+    /// The bytes in the volume's repository that its size already pays for: enough for one snapshot of a full volume.
     pub(crate) fn covered(&self) -> u64 {
         // The pages and manifests of a snapshot take less than one part in 256.
         self.size.max(self.used) + self.size / 256
@@ -43,9 +43,9 @@ impl VolumeSize {
 /// The volumes for a backup.
 #[derive(Default)]
 pub struct FrozenVolumes {
-    /// Where they are, if there are any. The backup removes it.
+    /// The directory with the frozen volumes, if there are any. The backup removes it.
     pub directory: Option<PathBuf>,
-    /// The volumes that are not there, and why.
+    /// The volumes that were left out, each with the reason.
     pub left_out: Vec<(String, String)>,
     /// Keeps the node from removing the directory, until the backup takes this lock itself.
     pub lock: Option<Arc<dyn DiskFile>>,

@@ -1,4 +1,5 @@
-//! The bin of this node: expires its entries, lets them give way to quotas and to a full disk, and purges images.
+//! The bin of this node, from which deleted images can be restored. This module expires its entries, frees their space
+//! for quotas and on a full disk, and purges images.
 //!
 //! A deleted image is in one of two places. At first the repository still has its layers, and after the deletion of a
 //! tag also its manifest, as unused content. If that is removed while the bin has its entry, the bin keeps the text of
@@ -31,12 +32,12 @@ const AFTER_CACHES_MS: u64 = u64::MAX / 2;
 /// The referrers of one manifest that are purged with it. Garbage collection removes further ones.
 const REFERRERS_MAX: usize = 1_000;
 
-/// What a purge has done on one node.
+/// The result of a purge on one node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct PurgedHere {
-    /// The manifests and blobs that it has concerned.
+    /// The manifests and blobs that the purge covered.
     pub content: BTreeSet<Digest>,
-    /// Those of them that the node still has, because another image, a push or a reader needs them.
+    /// The manifests and blobs that the node still has, because another image, a push or a reader needs them.
     pub kept: BTreeSet<Digest>,
     /// The size of the deleted files.
     pub bytes: u64,
@@ -50,18 +51,18 @@ pub struct LocalBin {
     fetcher: Arc<dyn Fetch>,
 }
 
-/// Whether content goes although it was pulled, or asked for, a short time ago.
+/// Whether content is removed although it was pulled, or asked for, a short time ago.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum IfUsed {
     Keep,
-    /// Content stays only for a push that has asked for it after this time of the deletion. An earlier one that still
-    /// runs is refused at its manifest.
+    /// Content stays only if a push has asked for it after `deleted_ms`, the time of the deletion. An earlier push that
+    /// is still running fails when it sends its manifest.
     Remove {
         deleted_ms: u64,
     },
 }
 
-/// Removes the entries with these digests that were made until a time.
+/// Removes the bin's entries for these digests that were made up to `until_ms`.
 pub async fn forget(
     local: &LocalStorage,
     repository: &RepositoryName,
@@ -123,7 +124,7 @@ impl Run<'_> {
         }
     }
 
-    /// Removes those of some manifests and blobs that are unused; returns whether there was any.
+    /// Removes the unused manifests and blobs among `digests`; returns whether there were any.
     async fn remove_deleted(
         &mut self,
         repository: &RepositoryName,
@@ -216,7 +217,7 @@ impl LocalBin {
         }
     }
 
-    /// Gives up the bin of a repository; returns the freed bytes.
+    /// Empties the bin of a repository; returns the freed bytes.
     async fn evict(&self, repository: &RepositoryName) -> Result<u64, Error> {
         self.local.writable()?;
         self.release_from(repository).await?;
@@ -227,9 +228,10 @@ impl LocalBin {
         Ok(bytes)
     }
 
-    /// Removes deleted images for good, with their platforms, signatures and layers. What other images of the
-    /// repository or of its bin need stays. Without `images`, all of the bin is meant. `parts` are further manifests and
-    /// blobs that belong to them, as other members know.
+    /// Removes deleted images for good, with their platforms, signatures and layers.
+    ///
+    /// What other images of the repository or of its bin need stays. Without `images`, purges the repository's whole
+    /// bin. `parts` are further manifests and blobs of these images that other members know of.
     pub fn purge<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -272,13 +274,15 @@ impl LocalBin {
         })
     }
 
-    /// Makes blobs part of their repository again, if this node still has them. Returns those that are.
+    /// Makes blobs part of their repository again, if this node still has them. Returns the blobs that are linked
+    /// afterwards.
     pub async fn relink(&self, repository: &RepositoryName, blobs: &[Digest]) -> Result<Vec<Digest>, Error> {
         self.local.writable()?;
         let mut linked = Vec::new();
         for digest in blobs {
             let _staying = self.local.file_lock(digest).read().await;
-            // From itself: that begins its grace period anew, and is refused if the repository lacks it.
+            // Mounting the blob from its own repository restarts its grace period, and is refused if the repository
+            // lacks it.
             let from = repository.clone();
             let to = repository.clone();
             let mount = Command::MountBlob { from, repository: to, digest: digest.clone() };
@@ -299,7 +303,7 @@ impl LocalBin {
         Ok(linked)
     }
 
-    /// For each repository, the time of its latest deletion and about how much its bin alone takes. Blocks.
+    /// For each repository, the time of its latest deletion and roughly the bytes that only its bin keeps. Blocks.
     fn sizes(&self) -> Result<BTreeMap<RepositoryName, (u64, u64)>, Error> {
         let view = self.local.view()?;
         let mut sizes = BTreeMap::<_, (u64, u64)>::new();
@@ -392,7 +396,7 @@ fn content_to_purge(
     Ok((content, parts_of(view, repository, others, &attached)?))
 }
 
-/// Some manifests with all that they reference and that refers to them, in the repository or in its bin.
+/// Extends `found` by everything that its manifests reference or that refers to them, in the repository or its bin.
 fn parts_of(
     view: &View,
     repository: &RepositoryName,

@@ -57,7 +57,7 @@ impl CachedImage {
         let mut manifests = BTreeSet::new();
         let mut blobs = BTreeMap::new();
         let mut used_ms = 0;
-        // Manifests beyond the limit of a walk become images of their own once these are gone.
+        // Manifests beyond the limit of a walk count as images of their own once this image is gone.
         let _ = view.walk_image(repository, root, ImageParts::EntriesAndReferrers, |digest, facts| {
             let Some(facts) = facts else { return Ok(()) };
             used_ms = used_ms.max(last_use(view, uses, repository, &digest)?);

@@ -23,8 +23,8 @@ use crate::storage::LocalStorage;
 /// A run for `limits.copies_bytes_max` frees 1/10 of the limit, so that the next pull does not trigger another one.
 const FREED_PART: u64 = 10;
 
-/// An image may still be being pulled for this long after its manifest was. It then keeps its manifests, which the trust
-/// policy and agents need to admit its layers.
+/// A pull may still be running for this long after its manifest was sent. During that time the image keeps its
+/// manifests, which the trust policy and agents need to admit its layers.
 const PULLED_WITHIN: Duration = Duration::from_secs(10 * 60);
 
 /// How long a new image may exceed `limits.copies_bytes_max`: until its client has asked for the layers.
@@ -51,7 +51,7 @@ pub trait ReplicaHolders: Send + Sync {
     );
 }
 
-/// Lets the blob store give way on a full disk.
+/// Evicts cached images from the blob store when the disk is full.
 pub struct Evictor {
     local: Arc<LocalStorage>,
     gc: Arc<GarbageCollector>,
@@ -147,7 +147,7 @@ impl Evictor {
             }
         }
         images.sort_by_key(|image| Reverse(image.used_ms));
-        // A base layer is used for the latest image that has it, and does not keep all the others.
+        // A shared layer that is in use protects only the most recently used image that has it, not all of them.
         let mut claimed = HashSet::new();
         for (repository, digest) in self.fetcher.running_downloads() {
             let users = view.referencing(&repository, &digest, PAGE)?;
@@ -169,7 +169,7 @@ impl Evictor {
         self.local.blobs.is_open(blob) || is_wanted && !self.fetcher.is_mirrored(repository)
     }
 
-    /// Whether one of the manifests was pushed to this node, and is no mere copy here.
+    /// Whether one of the manifests was pushed to this node, and is not just a cached copy.
     fn has_own_push<'a>(
         &self,
         view: &View,
@@ -274,7 +274,7 @@ impl Evictor {
             dropping
                 .push(self.local.submit(Command::DropBlobCopy { repository: repository.clone(), digest }));
         }
-        // Rejections mean that it is gone already.
+        // A rejection means that the blob is gone already.
         let dropped = join_all(dropping).await.into_iter().try_for_each(|outcome| outcome.map(drop));
         let freed = if extent == Extent::Everything {
             if self.fetcher.is_mirrored(repository) {
@@ -286,7 +286,7 @@ impl Evictor {
                 // A copy is not worth a place in the bin.
                 bin::forget(&self.local, repository, &[root.clone()].into(), u64::MAX).await?;
             } else {
-                // The tags are those of the swarm, and stay.
+                // Keep the tags: they belong to the whole swarm.
                 let drop = Command::DropCopy { repository: repository.clone(), digest: root.clone() };
                 let _ = self.local.submit(drop).await?;
             }
@@ -301,7 +301,7 @@ impl Evictor {
         Ok(freed)
     }
 
-    /// The blobs of an image that nobody uses, and that belong to no image which is to stay longer.
+    /// The blobs of an image that nobody uses, and that belong to no image that should stay longer.
     fn blobs_only_of(&self, image: &CachedImage) -> Result<Vec<Digest>, Error> {
         let view = self.local.view()?;
         let repository = &image.repository;
@@ -347,7 +347,8 @@ impl Evictor {
         Ok(has_removed)
     }
 
-    /// Removes those of some blobs that no manifest references and nobody uses, and their files; returns the freed bytes.
+    /// Removes the blobs among `blobs` that no manifest references and nobody uses, and their files; returns the freed
+    /// bytes.
     pub async fn remove_blobs(
         &self,
         repository: &RepositoryName,
@@ -362,14 +363,15 @@ impl Evictor {
     pub(crate) async fn evict_blob(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
         if self.fetcher.is_mirrored(repository) && !self.is_in_use(repository, digest) {
             let drop = Command::DropBlobCopy { repository: repository.clone(), digest: digest.clone() };
-            // A rejection means that it is gone already.
+            // A rejection means that the blob is gone already.
             let _ = self.local.submit(drop).await?;
             self.delete_files([digest.clone()].into()).await?;
         }
         Ok(())
     }
 
-    /// Whether the file of a blob without a repository may go. An expected one may be about to be linked or read.
+    /// Whether the file of a blob without a repository may be deleted. A file that an upload has announced (`expected`)
+    /// may be about to be linked or read.
     fn is_due(&self, orphan: &OrphanBlob) -> bool {
         !orphan.expected || !self.is_within(orphan.since_ms, push_pause(&self.local.settings))
     }
@@ -382,7 +384,7 @@ impl Evictor {
                 continue;
             }
             let locking = self.local.file_lock(&digest).write();
-            // Otherwise it stays an orphan, and the next eviction deletes it.
+            // After a timeout the file stays an orphan, and the next eviction deletes it.
             if let Ok(alone) = timeout(&*self.local.runtime.clock, LOCKED_WITHIN, locking).await {
                 freed += self.gc.delete_files(alone, &[digest], |orphan| self.is_due(orphan)).await?.1;
             }

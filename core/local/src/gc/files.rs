@@ -1,4 +1,5 @@
-//! The last step of a run: deletes the files of blobs that no repository has.
+//! The last step of garbage collection: deletes the files of orphans, the blobs that no repository has. Files whose
+//! digests have the same first byte form a group, which shares one lock.
 
 use dockless_meta::OrphanBlob;
 use dockless_oci::Digest;
@@ -16,11 +17,12 @@ const PAGE: usize = 1_000;
 /// disk, and two round trips to a bucket.
 const FILES_AT_ONCE: usize = 128;
 
-/// Groups whose files are deleted at the same time. In a small registry each has only a few.
+/// Groups whose files are deleted at the same time. In a small registry each group has only a few files.
 const GROUPS_AT_ONCE: usize = FILES_AT_ONCE;
 
 impl Run<'_> {
-    /// Goes on after the blob `after`, which it advances. Returns whether it has reached the end.
+    /// Deletes the files that are due, starting after the blob `after`, which it advances. Returns whether it has
+    /// reached the end.
     pub(super) async fn remove_files(&mut self, after: &mut Option<Digest>) -> Result<bool, Error> {
         self.job.begin_step("unreferenced files checked", None);
         let permits = Semaphore::new(FILES_AT_ONCE);
@@ -69,7 +71,7 @@ impl Run<'_> {
         let mut files = 0;
         let mut bytes = 0;
         for digests in group.chunks(FILES_AT_ONCE) {
-            // Never closed.
+            // `acquire_many` cannot fail: the semaphore is never closed.
             let _permits = permits.acquire_many(digests.len() as u32).await;
             if self.local.stopping().is_requested() {
                 break;

@@ -47,7 +47,7 @@ pub(crate) struct End {
 }
 
 impl End {
-    /// Something that is released by several others is removed after the last of them.
+    /// The later of two ends: content is removed with the last manifest that keeps it.
     fn later(self, other: Self) -> Self {
         Self { since_ms: self.since_ms.max(other.since_ms), at_ms: self.at_ms.max(other.at_ms) }
     }
@@ -173,7 +173,7 @@ impl<'a> Forecast<'a> {
         })
     }
 
-    /// Its entry in the list of unused content, and when it was last pulled.
+    /// The content's own entry in the list of unused content, and when the content was last pulled.
     fn own(
         &self,
         kind: ReferenceKind,
@@ -188,8 +188,8 @@ impl<'a> Forecast<'a> {
         Ok(Some((unused, pulled_ms)))
     }
 
-    /// When something is removed that was released by something else. If it was listed as unused after that, its own
-    /// time counts.
+    /// The end of content that is kept by a manifest whose end is `with`. If the content was listed as unused later
+    /// than that manifest, its own end counts too.
     fn released(&self, own: Option<&(Unused, u64)>, with: End) -> Option<End> {
         match own {
             Some((unused, pulled_ms)) if unused.since_ms > with.since_ms => {

@@ -15,7 +15,7 @@ use crate::settings::StorageSettings;
 /// The maximum number of listed tags of a manifest.
 const TAGS_MAX: usize = 100;
 
-/// The outlook for a manifest.
+/// What garbage collection will do with a manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Planned {
     /// The manifest.
@@ -29,7 +29,7 @@ pub struct Planned {
     pub reason: String,
 }
 
-/// The outlook for up to `limit` manifests of a repository after `after`.
+/// The plan for up to `limit` manifests of a repository after `after`.
 pub(super) fn plan(
     pruner: &Pruner,
     repository: &RepositoryName,
@@ -74,7 +74,7 @@ struct Planner<'a> {
 impl Planner<'_> {
     fn plan(&mut self, digest: Digest) -> Result<Planned, Error> {
         let expired_tags = self.expired.remove(&digest).unwrap_or_default();
-        // A tag that stays may come after many that go.
+        // Read the expired tags on top of the limit: a tag that is kept may come after many of them.
         let mut tags = self.view.tags_of(self.repository, &digest, TAGS_MAX + expired_tags.len())?;
         let (goes_at_ms, reason) = self.reason(&digest, &tags)?;
         tags.truncate(TAGS_MAX);

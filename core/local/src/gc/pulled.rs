@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dockless_oci::{Digest, RepositoryName};
 use parking_lot::Mutex;
 
-/// The maximum number of manifests between two runs, about 10 MB. Further ones stay in the use log.
+/// The maximum number of manifests between two runs, about 10 MB. Further pulls are recorded only in the use log.
 const PULLED_MAX: usize = 50_000;
 
 /// Manifests that were pulled since the last run.

@@ -83,7 +83,7 @@ pub struct Pruner {
 }
 
 impl Pruner {
-    /// The caller has fetched the tags of the other members.
+    /// Removes the tags that `keep` does not keep. The caller must have fetched the tags of the other members.
     pub async fn prune(
         &self,
         repository: &RepositoryName,
@@ -112,8 +112,8 @@ impl Pruner {
         Ok(pruned)
     }
 
-    /// The tags that the rule in `other` settings would remove, and the present one does not. The caller has fetched the
-    /// tags of the other members.
+    /// The tags that the rule in `other` settings would remove, and the current rule does not. The caller has fetched
+    /// the tags of the other members.
     pub async fn further_expiring(
         &self,
         repository: &RepositoryName,
@@ -189,7 +189,7 @@ impl Pruner {
             if is_late || self.local.stopping().is_requested() {
                 return Ok(false);
             }
-            // Repositories without a rule wait for nothing.
+            // Yield, because nothing else is awaited for a repository without a rule.
             tokio::task::yield_now().await;
         }
     }
@@ -204,7 +204,7 @@ impl Pruner {
     ) -> Result<u64, Error> {
         let mut going = self.evaluate_rule(repository, collected, inquiry).await?;
         going.retain(|evaluated| evaluated.kept.is_none());
-        // What a mirror drops is only a copy.
+        // The tags of a mirror are not reported: they are only copies.
         let observer =
             if self.fetcher.is_mirrored(repository) { None } else { self.local.expiry_observer.get() };
         let report = |tags: &[Tag]| observer.into_iter().for_each(|observer| observer(repository, tags));
@@ -246,8 +246,8 @@ impl Pruner {
         Ok(tags)
     }
 
-    /// Without a rule, only the signature tags of images that were just removed are evaluated. Others may belong to
-    /// images that are elsewhere.
+    /// Without a rule, only the signature tags of images that were just removed are evaluated. Other signature tags may
+    /// belong to images that are elsewhere.
     async fn orphaned_signatures(
         &self,
         repository: &RepositoryName,
@@ -292,7 +292,7 @@ impl Pruner {
         }
         for evaluated in tags {
             let (None, Some(subject)) = (evaluated.kept, signature_subject(&evaluated.tag)) else { continue };
-            // A cache that was connected after the push has handed over the image, if it had it.
+            // An absent cache member that was connected after the push has handed over the image, if it had it.
             let pushed_until_ms = evaluated.changed_ms + millis(self.local.settings.gc_grace);
             let away = inquiry.gather(&self.uses, repository).await.err();
             let is_gone = away.is_none_or(|away| away.are_caches && away.known_until_ms > pushed_until_ms)
@@ -316,8 +316,8 @@ impl Pruner {
         self.local.runtime.blocking("retention", work).await?
     }
 
-    /// Removes tags unless they were changed meanwhile; returns the removed ones. `report` gets them in batches, also if
-    /// a later one fails.
+    /// Removes tags unless they were changed meanwhile; returns the removed tags. `report` gets them batch by batch,
+    /// even if a later batch fails.
     async fn remove_tags(
         &self,
         repository: &RepositoryName,
@@ -329,7 +329,7 @@ impl Pruner {
         let mut removed = Vec::new();
         let deletion = Actor::deleting_at(self.local.runtime.clock.unix_ms());
         for batch in going.chunks(AT_ONCE) {
-            // In a swarm the later change wins, and a mirror gets no pushes.
+            // No lock is needed in a swarm, where the later change wins, or for a mirror, which gets no pushes.
             let _expiring =
                 if member.is_none() && !is_mirrored { Some(self.local.expiry.write().await) } else { None };
             let tags = batch.iter().map(|expired| expired.tag.clone()).collect();
@@ -445,7 +445,8 @@ fn evaluate(
     };
     let reason = |one: &DatedTag| -> Result<Option<&'static str>, Error> {
         let DatedTag { tag, digest, since_ms, changed_ms, subject } = one;
-        // Earlier releases kept the old time when the same image was pushed again, but not the old stamp.
+        // Use the later of both times: when the same image was pushed again, earlier releases updated only
+        // `changed_ms`.
         Ok(Some(match (since_ms.map(|at_ms| at_ms.max(*changed_ms)), subject) {
             // Rules for images would delete the data of users.
             _ if is_object_tag(tag) => "an object of a bucket",

@@ -1,4 +1,4 @@
-//! `prune --untagged`: removes the manifests of one repository that nothing keeps, without waiting for their time.
+//! `prune --untagged`: removes the manifests of one repository that nothing keeps, without waiting until they are due.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -62,7 +62,7 @@ impl GarbageCollector {
             return Ok((listed, 0));
         }
         let view = self.local.view()?;
-        // Also those of pushes that the quota has refused.
+        // Include all unused blobs of the repository, such as those of pushes that a quota has refused.
         let abandoned = view.unused_in(ReferenceKind::Blob, repository, PAGE)?;
         let mut blobs: BTreeSet<Digest> = abandoned.into_iter().map(|unused| unused.digest).collect();
         drop(view);
@@ -87,7 +87,8 @@ impl GarbageCollector {
         Ok((listed, run.done.bytes))
     }
 
-    /// Gives this member of a swarm the manifests that may keep those of `due`: all below a tag, and their subjects.
+    /// Fetches from the swarm the manifests that may keep those in `due`: all manifests below a tag, and the subjects
+    /// of `due`.
     async fn fetch_keepers(
         &self,
         fetcher: &Arc<dyn Fetch>,
@@ -116,8 +117,8 @@ impl GarbageCollector {
 }
 
 impl Run<'_> {
-    /// The manifests that no tag, index, subject or running push keeps, and that were not used for a time. `others` are
-    /// set if further members have images of the repository.
+    /// The manifests that no tag, index, subject or running push keeps, and that were not used for `unused_for`.
+    /// `others` is set if other members have images of the repository.
     fn untagged(
         &self,
         repository: &RepositoryName,
@@ -133,7 +134,7 @@ impl Run<'_> {
             let Some(unused) = view.unused_since(ReferenceKind::Manifest, repository, &digest)? else {
                 continue;
             };
-            // Its index may follow. In a bucket it is a part of an unfinished object.
+            // A pushed manifest may still get its index. In a bucket, it is part of an unfinished object.
             let is_being_pushed = unused.cause == UnusedCause::Pushed
                 && (unused.since_ms > pushed_ms || is_uploading || is_bucket(repository))
                 || self.gc.wanted.last(repository, &digest) > pushed_ms;
@@ -160,7 +161,8 @@ impl Run<'_> {
         Ok(due)
     }
 
-    /// Removes manifests with their signature tags, and adds their `blobs`. Returns whether any was removed.
+    /// Removes manifests with their signature tags, and adds their references to `blobs`. Returns whether any was
+    /// removed.
     async fn remove_untagged(
         &mut self,
         fetcher: &Arc<dyn Fetch>,
@@ -192,7 +194,7 @@ impl Run<'_> {
         for page in due.chunks(PAGE) {
             removed += self.remove_all(page.to_vec()).await?;
         }
-        // Otherwise the other members would replicate them to this one again.
+        // Record the deletions for the swarm, or the other members would replicate the manifests back to this node.
         let view = self.local.view()?;
         deletions.retain(|(digest, _)| matches!(view.manifest_head(repository, digest), Ok(None)));
         drop(view);

@@ -27,10 +27,10 @@ const ENTRIES_MAX: usize = 100_000;
 /// The file is compacted after this many new lines.
 const APPENDED_MAX: usize = ENTRIES_MAX / 4;
 
-/// More than the entries take with the longest names.
+/// The size limit of the file: more than all entries take with the longest names.
 const FILE_BYTES_MAX: usize = 128 << 20;
 
-/// The limits of the time within which further uses of a manifest are not recorded.
+/// The limits of the resolution: the time within which further uses of a manifest are not recorded.
 const RESOLUTION_MIN: Duration = Duration::from_millis(100);
 const RESOLUTION_MAX: Duration = Duration::from_secs(3600);
 
@@ -78,7 +78,7 @@ impl UseLog {
         self.table.lock().set_resolution(resolution_ms(settings), now_ms);
     }
 
-    /// Records a use in memory; returns false if a recent one covers it.
+    /// Records a use in memory; returns false if a recent entry already covers it.
     pub(super) fn note(&self, repository: &RepositoryName, digest: &Digest, now_ms: u64) -> bool {
         let mut table = self.table.lock();
         let is_new = table.get(repository, digest).is_none_or(|at_ms| at_ms + table.resolution_ms <= now_ms);
@@ -146,7 +146,8 @@ impl UseLog {
         self.table.lock().appended >= APPENDED_MAX
     }
 
-    /// Lets the next write replace the file. A large log first drops what the ledger knows or has no manifest for.
+    /// Makes the next write replace the file. A large log first drops the entries that the ledger has too, or whose
+    /// manifest the ledger lacks.
     pub(super) fn compact(&self, view: &View) -> Result<(), Error> {
         let entries = {
             let mut table = self.table.lock();
@@ -247,7 +248,7 @@ impl Table {
         }
     }
 
-    /// Lets all manifests count as used at a time, which makes older entries redundant.
+    /// Makes all manifests count as used at `until_ms`, and drops the older entries, which are then redundant.
     fn mark_unknown(&mut self, until_ms: u64) {
         if until_ms > self.unknown_until_ms {
             (self.unknown_until_ms, self.may_append) = (until_ms, false);

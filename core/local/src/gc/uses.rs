@@ -1,7 +1,8 @@
 //! Tracks the uses of images across all members, for everything that is deleted by its last use.
 //!
 //! A node records a use before it answers, and announces it so that it outlives the node. Before it deletes by last
-//! use, it asks all members. If one does not answer, it deletes only what had expired when that member last did.
+//! use, it asks all members. If a member does not answer, the node deletes only what had expired when that member last
+//! answered.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
@@ -71,7 +72,7 @@ pub trait UsePeers: Send + Sync {
 pub struct UsesUnavailable {
     /// Its name.
     pub member: String,
-    /// The time until which all members have reported their uses; 0 if one never has.
+    /// The time until which all members have reported their uses; 0 if a member has never reported.
     pub known_until_ms: u64,
     /// Whether all members that have not reported are caches, which hand over what is pushed to them.
     pub are_caches: bool,
@@ -93,13 +94,13 @@ pub struct UseTracker {
     recent_pulls: RecentPulls,
     /// The exact times of the latest uses, which the log rounds, for the order of evictions.
     pub(super) latest: Lru<Digest, u64>,
-    /// Weak, because they own the registry.
+    /// The swarm and the cluster. Weak, because they own the registry.
     peers: OnceLock<Vec<Weak<dyn UsePeers>>>,
     /// Why the latest collection kept content that may have expired.
     paused: Mutex<Option<String>>,
 }
 
-/// What one collection has asked the other members.
+/// The results of asking the other members for their uses, kept for one run of garbage collection.
 #[derive(Default)]
 pub(super) struct Inquiry {
     gathered: HashMap<RepositoryName, Result<(), UsesUnavailable>>,
@@ -219,7 +220,7 @@ impl UseTracker {
         }
         let this = self.clone();
         if !self.expires_by_use(repository, digest, is_mirrored()).unwrap_or(true) {
-            // It fails only while the node stops.
+            // Ignore the result: `synchronize` fails only while the node stops.
             self.local.runtime.spawn("record a use", async move { drop(this.synchronize().await) });
             return;
         }
@@ -282,7 +283,7 @@ let log = &tracker.log;
     }
 
     fn list_uses(&self, repository: &RepositoryName) -> Result<Uses, Error> {
-        // In this order, because compaction moves entries from the log to the ledger.
+        // Read the log before the ledger, because compaction moves entries from the log to the ledger.
         let (mut unknown_until_ms, mut used_ms) = self.log.entries(repository);
         let view = self.local.view()?;
         for digest in scan(|after, limit| view.manifests(repository, after, limit)) {

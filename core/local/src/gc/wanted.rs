@@ -10,7 +10,8 @@ use parking_lot::Mutex;
 /// The maximum number of entries, about 20 MB. Beyond it, the older half is replaced by one time for all content.
 const WANTED_MAX: usize = 500_000;
 
-/// The requests of other members that are remembered. Each member removes one page at a time.
+/// The number of removal requests of other members that are remembered. Each member removes one page of entries at a
+/// time.
 const RELEASED_MAX: usize = 32;
 
 /// The hashes of a repository and of a digest.
@@ -25,7 +26,7 @@ struct State {
     at: BTreeMap<Key, u64>,
     /// The time of the newest entry that was dropped.
     dropped_ms: u64,
-    /// The same for repositories whose dropped entries were renewed.
+    /// By repository, the time at which its dropped entries were renewed.
     renewed_ms: HashMap<u64, u64>,
     removing: HashSet<Key>,
     /// What other members were last told that they may remove.
@@ -48,7 +49,7 @@ fn keys_of(repository: &RepositoryName) -> RangeInclusive<Key> {
 }
 
 impl Wanted {
-    /// Notes that a push relies on this; false if it is being removed.
+    /// Notes that a push relies on this content; false if the content is being removed.
     pub(super) fn want(&self, repository: &RepositoryName, digest: &Digest, now_ms: u64) -> bool {
         let key = key(repository, digest);
         let mut state = self.0.lock();
@@ -62,13 +63,13 @@ impl Wanted {
         true
     }
 
-    /// Notes that it does not exist after all.
+    /// Removes the entry of content that does not exist after all.
     pub(super) fn forget(&self, repository: &RepositoryName, digest: &Digest) {
         self.0.lock().at.remove(&key(repository, digest));
     }
 
-    /// Notes that a manifest with these references was pushed. If the same push asked for other content too, it is not
-    /// finished, and everything stays protected.
+    /// Notes that a manifest with these references was pushed. If the same push asked for other content too, the push
+    /// is not finished, and everything stays protected.
     pub fn used(&self, repository: &RepositoryName, used: &[Digest], manifest: &Digest) {
         let keys = keys_of(repository);
         if self.0.lock().at.range(keys.clone()).next().is_none() {
@@ -96,12 +97,12 @@ impl Wanted {
         }
     }
 
-    /// When a push may last have asked for this.
+    /// When a push may last have asked for this content.
     pub fn last(&self, repository: &RepositoryName, digest: &Digest) -> u64 {
         self.0.lock().last(key(repository, digest))
     }
 
-    /// When a push was last told that this exists, if that is known for certain.
+    /// When a push was last told that this content exists, if that is known for certain.
     pub(super) fn promised_at(&self, repository: &RepositoryName, digest: &Digest) -> Option<u64> {
         self.0.lock().at.get(&key(repository, digest)).copied()
     }
@@ -147,13 +148,13 @@ impl Wanted {
         state.released.push_front(released);
     }
 
-    /// Whether another member may be removing this.
+    /// Whether another member may be removing this content.
     pub(super) fn is_released(&self, repository: &RepositoryName, digest: &Digest) -> bool {
         let key = key(repository, digest);
         self.0.lock().released.iter().any(|keys| keys.contains(&key))
     }
 
-    /// Notes that it was removed, or is used after all.
+    /// Ends a removal: the content is gone, or is in use after all.
     pub(super) fn end_removal(&self, repository: &RepositoryName, digest: &Digest) {
         self.0.lock().removing.remove(&key(repository, digest));
     }
@@ -164,7 +165,7 @@ impl State {
         self.at.get(&key).copied().unwrap_or(0).max(self.dropped(key.0))
     }
 
-    /// The time of the newest dropped entry that may have been of a repository.
+    /// The time of the newest dropped entry that may have belonged to a repository.
     fn dropped(&self, repository: u64) -> u64 {
         self.renewed_ms.get(&repository).copied().unwrap_or(0).max(self.dropped_ms)
     }

@@ -1,8 +1,8 @@
 //! Keeps retention on one member of a cluster from removing a tag that is being pushed again on another.
 //!
 //! Retention marks tags in the ledger, checks their times again, and only then deletes them. A push that precedes the
-//! mark in the log is seen by that check. One that follows it waits until the mark is gone, and sets the tag again if
-//! necessary, before it is acknowledged.
+//! mark in the log is seen by that check. A push that follows the mark waits until the mark is gone, and sets the tag
+//! again if necessary, before it is acknowledged.
 //!
 //! A command that deletes a tag by its time would be simpler. But earlier releases keep the old time at a repeated
 //! push, so members that once ran them would decide differently.
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::LocalStorage;
 use crate::error::Error;
 
-/// How long the mark of a member that has failed holds: longer than a command can be on its way into the log.
+/// How long a mark stays valid if its member fails: longer than a command can take to enter the log.
 const MARKED_FOR_MS: u64 = 120_000;
 
 /// The number of marks of a repository that are read. Each member has at most a few.
@@ -61,7 +61,7 @@ impl LocalStorage {
         let value = serde_json::to_string(&mark).expect("marks always serialise");
         let changes = vec![AccountChange { key: key.clone(), before: None, after: Some(value.clone()) }];
         match self.submit(Command::ChangeAccounts { changes }).await {
-            // A full disk takes only removals, and retention is what frees it.
+            // Continue without a mark: a full disk accepts only removals, and retention is what frees it.
             Err(Error::DiskFull) => return Ok(None),
             marked => marked??,
         };
@@ -72,7 +72,8 @@ impl LocalStorage {
     pub(crate) async fn unmark(&self, (key, value): (String, String)) -> Result<(), Error> {
         let changes = vec![AccountChange { key, before: Some(value), after: None }];
         match self.submit(Command::ChangeAccounts { changes }).await {
-            // If it stays it expires, and if it is refused another member has removed it.
+            // A mark that cannot be removed expires by itself, and a rejection means that another member has removed
+            // it.
             Ok(_) | Err(Error::DiskFull) => Ok(()),
             Err(error) => Err(error),
         }
@@ -86,7 +87,8 @@ impl LocalStorage {
             .unwrap_or_default()
     }
 
-    /// Those of `tags` that a member of a cluster is about to push again, for [`LocalStorage::outlast_expiry`].
+    /// In a cluster, the `tags` that already point to `digest`, and so are pushed again. For
+    /// [`LocalStorage::outlast_expiry`].
     pub fn repeated_tags(
         &self,
         repository: &RepositoryName,
@@ -104,7 +106,7 @@ impl LocalStorage {
         Ok(repeated)
     }
 
-    /// After a repeated push, waits until no member is removing its tags, and sets those again that were removed.
+    /// After a repeated push, waits until no member is removing its tags, and restores the tags that were removed.
     pub async fn outlast_expiry(
         &self,
         repository: &RepositoryName,
@@ -130,7 +132,7 @@ impl LocalStorage {
                 only_if: Some(TagCondition::Absent),
                 ..PutManifest::of(repository.clone(), record)
             };
-            // If it is refused, a later push has set the tag.
+            // Ignore a rejection: it means that a later push has set the tag.
             let _ = self.submit(Command::PutManifest(put)).await?;
         }
         Ok(())

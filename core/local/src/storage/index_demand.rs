@@ -1,5 +1,7 @@
-//! Whether layers are indexed in the background. An index costs several times its push, and most registries never start
-//! an image lazily, so by default it waits until one member has had a mount or a snapshotter.
+//! Decides whether layers are indexed in the background, so that images can start before they are downloaded (lazily).
+//!
+//! An index costs several times as much as the layer's push, and most registries never start an image lazily. So by
+//! default, indexing waits until some member has had a mount or a snapshotter.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,7 +12,7 @@ use tokio::sync::Notify;
 use crate::error::Error;
 use crate::storage::LocalStorage;
 
-/// The row that tells all members, and later starts.
+/// The ledger row that records the demand for all members, and across restarts.
 const ROW: &str = RowKind::LazyStart.prefix();
 const VALUE: &str = r#"{"version":1}"#;
 

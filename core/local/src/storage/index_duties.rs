@@ -1,9 +1,11 @@
-//! Remembers which blobs entered the registry at this node. It gets their indexes, and its members ask for them.
+//! Remembers which blobs entered the registry at this node. This node builds or fetches their indexes, and the other
+//! members ask it for them.
 
 use dockless_oci::Digest;
 use dockless_runtime::Lru;
 
-/// Enough for the blobs that arrive until an image is complete. Without an entry, each holder builds the index.
+/// Enough for the blobs that arrive until an image is complete. Without an entry, each node that stores the blob builds
+/// the index.
 const REMEMBERED_MAX: usize = 4_096;
 
 /// How this node gets the index of a layer that came from no member.
@@ -11,7 +13,7 @@ const REMEMBERED_MAX: usize = 4_096;
 pub enum IndexDuty {
     /// It builds the index.
     Build,
-    /// It builds the index only if that registry has none.
+    /// It builds the index only if the upstream registry has none.
     AskUpstream,
 }
 
@@ -30,12 +32,12 @@ impl IndexDuties {
         self.0.insert(blob.clone(), IndexDuty::Build);
     }
 
-    /// A source that is no member begins to send a blob.
+    /// Records the duty when a source other than a member begins to send a blob. An existing duty stays.
     pub fn on_transfer(&self, blob: &Digest, duty: IndexDuty) {
         self.0.get_or_insert_with(blob, 0, || duty);
     }
 
-    /// `None` if the blob came from a member, which has the index.
+    /// This node's duty for a layer; `None` if the layer came from a member, which has the index.
     pub fn of(&self, layer: &Digest) -> Option<IndexDuty> {
         self.0.get(layer)
     }

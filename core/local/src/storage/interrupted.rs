@@ -1,5 +1,7 @@
-//! The uploads of interrupted downloads from upstream registries. The next download of the blob continues them, also
-//! after a restart. They are a cache that gives way on a full disk.
+//! Keeps the bytes of interrupted downloads from upstream registries, as uploads in the blob store.
+//!
+//! The next download of the blob continues such an upload, even after a restart. These uploads are a cache, and are
+//! evicted on a full disk.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,16 +13,17 @@ use dockless_store::{BlobStore, StoreError, UploadId, UploadStatus};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OnceCell;
 
-/// Begins the subject of such an upload. The digest follows.
+/// The prefix of such an upload's subject, the field that otherwise names the user. The digest follows.
 const SUBJECT_PREFIX: &str = "download of ";
 
 /// Fewer bytes are not worth keeping.
 const BYTES_MIN: u64 = 256 << 10;
 
-/// Each counts towards `uploads.open_max`. Beyond this number, the smallest is deleted.
+/// The maximum number of kept uploads, each of which counts towards `uploads.open_max`. Beyond it, the smallest is
+/// deleted.
 const KEPT_MAX: usize = 32;
 
-/// How long they are kept after their last byte.
+/// How long an upload is kept after its last byte.
 pub(crate) const KEPT_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
 
 type Key = (RepositoryName, Digest);
@@ -37,7 +40,7 @@ pub fn download_subject(digest: &Digest) -> String {
     format!("{SUBJECT_PREFIX}{digest}")
 }
 
-/// The blob that an upload is a download of.
+/// The digest of the blob that is being downloaded into an upload; `None` for any other upload.
 pub(crate) fn digest_of(upload: &UploadStatus) -> Option<Digest> {
     Digest::parse(upload.subject.strip_prefix(SUBJECT_PREFIX)?).ok()
 }
@@ -68,13 +71,13 @@ impl InterruptedDownloads {
         self.kept().await.remove(&(repository.clone(), digest.clone())).map(|upload| upload.id)
     }
 
-    /// The length of an upload, which no earlier writer can change any more.
+    /// Invalidates the earlier writers of an upload, and returns its status, whose length they can no longer change.
     pub async fn settle(&self, id: &UploadId) -> Result<UploadStatus, StoreError> {
         self.blobs.append(id, None).await?.close().await?;
         self.blobs.upload(id).await
     }
 
-    /// Keeps the upload of a download that has ended early, if that pays.
+    /// Keeps the upload of a download that has ended early, if it has at least `BYTES_MIN` bytes.
     pub async fn keep(&self, id: &UploadId) {
         let upload = self.settle(id).await.ok().filter(|upload| upload.offset >= BYTES_MIN);
         let Some((digest, upload)) = upload.and_then(|upload| Some((digest_of(&upload)?, upload))) else {

@@ -17,24 +17,25 @@ const UPLOADS: Resource = Resource::new(
     "finish some, or try again later; `dockless uploads` lists and cancels them",
 );
 
-/// An upload without a request for this long gives way if its place, quota or space is needed. Clients retry sooner.
+/// An upload without a request for this long is cancelled if its slot, quota or disk space is needed. Clients retry
+/// sooner.
 const ABANDONED_AFTER_MS: u64 = 15_000;
 
 /// What the store does not know about uploads.
 pub(crate) struct OpenUploads {
     pub(crate) pool: Arc<Pool>,
-    /// The number of running requests for each.
+    /// The number of running requests for each upload.
     requests: Arc<Mutex<HashMap<UploadId, usize>>>,
-    /// Who began them since the start. The store has only the names of users.
+    /// The client that began each upload since the node started. The store has only the names of users.
     consumers: Mutex<HashMap<UploadId, Consumer>>,
     clock: Arc<dyn Clock>,
     started_ms: u64,
 }
 
-/// A request for an upload, until it is dropped.
+/// Counts as a running request for an upload until it is dropped.
 pub(crate) struct RunningRequest(Arc<Mutex<HashMap<UploadId, usize>>>, UploadId);
 
-/// A writer whose upload is not abandoned.
+/// A writer that keeps its upload from counting as abandoned.
 pub(crate) struct TrackedWriter {
     pub(crate) writer: Box<dyn UploadWriter>,
     pub(crate) _request: RunningRequest,
@@ -52,7 +53,7 @@ impl OpenUploads {
         }
     }
 
-    /// Whether it is none of the node's own downloads.
+    /// Whether an upload belongs to a client, and not to one of the node's own downloads.
     pub(crate) fn is_of_client(&self, upload: &UploadStatus) -> bool {
         self.consumers.lock().contains_key(&upload.id)
             || upload.begun_ms < self.started_ms && interrupted::digest_of(upload).is_none()
@@ -67,7 +68,7 @@ impl OpenUploads {
         RunningRequest(self.requests.clone(), id.clone())
     }
 
-    /// Keeps the caller's uploads of all that the store lists, and counts both.
+    /// Reduces the store's list of all uploads to the caller's. Returns the numbers of both.
     pub(crate) fn keep_own(&self, uploads: &mut Vec<UploadStatus>, caller: &Caller) -> InUse {
         let mut consumers = self.consumers.lock();
         let all = uploads.len();
@@ -81,7 +82,7 @@ impl OpenUploads {
         InUse { own: uploads.len() as u64, all: all as u64 }
     }
 
-    /// Those of some uploads that clients have abandoned, the longest idle first.
+    /// The uploads among `uploads` that clients have abandoned, the longest idle first.
     pub(crate) fn abandoned(&self, mut uploads: Vec<UploadStatus>) -> Vec<UploadStatus> {
         let requests = self.requests.lock();
         let now_ms = self.clock.unix_ms();

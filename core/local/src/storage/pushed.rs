@@ -1,5 +1,7 @@
-//! The files of layers that were just pushed into a bucket. They stay open until the layers are indexed, which would
-//! otherwise download them again. They have no names, so a crash leaves nothing.
+//! The files of layers that were just pushed into a bucket.
+//!
+//! The files stay open until the layers are indexed, so that indexing need not download them again. The files have no
+//! names, so a crash leaves nothing.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,7 +12,7 @@ use dockless_runtime::{BoxFuture, CacheEntry, Clock, Evictable, Runtime};
 use dockless_store::Blob;
 use parking_lot::Mutex;
 
-/// Each takes a file descriptor. Beyond this, the oldest is closed.
+/// The maximum number of open files, each of which takes a file descriptor. Beyond it, the oldest is closed.
 const FILES_MAX: usize = 128;
 
 /// How long a file waits for the manifest of its image: the push of a large image.
@@ -41,7 +43,7 @@ impl PushedFiles {
         let mut files = self.files.lock();
         files.push_back(PushedFile { digest, blob, at: self.clock.monotonic() });
         let oldest = if files.len() > FILES_MAX { files.pop_front() } else { None };
-        // Freeing a large file takes a while.
+        // Unlock first: freeing a large file takes a while.
         drop(files);
         drop(oldest);
     }
@@ -73,7 +75,7 @@ impl Evictable for PushedFiles {
         let entry = |file: &PushedFile| {
             let this = self.clone();
             let digest = file.digest.clone();
-            // Before all other caches: it saves only one download.
+            // Evicted before all other caches, because a file saves only one download.
             CacheEntry {
                 used_ms: 0,
                 bytes: file.blob.size,

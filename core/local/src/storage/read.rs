@@ -80,7 +80,7 @@ impl LocalStorage {
                 }
                 Ok(blob)
             }
-            // It is still on its way from the node that got it.
+            // In a cluster, the blob is not lost: it is still on its way from the node that received it.
             Ok(None) if self.ledger.is_replicated() && sharing != Sharing::Stored => Err(Error::BlobUnknown),
             Ok(_) | Err(StoreError::Damaged(_)) => {
                 self.note_missing(digest);
@@ -91,7 +91,7 @@ impl LocalStorage {
     }
 
     /// As [`LocalStorage::blob_size`], but checks that a shared bucket has the object. Members do not tell each other
-    /// about a lost one.
+    /// about a lost object.
     pub async fn confirmed_size(&self, repository: &RepositoryName, digest: &Digest) -> Result<u64, Error> {
         let size = self.blob_size(repository, digest)?;
         if self.blobs.sharing(digest) != Sharing::Own {
@@ -120,7 +120,7 @@ impl LocalStorage {
         }
     }
 
-    /// Reads a manifest from the cache, or from the ledger with verification.
+    /// Reads a manifest from the ledger, verifies it, and adds it to the cache.
     async fn load_manifest(
         &self,
         view: &View,

@@ -19,8 +19,8 @@ use crate::statistics::Content;
 /// if the repository has immutable tags.
 const TAGS_CHECKED_MAX: usize = 10_000;
 
-/// A manifest, and the indexes that have it, also through others. A tag of any of them needs the manifest. The search
-/// ends at [`TAGS_CHECKED_MAX`] indexes.
+/// A manifest, and the indexes that list it directly or through other indexes. A tag on any of them needs the manifest.
+/// The search ends at [`TAGS_CHECKED_MAX`] indexes.
 pub fn with_its_indexes(
     view: &View,
     repository: &RepositoryName,
@@ -103,8 +103,8 @@ impl LocalStorage {
         self.detached("blob", work).await
     }
 
-    /// Writes lost files of small blobs again from the cache in memory. It serves their pulls, so nothing else would notice
-    /// the loss, and clients would not upload them.
+    /// Writes lost files of small blobs again from the cache in memory. The cache serves their pulls, so nothing else
+    /// would notice the loss, and clients would not upload them.
     pub async fn restore_lost(&self, digests: &[Digest]) -> Result<(), Error> {
         for digest in digests {
             let Some(bytes) = self.cache.get(digest) else { continue };
@@ -128,8 +128,8 @@ impl LocalStorage {
         Ok(())
     }
 
-    /// A command cannot express that only some of its tags are immutable. They are checked first, under the lock of the
-    /// repository.
+    /// Submits a manifest unless that would change an immutable tag. A command cannot express that only some of its
+    /// tags are immutable, so the tags are checked first, under the lock of the repository.
     async fn commit_immutable(self: &Arc<Self>, put: PutManifest, is_mirrored: bool) -> Result<(), Error> {
         let repository = put.repository.clone();
         let digest = put.digest.clone();
@@ -172,8 +172,8 @@ impl LocalStorage {
         .await
     }
 
-    /// Whether an immutable tag points to the manifest, or to an index that has it. A mirror has none: its upstream
-    /// registry decides about tags.
+    /// Whether an immutable tag points to the manifest, or to an index that lists it. A mirror has no immutable tags:
+    /// its upstream registry decides about tags.
     pub fn has_immutable_tag(
         &self,
         view: &View,
