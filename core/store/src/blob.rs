@@ -36,7 +36,7 @@ pub struct Sent {
     pub verified: bool,
 }
 
-/// The interface of a driver to read a [`Blob`].
+/// The trait that a storage driver implements to supply the bytes of a [`Blob`].
 #[async_trait]
 pub trait BlobRead: Send + Sync {
     /// As [`Blob::try_read`]; `max` is at least 1 and at most [`READ_BYTES_MAX`], and `offset + max` within the blob.
@@ -142,7 +142,8 @@ impl Blob {
         self.reader.verifies_ranges()
     }
 
-    /// A short-lived address at which anybody can download the blob, unverified, if the store is set to give them out.
+    /// A short-lived URL from which anybody can download the blob, unverified. `None` unless the store redirects
+    /// clients.
     pub async fn signed_url(&self) -> Option<String> {
         self.reader.signed_url().await
     }

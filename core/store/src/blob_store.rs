@@ -16,22 +16,22 @@ use crate::upload::{NewUpload, UploadId, UploadStatus, UploadWriter};
 /// A file outside the store whose digest is proven by a complete chain of verified pieces.
 #[derive(Clone, Debug)]
 pub struct VerifiedFile {
-    /// Where it is.
+    /// The path of the file.
     pub path: PathBuf,
-    /// Its metadata after the last piece was written. Nothing but verified pieces changed it until then.
+    /// The file's metadata after the last piece was written. Until then, only verified pieces were written to it.
     pub identity: Stat,
-    /// The one list that accepted all pieces.
+    /// The chain list against which all pieces were verified.
     pub list: ChainList,
 }
 
 /// Whether a blob belongs in a bucket that all members of a cluster share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sharing {
-    /// Each node keeps its own copy.
+    /// The blob is not shared: each node keeps its own copy.
     Own,
-    /// It does, and the ledger records no object for it.
+    /// The blob belongs in the shared bucket, but the ledger (the metadata database) records no object for it.
     Absent,
-    /// It does, and the ledger records its object.
+    /// The blob belongs in the shared bucket, and the ledger records its object.
     Stored,
 }
 
@@ -44,7 +44,7 @@ pub trait BlobStore: Send + Sync {
     /// Opens a blob, if it exists, without reading it.
     async fn open(&self, digest: &Digest) -> Result<Option<Blob>, StoreError>;
 
-    /// Whether somebody reads the file of a blob, so that deleting it would free nothing yet.
+    /// Whether the file of a blob has readers, so that deleting it would free no space yet.
     fn is_open(&self, _digest: &Digest) -> bool {
         false
     }
@@ -67,7 +67,7 @@ pub trait BlobStore: Send + Sync {
         Sharing::Own
     }
 
-    /// The chain list of a blob, if the blob exists and has one.
+    /// The chain list of a blob (the hash states that verify its pieces), if the blob exists and has one.
     async fn chain_list(&self, digest: &Digest) -> Result<Option<ChainList>, StoreError>;
 
     /// Begins an empty upload. It may be gone after a power failure.
@@ -85,12 +85,13 @@ pub trait BlobStore: Send + Sync {
     /// All unfinished uploads, ordered by id.
     async fn uploads(&self) -> Result<Vec<UploadStatus>, StoreError>;
 
-    /// Returns a writer that continues an upload. Older writers of it are fenced: their buffered bytes are dropped, and
-    /// their next call fails. `at` is the length that the caller expects.
+    /// Returns a writer that continues an upload. `at` is the length that the caller expects the upload to have.
+    ///
+    /// Older writers of the upload are fenced: their buffered bytes are dropped, and their next call fails.
     ///
     /// # Errors
-    /// [`StoreError::OffsetMismatch`] if the length is another one (older writers are fenced before, so that it is
-    /// final), [`StoreError::UploadUnknown`], [`StoreError::Io`].
+    /// [`StoreError::OffsetMismatch`] if the length is not `at` (older writers are fenced first, so the reported length
+    /// is final), [`StoreError::UploadUnknown`], [`StoreError::Io`].
     async fn append(&self, id: &UploadId, at: Option<u64>) -> Result<Box<dyn UploadWriter>, StoreError>;
 
     /// Reads between one and `max` bytes of an unfinished upload. They are not verified; used by readers that follow a
@@ -109,8 +110,8 @@ pub trait BlobStore: Send + Sync {
         Ok(None)
     }
 
-    /// The digest of the bytes of an upload so far; `None` if that is unknown without reading them again. They need not be
-    /// durable.
+    /// The digest of the bytes of an upload so far; `None` if computing it would require reading them again. The bytes
+    /// need not be durable.
     ///
     /// # Errors
     /// [`StoreError::UploadUnknown`], [`StoreError::Io`].
@@ -123,7 +124,7 @@ pub trait BlobStore: Send + Sync {
     async fn partial_chain_list(&self, id: &UploadId, size: u64) -> Result<Option<ChainList>, StoreError>;
 
     /// Fences all writers, verifies the digest of an upload and makes its bytes durable; returns its size. A later
-    /// append undoes this.
+    /// append undoes the seal.
     ///
     /// # Errors
     /// [`StoreError::DigestMismatch`] (the caller should then cancel the upload), [`StoreError::UploadUnknown`],
@@ -138,15 +139,18 @@ pub trait BlobStore: Send + Sync {
     /// [`StoreError::DiskFull`], [`StoreError::Io`] (the blob may then exist without being durable).
     async fn publish(&self, id: &UploadId, digest: &Digest) -> Result<(), StoreError>;
 
-    /// Stores bytes as the durable blob of `digest`, without an upload. For few bytes: they stay in memory until then.
+    /// Stores bytes as the durable blob of `digest`, without an upload. Meant for small blobs: all bytes stay in memory
+    /// until they are stored.
     ///
     /// # Errors
     /// [`StoreError::DigestMismatch`], [`StoreError::DiskFull`], [`StoreError::Io`] (the blob may then exist without being
     /// durable).
     async fn store(&self, digest: &Digest, bytes: Bytes) -> Result<(), StoreError>;
 
-    /// Makes the file that somebody put at [`incoming_path`](crate::incoming_path) the blob of `digest`, durably; its size,
-    /// or `None` when there is no such file. No byte is copied, so it may be a hard link to a file that stays where it is.
+    /// Durably turns the file at [`incoming_path`](crate::incoming_path) into the blob of `digest`.
+    ///
+    /// Returns its size, or `None` if there is no such file. Nothing is copied, so the file may be a hard link to a
+    /// file that stays where it is.
     ///
     /// # Errors
     /// [`StoreError::DigestMismatch`]: the file is removed. [`StoreError::Io`].
@@ -162,8 +166,9 @@ pub trait BlobStore: Send + Sync {
     /// [`StoreError::Io`]: the file may be gone.
     async fn take_verified(&self, digest: &Digest, file: VerifiedFile) -> Result<bool, StoreError>;
 
-    /// Moves a blob to where new ones are kept, if that is another place; its size, or `None` if there was nothing to move.
-    /// It can be read all the time.
+    /// Moves a blob to the storage that receives new blobs, if it is elsewhere. The blob stays readable throughout.
+    ///
+    /// Returns its size, or `None` if there was nothing to move.
     ///
     /// # Errors
     /// [`StoreError::Damaged`], [`StoreError::Io`]: the blob stays where it is.

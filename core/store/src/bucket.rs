@@ -4,8 +4,8 @@
 //! copied to the bucket and then removed from the disk, so a crash in between leaves it where it can still be read. Blobs that
 //! were on the disk before stay readable until [`BlobStore::settle`] moves them.
 //!
-//! To move blobs between buckets, a store takes the place of the disk for another: the outer one receives what the inner
-//! one, which is `leaving`, still has.
+//! To move blobs between buckets, two stores are nested: the store of the old bucket, marked `leaving`, acts as the
+//! disk of the store of the new bucket, which takes over its blobs.
 //!
 //! ```text
 //! PREFIX/owner                                     the node that uses the prefix
@@ -18,7 +18,8 @@
 //! PREFIX/metadata/<number>-<time>-...              snapshots of the ledger (`metadata`)
 //! ```
 //!
-//! In a prefix that a cluster shares, the names of blobs and chain lists end in `.<generation>` (`shared`).
+//! In a prefix that a cluster shares, the names of blobs and chain lists end in `.<generation>`, and the ledger (the
+//! metadata database) records which generation is current (see `shared`).
 
 mod azure;
 mod client;
@@ -82,14 +83,14 @@ use crate::upload::{NewUpload, UploadId, UploadStatus, UploadWriter};
 /// The smallest part of an upload to the bucket. Blobs up to this size need one request.
 const PART_BYTES_MIN: u64 = 8 << 20;
 
-/// The most parts of an upload to the bucket: the limit of Amazon.
+/// The maximum number of parts of an upload to the bucket, which is Amazon's limit.
 const PARTS_MAX: u64 = 10_000;
 
 /// Parts of one blob that are sent at the same time. Together with [`BLOBS_AT_ONCE`] it bounds the memory for them to
 /// 128 MiB for blobs below 80 GB.
 const PARTS_AT_ONCE: usize = 4;
 
-/// Blobs that are copied to the bucket at the same time; others wait.
+/// The maximum number of blobs that are copied to the bucket at the same time. Further blobs wait.
 const BLOBS_AT_ONCE: usize = 4;
 
 /// Blobs that are deleted at the same time, by all callers together. Each takes two round trips.
@@ -98,23 +99,23 @@ const DELETED_AT_ONCE: usize = 128;
 /// The number of locks for digests: pushes and deletions of different blobs rarely share one.
 const LOCKS: usize = 4096;
 
-/// How often a copy within the bucket is looked at until it is complete, and the pause in between: a minute together.
+/// How many times a copy within the bucket is polled for completion, and the pause between polls: a minute in total.
 const COPY_LOOKS_MAX: usize = 600;
 const COPY_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a request is retried when the service does not answer or is too busy.
 const RETRIED_MAX: Duration = Duration::from_secs(60);
 
-/// The same for the first request, so that a wrong address is reported soon.
+/// How long the first request is retried: briefly, so that a wrong address is reported soon.
 const RETRIED_AT_START: Duration = Duration::from_secs(3);
 
 /// How long a signed address is valid. A download only has to begin in this time.
 const SIGNED_FOR: Duration = Duration::from_secs(5 * 60);
 
-/// The codes of the three services for an object that does not exist.
+/// The error codes with which the three services report a missing object.
 const ABSENT: [&str; 2] = ["NoSuchKey", "BlobNotFound"];
 
-/// The one check of the owner that the blobs of a deletion share.
+/// Holds the result of the ownership check, so that a deletion of many blobs checks only once.
 type OwnerCheck = tokio::sync::OnceCell<Result<(), StoreError>>;
 
 /// Blobs in a bucket, with a local disk for uploads.
@@ -134,7 +135,7 @@ pub struct BucketStore {
     locks: Vec<tokio::sync::Mutex<()>>,
 }
 
-/// What open blobs share with the store.
+/// The access to the bucket, which the store shares with its open blobs.
 pub(crate) struct Inside {
     runtime: Runtime,
     /// The disk, or another bucket in front of it.
@@ -144,22 +145,23 @@ pub(crate) struct Inside {
     owner: Option<Owner>,
     /// Set if clients are redirected.
     signer: OnceLock<Arc<dyn Signer>>,
-    /// In a shared prefix: the generation of the one blob that is reached through this.
+    /// In a shared prefix, an `Inside` is made for a single blob, and this is the generation that it addresses.
     generation: Option<Generation>,
-    /// One permit for each span that readers hold.
+    /// Limits read-ahead: one permit for each span (the range of one request) that readers hold.
     read_ahead: Arc<tokio::sync::Semaphore>,
-    /// The blobs that somebody reads.
+    /// The blobs that currently have readers.
     opened: Mutex<HashMap<Digest, Weak<Object>>>,
 }
 
 impl BucketStore {
-    /// Keeps blobs in the bucket of `settings`, and uploads in `disk`, which may be another bucket's store. `node` is a
-    /// lasting id without blanks, by which the node owns the prefix. A bucket that `is_known` to have worked with these
-    /// settings need not answer now.
+    /// Opens a store that keeps blobs in the bucket of `settings`, and uploads in `disk`.
+    ///
+    /// `disk` may be the store of another bucket. `node` is a persistent id without blanks, under which the node owns
+    /// the prefix. If the bucket `is_known` to have worked with these settings, it need not answer now.
     ///
     /// # Errors
-    /// [`StoreError::Io`]: the settings are invalid, the bucket cannot be used, it is the one of `disk`, or another node
-    /// owns the prefix.
+    /// [`StoreError::Io`]: the settings are invalid, the bucket cannot be used, `disk` uses the same bucket and prefix,
+    /// or another node owns the prefix.
     pub fn open<'a>(
         runtime: Runtime,
         disk: Arc<dyn BlobStore>,
@@ -179,7 +181,7 @@ impl BucketStore {
         })
     }
 
-    /// As [`BucketStore::open`], for the prefix of `settings` as one that all nodes with the same `ledger` use together.
+    /// As [`BucketStore::open`], but all nodes with the same `ledger` share the prefix of `settings`.
     ///
     /// # Errors
     /// [`StoreError::Io`]: the settings are invalid, or the bucket cannot be used. If the prefix belongs to another
@@ -204,8 +206,10 @@ impl BucketStore {
         })
     }
 
-    /// Whether `node` has blobs below the prefix of `settings`. If it `has_none` as far as it knows, the key need not
-    /// reach there, and a bucket that `is_known` need not answer.
+    /// Whether `node` has blobs below the prefix of `settings`.
+    ///
+    /// `has_none` means that the node believes it has no blobs there. Then a refused key counts as "no blobs", and a
+    /// bucket that `is_known` to work is not asked at all.
     ///
     /// # Errors
     /// [`StoreError::Io`]: the bucket cannot be read.
@@ -252,8 +256,10 @@ impl BucketStore {
         })
     }
 
-    /// Passes a shared prefix on from a single node to the cluster that it has created, and takes a new one for a
-    /// cluster that has left its last. Otherwise asks only the ledger.
+    /// Transfers a shared prefix from a single node to the cluster that it has created, or claims a new prefix for a
+    /// cluster that has left its old one.
+    ///
+    /// If neither is due, this reads only the ledger.
     pub fn follow_membership(&self) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
             match &self.shared {
@@ -263,7 +269,8 @@ impl BucketStore {
         })
     }
 
-    /// If this member is leaving a shared prefix, lets its cluster take another one once no member uses this one.
+    /// If this member is leaving a shared prefix, records that, so that the cluster can claim another prefix once no
+    /// member uses the old one.
     ///
     /// # Errors
     /// [`StoreError::Io`]; [`StoreError::Unavailable`] without a quorum.
@@ -315,12 +322,12 @@ impl BucketStore {
         }
     }
 
-    /// The way to the object of a blob; `None` if the ledger says that a shared prefix has none.
+    /// The `Inside` that addresses the object of a blob; `None` if the ledger records no object in the shared prefix.
     fn inside_for(&self, digest: &Digest) -> Result<Option<Arc<Inside>>, StoreError> {
         self.shared.as_ref().map_or_else(|| Ok(Some(self.inside.clone())), |shared| shared.stored(digest))
     }
 
-    /// A blob of the bucket.
+    /// Opens a blob of the bucket; `None` if the bucket does not have it.
     async fn find(&self, digest: &Digest) -> Result<Option<Arc<Object>>, StoreError> {
         match self.inside_for(digest)? {
             Some(inside) if digest.algorithm() == Algorithm::Sha256 => {
@@ -332,21 +339,21 @@ impl BucketStore {
 
     /// Serialises changes of one blob.
     async fn lock(&self, digest: &Digest) -> tokio::sync::MutexGuard<'_, ()> {
-        // Not by the first byte, which the blobs of one deletion share.
+        // Skip the first byte of the digest: the blobs of one deletion share it, and would all wait for the same locks.
         let number = digest.bytes().skip(1).take(2).fold(0, |number, byte| (number << 8) | usize::from(byte));
         self.locks[number % LOCKS].lock().await
     }
 
-    /// Copies a blob from the disk to the bucket and removes it from the disk; its size, or `None` if it is not there.
-    /// `is_pushed` says that the caller is going to link it.
+    /// Moves a blob from the disk to the bucket. Returns its size, or `None` if there was nothing to move. `is_pushed`
+    /// means that the caller is going to link the blob to a repository.
     async fn to_bucket(&self, digest: &Digest, is_pushed: bool) -> Result<Option<u64>, StoreError> {
-        // The pieces of others cannot be verified by their digest. They are rare and stay on the disk.
+        // Only SHA-256 digests can verify single pieces. Blobs with other digests are rare and stay on the disk.
         if digest.algorithm() != Algorithm::Sha256 {
             return Ok(None);
         }
         let _alone = self.lock(digest).await;
         let Some(blob) = self.inside.disk.open(digest).await? else { return Ok(None) };
-        // Never closed.
+        // `acquire` cannot fail: the semaphore is never closed.
         let _permit = self.copying.acquire().await;
         self.outage.check()?;
         blob.will_read(0..blob.size);
@@ -360,7 +367,7 @@ impl BucketStore {
                 None => Ok(()),
             }
         };
-        // It is not interrupted: on a slow link, this upload may be the reason for a missing response.
+        // An outage does not interrupt the upload: on a slow link, the upload itself may be why a check timed out.
         if let Err(error) = stored.await {
             self.has_failed_write.fetch_or(matches!(error, StoreError::Io(_)), Ordering::Relaxed);
             return self.outage.check().and(Err(error));
@@ -371,9 +378,9 @@ impl BucketStore {
         Ok(Some(size))
     }
 
-    /// Deletes a blob in both places; the freed bytes.
+    /// Deletes a blob from the disk and from the bucket, and returns the freed bytes.
     async fn delete_one(&self, digest: Digest, owned: &OwnerCheck) -> Result<u64, StoreError> {
-        // Never closed.
+        // `acquire` cannot fail: the semaphore is never closed.
         let _permit = self.deleting.acquire().await;
         let _alone = self.lock(&digest).await;
         let here = self.inside.disk.delete(std::slice::from_ref(&digest)).await?;
@@ -409,11 +416,11 @@ impl BucketStore {
             disk.publish(&id, digest).await
         };
         if let Err(error) = copied.await {
-            // If this fails, the upload expires.
+            // If cancelling fails, the upload expires later.
             let _ = disk.cancel(&id).await;
             return Err(error);
         }
-        // An open blob would be copied for its reader.
+        // Close the blob first: deleting an open blob would make a copy for its reader.
         drop(blob);
         if !self.is_shared() {
             let _alone = self.lock(digest).await;
@@ -468,7 +475,7 @@ impl Inside {
         Ok(Some(size))
     }
 
-    /// Gives blobs signed addresses from now on, if that `is_wanted`.
+    /// If redirects are wanted, enables signed addresses and checks that the key can sign.
     async fn redirect_if(&self, is_wanted: bool, signer: Arc<dyn Signer>) -> Result<(), StoreError> {
         if is_wanted {
             self.signer.get_or_init(|| signer);
@@ -491,10 +498,10 @@ impl Inside {
         read_text(&*self.bucket, place).await
     }
 
-    /// Writes and removes a blob. So a missing right is known at the start, and so is a bucket that `disk` has, too: a blob
-    /// that is moved there would be deleted after it was copied onto itself.
+    /// Writes and removes a test blob, to detect two mistakes at the start: a missing permission, and a `disk` that
+    /// uses the same bucket and prefix. In the second case, a moved blob would be copied onto itself and then deleted.
     async fn try_out(&self, node: &str) -> Result<(), StoreError> {
-        // The same at each start, which so removes what a failed one has left.
+        // The content is the same at each start, so this also removes the test blob that a failed start has left.
         let bytes = Bytes::from(format!("a test of the bucket by {node}"));
         let digest = Digest::sha256(&bytes);
         let place = self.blob(&digest);
@@ -543,7 +550,7 @@ impl Inside {
         }
     }
 
-    /// Sends a verified blob of the disk to the bucket; its chain list, if it needs one.
+    /// Uploads a verified blob from the disk to the bucket. Returns its chain list, if the blob needs one.
     async fn send(&self, digest: &Digest, blob: &Blob) -> Result<Option<ChainList>, StoreError> {
         let known = self.disk.chain_list(digest).await?;
         let mut progress =
@@ -589,7 +596,7 @@ impl Inside {
         Ok(())
     }
 
-    /// A blob of the bucket.
+    /// Opens a blob of the bucket; `None` if the bucket does not have it.
     async fn find(self: &Arc<Self>, digest: &Digest) -> Result<Option<Arc<Object>>, StoreError> {
         if digest.algorithm() != Algorithm::Sha256 {
             return Ok(None);
@@ -634,8 +641,8 @@ impl Inside {
         Ok(list)
     }
 
-    /// Reads and hashes a whole blob of the bucket, at most at `rate` bytes per second. It is put aside if two reads
-    /// give the same wrong bytes.
+    /// Reads and hashes a whole blob of the bucket, at most at `rate` bytes per second. The blob is quarantined if two
+    /// reads give the same wrong bytes.
     async fn hash(&self, digest: &Digest, rate: Option<u64>) -> Result<Option<RunningHashes>, StoreError> {
         let mut wrong = Vec::new();
         for _ in 0..2 {
@@ -660,7 +667,7 @@ impl Inside {
         let place = self.blob(digest);
         let Some(size) = self.size(digest).await? else { return Ok(None) };
         let mut progress = RunningHashes::new(None);
-        // In ranges: a single throttled response would outlast time limits and could not be retried.
+        // Read in ranges: a single throttled response would outlast time limits and could not be retried.
         for at in (0..size).step_by(SPAN_BYTES as usize) {
             let bytes = self.range(&place, at..size.min(at + SPAN_BYTES)).await?;
             let part = bytes.clone();
@@ -677,7 +684,7 @@ impl Inside {
         Ok(Some(progress))
     }
 
-    /// Moves a damaged blob away, so that it counts as missing and can be pushed again.
+    /// Moves a damaged blob to quarantine, so that it counts as missing and can be pushed again.
     async fn put_aside(&self, digest: &Digest) {
         let place = Path::from(format!("{}/quarantine/sha256-{}", self.prefix, digest.hex()));
         let moved = async {
@@ -695,7 +702,8 @@ impl Inside {
         }
     }
 
-    /// Deletes a blob from the bucket; its size, or 0. Its readers go on with a copy.
+    /// Deletes a blob from the bucket and returns its size, or 0 if it is missing. Current readers continue with a
+    /// copy.
     async fn delete(self: &Arc<Self>, digest: &Digest, owned: &OwnerCheck) -> Result<u64, StoreError> {
         if digest.algorithm() != Algorithm::Sha256 {
             return Ok(0);
@@ -745,7 +753,7 @@ async fn part(
     Ok(bytes.freeze())
 }
 
-/// A chain list in the bucket: its id, then its states.
+/// Encodes a chain list for the bucket: its id, which serves as a checksum, then its states.
 fn encode_list(list: &ChainList) -> Bytes {
     let id = list.id();
     id.bytes().chain(list.states().iter().flatten().copied()).collect::<Vec<u8>>().into()
@@ -792,7 +800,7 @@ fn of_ledger(error: LedgerError) -> StoreError {
 #[async_trait]
 impl BlobStore for BucketStore {
     async fn open(&self, digest: &Digest) -> Result<Option<Blob>, StoreError> {
-        // Saves a request to the prefix that this member had for itself.
+        // Try the shared prefix first. That saves a request to the prefix that this member used to have for itself.
         if self.sharing(digest) == Sharing::Stored
             && let Some(object) = self.find(digest).await?
         {
@@ -804,7 +812,7 @@ impl BlobStore for BucketStore {
         if let Some(object) = self.find(digest).await? {
             return Ok(Some(Reader::open(object)));
         }
-        // It may have been moved from the bucket to the disk in between.
+        // Try the disk again: the blob may have been moved there from the bucket between the two lookups.
         self.inside.disk.open(digest).await
     }
 
@@ -832,6 +840,7 @@ impl BlobStore for BucketStore {
         let mut blobs = disk.list_buckets(first).await?;
         for (digest, objects) in folder {
             let generation = self.shared.as_ref().map(|shared| shared.generation(&digest)).transpose()?;
+            // In a shared prefix, only the generation in the ledger counts. Otherwise only a name without one does.
             let is_current = |object: &&inventory::Listed| {
                 generation.is_none_or(|stored| stored.is_some()) && object.generation == generation.flatten()
             };
@@ -942,7 +951,8 @@ impl BlobStore for BucketStore {
         }
         let owned = OwnerCheck::new();
         let deleting = digests.iter().cloned().map(|digest| self.delete_one(digest, &owned));
-        // All are awaited, also after an error: a request that outlives its lock could delete a blob that is pushed again.
+        // Await all deletions, even after an error: a request that outlives its lock could delete a blob that is pushed
+        // again.
         let deleted: Vec<_> = stream::iter(deleting).buffer_unordered(DELETED_AT_ONCE).collect().await;
         let freed = deleted.into_iter().sum::<Result<u64, StoreError>>()?;
         if owned.get() == Some(&Ok(())) {

@@ -46,13 +46,13 @@ pub const FORMAT: u32 = 1;
 /// The text before the number in the file `format`.
 const STAMP_PREFIX: &str = "dockless data directory, format ";
 
-/// The text before the release in its second line.
+/// The text before the release in the second line of the file `format`.
 const RELEASE_PREFIX: &str = "created by ";
 
 /// The maximum size of the file `format`. Later formats may add lines to it.
 const STAMP_BYTES_MAX: usize = 4096;
 
-/// The file with the path of the socket, if that is not the default.
+/// The file that stores the path of the admin socket, if that path is not the default.
 const ADMIN_PATH_FILE: &str = "admin.path";
 
 /// The maximum size of that file; socket paths are much shorter.
@@ -210,7 +210,7 @@ impl DataDirectory {
                 None => Err(DataDirectoryError::FormatUnreadable { path: stamp }),
             },
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                // The format is durable before there is other data.
+                // The file `format` is made durable before any other data, so data without that file is an error.
                 for data in [self.store(), self.ledger()] {
                     match disk.stat(&data) {
                         Ok(_) => return Err(DataDirectoryError::FormatUnreadable { path: stamp }),

@@ -110,7 +110,7 @@ impl FilesystemStore {
             let begun = context.try_allocate(0).and_then(|_| work.begin(context, standing));
             if begun.is_err() {
                 sessions.remove(standing.id());
-                // The caller needs the first error.
+                // Ignore a failed cleanup: the caller needs the first error.
                 let _ = remove_files(context, standing);
             }
             begun
@@ -249,7 +249,7 @@ impl BlobStore for FilesystemStore {
         let path = self.context.layout.data(id);
         let read = move || -> Result<Bytes, StoreError> {
             let file = match disk.open(&path, OpenMode::Read) {
-                // It was published meanwhile.
+                // The upload was published meanwhile.
                 Err(error) if error.kind() == ErrorKind::NotFound => return Err(StoreError::UploadUnknown),
                 file => file?,
             };

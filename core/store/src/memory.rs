@@ -164,7 +164,7 @@ impl BlobStore for MemoryStore {
         Ok(())
     }
 
-    /// There are no files here.
+    /// Always `None`: this store has no files to take over.
     async fn take_over(&self, _: &Digest) -> Result<Option<u64>, StoreError> {
         Ok(None)
     }

@@ -9,14 +9,14 @@ use crate::chain::{ChainList, PIECE_BYTES_MIN};
 #[derive(Clone)]
 pub(crate) struct RunningHashes {
     sha256: Sha256State,
-    /// `None` if only the hash of an earlier part of the upload was stored.
+    /// Records the chain list. `None` if the upload was resumed without the hash states of its earlier part.
     chain: Option<ChainRecorder>,
     /// The hash with the algorithm that the client named, if it covers all bytes.
     hinted: Option<Hasher>,
 }
 
 impl RunningHashes {
-    /// Before the first byte.
+    /// The hashes of an empty upload.
     pub(crate) fn new(hint: Option<Algorithm>) -> Self {
         let hinted = hint.filter(|algorithm| *algorithm != Algorithm::Sha256).map(Hasher::new);
         Self { sha256: Sha256State::new(), chain: Some(ChainRecorder::new()), hinted }

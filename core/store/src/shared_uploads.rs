@@ -1,8 +1,8 @@
 //! Uploads that continue at another node than the one where they began: behind a load balancer, each request of a push
 //! may reach another node.
 //!
-//! The node where an upload began keeps its bytes, and [`serve`]s the others. They forward what they receive, and the
-//! one where the upload ends copies all of it.
+//! The node where an upload began, its *holder*, keeps the bytes and [`serve`]s the other nodes. These nodes forward
+//! the bytes that they receive to the holder. The node that gets the final request copies the whole upload.
 
 mod holder;
 mod message;
@@ -31,7 +31,7 @@ use crate::upload::{NewUpload, UploadId, UploadStatus, UploadWriter};
 /// How long a node may take to respond to a request about an upload.
 pub const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// How long a node may take no bytes, or send none.
+/// How long a transfer between two nodes may stall.
 const STALL_MAX: Duration = Duration::from_secs(20);
 
 /// The longest piece in which bytes are forwarded.
@@ -45,7 +45,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 /// The other members of a swarm or a cluster.
 #[async_trait]
 pub trait UploadPeers: Send + Sync {
-    /// The member that has an upload, and its status; `None` if none of those that respond has it.
+    /// Finds the member that has an upload, and the upload's status; `None` if no responding member has it.
     async fn find_upload(&self, id: &UploadId) -> Option<(Box<dyn UploadHolder>, UploadStatus)>;
 }
 
@@ -64,7 +64,7 @@ pub struct SharedUploads {
     own: Arc<dyn BlobStore>,
     clock: Arc<dyn Clock>,
     peers: Vec<Arc<dyn UploadPeers>>,
-    /// Uploads of other nodes that end here, with the local copies.
+    /// Maps the uploads of other nodes that are finished here to their local copies.
     copies: Mutex<HashMap<UploadId, UploadId>>,
 }
 
@@ -84,7 +84,7 @@ fn unexpected() -> StoreError {
 }
 
 impl SharedUploads {
-    /// The blobs and uploads of `own`, and the uploads of `peers`.
+    /// Wraps the store `own`, so that it also finds the uploads of `peers`.
     #[must_use]
     pub fn new(
         own: Arc<dyn BlobStore>,
@@ -103,7 +103,7 @@ impl SharedUploads {
         Err(StoreError::UploadUnknown)
     }
 
-    /// Copies an upload of another node into one of this node.
+    /// Copies an upload of another node into a new upload of this node.
     async fn copy(&self, from: &Elsewhere) -> Result<UploadId, StoreError> {
         let UploadStatus { repository, subject, hint, .. } = from.status.clone();
         let copy = self.own.begin(NewUpload { repository, subject, hint, resumable: true }).await?;
@@ -127,7 +127,7 @@ impl SharedUploads {
         match copied.await {
             Ok(_) => Ok(copy),
             Err(error) => {
-                // Otherwise it expires.
+                // If cancelling fails, the copy expires later.
                 let _ = self.own.cancel(&copy).await;
                 Err(error)
             }
@@ -290,7 +290,7 @@ impl BlobStore for SharedUploads {
         if sealed.is_ok() {
             self.copies.lock().insert(id.clone(), copy);
         } else {
-            // Otherwise it expires.
+            // If cancelling fails, the copy expires later.
             let _ = self.own.cancel(&copy).await;
         }
         sealed

@@ -66,9 +66,9 @@ pub struct NewUpload {
     /// The user who began it; at most 1,024 bytes ([`BlobStore::begin`](crate::BlobStore::begin) refuses more).
     pub subject: String,
     /// The algorithm of the final digest, if the client named it: that digest is then computed during the upload.
-    /// SHA-256 always is.
+    /// SHA-256 is always computed.
     pub hint: Option<Algorithm>,
-    /// Whether a client may go on with it after a crash. Then the data is synced now and then, which takes time.
+    /// Whether a client may resume the upload after a crash. If so, the data is synced periodically, which takes time.
     pub resumable: bool,
 }
 
@@ -117,8 +117,8 @@ pub trait UploadWriter: Send {
     /// [`StoreError::Io`]. After any of them but `TooLarge` the writer accepts nothing more.
     async fn write(&mut self, bytes: Bytes) -> Result<(), StoreError>;
 
-    /// Writes the rest and returns the size of the upload. It survives the end of this process, but after a power
-    /// failure the upload may be shorter.
+    /// Writes the buffered bytes and returns the size of the upload. The bytes survive the end of this process, but
+    /// after a power failure the upload may be shorter.
     ///
     /// # Errors
     /// As [`UploadWriter::write`].

@@ -1,4 +1,5 @@
-//! Signed addresses for Azure. The library's begin at the node's time, so Azure refuses them if that clock is ahead.
+//! Signs addresses for Azure without a start time. The addresses that `object_store` signs start at the node's time, so
+//! Azure refuses them if the node's clock is ahead.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +35,7 @@ impl Signer for AzureSigner {
             (name, value.unwrap_or_default())
         });
         let [permissions, end, version, resource] = fields.each_ref().map(|(_, value)| value);
-        // The sixteen lines of versions since 2020-12-06. The second is the start.
+        // The string to sign has sixteen lines in versions since 2020-12-06. The second line, the start, stays empty.
         let container = &self.container;
         let text =
             format!("{permissions}\n\n{end}\n{container}/{path}\n\n\n\n{version}\n{resource}\n\n\n\n\n\n\n");

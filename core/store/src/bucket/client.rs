@@ -20,7 +20,8 @@ use super::settings::{AzureLogin, BucketSettings, S3Encryption, S3Login, Service
 use super::simulated::SimulatedHttp;
 use crate::error::StoreError;
 
-/// How long the service may be silent, including the time to send a request: a part of 120 MB, the largest, at 1 MB/s.
+/// How long the service may be silent, including the time to send a request. Enough to send the largest part, 120 MB,
+/// at 1 MB/s.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(120);
 
 /// How long one attempt to connect may take.
@@ -81,18 +82,18 @@ impl Connector {
         Ok(())
     }
 
-    /// What signs addresses for the bucket of `client`.
+    /// The signer of addresses for the bucket of `client`.
     pub(super) fn signer(&self, client: Arc<dyn Client>) -> Arc<dyn Signer> {
         let Service::Azure { account, .. } = &self.settings.service else { return client };
         let container = format!("/blob/{account}/{}", self.settings.bucket);
         Arc::new(AzureSigner { library: client, container, key: self.azure_key.clone() })
     }
 
-    /// A client that retries for `retry_timeout`. It always gets its credentials here: without any, the library would ask
-    /// the metadata service of the machine for some, which only [`S3Login::Machine`] allows.
+    /// Builds a client that retries for `retry_timeout`. Credentials are always set explicitly: without any, the
+    /// library would ask the metadata service of the machine, which only [`S3Login::Machine`] allows.
     pub(super) fn connect(&self, retry_timeout: Duration) -> Result<Arc<dyn Client>, StoreError> {
         let backoff = BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };
-        // So many that the time is the limit.
+        // Allow so many retries that the timeout is always reached first.
         let max_retries = retry_timeout.div_duration_f64(backoff.init_backoff) as usize;
         let retry = RetryConfig { backoff, max_retries, retry_timeout };
         let BucketSettings { service, endpoint, bucket, .. } = &self.settings;
@@ -103,7 +104,7 @@ impl Connector {
                     .with_endpoint(endpoint)
                     .with_bucket_name(bucket)
                     .with_region(region)
-                    // Not every service has it, and objects are deleted one by one anyway.
+                    // Not every service has bulk deletion, and objects are deleted one by one anyway.
                     .with_disable_bulk_delete(true)
                     .with_http_connector(self.network.client(retry_timeout))
                     .with_retry(retry.clone());
@@ -153,7 +154,7 @@ impl Connector {
     }
 }
 
-/// The keys of the machine's role. Their service is on the machine, so no proxy reaches it.
+/// Provides the keys of the machine's role. The credential service is local to the machine, so proxies are bypassed.
 fn machine_role(
     variables: &[(String, String)],
     retry: RetryConfig,

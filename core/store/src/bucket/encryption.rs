@@ -1,4 +1,4 @@
-//! Encrypts the snapshots in a bucket.
+//! Encrypts the metadata snapshots that are saved in a bucket.
 //!
 //! A snapshot is a random salt, followed by chunks that are each sealed with AES-256-GCM. The key is derived from the
 //! operator's secret and the salt by HKDF-SHA256. The nonce is the number of the chunk and whether it is the last, so
@@ -32,7 +32,7 @@ impl fmt::Debug for MetadataKey {
 }
 
 impl MetadataKey {
-    /// The shortest secret. It is not stretched, so it must be random.
+    /// The minimum length of the secret. There is no key stretching, so the secret must be random.
     pub const CHARS_MIN: usize = 32;
 
     /// `None` if the secret is too short.
@@ -41,7 +41,7 @@ impl MetadataKey {
         (secret.chars().count() >= Self::CHARS_MIN).then_some(Self(secret))
     }
 
-    /// The cipher of the snapshot that begins with `salt`, and has `size` bytes with it.
+    /// The cipher of the snapshot that begins with `salt` and has `size` bytes, including the salt.
     pub(super) fn cipher(&self, salt: &[u8], size: u64) -> Cipher {
         let secret = Salt::new(HKDF_SHA256, salt).extract(self.0.as_bytes());
         let key = secret.expand(&[b"dockless metadata 1"], &AES_256_GCM).expect("one key is not too long");
@@ -139,7 +139,7 @@ mod tests {
                 let digest = Digest::sha256(&plain);
                 store.store(&digest, plain.clone()).await.unwrap();
                 let blob = key.encrypt(&*runtime.entropy, store.open(&digest).await.unwrap().unwrap());
-                // The parts of an upload do not end with chunks.
+                // The parts of an upload need not end at chunk boundaries.
                 let first = part(&blob, 0, 1_000, None).await.unwrap();
                 [first, part(&blob, 1_000, blob.size, None).await.unwrap()].concat()
             });

@@ -19,7 +19,7 @@ pub struct BucketFiles {
 }
 
 impl BucketFiles {
-    /// Those below the `prefix` of `settings`. Does not connect yet.
+    /// Gives access to the objects below the `prefix` of `settings`. Does not connect yet.
     ///
     /// # Errors
     /// [`StoreError::Io`]: the settings are invalid.

@@ -68,7 +68,8 @@ impl Outage {
 }
 
 impl BucketStore {
-    /// Takes the prefix, or leaves that to [`BucketStore::check`] if a bucket that `is_known` does not answer `probe`.
+    /// Claims the prefix. If the bucket `is_known` to have worked but does not answer `probe`, the store starts in an
+    /// outage, and [`BucketStore::check`] claims the prefix later.
     pub(super) async fn start(
         &self,
         probe: &dyn ObjectStore,
@@ -77,7 +78,7 @@ impl BucketStore {
     ) -> Result<(), StoreError> {
         let mut listed = probe.list(Some(&self.inside.deleted()));
         let answer = async { listed.try_next().await.map_err(failed) };
-        // Nothing checks a bucket that is being left.
+        // A bucket that is being left must answer now, because it gets no periodic check later.
         if !is_known || self.leaving {
             answer.await?;
             return self.prepare(node).await;
@@ -104,7 +105,7 @@ impl BucketStore {
     async fn prepare(&self, node: &str) -> Result<(), StoreError> {
         let inside = &self.inside;
         if self.shared.is_none() {
-            // What readers of an earlier run held.
+            // Remove the copies of deleted blobs that were kept for the readers of an earlier run.
             let left: Vec<_> =
                 inside.bucket.list(Some(&inside.deleted())).try_collect().await.map_err(failed)?;
             inside.claim().await?;
@@ -117,14 +118,16 @@ impl BucketStore {
         }
         let Some(shared) = &self.shared else { return inside.check_owner().await };
         match shared.start(self.leaving).await {
-            // The node must start, to make room. It keeps the id that it has.
+            // Start despite the full disk, so that the node can make room. It keeps its current id.
             Err(StoreError::DiskFull) => Ok(()),
             started => started,
         }
     }
 
-    /// Answers the probe of a recovery as the node on the machine `name`, and checks the owner of the prefix. After a
-    /// blob could not be stored, it also writes.
+    /// Checks that the bucket answers and that this registry owns the prefix.
+    ///
+    /// Also answers a pending recovery probe with `name`, the name of this machine. After a blob could not be stored,
+    /// it writes a test object too.
     pub fn check<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), BucketFault>> {
         Box::pin(async move {
             let checks = async {
@@ -146,7 +149,7 @@ impl BucketStore {
                     let place = Path::from(format!("{}/check", self.inside.prefix));
                     self.inside.put(&place, Bytes::new()).await?;
                     self.has_failed_write.store(false, Ordering::Relaxed);
-                    // A bucket that refuses only deletions takes pushes.
+                    // Ignore a failure: a bucket that refuses only deletions still accepts pushes.
                     let _left_behind = self.inside.remove(&place).await;
                 }
                 Ok(())

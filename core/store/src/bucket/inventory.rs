@@ -46,7 +46,7 @@ pub(super) async fn list_folder(
     Ok(found)
 }
 
-/// The blobs in the buckets of a node that is not running. It changes nothing there.
+/// A read-only listing of the blobs in the buckets of a node that is not running.
 pub struct Inventory {
     prefixes: Vec<Prefix>,
     /// The first byte of the digests in `folder`.
@@ -79,7 +79,8 @@ impl Inventory {
             for (path, is_shared) in shared.chain([(&settings.prefix, false)]) {
                 let path = Path::from(path.as_str());
                 let marker = match read_text(&*probe, &marker_in(&path)).await {
-                    // The key may be limited to the shared prefix. Blobs in the other one then count as missing.
+                    // The key may be limited to the shared prefix. Blobs in the node's own prefix then count as
+                    // missing.
                     Err(error) if is_refusal(&error) && !is_shared && settings.shared_prefix.is_some() => {
                         continue;
                     }

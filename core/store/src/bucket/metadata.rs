@@ -1,4 +1,5 @@
-//! Snapshots of the ledger in the bucket, from which a registry that has lost its disks is recovered.
+//! Saves snapshots of the ledger (the metadata database) in the bucket, so that a registry that has lost its disks can
+//! be recovered.
 
 use std::collections::BTreeSet;
 use std::path::Path as FilePath;
@@ -20,7 +21,8 @@ use crate::blob::Blob;
 use crate::error::StoreError;
 use crate::filesystem::UploadReader;
 
-/// The newest snapshots are kept, and the last one of each of so many days, in case that the newest have a mistake.
+/// Retention: the `NEWEST_KEPT` newest snapshots are kept, and the last snapshot of each of `DAYS_KEPT` days, in case
+/// the newest contain a mistake.
 const NEWEST_KEPT: usize = 3;
 const DAYS_KEPT: usize = 7;
 
@@ -32,21 +34,22 @@ const ENCRYPTED: &str = ".encrypted";
 /// How a snapshot is saved.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotOptions {
-    /// Encrypts it.
+    /// The key that encrypts the snapshot; `None` saves it unencrypted.
     pub key: Option<MetadataKey>,
-    /// How it differs from the ledger.
+    /// The rows in which the snapshot differs from the ledger.
     pub rows: RowEdits,
 }
 
 /// A snapshot in the bucket, named `NUMBER-TIME-WRITER-INDEX.jsonl.zst`, and possibly [`ENCRYPTED`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Saved {
-    /// One more than that of the snapshot before. Clocks differ, and a restored ledger repeats indexes.
+    /// Counts up with each snapshot and orders them. Time and index cannot: clocks differ, and a restored ledger
+    /// repeats indexes.
     number: u64,
-    /// The last command in it.
+    /// The index of the last ledger command in the snapshot.
     pub(super) index: u64,
     pub(super) time_ms: u64,
-    /// The same for two snapshots only if one log leads to both.
+    /// The id under which the prefix was owned. Two snapshots have the same writer only if they come from the same log.
     writer: String,
     pub(super) size: u64,
     pub(super) place: Path,
@@ -77,7 +80,7 @@ pub(super) async fn list(bucket: &dyn ObjectStore, prefix: &Path) -> Result<Vec<
     Ok(saved)
 }
 
-/// Those of `saved` that are no longer kept.
+/// The snapshots in `saved` that are no longer kept.
 fn expired(saved: Vec<Saved>) -> Vec<Saved> {
     let mut days = BTreeSet::new();
     let mut expired = Vec::new();
@@ -91,9 +94,11 @@ fn expired(saved: Vec<Saved>) -> Vec<Saved> {
 }
 
 impl BucketStore {
-    /// Saves a snapshot of `ledger` into the bucket, and deletes old ones. It is written into the directory `scratch`
-    /// first, which is removed. Unless the `options` `are_new`, a snapshot that the bucket has is not saved again.
-    /// Returns the number of the last command that was looked at.
+    /// Saves a snapshot of `ledger` into the bucket, and deletes old snapshots.
+    ///
+    /// The snapshot is first written into the directory `scratch`, which is then removed. A state that the bucket
+    /// already has is saved again only if the `options` `are_new`. Returns the index of the last command that was
+    /// considered.
     ///
     /// # Errors
     /// [`StoreError::DiskFull`], [`StoreError::Io`]: also if the prefix belongs to another registry.
@@ -156,7 +161,7 @@ impl BucketStore {
                 inside.prefix,
                 if options.key.is_some() { ENCRYPTED } else { "" }
             ));
-            // Writing can take minutes, in which another node may have taken over.
+            // Check the owner again: writing can take minutes, in which another node may have taken over.
             self.writer().await?;
             let mut content = Blob::new(size, Arc::new(UploadReader { runtime: runtime.clone(), file }));
             if let Some(key) = &options.key {
@@ -184,7 +189,7 @@ impl BucketStore {
 }
 
 impl Inside {
-    /// Deletes all snapshots, once the blobs that they name have left.
+    /// Deletes all snapshots. Called once the blobs that they refer to have left the bucket.
     pub(super) async fn remove_saved(&self) -> Result<(), StoreError> {
         for saved in list(&*self.bucket, &self.prefix).await? {
             self.remove(&saved.place).await?;

@@ -66,7 +66,7 @@ impl Object {
         pieces.map(|(piece, index)| is_right(piece, index).then(|| bytes.slice_ref(piece))).collect()
     }
 
-    /// Puts the blob aside because a piece is damaged, and returns the error for its reader.
+    /// Quarantines the blob because a piece is damaged, and returns the error for its reader.
     pub(super) async fn damaged(&self) -> StoreError {
         if self.copy.get().is_none() {
             self.inside.put_aside(&self.digest).await;

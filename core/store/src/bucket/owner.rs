@@ -1,5 +1,5 @@
-//! The marker that gives a prefix to one node. Each node deletes the blobs that it does not need, so two nodes with one
-//! prefix would destroy each other's images.
+//! The marker object `PREFIX/owner`, which reserves a prefix for one node. Each node deletes the blobs that it does not
+//! need, so two nodes with one prefix would destroy each other's images.
 
 use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
@@ -27,7 +27,7 @@ impl Owner {
         Self { node: node.to_owned(), marker }
     }
 
-    /// What tells this start of the node from all others.
+    /// The random id that distinguishes this start of the node from all other starts.
     pub(super) fn run(&self) -> Option<&str> {
         self.marker.as_deref()?.split_whitespace().next_back()
     }
@@ -78,7 +78,7 @@ impl Inside {
         let blobs = Path::from(format!("{}/blobs/sha256", self.prefix));
         let has_blobs = self.bucket.list(Some(&blobs)).try_next().await.map_err(failed)?.is_some();
         if has_blobs && marker.is_none() {
-            // They would be deleted when they are moved, and may be those of a node of an earlier release.
+            // Refuse: moving the blobs would delete them here, and they may belong to a node of an earlier release.
             return Err(StoreError::Io(format!(
                 "`{}/` has blobs, but no owner: if they are this node's, start it once without `shared_prefix`; \
                  otherwise set another `prefix`",
@@ -118,12 +118,12 @@ impl Inside {
         }
     }
 
-    /// Fails if the prefix is no longer this node's. Every stored and every deleted blob depends on it.
+    /// Fails if the prefix is no longer this node's. Storing or deleting a blob succeeds only if this check does.
     pub(super) async fn check_owner(&self) -> Result<(), StoreError> {
         self.other_owner().await?.map_or(Ok(()), |why| Err(refused(why)))
     }
 
-    /// Why the prefix is no longer this node's.
+    /// Why the prefix is no longer this node's; `None` if it still is.
     pub(super) async fn other_owner(&self) -> Result<Option<String>, StoreError> {
         let Some(owner) = &self.owner else { return Ok(None) };
         let marker = self.marker_text().await?;

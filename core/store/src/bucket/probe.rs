@@ -14,7 +14,7 @@ use crate::error::StoreError;
 /// How often a node must call [`BucketStore::check`].
 pub const PROBE_LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// How long a recovery waits for an answer, and how often it looks.
+/// How long a recovery waits for an answer, and how often it polls.
 const WAITED_SECONDS: u32 = 15;
 const POLL_EVERY: Duration = Duration::from_secs(1);
 
@@ -25,8 +25,8 @@ fn place_in(prefix: &Path) -> Path {
 }
 
 impl BucketStore {
-    /// Tells a recovery that waits that the node on the machine `name` runs. A node that only reads in the shared
-    /// prefix of another registry, such as a removed member, stays silent.
+    /// Answers a waiting recovery with `name`, the machine on which this node runs. A node that only reads in the
+    /// shared prefix of another registry, such as a removed member, stays silent.
     pub(super) async fn answer_probe(&self, name: &str) -> Result<(), StoreError> {
         let place = place_in(&self.inside.prefix);
         if self.inside.text(&place).await?.as_deref() != Some(REQUEST) {
@@ -41,7 +41,7 @@ impl BucketStore {
     }
 }
 
-/// The side of the recovery.
+/// The side of the probe that asks: used by a recovery.
 pub(super) struct Probe<'a> {
     pub(super) bucket: &'a dyn ObjectStore,
     pub(super) prefix: &'a Path,
@@ -78,7 +78,7 @@ impl Probe<'_> {
     }
 
     pub(super) async fn end(self) {
-        // If it stays, the next recovery replaces it.
+        // Ignore a failure: the next recovery overwrites the object.
         let _ = self.bucket.delete(&place_in(self.prefix)).await;
     }
 }

@@ -21,7 +21,7 @@ use crate::error::StoreError;
 /// The length of one request: a multiple of every piece length.
 pub(super) const SPAN_BYTES: u64 = PIECE_BYTES_MAX;
 
-/// The spans that all readers together hold: 256 MiB. Beyond that, a reader gets one piece at a time.
+/// The maximum number of spans that all readers together hold: 256 MiB. Beyond that, a reader gets one piece at a time.
 pub(super) const SPANS_MAX: usize = 64;
 
 /// The part of [`SPANS_MAX`] that only the smallest windows may use, so that a few readers cannot take all.
@@ -51,7 +51,7 @@ struct State {
     window: usize,
     /// What [`Blob::will_read`] announced.
     announced: Option<Range<u64>>,
-    /// The bytes that were last read without a gap.
+    /// The range of the latest consecutive reads.
     streak: Range<u64>,
 }
 
@@ -93,7 +93,7 @@ impl Reader {
         }
         let end = match announced {
             Some(range) if range.contains(&offset) => range.end,
-            // Unannounced, read ahead in proportion to what was read.
+            // Without an announced range, read ahead in proportion to the consecutive bytes read so far.
             _ if streak.end == offset && offset - streak.start > piece => {
                 offset + 8 * (offset - streak.start)
             }

@@ -1,4 +1,4 @@
-//! Makes a ledger from the snapshots in a bucket, after all disks were lost.
+//! Rebuilds the ledger (the metadata database) from the snapshots in a bucket, after all disks were lost.
 
 use std::collections::HashMap;
 use std::path::Path as FilePath;
@@ -29,7 +29,7 @@ const FOLDERS_AT_ONCE: usize = 8;
 /// Blobs that are read from the ledger, or submitted to it, at once.
 const PAGE: usize = 1_000;
 
-/// The missing blobs that are named.
+/// The maximum number of missing blobs that the result lists by digest.
 const NAMED_MAX: usize = 100;
 
 /// The blobs in one folder, with their generations in a shared prefix.
@@ -40,13 +40,13 @@ type Folder = HashMap<Digest, Vec<u64>>;
 pub struct Recovered {
     /// When the snapshot was taken, in milliseconds since 1970. Later changes are lost.
     pub saved_ms: u64,
-    /// The blobs that it names and the bucket has.
+    /// The number of blobs that the snapshot refers to and the bucket has.
     pub blobs: u64,
     /// Their size in bytes.
     pub bytes: u64,
-    /// The number of those that the bucket lacks.
+    /// The number of blobs that the snapshot refers to and the bucket lacks.
     pub missing_blobs: u64,
-    /// The first of them.
+    /// The digests of the first missing blobs.
     pub missing: Vec<Digest>,
 }
 
@@ -72,7 +72,7 @@ pub fn recover<'a>(
         let running = Probe { bucket: &*bucket, prefix: &prefix };
         let recovering = async {
             running.ask(&*runtime.clock).await?;
-            // A node that was stopping has saved another one meanwhile.
+            // List again: a node that was stopping may have saved a newer snapshot meanwhile.
             let saved = newest_snapshot(&*bucket, settings, &prefix, key, until_ms).await?;
             download(runtime, &*bucket, &saved, key, directory).await?;
             let ledger =
@@ -83,7 +83,7 @@ pub fn recover<'a>(
             let compared =
                 compare(&*bucket, &prefix, settings.shared_prefix.is_some(), &*ledger, &saved).await;
             ledger.stop().await.map_err(of_ledger)?;
-            // A node may have returned meanwhile.
+            // Check the probe again: a node may have come back meanwhile.
             running.check().await.and(compared)
         };
         let recovered = Box::pin(recovering).await;
@@ -123,8 +123,9 @@ async fn newest_snapshot(
     Ok(saved)
 }
 
-/// Prepares a prefix for a node with a new disk. Returns whether it has a snapshot to [`recover`]. If it has neither that
-/// nor blobs, the marker of a former owner that no longer runs is deleted.
+/// Prepares a prefix for a node with a new disk, and returns whether the prefix has a snapshot to [`recover`].
+///
+/// If it has neither a snapshot nor blobs, the marker of a former owner that no longer runs is deleted.
 ///
 /// # Errors
 /// As [`recover`].
@@ -255,9 +256,10 @@ async fn compare(
     let mut folders = stream::iter((0..=u8::MAX).map(list).collect::<Vec<_>>()).buffered(FOLDERS_AT_ONCE);
     let mut first = 0;
     let mut folder = folders.try_next().await?.unwrap_or_default();
-    // The key of its swarm is lost.
+    // Reset the swarm membership: the node's swarm key was lost with the disk.
     let mut corrections = vec![Command::SetMember { member: None }];
-    // The blobs of later pushes. In a shared prefix, the sweep finds them.
+    // Blobs that were pushed after the snapshot are recorded as orphans. In a shared prefix, the sweep finds them
+    // instead.
     let unknown = |folder: Folder| {
         let folder = if is_shared { Folder::new() } else { folder };
         folder.into_keys().map(|digest| Command::ExpectBlob { digest })

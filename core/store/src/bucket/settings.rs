@@ -7,7 +7,7 @@ use object_store::azure::{AzureAccessKey, AzureCredential, split_sas};
 
 use crate::error::StoreError;
 
-/// The codes of the three services for a bucket that does not exist.
+/// The error codes with which the three services report a missing bucket.
 const MISSING: [&str; 2] = ["NoSuchBucket", "ContainerNotFound"];
 
 /// The status of a request whose credentials are wrong or not sufficient.
@@ -22,7 +22,7 @@ pub struct BucketSettings {
     pub endpoint: String,
     /// The bucket, which must exist. Azure calls it a container.
     pub bucket: String,
-    /// What the names of all objects begin with; may be empty. Nodes that share a bucket need different ones.
+    /// The prefix of all object names; may be empty. Nodes that share a bucket need different prefixes.
     pub prefix: String,
     /// The prefix that all members of a cluster use together, instead of `prefix`.
     pub shared_prefix: Option<String>,
@@ -34,14 +34,14 @@ pub struct BucketSettings {
     pub ca: Option<Vec<u8>>,
 }
 
-/// The protocol of an object storage service, with what logs in to it.
+/// The protocol of an object storage service, with its credentials.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Service {
     /// Amazon S3, and others that speak its protocol.
     S3 {
         /// The region that requests are signed for.
         region: String,
-        /// What logs in to it.
+        /// The credentials.
         login: S3Login,
         /// How the service must encrypt new objects; `None` leaves that to the bucket.
         encryption: Option<S3Encryption>,
@@ -50,7 +50,7 @@ pub enum Service {
     Azure {
         /// The storage account.
         account: String,
-        /// What logs in to it.
+        /// The credentials.
         login: AzureLogin,
     },
     /// Google Cloud Storage.
@@ -60,7 +60,7 @@ pub enum Service {
     },
 }
 
-/// What logs in to Amazon S3.
+/// The credentials for Amazon S3.
 #[derive(Clone, PartialEq, Eq)]
 pub enum S3Login {
     /// An access key.
@@ -81,7 +81,7 @@ pub enum S3Login {
         /// The address of the token service.
         endpoint: String,
     },
-    /// The role of the machine or container, whose temporary keys a service on it hands out.
+    /// The role of the machine or container. A local credential service hands out its temporary keys.
     Machine {
         /// The variables of the environment, of which the `AWS_*` ones may name that service.
         variables: Vec<(String, String)>,
@@ -97,7 +97,7 @@ pub enum S3Encryption {
     Kms(String),
 }
 
-/// What logs in to Azure Blob Storage.
+/// The credentials for Azure Blob Storage.
 #[derive(Clone, PartialEq, Eq)]
 pub enum AzureLogin {
     /// A key of the storage account, in Base64.
@@ -107,7 +107,7 @@ pub enum AzureLogin {
 }
 
 impl fmt::Debug for Service {
-    /// Without the secrets.
+    /// Prints only the name of the service, never the secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::S3 { .. } => "S3",

@@ -1,7 +1,8 @@
 //! A prefix that all members of a cluster use together (ADR 22).
 //!
-//! The ledger says which generation of a blob is current. An object is written only after its generation has entered the
-//! ledger, and deleted only after it has left it. It never returns, so a delete request may arrive arbitrarily late.
+//! A *generation* is a random number in the names of a blob's objects, and the ledger (the metadata database) records
+//! which generation is current. An object is written only after its generation was recorded, and deleted only after the
+//! generation was retired. A retired generation never returns, so a delete request may arrive arbitrarily late.
 
 mod moving;
 mod ownership;
@@ -29,10 +30,10 @@ use crate::error::StoreError;
 /// How often a push begins again because its generation was collected or found missing meanwhile.
 const TRIES_MAX: usize = 5;
 
-/// Delete requests at the same time: 4,000 a second at a distance of 30 ms.
+/// The maximum number of concurrent delete requests: 4,000 a second with a round trip of 30 ms.
 const DELETED_AT_ONCE: usize = 128;
 
-/// How long a look at the marker counts for pushes. A deletion always looks again.
+/// How long pushes trust the last read of the owner marker. A deletion always reads the marker again.
 const OWNED_FOR_PUSHES: Duration = Duration::from_secs(5);
 
 /// One member's access to the shared prefix.
@@ -41,7 +42,7 @@ pub(super) struct Shared {
     ledger: Arc<dyn Ledger>,
     /// The id of the data directory.
     node: String,
-    /// The id that the marker had, and when that was seen.
+    /// The id that the owner marker had when it was last read, and the time of that read.
     confirmed: Mutex<Option<(String, Duration)>>,
 }
 
@@ -90,7 +91,7 @@ impl Shared {
         Ok(self.ledger.submit(Command::ChangeShared(change)).await.map_err(of_ledger)?.outcome.is_ok())
     }
 
-    /// The way to the objects of one generation.
+    /// An `Inside` that addresses the objects of one generation.
     fn at(self: &Arc<Self>, number: u64) -> Arc<Inside> {
         let Inside { runtime, disk, bucket, prefix, signer, read_ahead, .. } = &*self.inside;
         Arc::new(Inside {
@@ -116,13 +117,13 @@ impl Shared {
         Ok(self.row(digest)?.filter(|row| row.is_stored).map(|row| row.generation))
     }
 
-    /// The way to that object.
+    /// An `Inside` that addresses the object that the ledger records for a blob.
     pub(super) fn stored(self: &Arc<Self>, digest: &Digest) -> Result<Option<Arc<Inside>>, StoreError> {
         Ok(self.generation(digest)?.map(|generation| self.at(generation)))
     }
 
-    /// Makes sure that the bucket has a blob and that the ledger records it. If it `is_pushed`, it stays claimed until it
-    /// is linked.
+    /// Makes sure that the bucket has a blob and that the ledger records it. If the blob `is_pushed`, it stays claimed,
+    /// and so safe from garbage collection, until it is linked to a repository.
     pub(super) async fn store(
         self: &Arc<Self>,
         digest: &Digest,
@@ -149,7 +150,7 @@ impl Shared {
                 if inside.size(digest).await? == Some(size) {
                     return Ok(());
                 }
-                // Not under the same name: whoever deleted the object may repeat the request.
+                // Upload under a new generation: whoever deleted the object may repeat the delete request.
                 replaces = Some(generation);
                 continue;
             }
@@ -161,13 +162,14 @@ impl Shared {
             if self.change(confirm).await? {
                 return Ok(());
             }
-            // The request to delete this generation may have come before its upload.
+            // The generation was retired meanwhile. Its delete request may have come before the upload, so delete
+            // again.
             self.remove_all(self.places(digest, generation, size)).await?;
         }
         Err(StoreError::Unavailable(format!("{digest} was collected while it was being stored: try again")))
     }
 
-    /// Deletes those of these blobs that are neither linked nor claimed according to the log; the freed bytes.
+    /// Deletes the given blobs unless the ledger has them linked or claimed. Returns the freed bytes.
     pub(super) async fn delete(self: &Arc<Self>, digests: &[Digest]) -> Result<u64, StoreError> {
         let mut freed = 0;
         for digests in digests.chunks(RETIRED_MAX) {
@@ -178,7 +180,8 @@ impl Shared {
         Ok(freed)
     }
 
-    /// The row of a blob. Without one, its objects in the bucket: an earlier deletion may have failed after it retired them.
+    /// The ledger row of a blob. If there is none, returns a row for each of its objects in the bucket: an earlier
+    /// deletion may have failed after it retired them.
     async fn rows_to_delete(&self, digest: &Digest) -> Result<Vec<(Digest, SharedBlob)>, StoreError> {
         if let Some(row) = self.row(digest)? {
             return Ok(vec![(digest.clone(), row)]);
@@ -214,7 +217,8 @@ impl Shared {
         Ok(gone.into_iter().map(|(_, row)| row).collect())
     }
 
-    /// Asks the log to give up generations, each of which has been in it. Says for each whether its objects may be deleted.
+    /// Asks the ledger to retire generations, all of which it has recorded at some time. Returns for each generation
+    /// whether its objects may be deleted.
     async fn retire(
         &self,
         objects: Vec<(Digest, u64)>,
@@ -230,7 +234,7 @@ impl Shared {
             Ok(self.row(digest)?.is_none_or(|row| row.generation != *generation))
         };
         let is_gone: Vec<bool> = objects.iter().map(is_gone).collect::<Result<_, _>>()?;
-        // Last, because this node may have left its cluster meanwhile, and then it has asked only itself.
+        // Check the owner last: this node may have left its cluster meanwhile, and then only its own ledger has agreed.
         self.own(Duration::ZERO).await?;
         Ok(is_gone)
     }
@@ -242,7 +246,7 @@ impl Shared {
         std::iter::once(inside.blob(digest)).chain(chain).collect()
     }
 
-    /// After an error, the next deletion or the sweep finds the rest.
+    /// Deletes objects concurrently. After an error, the next deletion or the sweep finds the rest.
     async fn remove_all(&self, places: Vec<Path>) -> Result<(), StoreError> {
         let removing: Vec<_> = places.iter().map(|place| self.inside.remove(place).boxed()).collect();
         stream::iter(removing).buffer_unordered(DELETED_AT_ONCE).try_collect().await

@@ -1,4 +1,5 @@
-//! Requests to a bucket on the network and the time of a simulation. The library's client and its pauses need real ones.
+//! Sends bucket requests over the simulated network and clock. The HTTP client and the retry pauses of `object_store`
+//! need the real network and clock.
 
 use std::fmt;
 use std::time::Duration;

@@ -19,7 +19,7 @@ impl ChainRecorder {
         Self { interval: PIECE_BYTES_MIN, length: 0, states: Vec::new() }
     }
 
-    /// The number of multiples of 256 KiB so far.
+    /// The number of 256 KiB boundaries that were passed so far.
     pub(crate) fn borders(&self) -> u64 {
         self.length / PIECE_BYTES_MIN
     }
@@ -46,13 +46,14 @@ impl ChainRecorder {
         ChainList::new(size, self.states)
     }
 
-    /// The beginning of the list of a blob that will have `size` bytes, at least as many as so far.
+    /// The partial list of a blob that will have `size` bytes. `size` must be at least the number of bytes so far.
     pub(crate) fn beginning(mut self, size: u64) -> ChainList {
         self.thin(piece_bytes(size));
         self.states.truncate(usize::try_from(size.saturating_sub(1) / self.interval).unwrap_or(usize::MAX));
         ChainList::partial(size, self.states)
     }
 
+    /// Keeps only the states at multiples of `interval`, if that is longer than the current interval.
     fn thin(&mut self, interval: u64) {
         if interval <= self.interval {
             return;

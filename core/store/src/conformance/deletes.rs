@@ -1,4 +1,4 @@
-//! Cases of deletes.
+//! Conformance tests for deleting blobs.
 #![allow(clippy::unwrap_used, reason = "a case fails by panicking")]
 
 use dockless_oci::digest::Digest;

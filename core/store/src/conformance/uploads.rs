@@ -1,4 +1,4 @@
-//! Cases of uploads.
+//! Conformance tests for uploads.
 #![allow(clippy::unwrap_used, reason = "a case fails by panicking")]
 
 use bytes::Bytes;

@@ -44,12 +44,13 @@ impl Context {
         Ok(self.runtime.budget.try_allocate(Priority::Push, bytes)?)
     }
 
-    /// Allocates space that caches may have to give up. It costs a change of threads, so jobs try without it first.
+    /// Allocates space, and makes caches free some if necessary. This costs a thread switch, so jobs call
+    /// `try_allocate` first.
     pub(crate) async fn allocate(&self, bytes: u64) -> Result<Allocation, StoreError> {
         Ok(self.runtime.budget.allocate(Priority::Push, bytes).await?)
     }
 
-    /// Runs work that allocates `bytes`, and once more if caches have to make room for it.
+    /// Runs work that allocates `bytes`. If the disk is full, makes caches free that space and runs the work once more.
     pub(crate) async fn with_room<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
         bytes: u64,

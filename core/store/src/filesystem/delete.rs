@@ -65,7 +65,7 @@ fn list(context: &Context) -> io::Result<Vec<(Digest, Stat)>> {
             let shard = context.layout.blobs_of(algorithm).join(shard.name);
             for entry in disk.list(&shard)? {
                 let digest = entry.name.to_str().map(|hex| Digest::parse(&format!("{algorithm}:{hex}")));
-                // Other names can only come from an operator.
+                // Skip names that are not digests: only an operator can have put them here.
                 let Some(Ok(digest)) = digest else { continue };
                 found.push((digest, disk.stat(&shard.join(entry.name))?));
             }

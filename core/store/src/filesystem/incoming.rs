@@ -1,5 +1,5 @@
-//! Blobs that need no upload: files that are taken over, and bytes in memory. Both wait in the directory `incoming` for
-//! their names.
+//! Stores blobs that need no upload: files that are taken over, and bytes in memory. Both are kept in the directory
+//! `incoming` until they are renamed to their digest.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -45,7 +45,7 @@ impl FilesystemStore {
                 .map_err(StoreError::from)
                 .and_then(|()| publish(&files, &shards, &path, &digest, list));
             if stored.is_err() {
-                // It may have its name already. If this fails, the next start removes it.
+                // Remove the temporary file, which may be renamed already. If this fails, the next start removes it.
                 let _ = context.disk().remove(&path);
             }
             stored
@@ -104,7 +104,7 @@ impl FilesystemStore {
             let _alone = alone;
             let published = publish(&files, &shards, &waiting, &digest, Some(list));
             if published.is_err() {
-                // As above.
+                // Remove the temporary file, which may be renamed already. If this fails, the next start removes it.
                 let _ = files.context().disk().remove(&waiting);
             }
             published.map(|()| true)
@@ -122,7 +122,7 @@ fn fetch(context: &Context, from: &Path, to: &Path, identity: Stat) -> io::Resul
         file => file?,
     };
     if let Err(error) = file.sync_data() {
-        // Its bytes on the disk are unknown, although the right ones can still be read.
+        // Remove the file: its bytes on the disk are unknown, although reads may still return the right bytes.
         return disk.remove(from).and(Err(error));
     }
     if file.stat()? != identity {
@@ -134,7 +134,7 @@ fn fetch(context: &Context, from: &Path, to: &Path, identity: Stat) -> io::Resul
     }
     let synced = from.parent().map_or(Ok(()), |directory| disk.sync_dir(directory));
     if synced.is_err() {
-        // The next start removes it otherwise.
+        // If this fails too, the next start removes the file.
         let _ = disk.remove(to);
     }
     synced.map(|()| true)
@@ -168,7 +168,8 @@ fn publish(
     Ok(())
 }
 
-/// Reads and syncs the file; `None` when there is none. One with other bytes is removed.
+/// Hashes and syncs the incoming file of `digest`; `None` if there is no such file. A file with another digest is
+/// removed.
 fn hash(context: &Context, digest: &Digest) -> Result<Option<(Stat, Option<ChainList>)>, StoreError> {
     let disk = context.disk();
     let path = context.layout.incoming(digest);

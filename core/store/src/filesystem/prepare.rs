@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use super::context::Context;
 use crate::error::StoreError;
 
-/// The directories of blobs that were synced; at most 256 for each algorithm.
+/// The shard directories (one for each first byte of a digest) that were synced; at most 256 for each algorithm.
 pub(crate) struct Shards(Mutex<HashSet<PathBuf>>);
 
-/// Creates missing directories. Those for sha256 are all created now, so that pushes need not.
+/// Creates missing directories. All shard directories for sha256 are created now, so that pushes need not create them.
 ///
 /// Blocks.
 pub(crate) fn prepare(context: &Context) -> Result<Shards, StoreError> {
@@ -22,7 +22,7 @@ pub(crate) fn prepare(context: &Context) -> Result<Shards, StoreError> {
     for directory in [layout.blobs(), layout.uploads(), layout.quarantine()] {
         create_dir_durable(disk, &directory)?;
     }
-    // What an interrupted import left there is not needed any more. Losing the directory costs nothing.
+    // Discard what an interrupted import left in `incoming`. The directory is not synced: losing it costs nothing.
     remove_tree(disk, &layout.incoming_files())?;
     disk.create_dir_all(&layout.incoming_files())?;
     let sha256 = layout.blobs_of(Algorithm::Sha256);

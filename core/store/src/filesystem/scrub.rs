@@ -1,4 +1,4 @@
-//! Scrubbing: reads blobs that were verified before, because disks lose data.
+//! Scrubbing: reads and verifies blobs again that were verified before, because disks lose data.
 
 use std::io;
 use std::sync::Arc;

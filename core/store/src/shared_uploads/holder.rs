@@ -1,4 +1,4 @@
-//! Answers the requests of other nodes about the uploads of this one.
+//! The holder's side of a shared upload: answers the requests of other nodes about uploads that began on this node.
 
 use std::io;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::upload::{UploadId, UploadWriter};
 /// How long the client of another node may pause. That node closes the connection when the client is gone.
 const CLIENT_PAUSE_MAX: Duration = Duration::from_secs(3600);
 
-/// Answers a request from the store `own`. Without one, the upload is reported as unknown.
+/// Answers a request with the store `own`. Without a store, the upload is reported as unknown.
 ///
 /// # Errors
 /// The connection cannot be used any more.
@@ -73,7 +73,7 @@ async fn receive(
     }
 }
 
-/// Sends the bytes of an upload. They are verified where it ends.
+/// Sends the bytes of an upload. The node that finishes the upload verifies them.
 async fn send(
     own: &dyn BlobStore,
     id: &UploadId,

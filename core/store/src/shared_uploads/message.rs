@@ -21,21 +21,21 @@ const MESSAGE_BYTES_MAX: usize = 64 << 10;
 /// A request to the node that has an upload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UploadRequest {
-    /// Append to it. After the response follow pieces with their lengths, the last one empty.
+    /// Appends to the upload. The response is followed by length-prefixed pieces; an empty piece ends them.
     #[serde(rename = "write_upload")]
     Write {
         /// The upload.
         id: String,
-        /// The length that it must have.
+        /// The length that the upload must have.
         at: Option<u64>,
     },
-    /// Send its bytes, which follow the response.
+    /// Asks for the bytes of the upload, which follow the response.
     #[serde(rename = "read_upload")]
     Read {
         /// The upload.
         id: String,
     },
-    /// Delete it.
+    /// Deletes the upload.
     #[serde(rename = "cancel_upload")]
     Cancel {
         /// The upload.
@@ -100,7 +100,7 @@ pub struct HeldUpload {
     hint: Option<String>,
 }
 
-/// Why an upload does not go on. The other node tells its client the same.
+/// Why an upload cannot continue. The forwarding node passes the error on to its client.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum UploadProblem {
@@ -157,7 +157,7 @@ impl From<UploadStatus> for HeldUpload {
 }
 
 impl HeldUpload {
-    /// `None` if another release wrote something that this one does not know.
+    /// Converts this to a status; `None` if another release sent a repository name that this release cannot parse.
     #[must_use]
     pub fn status(self, id: &UploadId) -> Option<UploadStatus> {
         Some(UploadStatus {

@@ -1,7 +1,8 @@
 //! Lets a cluster that has left its shared prefix begin in another one.
 //!
-//! An empty prefix may also be a mistyped one, and taking it would shut the other members out of theirs. So a member
-//! that leaves says so in a row of the ledger, and every member that still uses the prefix deletes that row.
+//! An empty prefix may also be a mistyped one, and claiming it would lock the other members out of the prefix that they
+//! use. So a member that leaves says so in a row of the ledger (the metadata database), and every member that still
+//! uses the prefix deletes that row.
 
 use dockless_meta::{AccountChange, Command, SharedChange};
 use futures_util::future::try_join_all;
@@ -12,7 +13,7 @@ use crate::bucket::of_ledger;
 use crate::bucket::owner::refused;
 use crate::error::StoreError;
 
-/// Its value is the id under which the cluster owned the prefix.
+/// The key of the row that marks the prefix as left. Its value is the id under which the cluster owned the prefix.
 const ROW: &str = dockless_meta::RowKind::BucketLeft.prefix();
 
 /// Blobs that are read from the ledger, or submitted to it, at once.
@@ -37,11 +38,12 @@ impl Shared {
 
     /// Removes the objects of the prefix with this `id` from the ledger, so that their blobs count as stored on the disks.
     pub(super) async fn forget_objects(&self, id: &str) -> Result<(), StoreError> {
-        // One view, because another member may finish first and store new generations.
+        // Read from one view throughout, because another member may finish first and store new generations.
         let view = self.view()?;
         if owner_id(&view).map_err(of_ledger)?.as_deref() != Some(id) {
             return Ok(());
         }
+        // The first pass checks that every blob is stored elsewhere. Only the second pass discards rows.
         for is_checked in [false, true] {
             let mut page = view.blobs(None, PAGE).map_err(of_ledger)?;
             while let Some((last, _)) = page.last().cloned() {

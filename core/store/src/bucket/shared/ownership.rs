@@ -1,8 +1,8 @@
-//! Which ledger speaks for a shared prefix. A removed member, a restored backup and a copied data directory have the same
-//! rows as the registry, and would delete objects that it needs.
+//! Decides which ledger (metadata database) owns a shared prefix. A removed member, a restored backup and a copied data
+//! directory have the same rows as the registry, and would delete objects that it needs.
 //!
-//! The marker in the bucket and a row of the ledger have the same random id. The id changes when a single node starts and
-//! when it creates a cluster, which leaves all copies of the ledger behind.
+//! The marker object `PREFIX/owner` and a row of the owning ledger have the same random id. The id changes when a
+//! single node starts and when it creates a cluster, so that no copy of the ledger matches the marker any more.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,8 @@ const ROW: &str = dockless_meta::RowKind::BucketOwner.prefix();
 /// A new id takes three steps, and other members may interfere with each.
 const STEPS_MAX: usize = 10;
 
-/// The blobs among which one is looked for that must be in the prefix.
+/// How many blobs are searched for one that must be in the prefix. If its object is missing, the prefix is the wrong
+/// one.
 const SAMPLE_BLOBS: usize = 100;
 
 /// How often a member catches up with the log before it believes that the marker is that of another registry.
@@ -34,7 +35,7 @@ struct Ownership {
     id: String,
     /// The data directory of a single node; `None` for a cluster.
     node: Option<String>,
-    /// What the marker had, until it is known to have `id`. Empty if there was none.
+    /// The marker's previous text, kept until the marker is known to have `id`. Empty if there was no marker.
     previous: Option<String>,
 }
 
@@ -59,7 +60,7 @@ impl Ownership {
         ledger.submit(Command::ChangeAccounts { changes: vec![change] }).await.map(drop)
     }
 
-    /// Matches no marker.
+    /// A row that matches no marker.
     fn of_nothing() -> Self {
         Self { id: "none".to_owned(), node: Some(String::new()), previous: None }
     }
@@ -69,11 +70,12 @@ impl Ownership {
     }
 }
 
-/// Makes the ledger of a single node forget the prefix of the cluster that it comes from. Must be called before the node
-/// creates a cluster, which would otherwise pass for the first one.
+/// Makes the ledger of a single node forget the prefix of the cluster that it comes from.
+///
+/// Must be called before the node creates a new cluster, which would otherwise be taken for the old cluster.
 ///
 /// # Errors
-/// Those of the ledger.
+/// If the ledger cannot be read or changed.
 pub async fn forget_cluster(ledger: &dyn Ledger) -> Result<(), LedgerError> {
     let row = Ownership::read(&ledger.view()?)?;
     match row.filter(|row| row.node.is_none()) {
@@ -105,7 +107,7 @@ impl Shared {
     /// Fails if [`Shared::own`] would, as far as that can be known without a change.
     pub(in crate::bucket) async fn check(self: &Arc<Self>) -> Result<(), BucketFault> {
         let marker = self.marker().await?;
-        // A member that is behind may not know the present id.
+        // Report nothing while this member is behind: it may not know the current id.
         if self.ledger.check().is_err() {
             return Ok(());
         }
@@ -143,7 +145,7 @@ impl Shared {
         (!self.ledger.is_replicated()).then(|| self.node.clone())
     }
 
-    /// Empty if there is none.
+    /// The text of the marker; empty if there is no marker.
     async fn marker(&self) -> Result<String, StoreError> {
         Ok(self.inside.marker_text().await?.unwrap_or_default().trim().to_owned())
     }
@@ -163,7 +165,8 @@ impl Shared {
         let is_own = row.node == Some(node);
         if !is_leaving && (marker.is_empty() || (is_own && row.fits(&marker))) {
             if marker.is_empty() {
-                // A restored ledger does not know the newest objects. They stay until the operator had time to notice.
+                // Postpone the sweep: a restored ledger does not know the newest objects, and they must stay until the
+                // operator had time to notice.
                 self.inside.remove(&self.sweep_marker()).await?;
             }
             self.renew_id(Some(&row), marker).await?;
@@ -180,8 +183,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Passes the prefix on to the cluster that its node has created, before that node can leave again. Also takes a
-    /// new prefix after the cluster has left one, or else records that this one is still in use.
+    /// Transfers the prefix from a node to the cluster that it has created, before that node can leave again. Also
+    /// claims a new prefix after the cluster has left one, or else records that this prefix is still in use.
     pub(in crate::bucket) async fn follow_membership(&self) -> Result<(), StoreError> {
         let is_due =
             |row: Ownership| row != Ownership::of_nothing() && (row.node.is_some() || row.previous.is_some());
@@ -195,7 +198,8 @@ impl Shared {
         Ok(())
     }
 
-    /// The id of this ledger if the marker had it within `age_max`. Claims a prefix that was never used.
+    /// Confirms that this ledger owns the prefix, and returns its id. A confirmation younger than `age_max` is reused.
+    /// Claims a prefix that was never used.
     pub(in crate::bucket) async fn own(&self, age_max: Duration) -> Result<String, StoreError> {
         let clock = &self.inside.runtime.clock;
         let confirmed = self.confirmed.lock().clone();
@@ -225,7 +229,7 @@ impl Shared {
                     self.inside.put(&self.inside.marker(), format!("{}\n", row.id).into()).await?;
                     let done = Ownership { previous: None, ..row.clone() };
                     match Ownership::replace(&*self.ledger, Some(row), &done).await {
-                        // The marker has the id, and garbage collection must be able to make room.
+                        // Succeed anyway: the marker has the id, and garbage collection must be able to make room.
                         Err(LedgerError::Full) => return Ok(done.id),
                         replaced => replaced.map_err(of_ledger)?,
                     }
@@ -241,6 +245,7 @@ impl Shared {
                 }
                 _ if catch_ups < CATCH_UPS_MAX => {
                     catch_ups += 1;
+                    // Submitting an empty change makes this member catch up with the log.
                     let nothing = Command::ChangeAccounts { changes: Vec::new() };
                     self.ledger.submit(nothing).await.map_err(of_ledger)?;
                 }
@@ -255,7 +260,7 @@ impl Shared {
         let bucket = &self.inside.bucket;
         let prefix = &self.inside.prefix;
         let mut blobs = bucket.list(Some(&Path::from(format!("{prefix}/blobs/sha256"))));
-        // A member that starts writes an object without a generation, to try its key.
+        // Ignore objects without a generation: a member that starts writes one to test its key.
         while let Some(object) = blobs.try_next().await.map_err(failed)? {
             if parse_name(&object.location).is_some() {
                 return Ok(false);

@@ -1,5 +1,5 @@
-//! Finds what garbage collection cannot know in a shared prefix: abandoned pushes, uploads that arrived after their
-//! deletion, and the unfinished deletions of members that are gone.
+//! The sweep deletes the objects in a shared prefix that garbage collection cannot know of: abandoned pushes, uploads
+//! that arrived after their deletion, and the unfinished deletions of members that are gone.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::bucket::{failed, of_ledger};
 use crate::error::StoreError;
 
 impl Shared {
-    /// Has the time at which the last sweep ended or, while one is unfinished, also the last object that it has seen.
+    /// The object that records when the last sweep ended or, during a sweep, the last object that was checked.
     pub(super) fn sweep_marker(&self) -> Path {
         Path::from(format!("{}/sweep", self.inside.prefix))
     }
@@ -23,7 +23,7 @@ impl Shared {
         self: &Arc<Self>,
         grace: Duration,
     ) -> Result<u64, StoreError> {
-        // A prefix is not claimed for this.
+        // Skip an unused prefix: `own` would claim it, and a sweep is no reason for that.
         if self.view()?.shared_blobs(None, 1).map_err(of_ledger)?.is_empty()
             && self.inside.marker_text().await?.is_none()
         {
@@ -45,7 +45,8 @@ impl Shared {
         Ok(deleted)
     }
 
-    /// Deletes blobs without a link that this member does not list as orphans, unless they were claimed after `until_ms`.
+    /// Deletes the blobs that no repository links and that this member does not list as orphans, unless they were
+    /// claimed after `until_ms`.
     pub(super) async fn sweep_rows(self: &Arc<Self>, until_ms: u64) -> Result<u64, StoreError> {
         let mut after = None;
         let mut deleted = 0;

@@ -11,7 +11,7 @@ use crate::blob::{READ_BYTES_FIRST, READ_BYTES_MAX};
 /// Smaller reads get their own buffer, so that a few bytes do not hold 32 KiB.
 const OWN_BELOW_BYTES: usize = 16 * 1024;
 
-/// How much is kept of each size: 8 MiB in total, enough for 64 readers between two reads.
+/// The bytes of unused buffers that are kept for each size: 8 MiB in total, enough for 64 readers between two reads.
 const KEPT_BYTES_MAX: usize = 4 << 20;
 
 /// Unused buffers of two sizes.
@@ -49,8 +49,8 @@ impl Buffers {
         if size == READ_BYTES_FIRST { &self.small } else { &self.large }
     }
 
-    /// Lets `fill` write up to `max` bytes, at most [`READ_BYTES_MAX`], into a buffer, and returns them, or `None` if
-    /// it returns `None`. The buffer may contain old bytes.
+    /// Lets `fill` write up to `max` bytes, at most [`READ_BYTES_MAX`], into a buffer, and returns the written bytes.
+    /// `None` if `fill` returns `None`. The buffer may contain old bytes.
     pub(crate) fn fill(
         self: &Arc<Self>,
         max: usize,

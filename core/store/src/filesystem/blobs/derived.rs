@@ -1,4 +1,5 @@
-//! The derived file of a blob: the identity of the blob's file when it was last hashed, and its chain list.
+//! The derived file of a blob: a cache of its verification. It has the identity (inode, size and change time) of the
+//! blob's file when it was last hashed, and the chain list that verifies single pieces.
 //!
 //! It is optional: it is written without sync, and a blob is hashed again if it is missing or does not match. Layout,
 //! version 1, integers little-endian:

@@ -100,7 +100,7 @@ impl BlobFiles {
     /// Stores that the file of `digest` was verified. Blocks.
     pub(crate) fn remember(&self, digest: &Digest, identity: Stat, list: Option<ChainList>) {
         self.verified.insert(digest.clone(), identity);
-        // Without it, the blob is hashed again after a restart.
+        // A failure is harmless: without the derived file, the blob is hashed again after a restart.
         if let Err(error) =
             derived::write(self.context.disk(), &self.context.layout, digest, &Derived { identity, list })
         {
@@ -119,7 +119,7 @@ impl BlobFiles {
 
     /// Records a new and verified file of `digest`. Blocks.
     pub(crate) fn published(&self, digest: &Digest, list: Option<ChainList>) -> io::Result<()> {
-        // Current readers keep the old file; new ones open this.
+        // Current readers keep the old file; new readers open the new file.
         self.open.forget(digest);
         let identity = self.context.disk().stat(&self.context.layout.blob(digest))?;
         self.remember(digest, identity, list);
@@ -135,7 +135,7 @@ impl BlobFiles {
         self.verified.remove(digest);
         let remove = |path: &Path| dockless_runtime::disk::remove_file_counting(disk, path);
         let bytes = remove(&layout.blob(digest))? + remove(&layout.quarantined(digest))?;
-        // Its few bytes are not counted.
+        // The few bytes of the derived file are not counted.
         remove(&layout.chain(digest))?;
         Ok(bytes)
     }
@@ -147,7 +147,7 @@ impl BlobFiles {
         let layout = &self.context.layout;
         let path = layout.blob(digest);
         match disk.stat(&path) {
-            // It was replaced by a push or moved away meanwhile.
+            // The file was replaced by a push or moved away meanwhile.
             Ok(now) if now != damaged => return Ok(()),
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             stat => stat?,

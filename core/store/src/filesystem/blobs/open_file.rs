@@ -54,7 +54,7 @@ pub(crate) struct OpenFile {
     pub(crate) size: u64,
     pub(super) file: Arc<dyn DiskFile>,
     known: Mutex<Known>,
-    /// Held while the file is verified, so that others wait for the result.
+    /// Held while the file is verified, so that other readers wait for the result.
     pub(crate) verifying: Arc<tokio::sync::Mutex<()>>,
     /// The list of open files, which this one leaves when it is dropped.
     listed: Arc<OpenFiles>,
@@ -62,7 +62,7 @@ pub(crate) struct OpenFile {
 }
 
 struct Known {
-    /// The identity of the file when it was verified. If the file changes, everything else here is invalid.
+    /// The identity (inode, size and change time) of the file when it was verified. A change invalidates the verdict.
     identity: Stat,
     verdict: Verdict,
 }
@@ -107,7 +107,8 @@ pub(crate) enum Verification {
 }
 
 impl OpenFile {
-    /// `verified` if the file was verified with this `identity` before; otherwise `list` is used to verify it.
+    /// Wraps an open file. `verified` says that it was verified with this `identity` before; otherwise `list` is used
+    /// to verify it.
     pub(crate) fn new(
         digest: Digest,
         file: Arc<dyn DiskFile>,
@@ -304,7 +305,7 @@ impl OpenFile {
     }
 }
 
-/// Nothing is verified yet, but there is a chain list.
+/// The verdict for a file that has a chain list, but no verified piece yet.
 fn unread(list: ChainList) -> Verdict {
     let right = vec![false; list.pieces()];
     Verdict::Pieces(Arc::new(list), right)

@@ -61,7 +61,7 @@ impl BlobRead for Reader {
     async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError> {
         let inside = self.0.clone();
         let runtime = &self.0.files.context().runtime;
-        // Only one reader verifies; the others wait without blocking a thread.
+        // Only one reader verifies; the other readers wait without blocking a thread.
         let turn = if inside.file.knows(offset) {
             None
         } else {

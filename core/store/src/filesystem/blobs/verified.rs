@@ -1,9 +1,9 @@
-//! A limited list of verified files and their identities.
+//! Remembers which blob files were verified, by their identity: inode, size and change time.
 
 use dockless_oci::digest::Digest;
 use dockless_runtime::{Lru, Stat};
 
-/// The maximum number of files, about 4 MiB. Others are read again from the blob's derived file.
+/// The maximum number of entries, about 4 MiB. An evicted entry is read again from the blob's derived file.
 const FILES_MAX: usize = 16_384;
 
 /// An LRU cache of the identities that files had when they were verified.

@@ -1,6 +1,6 @@
 //! Which records of an upload's progress have been written.
 
-/// The state of the state file.
+/// The positions that the upload's state file has reached. The file has two slots, each for one record of progress.
 pub(crate) struct Marks {
     pub(crate) sequence: u64,
     pub(crate) last_slot: usize,

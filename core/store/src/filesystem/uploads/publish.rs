@@ -31,7 +31,7 @@ pub(crate) fn publish(
     }
     // From here on the upload is a blob, even if something fails.
     *stage = Stage::Gone;
-    // If the existing file is kept, its name may not have been synced by an earlier process.
+    // Sync even if the existing file is kept: an earlier process may not have synced its name.
     let synced = context.disk().sync_dir(&context.layout.shard(digest));
     if replaces {
         files.published(digest, list)?;

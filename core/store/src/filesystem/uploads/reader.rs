@@ -28,13 +28,14 @@ impl BlobRead for UploadReader {
     }
 
     fn sendable(&self, offset: u64, max: usize) -> usize {
-        // The oldest bytes leave the page cache first.
+        // One sample is enough: the oldest bytes leave the page cache first.
         if matches!(self.file.read_cached_at(&mut [0], offset), Ok(Some(1))) { max } else { 0 }
     }
 
     fn try_send(&self, socket: BorrowedFd<'_>, offset: u64, max: usize) -> io::Result<Option<Sent>> {
         let sent = self.file.send_to(socket, offset, max)?.filter(|bytes| *bytes > 0);
-        // Reading them again would prove nothing: the caller holds back the end until the digest is right.
+        // Report the bytes as verified, because reading them again would prove nothing. The caller holds back the end
+        // of the blob until the digest matches.
         Ok(sent.map(|bytes| Sent { bytes, verified: true }))
     }
 

@@ -73,7 +73,7 @@ pub(crate) fn restore(
         if head.status.offset == 0 {
             return Ok(Some(fresh(last_slot, head)));
         }
-        // Published, or lost in a power failure.
+        // The data file is gone: the upload was published, or lost in a power failure.
         remove_files(context, standing)?;
         return Ok(None);
     };
@@ -89,8 +89,8 @@ pub(crate) fn restore(
     }
 }
 
-/// Whether the data is the file of a blob under another name: after a power failure the new name exists, and the old
-/// one still does.
+/// Whether the data file is also the file of a blob. After a power failure, a renamed file can have both its old and
+/// its new name.
 fn was_published(
     context: &Context,
     slots: &[Option<SlotContents>; SLOTS],

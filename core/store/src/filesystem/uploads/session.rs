@@ -19,7 +19,7 @@ pub(crate) struct Session {
 }
 
 pub(crate) enum Stage {
-    /// Found at the start; its data was not checked yet.
+    /// The upload was found on the disk at startup, and its data has not been checked yet.
     Dormant(Box<[Option<SlotContents>; SLOTS]>),
     /// In use.
     Live(Box<Work>),
@@ -40,7 +40,7 @@ impl Session {
         Self { standing: Standing::new(status, false), stage }
     }
 
-    /// Waits for the current job.
+    /// Locks the upload, after the current job has ended.
     pub(crate) async fn lock(&self) -> OwnedMutexGuard<Stage> {
         self.stage.clone().lock_owned().await
     }

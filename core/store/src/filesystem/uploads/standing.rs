@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::upload::{UploadId, UploadStatus};
 
+/// The live status of one upload, in atomics, so that reading it needs no lock.
 pub(crate) struct Standing {
     /// The status when the upload was loaded; the current offset and time are in the fields below.
     begun: UploadStatus,
@@ -58,7 +59,7 @@ impl Standing {
         self.awake.store(true, Ordering::Release);
     }
 
-    /// Refuses all previous writers; returns the number of the next one.
+    /// Fences all previous writers, and returns the generation of the next writer.
     pub(crate) fn fence(&self) -> u64 {
         self.generation.fetch_add(1, Ordering::AcqRel) + 1
     }

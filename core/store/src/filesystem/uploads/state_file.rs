@@ -39,7 +39,7 @@ const SLOT_BYTES: usize = 8192;
 /// Slots in a file.
 pub(crate) const SLOTS: usize = 2;
 
-/// Where the hash states begin.
+/// The offset at which the hash states begin. The code calls them borders: one state for each 256 KiB boundary.
 const BORDERS_OFFSET: u64 = (SLOT_BYTES * SLOTS) as u64;
 
 /// Hash states that are read at once: 64 KiB.

@@ -75,7 +75,7 @@ impl Work {
         self.record(context, standing, false, None)
     }
 
-    /// Writes and hashes bytes; `last` if the writer is closed after them.
+    /// Writes and hashes bytes. `last` says that the writer is closed after them.
     pub(crate) fn take(
         &mut self,
         context: &Context,
@@ -240,8 +240,9 @@ impl Work {
         self.fail_with(context, standing, error.into())
     }
 
-    /// After a failed write it is unknown what the disk has of this upload. It cannot be continued, and a restarted
-    /// node must not find it, because it would read the page cache instead of the disk.
+    /// Marks the upload as failed and removes its files. After a failed write, its bytes on the disk are unknown. It
+    /// cannot be continued, and a restarted node must not find it, because the node would read the page cache instead
+    /// of the disk.
     fn fail_with(&mut self, context: &Context, standing: &Standing, error: StoreError) -> StoreError {
         tracing::error!(upload = %standing.id(), %error, "cannot write an upload to the disk; the upload is cancelled");
         self.data = None;
@@ -253,7 +254,7 @@ impl Work {
     }
 }
 
-/// Syncs a record; the first one together with the names of its file and directory.
+/// Syncs a record. For the `first` record, also syncs the names of the state file and its directory.
 fn sync_record(context: &Context, id: &UploadId, file: &dyn DiskFile, first: bool) -> io::Result<()> {
     file.sync_data()?;
     if first {
@@ -266,7 +267,7 @@ fn sync_record(context: &Context, id: &UploadId, file: &dyn DiskFile, first: boo
 /// Deletes all files of an upload without syncing. If they return after a power failure, they expire again.
 pub(crate) fn remove_files(context: &Context, standing: &Standing) -> io::Result<()> {
     let id = standing.id();
-    // The state file first: without it the upload is never resumed.
+    // Remove the state file first: without it the upload is never resumed.
     match context.disk().remove(&context.layout.state(id)) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => remove_tree(context.disk(), &context.layout.upload(id)),

@@ -20,7 +20,7 @@ const COPY_BELOW_BYTES: usize = 8 * 1024;
 /// What a job did with its bytes.
 enum Job {
     Written,
-    /// The disk has no room for them unless caches give way.
+    /// The bytes were not written: the disk has no room unless caches free some.
     Returned(Vec<Bytes>),
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct FilesystemWriter {
     /// Whether bytes were written that no record covers yet.
     unrecorded: bool,
     failed: Option<StoreError>,
-    /// Whether dropping this writes the buffered bytes in a task. False in that task itself.
+    /// Whether dropping the writer spawns a task that writes the buffered bytes. False for the writer of that task.
     keeps_rest: bool,
 }
 
