@@ -1,4 +1,6 @@
-//! What the front ends of volumes call.
+//! The traits that the front ends of volumes call: `Volumes` manages volumes, and `Device` reads and writes one.
+//!
+//! Only one node at a time writes a volume: the *holder* of its lease.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,10 +31,11 @@ pub trait Volumes: Send + Sync {
     /// This node.
     fn node(&self) -> Node;
 
-    /// The files of a volume that were missing or damaged on this node when it last looked.
+    /// The number of a volume's files that were missing or damaged on this node at the last check.
     fn missing_chunks(&self, name: &VolumeName) -> u64;
 
-    /// Where the volumes are known. It changes when the node founds, joins or leaves a cluster.
+    /// Whether the volumes are known on this node only or in its whole cluster. This changes when the node founds,
+    /// joins or leaves a cluster.
     fn scope(&self) -> Scope;
 
     /// Creates a volume, or a clone of a snapshot. A clone shares chunks with other volumes; the rest is copied first.
@@ -47,7 +50,7 @@ pub trait Volumes: Send + Sync {
     /// Grows a volume, also while it is in use. Its device then has the new size. A smaller size is refused.
     async fn resize(&self, name: &VolumeName, size: u64) -> Result<Volume, Error>;
 
-    /// Sets options, and removes those without a value. Others stay.
+    /// Sets options, and removes the options whose value is `None`. Options that are not named stay.
     async fn set_options(
         &self,
         name: &VolumeName,
@@ -80,7 +83,7 @@ pub trait Volumes: Send + Sync {
     /// [`Error::Held`] while it is in use.
     async fn restore(&self, name: &VolumeName, snapshot: &SnapshotName) -> Result<Volume, Error>;
 
-    /// Sets what answers [`Volumes::call_holder`] on this node.
+    /// Sets the service that answers [`Volumes::call_holder`] on this node.
     fn serve_calls(&self, service: Arc<dyn HolderService>);
 
     /// Sends a request to the [`HolderService`] of the node that holds the lease with `token`, which may be this node.
@@ -119,7 +122,7 @@ pub trait Device: Send + Sync {
     /// Makes any number of whole blocks read as zeros, and frees their space. Otherwise like a write.
     async fn zero(&self, offset: u64, length: u64) -> Result<(), Error>;
 
-    /// Makes all writes that have returned durable: on this disk, or on those of a majority of the cluster.
+    /// Makes all completed writes durable: on this node's disk, or on the disks of a quorum of the cluster.
     async fn sync(&self) -> Result<(), Error>;
 
     /// Syncs and ends the lease, so that another node can acquire it at once. Later calls fail.

@@ -1,5 +1,6 @@
-//! Backups of volumes. The node freezes them into a directory, with links to their chunks. That directory, a backup
-//! and a restored node all have the same layout: a catalog without leases, and a chunk store.
+//! Backups of volumes. The node *freezes* its volumes: it writes their current state into a directory, with hard links
+//! to their chunks. That directory, a backup and a restored node all have the same layout: a catalog (the list of
+//! volumes) without leases, and a chunk store.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -23,19 +24,19 @@ use crate::name::VolumeName;
 use crate::storage::{CATALOG_FILE, Need, Storage, read_catalog};
 use crate::store::{ReadError, Store};
 
-/// The frozen states. The directory of each is locked while it is made or copied.
+/// The directory of the frozen states. The subdirectory of each state is locked while it is made or copied.
 const BACKUPS: &str = "backups";
 
-/// A frozen state that is not locked at two looks this far apart was left by a backup that was interrupted.
+/// A frozen state that is unlocked at two checks this far apart was left by an interrupted backup.
 const ABANDONED_AFTER: Duration = Duration::from_secs(10);
 
 /// A backup stops asking other members for the files of a volume after this many failures, each of which takes time.
 const FETCH_FAILURES_MAX: usize = 3;
 
-/// The volumes that a warning names.
+/// The maximum number of volumes that a warning names.
 const NAMES_MAX: usize = 5;
 
-/// In a backup: the catalog of the last complete one, while later ones have left something out.
+/// The file in a backup that keeps the catalog of the last complete run, as long as later runs have left something out.
 const PREVIOUS_FILE: &str = "catalog.previous";
 
 #[async_trait]
@@ -124,8 +125,8 @@ impl Engine {
         Ok(FrozenVolumes { directory: Some(directory), ..result })
     }
 
-    /// Freezes a volume, and links its files into another store. Those that are lacking are skipped: [`copy`] names
-    /// them, unless an earlier backup has them.
+    /// Freezes a volume, and links its files into the store `frozen`. Missing files are skipped: [`copy`] reports them,
+    /// unless an earlier backup has them.
     async fn link_volume(
         &self,
         name: &VolumeName,
@@ -135,7 +136,7 @@ impl Engine {
         let storage = &self.storage;
         let (entry, root, _pins) = match self.freeze(name).await {
             Ok((entry, root, pins)) => (entry, root, Vec::from(pins)),
-            // The last checkpoint is a state that a power cut could have left, too.
+            // Fall back to the last checkpoint: it too is a state that a power cut could have left.
             Err(error) => {
                 let (entry, pin) = storage.pinned_entry(name)?;
                 left_out.push((format!("the latest writes of the volume {name}"), error.to_string()));
@@ -169,7 +170,7 @@ impl Engine {
                     frozen.create_shard(file)?;
                     match link_file(&store.path(file), &frozen.path(file)).map_err(|error| error.kind()) {
                         Ok(()) | Err(ErrorKind::AlreadyExists | ErrorKind::NotFound) => Ok(()),
-                        // A file system without hard links.
+                        // Copy the file instead: the file system may have no hard links.
                         Err(_) => Ok(store.get(file).map_or(Ok(()), |bytes| frozen.put(file, &bytes))?),
                     }
                 };
@@ -212,9 +213,9 @@ impl Storage {
 /// Keeps the node from removing frozen volumes until the result is dropped.
 ///
 /// # Errors
-/// If they are gone.
+/// If the frozen volumes are gone, or stay locked.
 pub async fn hold_frozen(runtime: &Runtime, directory: &Path) -> Result<Arc<dyn DiskFile>, Error> {
-    /// The node takes the lock for a moment when it looks.
+    /// The pause between attempts: the node holds the lock for a moment when it checks for abandoned states.
     const RETRY_AFTER: Duration = Duration::from_millis(20);
     let until = runtime.clock.monotonic() + ABANDONED_AFTER;
     loop {
@@ -265,11 +266,11 @@ pub struct Origin {
 /// A state of the volumes in a directory. All states share its chunks.
 #[derive(Clone, Debug)]
 pub enum State {
-    /// The only one, except in a backup.
+    /// The current state. Only a backup has other states.
     Newest,
-    /// The last complete one of a backup.
+    /// The last complete state of a backup.
     Previous,
-    /// The one that [`keep_state`] has written to this directory.
+    /// The state that [`keep_state`] has written to this directory.
     Kept(PathBuf),
 }
 
@@ -335,7 +336,7 @@ pub fn copy(disk: &Arc<dyn Disk>, from: Option<&Origin>, to: &Path, quick: bool)
             Ok(())
         };
         for (_, id) in &entry.base.root.pages {
-            // Always verified: with a damaged page, all its chunks would be skipped.
+            // Always verify a page: if it were damaged, all the chunks that it lists would be skipped.
             copy_file(*id, false)?;
             match target.read_page(*id) {
                 Ok(page) => page.files().try_for_each(|file| copy_file(file, quick))?,
@@ -363,8 +364,9 @@ pub fn has_previous(disk: &dyn Disk, backup: &Path) -> bool {
     disk.stat(&backup.join(PREVIOUS_FILE)).is_ok()
 }
 
-/// Removes from a backup what neither its catalog nor the `kept` directories of [`keep_state`] need. Unless the backup
-/// `is_complete`, the last complete one stays too. Blocks.
+/// Removes the files of a backup that neither its catalog nor the `kept` directories of [`keep_state`] need. Blocks.
+///
+/// Unless the backup `is_complete`, its last complete state is kept too.
 pub fn remove_earlier(
     disk: &Arc<dyn Disk>,
     backup: &Path,
@@ -383,7 +385,7 @@ pub fn remove_earlier(
     for catalog in kept.iter().map(|directory| directory.join(CATALOG_FILE)).chain(own) {
         let references = read_catalog(&**disk, &catalog)?.unwrap_or_default().references();
         for (_, id) in references.into_iter().flat_map(|(_, Root { pages, .. }, _)| pages) {
-            // Any file may be one of its chunks.
+            // Delete nothing if a page is unreadable: any file may be one of its chunks.
             let Ok(page) = store.read_page(id) else { return Ok(()) };
             used.extend(page.files().chain([id]));
         }

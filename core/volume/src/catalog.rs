@@ -1,6 +1,9 @@
 //! The catalog: all volumes with their leases and compacted states, and the commands that change it. A cluster agrees
 //! on these commands, so nothing here reads a clock or a disk.
 //!
+//! The content of a volume is its *base* (the compacted blocks, described by a *root*) plus its *tail* (the replicated
+//! writes since then).
+//!
 //! A command may be applied twice, because it is sent again when its outcome is unknown. The second time it is refused
 //! or changes nothing.
 
@@ -14,17 +17,18 @@ use crate::name::VolumeName;
 use crate::volume::{Holder, LABEL_BYTES_MAX, Node, Volume};
 use crate::{envelope, record};
 
-/// The catalog is in memory, and written and sent as a whole.
+/// The number of volumes is limited because the catalog is kept in memory, and is written and sent as a whole.
 pub(crate) const VOLUMES_MAX: usize = 1_000;
 
-/// The open part of a tail becomes a file at this size, or when those of all volumes together have eight times that.
+/// The open records of a tail are sealed into a file at this size, or when the open records of all volumes together
+/// reach eight times this size.
 const SEAL_BYTES: usize = 1 << 20;
 
 /// The compacted state of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Base {
     pub(crate) root: Root,
-    /// The last record that it contains.
+    /// The sequence number of the last record that the root contains.
     pub(crate) sequence: u64,
     /// How often the root was replaced since that record, by one with the same content and fewer patches.
     #[serde(default)]
@@ -41,11 +45,11 @@ impl Base {
 /// The records after the base that a cluster has agreed on.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Tail {
-    /// The last record. Never less than that of the base.
+    /// The sequence number of the last record. Never less than that of the base.
     pub(crate) end: u64,
     /// Files of the chunk store with the earlier records, and the last record of each.
     pub(crate) sealed: Vec<(ChunkId, u64)>,
-    /// The later records.
+    /// The records after the sealed files, which are kept in memory.
     #[serde(skip)]
     pub(crate) open: Vec<Bytes>,
     open_bytes: usize,
@@ -70,7 +74,7 @@ pub(crate) struct Lease {
 /// A volume in the catalog.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct CatalogEntry {
-    /// Without `used` and `holder`.
+    /// The volume's properties, except `used` and `holder`, which `describe` fills in.
     pub(crate) volume: Volume,
     /// The token of the current or last lease.
     pub(crate) token: u64,
@@ -90,13 +94,13 @@ impl CatalogEntry {
         Volume { used: self.base.root.used, holder, ..self.volume.clone() }
     }
 
-    /// The condition that nothing has happened to the lease since now.
+    /// A fence for the current token. A command with this fence is refused once the token has changed.
     pub(crate) fn fence(&self) -> Fence {
         Fence { name: self.volume.name.clone(), id: self.volume.id.clone(), token: self.token }
     }
 }
 
-/// A volume at the time of one fencing token.
+/// Identifies a volume and a fencing token, so that commands of an earlier lease can be refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Fence {
     pub(crate) name: VolumeName,
@@ -104,7 +108,8 @@ pub(crate) struct Fence {
     pub(crate) token: u64,
 }
 
-/// Why a node may end the lease of a fence: there is none, it is released or its own, or the challenge has expired.
+/// A node's request to end the lease that `fence` names. It is granted if there is no lease, if the lease is released
+/// or the node's own, or if `challenge` has expired.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Claim {
     pub(crate) fence: Fence,
@@ -116,7 +121,7 @@ pub(crate) struct Claim {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Command {
-    /// No change. Once it is applied, this node has all earlier ones.
+    /// Changes nothing. Once it is applied, this node has applied all earlier commands.
     Nothing,
     /// Protects the chunks of a root from garbage collection while they are copied to a quorum. A command that sets a
     /// root needs this first.
@@ -152,14 +157,14 @@ pub(crate) enum Command {
         root: Root,
         size: u64,
     },
-    /// Begins a lease. Without `member`, it is local.
+    /// Begins a lease. Without `member`, the lease is local: synced writes are only in the holder's log.
     Acquire {
         claim: Claim,
         member: Option<u64>,
     },
     /// Asks the holder to renew its lease.
     Challenge(Fence),
-    /// The holder is alive, and the cluster has all that it synced.
+    /// States that the holder is alive, and that the cluster has all writes that the holder synced.
     Renew {
         fence: Fence,
         member: u64,
@@ -169,8 +174,8 @@ pub(crate) enum Command {
     Checkpoint {
         fence: Fence,
         base: Base,
-        /// The version of the base that it was made of, whose files it shares: members keep them only while that base is
-        /// the current one. Earlier releases ignore this, and [`Base::merges`].
+        /// The version of the base from which the new base was made. The two share files, which members keep only while
+        /// the old base is current. Earlier releases ignore this field and [`Base::merges`].
         #[serde(default)]
         after: Option<(u64, u64)>,
     },
@@ -197,7 +202,7 @@ pub enum Refusal {
     Exists,
     /// Another node holds the lease.
     Held,
-    /// The fencing token is not the current one, or records before these are missing.
+    /// The fencing token is not the current one, or the appended records would leave a gap.
     Fenced,
     /// Another root was staged meanwhile.
     Unstaged,
@@ -226,7 +231,8 @@ pub(crate) struct Catalog {
     /// Set in the saved state of a member that keeps the files of that state. Earlier releases did not.
     #[serde(default)]
     pub(crate) keeps_files: bool,
-    /// Whether a checkpoint was made that may have patches. From then on, all members must read them.
+    /// Whether a checkpoint was made that may have patches (see `page`). From then on, all members must be able to read
+    /// patches.
     #[serde(default)]
     pub(crate) has_patches: bool,
 }
@@ -286,7 +292,7 @@ impl Catalog {
         require(!lease.is_local && (lease.is_released || has_expired), Refusal::Held)
     }
 
-    /// Ends the staging of a root. One without pages needs none.
+    /// Ends the staging of a root, and refuses a root that is not staged. A root without pages needs no staging.
     fn take_staged(&mut self, name: &VolumeName, root: &Root) -> Outcome {
         let is_staged = self.staged.get(name).is_some_and(|(staged, _)| staged == root);
         require(is_staged || root.pages.is_empty(), Refusal::Unstaged)?;
@@ -404,7 +410,7 @@ impl Catalog {
         self.signers.extend(other.signers);
         self.has_patches |= other.has_patches;
         for (name, mut entry) in other.volumes {
-            // Another member has taken the name in the moment since the cluster began. Both volumes are kept.
+            // Another member has taken the name since the cluster was founded. Keep both volumes by renaming this one.
             if self.volumes.contains_key(&name)
                 && let Ok(free) = VolumeName::parse(&format!("{:.90}-{}", name.as_str(), entry.volume.id))
             {

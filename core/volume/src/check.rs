@@ -38,9 +38,10 @@ pub struct Finding {
     pub volumes: Vec<VolumeName>,
 }
 
-/// Reads all chunks and logs in a directory of volumes, which need not exist. A member of a cluster passes its
-/// `saved` [state](crate::Engine::state). With `repair`, its damaged chunks are renamed, so that it copies them again.
-/// Those of other nodes stay, for their intact blocks. Blocks.
+/// Reads and verifies all chunks and logs in a directory of volumes, which need not exist. Blocks.
+///
+/// A member of a cluster passes its `saved` [state](crate::Engine::state). With `repair`, a member's damaged chunks are
+/// renamed, so that it copies them again. A node outside a cluster keeps its damaged chunks, for their intact blocks.
 ///
 /// # Errors
 /// If the catalog is damaged, or the disk fails.

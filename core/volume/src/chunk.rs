@@ -1,5 +1,5 @@
-//! The compacted form of a volume: a root names pages, a page names chunks, and a chunk has the blocks of one MiB.
-//! What has only zeros is left out on each level. Integers are little-endian.
+//! The compacted form of a volume is a tree: a *root* lists *pages*, a page lists the *chunks* of one GiB, and a chunk
+//! has the blocks of one MiB. Blocks, chunks and pages that are all zeros are left out. Integers are little-endian.
 //!
 //! ```text
 //! chunk: "DKC1" | bitmap of 256 blocks | CRC-32 u32 of each block in it | CRC-32 u32 of all before | the blocks
@@ -26,10 +26,11 @@ const BITMAP_BYTES: usize = CHUNK_BLOCKS as usize / 8;
 /// The longest header of a chunk.
 pub(crate) const HEADER_BYTES_MAX: usize = 4 + BITMAP_BYTES + 4 * CHUNK_BLOCKS as usize + 4;
 
-/// The largest file of the chunk store: a part of a tail with the longest append.
+/// The size limit for files of the chunk store. The largest is a sealed part of a replicated log that ends with the
+/// longest append.
 pub(crate) const FILE_BYTES_MAX: usize = 4 << 20;
 
-/// The SHA-256 of a file in the chunk store: a chunk, a pack, a page, or a part of a tail.
+/// The SHA-256 of a file in the chunk store: a chunk, a pack (scattered blocks), a page, or a part of a replicated log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ChunkId(pub(crate) [u8; 32]);
@@ -114,7 +115,7 @@ pub(crate) fn encode_chunk(data: &[u8]) -> Option<Vec<u8>> {
 pub(crate) struct ChunkHeader {
     /// The position and checksum of each stored block, in order.
     pub(crate) blocks: Vec<(usize, u32)>,
-    /// Where the first of them begins.
+    /// The length of the header, and so the offset of the first stored block.
     pub(crate) bytes: usize,
 }
 

@@ -1,4 +1,5 @@
-//! Garbage collection of the chunk store and the logs. On its way, it finds the files that this node lacks.
+//! Mark-and-sweep garbage collection of the chunk store and the logs. Marking also finds the files that this node
+//! *lacks*: files that are in use, but missing or damaged here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,10 +15,10 @@ use crate::lease_file::{LeaseFile, directories_in, lock_directory};
 use crate::storage::{Lacking, Storage, read_catalog};
 use crate::store::{Pin, ReadError};
 
-/// Lacking files that one collection returns.
+/// The maximum number of lacking files that one collection returns.
 const LACKING_MAX: usize = 10_000;
 
-/// On a member: a catalog with the last root of each volume of which it had all files.
+/// On a cluster member: a catalog that has, for each volume, the last root whose files were all on this member.
 const WHOLE_FILE: &str = "catalog.whole";
 
 /// With less free space, a member may be unable to save its catalog.
@@ -44,17 +45,17 @@ struct Marks<'a> {
     /// The pages that were read, each with the number of its files that are lacking.
     pages: BTreeMap<ChunkId, u64>,
     lacking: BTreeSet<ChunkId>,
-    /// Whether all that is in use is known.
+    /// Whether all files in use are known. If not, no file is deleted.
     is_complete: bool,
 }
 
 impl Marks<'_> {
-    /// Returns how many of the files are lacking.
+    /// Marks files as used, and returns how many of them are lacking.
     fn mark_files(&mut self, files: impl IntoIterator<Item = ChunkId>) -> u64 {
         let mut count = 0;
         for file in files {
             let position = self.files.binary_search(&file).inspect(|position| self.is_used[*position] = true);
-            // It may have been stored since the files were listed.
+            // Check the disk too: the file may have been stored since the files were listed.
             let is_missing = || self.storage.runtime.disk.stat(&self.storage.store.path(file)).is_err();
             if position.is_err() && is_missing() || self.damaged.contains(&file) {
                 count += 1;
@@ -64,14 +65,14 @@ impl Marks<'_> {
         count
     }
 
-    /// Returns how many files of a root are lacking. Blocks.
+    /// Marks the files of a root as used, and returns how many of them are lacking. Blocks.
     fn mark_root(&mut self, root: &Root) -> Result<u64, Error> {
         let mut count = 0;
         for (_, id) in root.pages.iter().copied() {
             if !self.pages.contains_key(&id) {
                 let files = match self.storage.store.read_page(id) {
                     Ok(page) => page.files().collect(),
-                    // Any file may be one of its chunks.
+                    // Without the page, nothing may be deleted: any file may be one of its chunks.
                     Err(ReadError::Lacking(_)) => {
                         self.is_complete = false;
                         self.damaged.insert(id);
@@ -98,14 +99,15 @@ impl Storage {
             collection.storage.find_unused().map(|found| (collection, found))
         };
         let (collection, (unused, lacking)) = self.runtime.blocking("volumes-collect", mark).await??;
-        // After a power cut, a member must not return to a catalog whose files it has deleted.
+        // Save the catalog first: after a power cut, a member must not return to a catalog whose files it has deleted.
         let saved = match self.replicas() {
             Some(replicas) => replicas.save_state().await,
             None => Ok(()),
         };
         let sweep = move || {
             let storage = collection.storage.clone();
-            // On a full disk, only deleting lets it go on. A quorum has what replaces these files.
+            // If saving failed, delete only on a full disk, where nothing else lets the member continue. A quorum has
+            // the files that replace the deleted files.
             if let Err(error) = saved
                 && storage.runtime.budget.available(Priority::Compaction) >= SAVE_BYTES
             {
@@ -155,7 +157,7 @@ impl Storage {
             roots.push((entry, of_root == 0));
         }
         staged.iter().try_for_each(|root| marks.mark_root(root).map(drop))?;
-        // A pin may name a file before it is written.
+        // Take the lacking files before the pins are marked: a pin may name a file that is not written yet.
         let lacking = std::mem::take(&mut marks.lacking);
         for (root, files) in pinned {
             marks.mark_root(&root)?;
@@ -170,8 +172,8 @@ impl Storage {
         Ok((unused.map(|(file, _)| *file).collect(), lacking.into_iter().collect()))
     }
 
-    /// Records the current roots that are whole here. For the others, it keeps the files of the last whole one, unless
-    /// the disk needs their space. Blocks.
+    /// Records the current roots whose files are all here. For each other volume, keeps the files of its last complete
+    /// root, unless the disk needs their space. Blocks.
     fn keep_whole_roots(&self, roots: Vec<(CatalogEntry, bool)>, marks: &mut Marks<'_>) -> Result<(), Error> {
         let before = self.whole_roots();
         let mut whole = Catalog::default();
@@ -181,7 +183,7 @@ impl Storage {
             let kept = match earlier.filter(|earlier| has_room && earlier.volume.id == current.volume.id) {
                 _ if is_whole => current,
                 Some(earlier) => {
-                    // Its pages do not stop the collection if they are lost.
+                    // A lost page of an earlier root must not stop the collection.
                     let is_complete = marks.is_complete;
                     let lacking = marks.mark_root(&earlier.base.root)?;
                     marks.is_complete = is_complete;
@@ -205,14 +207,15 @@ impl Storage {
         Ok(written.or_else(|error| if has_room { Err(error) } else { Ok(()) })?)
     }
 
-    /// Blocks.
+    /// Reads the catalog in `WHOLE_FILE`. Blocks.
     fn whole_roots(&self) -> Catalog {
-        // A damaged file is written again.
+        // Treat a damaged file as empty: it will be written again.
         let read = read_catalog(&*self.runtime.disk, &self.settings.directory.join(WHOLE_FILE));
         read.ok().flatten().unwrap_or_default()
     }
 
-    /// The pinned root that a member has kept of a volume, if it is an earlier one than that of `current`.
+    /// The last root of a volume whose files were all on this member, with a pin. `None` unless it is earlier than the
+    /// root of `current`.
     pub(crate) async fn earlier_whole_root(self: &Arc<Self>, current: &CatalogEntry) -> Option<(Root, Pin)> {
         self.replicas()?;
         let this = self.clone();
@@ -224,10 +227,10 @@ impl Storage {
         is_earlier.then(|| (base.root.clone(), self.store.pin(base.root, Vec::new())))
     }
 
-    /// Blocks.
+    /// Removes the log directories that belong to no lease and are not locked. Blocks.
     fn collect_logs(&self) -> Result<(), Error> {
         let disk = &*self.runtime.disk;
-        // Before the look at the catalog, which has a lease before its directory exists.
+        // List the directories before reading the catalog: a lease is in the catalog before its directory exists.
         let directories = directories_in(disk, &self.logs())?;
         let leased: BTreeSet<String> = {
             let state = self.state.borrow();

@@ -1,5 +1,9 @@
-//! Compaction: makes a new root of an old one and the log after it. One step writes the blocks of the log, and a
-//! bounded number of others. Later steps, which need no log, merge the patches that it has left.
+//! Compaction: makes a new root (the compacted state of a volume, see `chunk`) from the old root and the log of later
+//! writes.
+//!
+//! One step writes the blocks of the log, and copies a bounded number of older blocks. It stores sparse changes as
+//! *patches* over their chunks, with the blocks in *pack* files (see `page`). Later steps, which need no log, merge the
+//! patches into the chunks.
 
 mod draft;
 
@@ -26,18 +30,19 @@ use crate::record;
 use crate::storage::{CHUNKS_AT_ONCE, Storage};
 use crate::store::Pin;
 
-/// A step of a large volume may write one part in so many of it, because a garbage collection follows each step.
+/// A step may write the volume's used bytes divided by this number, if that is more than usual. Large volumes need
+/// large steps, because a garbage collection follows each step.
 const STEPS_PER_VOLUME: u64 = 1024;
 
-/// A step takes at most one part in so many of the free space.
+/// A step copies at most the free space divided by this number.
 const STEPS_PER_DISK: u64 = 4;
 
 /// What one compaction does besides storing the log.
 pub(crate) struct Step {
     pub(crate) policy: Policy,
-    /// The bytes that it may copy from older files.
+    /// The bytes that the step may copy from older files.
     pub(crate) allowance: u64,
-    /// Pages whose patches it merges, also if the log does not change them.
+    /// The pages whose patches the step merges, even if the log does not change them.
     pub(crate) unmerged: BTreeSet<u32>,
 }
 
@@ -46,7 +51,7 @@ pub(crate) struct Compacted {
     pub(crate) root: Root,
     /// The files that were written.
     pub(crate) new: Vec<ChunkId>,
-    /// Pins these; the others are those of the old root.
+    /// Pins the new files. All other files of the root belong to the old root.
     pub(crate) pin: Pin,
     /// The pages for which the allowance was not enough.
     pub(crate) unmerged: BTreeSet<u32>,
@@ -82,7 +87,8 @@ impl Writer<'_> {
         Ok(stored)
     }
 
-    /// Rewrites chunks. One that is lost or does not fit keeps its changes as patches, if the policy has them.
+    /// Rewrites chunks. A chunk that is lost or does not fit on the disk keeps its changes as patches, if the policy
+    /// allows patches.
     async fn rewrite(
         &self,
         draft: &mut Draft,
@@ -123,14 +129,14 @@ impl Writer<'_> {
 }
 
 impl Storage {
-    /// [`Policy::Patch`] if all members can read patches, or must because there are some.
+    /// The policy that all members understand: [`Policy::Patch`] if all can read patches, or if patches exist already.
     pub(crate) fn common_policy(&self) -> Policy {
         let has_patches = self.state.borrow().catalog().has_patches;
         let is_understood = has_patches || self.replicas().is_none_or(|replicas| replicas.all_read_patches());
         if is_understood { Policy::Patch } else { Policy::WholeChunks }
     }
 
-    /// The next step of a lease holder, as far as its disk has room.
+    /// Plans the next compaction step of a lease holder, limited by the free space on its disk.
     pub(crate) async fn next_step(&self, old: &Root, mut unmerged: BTreeSet<u32>) -> Result<Step, Error> {
         let budget = self.runtime.budget.clone();
         let measure =
@@ -204,7 +210,7 @@ impl Storage {
         Ok(Compacted { root: Root { pages: pages.into_iter().collect(), used }, new, pin, unmerged })
     }
 
-    /// Appends the records of a tail that follow the last one of a log. The caller has pinned the tail.
+    /// Appends to `log` the records of `tail` (the replicated writes) that it lacks. The caller has pinned the tail.
     pub(crate) async fn replay(self: &Arc<Self>, tail: &Tail, log: &Arc<Log>) -> Result<(), Error> {
         let append = |log: &Log, records| {
             let damaged =
@@ -242,7 +248,7 @@ impl Storage {
         if entry.tail.end == base {
             return self.compact(&entry.base.root, &Extents::default(), step).await;
         }
-        // No lease refers to this directory, so it is removed later if this is cancelled.
+        // No lease refers to this directory, so garbage collection removes it if this call is cancelled.
         let directory = self.logs().join(hex_id(&*self.runtime.entropy, 16));
         let runtime = self.runtime.clone();
         let place = directory.clone();

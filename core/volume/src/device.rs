@@ -1,4 +1,5 @@
-//! A volume on the node that holds its lease: reads, writes and syncs. `device/keeper.rs` works beside them.
+//! A volume on the node that holds its lease: reads, writes and syncs. Writes are appended to a log, which overlays the
+//! compacted *base*. The background work is in `device/keeper.rs`.
 
 mod keeper;
 mod space;
@@ -25,16 +26,17 @@ use crate::name::VolumeName;
 use crate::storage::Storage;
 use crate::store::Pin;
 
-/// How long a call waits for a quorum or for a chunk. One error makes ext4 read-only, so this outlasts the restart of a
-/// machine; but processes that wait for a disk cannot be killed.
+/// How long a call waits for a quorum or for a chunk. One error makes ext4 read-only, so the wait outlasts the restart
+/// of a machine. It is limited because processes that wait for a disk cannot be killed.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// Bytes of records in one command.
+/// The approximate limit for the bytes of records in one `Append` command.
 const APPEND_BYTES: u64 = 1 << 20;
 
-/// From this size on, a sync of dense writes replicates their chunks instead of their records, and so only once.
+/// From this size on, a sync compacts dense writes and replicates their chunks instead of their records, so that the
+/// data is sent only once.
 const BULK_BYTES: u64 = 16 << 20;
 
 /// How long a release waits for the last compaction, which goes on afterwards.
@@ -46,7 +48,7 @@ const LOCK_RETRY: Duration = Duration::from_millis(5);
 /// The progress of compaction.
 #[derive(Clone, Default)]
 struct CompactionProgress {
-    /// The last record that somebody wants compacted.
+    /// The last record whose compaction was requested.
     wanted: u64,
     compacted: u64,
     failures: u64,
@@ -60,7 +62,7 @@ struct Life {
     ended: Option<Error>,
 }
 
-/// What a read needs besides the log.
+/// The compacted state that reads use besides the log, pinned against garbage collection.
 struct PinnedBase {
     lease: LeaseFile,
     _pin: Pin,
@@ -69,7 +71,8 @@ struct PinnedBase {
 pub(crate) struct OpenVolume {
     storage: Arc<Storage>,
     pub(crate) fence: Fence,
-    /// `None` after the end, so that a handle that is kept does not keep the directory locked.
+    /// The log and the base. `None` once the device has ended, so that a remaining handle does not keep the directory
+    /// locked.
     parts: Mutex<Option<(Arc<Log>, Arc<PinnedBase>)>>,
     life: watch::Sender<Life>,
     progress: watch::Sender<CompactionProgress>,
@@ -99,12 +102,13 @@ impl OpenVolumes {
 pub(crate) enum Opening {
     /// The kernel relies on every answered write, so the log must be complete.
     Resume,
-    /// The log is made again from the tail if that has more, or if it is damaged and not `is_local`.
+    /// The log is rebuilt from the replicated tail if the tail has more records, or if the log is damaged and the lease
+    /// is not `is_local`.
     Acquire { is_local: bool },
 }
 
 impl OpenVolume {
-    /// Opens the log of a lease of this node. `pin` has its base and `tail`.
+    /// Opens the log of a lease of this node. `pin` protects the files of the base and of `tail`.
     pub(crate) async fn open(
         storage: &Arc<Storage>,
         devices: &OpenVolumes,
@@ -172,7 +176,7 @@ impl OpenVolume {
         self.life.borrow().ended.is_some()
     }
 
-    /// Whether it may still be written.
+    /// Whether the volume may still be written through this device.
     pub(crate) fn is_in_use(&self) -> bool {
         self.check().is_ok()
     }
@@ -186,7 +190,7 @@ impl OpenVolume {
         self.end(self.lease_lost());
     }
 
-    /// Returns the first reason for the end.
+    /// Ends the device. Returns `why`, or the earlier reason if the device had ended already.
     fn end(&self, why: Error) -> Error {
         let mut first = why.clone();
         self.life.send_modify(|life| first = life.ended.get_or_insert(why).clone());
@@ -272,7 +276,7 @@ impl OpenVolume {
         }
         let blocks = (offset / BLOCK_BYTES) as u32..end.div_ceil(BLOCK_BYTES) as u32;
         let read = self.patiently(|| async {
-            // In this order: a compaction replaces the base before it trims the log.
+            // Read the log before the base: a compaction replaces the base before it trims the log.
             let newer = self.parts()?.0.find(&blocks);
             let base = self.parts()?.1;
             let blocks = blocks.clone();
@@ -313,7 +317,8 @@ impl OpenVolume {
         let mut appended = self.write_record(log.clone(), blocks.clone(), data.clone(), None).await;
         if matches!(appended, Err(Error::Full(_))) {
             let mut allocated = self.allocate(&blocks).await;
-            // A running compaction holds its space twice: allocated, and as new chunks.
+            // Wait for compaction and try again: a running compaction holds its space twice, as an allocation and as
+            // new chunks.
             if matches!(allocated, Err(Error::Full(_)))
                 && backlog > 0
                 && self.compacted(log.last()).await.is_ok()
@@ -326,7 +331,7 @@ impl OpenVolume {
             };
         }
         if matches!(appended, Err(Error::Full(_))) {
-            // That frees what was overwritten.
+            // Request a compaction, which frees the space of overwritten blocks.
             self.want(oldest);
         }
         appended?;
@@ -334,7 +339,8 @@ impl OpenVolume {
         Ok(())
     }
 
-    /// Without an allocation, it takes space that is free now. Zeros need none, since they free space.
+    /// Appends one record to the log. Without an `allocation`, it takes space that is free now. Zeros need no
+    /// allocation, since they free space.
     async fn write_record(
         self: &Arc<Self>,
         log: Arc<Log>,
@@ -356,6 +362,7 @@ impl OpenVolume {
         self.storage.runtime.blocking_in_place("volumes-write", write).await?
     }
 
+    /// Asks the background task to compact the records up to `sequence`.
     fn want(&self, sequence: u64) {
         self.progress.send_if_modified(|progress| {
             let is_more = sequence > progress.wanted;
@@ -386,7 +393,8 @@ impl OpenVolume {
     async fn sync(&self) -> Result<(), Error> {
         let log = self.parts()?.0;
         let began = self.storage.runtime.clock.monotonic();
-        // Before the look at the cluster: a node that founds one sends it all records that exist by then.
+        // Read `last` before checking for a cluster: a node that founds a cluster sends it all records that exist by
+        // then.
         let last = log.last();
         let synced = match self.storage.replicas() {
             Some(_) => self.patiently(|| self.replicate(&log, last)).await,
@@ -415,7 +423,7 @@ impl OpenVolume {
             let is_dense = |bytes| log.chunk_count() * u64::from(CHUNK_BLOCKS) * BLOCK_BYTES <= 2 * bytes;
             let bytes = log.bytes_after(after);
             if std::mem::take(&mut may_compact) && bytes >= BULK_BYTES && is_dense(bytes) {
-                // If that fails, the records are sent.
+                // If the compaction fails, the records are sent instead.
                 let _ = self.compacted(last).await;
                 continue;
             }
@@ -439,6 +447,7 @@ impl OpenVolume {
         self.patiently(|| self.renew_if_local()).await?;
         self.patiently(|| self.submit(Command::Release(self.fence.clone()), Bytes::new())).await?;
         self.life.send_modify(|life| life.is_released = true);
+        // Wake the background task, which compacts the rest of the log and closes the lease.
         self.progress.send_modify(|_| {});
         let closed = self.while_open(std::future::pending::<Result<(), Error>>());
         let _ = timeout(&*self.storage.runtime.clock, RELEASE_WAIT, closed).await;
@@ -446,7 +455,8 @@ impl OpenVolume {
     }
 }
 
-/// The device as its user has it. Dropping it closes the log, unless it was released and is being compacted.
+/// The user's handle to an open volume. Dropping it closes the log, unless the volume was released and is being
+/// compacted.
 pub(crate) struct Handle(pub(crate) Arc<OpenVolume>);
 
 impl Drop for Handle {

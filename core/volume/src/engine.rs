@@ -1,4 +1,5 @@
-//! The implementation of [`Volumes`].
+//! The `Engine`, which implements [`Volumes`]: it checks each request, submits it as a command to the catalog (the list
+//! of volumes and their leases), and opens devices.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
@@ -27,8 +28,8 @@ use crate::volume::{
     AccessClass, NewVolume, Node, SIZE_MAX, SIZE_MIN, Scope, Snapshot, SnapshotName, Volume,
 };
 
-/// How long a holder has to answer a challenge: longer than a restart of its process, or an election. Safety does not
-/// depend on it, because the fencing token decides.
+/// How long a lease holder has to answer a challenge, which is another node's request for the lease. This is longer
+/// than a restart of the process or an election. Safety does not depend on it, because the fencing token decides.
 const LEASE_EXPIRY: Duration = Duration::from_secs(10);
 
 /// The volumes of a node: alone, or as a member of a cluster after [`Engine::join`].
@@ -36,7 +37,7 @@ pub struct Engine {
     pub(crate) storage: Arc<Storage>,
     pub(crate) devices: Arc<OpenVolumes>,
     pub(crate) service: Mutex<Option<Arc<dyn HolderService>>>,
-    /// Has the snapshots and the quotas.
+    /// The registry, which stores the snapshots and checks the quotas.
     registry: OnceLock<InternalRegistry>,
     pub(crate) swarm: OnceLock<Arc<dyn SwarmKeys>>,
     /// Serialises what this node does to the lease of each volume.
@@ -89,7 +90,8 @@ impl Engine {
         Ok(engine)
     }
 
-    /// Connects the registry, which gets the snapshots and counts volumes for its quotas and backups, and the swarm.
+    /// Connects the engine to the registry and the swarm. The registry stores the snapshots, and includes volumes in
+    /// its quotas and backups.
     pub fn attach(self: &Arc<Self>, registry: &InternalRegistry, swarm: Arc<dyn SwarmKeys>) {
         registry.set_volumes(Arc::<Self>::downgrade(self));
         // A second call has no effect.
@@ -123,7 +125,7 @@ impl Engine {
         mutex.lock_owned().await
     }
 
-    /// Refuses on a read-only node. Otherwise the catalog is up to date afterwards.
+    /// Fails on a read-only node. Otherwise waits until the catalog is up to date.
     async fn prepare_change(&self) -> Result<(), Error> {
         if self.storage.settings.read_only {
             return Err(Error::Unsupported(
@@ -133,7 +135,8 @@ impl Engine {
         self.storage.catch_up().await
     }
 
-    /// Refuses if a volume cannot grow by `bytes`. Its whole size counts, so that no quota ends a write.
+    /// Fails if the quota does not let a volume grow by `bytes`. The whole size of a volume counts, so that a quota
+    /// never fails a write.
     async fn check_quota(&self, name: &VolumeName, bytes: u64) -> Result<(), Error> {
         let Some(registry) = self.registry.get() else { return Ok(()) };
         if bytes == 0 {
@@ -166,7 +169,8 @@ impl Engine {
         Claim { fence: entry.fence(), node: self.storage.node(), challenge }
     }
 
-    /// The right to end the lease of a volume, unless its holder is alive. The caller has locked the volume.
+    /// Obtains a claim to end the lease of a volume; fails if the holder is alive. A holder on another node is
+    /// challenged, and has `LEASE_EXPIRY` to answer. The caller has locked the volume.
     async fn claim(&self, name: &VolumeName) -> Result<Claim, Error> {
         let storage = &self.storage;
         let entry = storage.entry(name)?;
@@ -181,7 +185,7 @@ impl Engine {
         }
         let fence = entry.fence();
         if lease.challenge.is_none() && !lease.is_released {
-            // If it is refused, the lease has changed, which shows below.
+            // Ignore a refusal: it means that the lease has changed, which the code below notices.
             let _ = storage.submit(Command::Challenge(fence.clone())).await?;
         }
         let challenge_in = |state: &State| {
@@ -223,7 +227,7 @@ impl Engine {
         OpenVolume::open(&self.storage, &self.devices, file, entry.tail, pin, opening).await
     }
 
-    /// The blocks of a volume with all that was synced, and the pins that keep them.
+    /// A root with all synced writes of a volume, and the pins that protect its files from garbage collection.
     pub(crate) async fn freeze(&self, name: &VolumeName) -> Result<(CatalogEntry, Root, [Pin; 2]), Error> {
         let storage = &self.storage;
         let locked = self.lock_volume(name).await;
@@ -427,13 +431,13 @@ impl Volumes for Engine {
         let source = self.verified_snapshot(snapshot).await?;
         self.check_quota(name, source.size.saturating_sub(size)).await?;
         let claim = self.claim(name).await?;
-        // Its last compaction would take the place of the root that is staged here.
+        // End a released device: its last compaction would replace the root that is staged here.
         self.devices.get(name).inspect(|device| device.lose());
         let restore = Command::Restore { claim, root: source.root.clone(), size: source.size };
         let mut _pin = self.import_snapshot(&source, name).await?;
         match self.storage.submit(restore.clone()).await? {
             Ok(()) => {}
-            // The last holder on another node has done so.
+            // The last compaction of a holder on another node may have replaced the staged root, so stage it again.
             Err(_) => {
                 _pin = self.import_snapshot(&source, name).await?;
                 self.storage.change(name, restore).await?;

@@ -1,4 +1,4 @@
-//! The form of commands and of small files: JSON, then raw bytes, with a version and a checksum.
+//! The encoding of catalog commands and of small files: JSON, then raw bytes, with a version and a checksum.
 //!
 //! ```text
 //! version u8 | bytes of the JSON u32 | JSON | raw bytes | CRC-32 u32 of all before
@@ -24,7 +24,7 @@ pub(crate) fn encode<'a>(value: &impl Serialize, raw: impl IntoIterator<Item = &
     bytes.into()
 }
 
-/// `None` if it is damaged, or of a later release.
+/// Returns the value and the raw bytes; `None` if the input is damaged or comes from a later release.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &Bytes) -> Option<(T, Bytes)> {
     let (covered, checksum) = bytes.split_last_chunk()?;
     let (length, rest) = covered.strip_prefix(&[VERSION])?.split_first_chunk()?;

@@ -28,7 +28,7 @@ pub enum Error {
     #[error("the volume {name} is in use on {node}: stop its containers or unmount it there first")]
     Held {
         name: VolumeName,
-        /// The name of the holder.
+        /// The name of the node that holds the lease.
         node: String,
     },
     /// The lease has ended, or the fencing token is not the current one. The device fails from now on.

@@ -67,7 +67,7 @@ impl Extents {
         self.0.insert(start, extent);
     }
 
-    /// What is known of a range, in order.
+    /// The extents that overlap `range`, cut to that range and in order.
     pub(crate) fn find(&self, range: &Range<u32>) -> Vec<Extent> {
         self.overlapping(range).map(|extent| extent.within(range)).collect()
     }

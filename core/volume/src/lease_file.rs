@@ -1,5 +1,5 @@
-//! The file beside a log that says what the log continues. With it, a node resumes a lease before it has caught up with
-//! its cluster.
+//! The file beside a log of writes that records its lease and the compacted state (base) that the log continues. With
+//! this file, a node resumes a lease before it has caught up with its cluster.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -38,7 +38,7 @@ impl LeaseFile {
         format!("{}-{}", self.fence.id, self.since)
     }
 
-    /// Takes what is newer in the catalog.
+    /// Adopts the size and the base of the catalog entry where they are newer.
     pub(crate) fn update(&mut self, entry: &CatalogEntry) {
         self.size = self.size.max(entry.volume.size);
         if entry.base.version() > self.base.version() {
@@ -46,12 +46,13 @@ impl LeaseFile {
         }
     }
 
-    /// Blocks.
+    /// Writes the file durably. Blocks.
     pub(crate) fn write(&self, disk: &dyn Disk, directory: &Path) -> io::Result<()> {
         write_file_durable(disk, &directory.join(FILE), &envelope::encode(self, []), true)
     }
 
-    /// The files of all logs, or the path of one that is damaged. A new log has none yet. Blocks.
+    /// Reads the lease files of all logs. A damaged file yields its path as the error. A new log has no file yet.
+    /// Blocks.
     pub(crate) fn read_all(disk: &dyn Disk, logs: &Path) -> io::Result<Vec<Result<Self, PathBuf>>> {
         let read = |name| {
             let path = logs.join(name).join(FILE);
@@ -66,7 +67,7 @@ impl LeaseFile {
     }
 }
 
-/// The names of the directories in one that need not exist. Blocks.
+/// The names of the directories in `parent`, which need not exist. Blocks.
 pub(crate) fn directories_in(disk: &dyn Disk, parent: &Path) -> io::Result<Vec<String>> {
     let entries = match disk.list(parent) {
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),

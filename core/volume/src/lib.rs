@@ -3,8 +3,8 @@
 //! [`Volumes`] manages them. The node that holds the lease of a volume reads and writes it through a [`Device`].
 //!
 //! The [`Engine`] appends each write to a local log, and compacts the log into content-addressed chunks. A catalog has
-//! the lease and the compacted state of each volume. Alone, the catalog is a file and a sync syncs the log. In a
-//! cluster, the [`Replicas`] agree on the catalog, and a sync appends the new records to it.
+//! the lease and the compacted state of each volume. On a single node, the catalog is a file, and a sync makes the log
+//! durable. In a cluster, the [`Replicas`] agree on the catalog, and a sync appends the new records to the catalog.
 
 mod api;
 pub mod backup;

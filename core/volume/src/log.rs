@@ -3,9 +3,9 @@
 //! ```text
 //! segment: synced bytes u64 | CRC-32 u32 of that | zeros up to byte 4096 | records
 //! ```
-//! A record is written before its write is answered, and synced only on request. After a power cut, the log ends at
-//! the first record that is not intact. If that is before "synced bytes", which is updated now and then, it is damage.
-//! Zeros may follow the records.
+//! A record is written before its write is answered, and synced only on request. After a power cut, the log ends at the
+//! first record that is not intact. If that record lies before "synced bytes", which is updated periodically, the log
+//! is damaged. Zeros may follow the records.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -23,7 +23,7 @@ use crate::error::Error;
 use crate::extents::{Extent, Extents};
 use crate::record::{self, RecordHeader};
 
-/// The header has a page of its own, so that updating it cannot tear a record.
+/// The header has a 4 KiB disk page of its own, so that updating it cannot tear a record.
 const RECORDS_OFFSET: u64 = 4096;
 
 /// How often "synced bytes" is updated. Each update adds a page to the next sync.
@@ -33,7 +33,7 @@ const MARK_EVERY: Duration = Duration::from_secs(1);
 /// needs no commit of the file system's journal, which costs more than writing these bytes twice.
 const SMALL_SYNC_BYTES: u64 = 64 << 10;
 
-/// How many such syncs in a row, and records in the segment, show that more will follow.
+/// Zeros are written ahead only after this many small syncs in a row, and this many records in the segment.
 const SMALL_SYNCS_MIN: usize = 8;
 
 /// The zeros that are written at once.
@@ -67,7 +67,7 @@ impl Segment {
     }
 }
 
-/// How much a log has.
+/// The amount of data in a log that awaits compaction.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Backlog {
     /// Bytes, counting at least a block for each record, so that this bounds the index too.
@@ -114,7 +114,7 @@ pub(crate) struct Log {
     directory: PathBuf,
     /// Keeps the next device out until the last write of this one has ended.
     _lock: Arc<dyn DiskFile>,
-    /// Held while a record or segment is added. True if a failed write may have left bytes behind.
+    /// Held while a record or segment is added. The flag is true if a failed write may have left bytes behind.
     appending: Mutex<bool>,
     synced: Mutex<Synced>,
     index: Mutex<Index>,
@@ -134,7 +134,7 @@ pub(crate) fn segment_path(directory: &Path, first: u64) -> PathBuf {
 }
 
 /// Passes the intact records of a segment to `visit`, with their offset and whether they are known to be synced.
-/// Returns where they end, or `None` if that is before what was synced.
+/// Returns the offset at which they end, or `None` if synced records are damaged or missing.
 pub(crate) fn scan(
     file: &dyn DiskFile,
     first: u64,
@@ -184,7 +184,7 @@ impl Log {
         let mut next = base + 1;
         for first in segments_in(disk, directory)? {
             let path = segment_path(directory, first);
-            // It was compacted, or records before it were lost with the power.
+            // Remove the segment: it was compacted, or earlier records were lost in a power cut.
             if first != next {
                 disk.remove(&path)?;
                 continue;
@@ -193,7 +193,8 @@ impl Log {
             index.segments.push(Segment::new(first, file.clone()));
             let end = scan(&*file, first, |record, bytes, offset, is_synced| {
                 index.add(record);
-                // After a failed sync the kernel has the bytes, but takes them for written.
+                // Write unsynced records again: after a failed sync, the kernel caches their bytes but considers them
+                // written.
                 if is_synced { Ok(()) } else { write_all_at(&*file, bytes, offset) }
             })?;
             let end = end.ok_or_else(|| {
@@ -319,7 +320,8 @@ impl Log {
         };
         let _allocation = self.runtime.budget.try_allocate(Priority::Volume, AHEAD_BYTES)?;
         let start = prepared.max(end).next_multiple_of(BLOCK as u64);
-        // Block by block: the kernel caches a large write in large folios, which a small one makes dirty as a whole.
+        // Write block by block: the kernel caches a large write in large folios, and a small write dirties a whole
+        // folio.
         for offset in (start..start + AHEAD_BYTES).step_by(BLOCK) {
             write_all_at(&*file, &[0; BLOCK], offset)?;
         }
@@ -341,7 +343,7 @@ impl Log {
         let is_small = self.bytes_after(synced.sequence) < SMALL_SYNC_BYTES;
         synced.small_in_a_row = if is_small { synced.small_in_a_row + 1 } else { 0 };
         if synced.small_in_a_row >= SMALL_SYNCS_MIN {
-            // Without the zeros, syncs are only slower.
+            // Ignore a failure: without the zeros, syncs are only slower.
             let _ = self.write_ahead();
         }
         let (files, last) = {
@@ -359,7 +361,7 @@ impl Log {
         if synced.marked_at.is_none_or(|at| now >= at + MARK_EVERY) {
             synced.marked_at = Some(now);
             for (file, end) in files {
-                // Without the mark, damage would only be taken for a power cut.
+                // Ignore a failure: without the mark, damage would only be taken for a power cut.
                 let _ = write_all_at(&*file, &encode_mark(end), 0);
             }
         }

@@ -1,5 +1,5 @@
-//! Background work on all volumes: runs garbage collection, copies what this member lacks, releases leases that nobody
-//! resumed, and scrubs.
+//! Background work on all volumes: runs garbage collection, copies the files that this member lacks, releases leases
+//! that were not resumed, and scrubs (verifies) the chunk store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,8 @@ use crate::name::VolumeName;
 use crate::storage::{CHUNKS_AT_ONCE, Need, Storage};
 use crate::store::Store;
 
-/// The least pause between two rounds. It is twenty times as long as the last collection took if that is more.
+/// The minimum pause between two rounds. The pause is twenty times the duration of the last collection if that is
+/// longer.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The time between two rounds while the catalog does not change.
@@ -54,7 +55,7 @@ impl Storage {
         let files = runtime.blocking("volumes-scrub", look).await??;
         for file in files.iter().copied() {
             let this = self.clone();
-            // The store remembers what is damaged.
+            // Drop the result: the store remembers which files are damaged.
             runtime.blocking("volumes-scrub", move || drop(this.store.get(file))).await?;
             runtime.clock.sleep(SCRUB_PAUSE).await;
         }
@@ -110,7 +111,7 @@ impl Engine {
             });
             pause = PAUSE.max(clock.monotonic().saturating_sub(began) * 20);
             if !is_current {
-                // The files were only counted: the catalog may be an old one.
+                // Fetch nothing: the catalog may be outdated, so the lacking files were only counted.
                 continue;
             }
             let fetching: Vec<_> = lacking.iter().map(|file| self.repair(*file)).collect();
@@ -119,7 +120,7 @@ impl Engine {
             let recount_at = clock.monotonic() + 5 * pause;
             while let Some(is_repaired) = fetching.next().await {
                 has_repaired |= is_repaired;
-                // So that the status shows the progress of a long copy.
+                // Stop to count again, so that the status shows the progress of a long copy.
                 is_copying = has_repaired && clock.monotonic() > recount_at;
                 if is_copying {
                     break;
@@ -127,7 +128,7 @@ impl Engine {
             }
             drop(fetching);
             if has_repaired {
-                // A page that has arrived names more files.
+                // Do not wait for a change of the catalog: a page that has arrived may list more files to fetch.
                 let _ = storage.sync_files().await;
             } else {
                 let _ = timeout(clock, IDLE_PAUSE, state.changed()).await;
@@ -187,7 +188,7 @@ impl Engine {
             for (name, (_, at_ms)) in
                 catalog.staged.into_iter().filter(|(_, (_, at_ms))| now_ms > at_ms + STAGED_MAX_MS)
             {
-                // It is tried again in the next round.
+                // Ignore a failure: the next round tries again.
                 let _ = storage.submit(Command::Unstage { name, at_ms }).await;
             }
         }

@@ -56,7 +56,7 @@ impl Engine {
         let switch = move || {
             let _writing = storage.writing.lock();
             if storage.state.borrow().own.is_some() {
-                // The cluster never got them.
+                // The cluster never imported this node's volumes, so the node keeps them.
                 storage
                     .state
                     .send_modify(|state| (state.replicas, state.shared) = (None, Catalog::default()));
@@ -80,14 +80,16 @@ impl Engine {
         !self.storage.state.borrow().catalog().volumes.is_empty()
     }
 
-    /// Whether patches are written, so that a new member must read them.
+    /// Whether compaction writes patches (sparse changes over a chunk), so that a new member must be able to read them.
     #[must_use]
     pub fn writes_patches(&self) -> bool {
         self.storage.common_policy() != Policy::WholeChunks
     }
 
-    /// The files that this member has to copy: at least 1 while it has not counted those of the newest roots, and
-    /// while the founder has volumes or writes that it has not handed to the cluster.
+    /// The number of files that this member still has to copy.
+    ///
+    /// It is at least 1 until the files of the newest roots are counted, and while the founder has volumes or writes
+    /// that it has not handed to the cluster.
     #[must_use]
     pub fn chunks_to_copy(&self) -> u64 {
         let (new_roots, has_local) = {
@@ -187,7 +189,8 @@ impl Engine {
         Ok(outcome)
     }
 
-    /// The state after the applied commands. It stands for them once [`Engine::sync_files`] has returned.
+    /// The encoded catalog after all applied commands. It can replace those commands once [`Engine::sync_files`] has
+    /// returned.
     #[must_use]
     pub fn state(&self) -> Bytes {
         Catalog { keeps_files: true, ..self.storage.state.borrow().shared.clone() }.encode()
@@ -212,7 +215,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Makes sure that files are durable here, and fetches those that are not.
+    /// Makes sure that files are durable on this node, and fetches the missing files from other members.
     ///
     /// # Errors
     /// If no member has one of them, or the disk fails.

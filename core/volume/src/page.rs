@@ -1,6 +1,6 @@
-//! A page: where the blocks of one GiB are. Each MiB has at most one chunk. Changes that are too sparse to pay for a new
-//! chunk are *patches* over it. Their blocks are in *packs*: files in the form of a chunk, with blocks from anywhere in
-//! the page. Integers are little-endian.
+//! A *page* records where the blocks of one GiB of a volume are. Each MiB has at most one *chunk* file. Changes that
+//! are too sparse to justify a new chunk are *patches* over the old chunk. The blocks of patches are in *packs*: files
+//! in the format of a chunk, with blocks from anywhere in the page. Integers are little-endian.
 //!
 //! ```text
 //! page:  "DKP1" | chunks
@@ -21,7 +21,7 @@ use crate::chunk::{CHUNK_BLOCKS, ChunkId, PAGE_CHUNKS};
 /// Blocks of a page.
 pub(crate) const PAGE_BLOCKS: u32 = PAGE_CHUNKS * CHUNK_BLOCKS;
 
-/// The pack of a patch of zeros.
+/// The pack number that marks a patch of zeros, which has no pack.
 pub(crate) const ZEROS: u16 = u16::MAX;
 
 const PLAIN_MAGIC: &[u8; 4] = b"DKP1";
@@ -31,13 +31,14 @@ const CHUNK_ENTRY_BYTES: usize = 2 + 4 + 32;
 /// A file with its size in bytes.
 pub(crate) type SizedFile = (ChunkId, u32);
 
-/// Consecutive blocks that hide those of one chunk.
+/// Consecutive blocks that override blocks of one chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Patch {
-    /// Counted from the beginning of the page.
+    /// The first block, counted from the beginning of the page.
     pub(crate) block: u32,
     pub(crate) pack: u16,
     pub(crate) position: u8,
+    /// The number of blocks after the first.
     pub(crate) further: u8,
 }
 
@@ -50,7 +51,7 @@ impl Patch {
 /// The content of one GiB.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Page {
-    /// By position.
+    /// The chunks, by their position in the page.
     pub(crate) chunks: BTreeMap<u16, SizedFile>,
     pub(crate) packs: Vec<SizedFile>,
     /// In order, and without overlaps.
@@ -80,8 +81,8 @@ impl Page {
         self.sized_files().map(|(_, bytes)| u64::from(bytes)).sum()
     }
 
-    /// Where blocks of the volume are that lie within one chunk: runs of them, each with its file and its position in
-    /// that. The others are zero.
+    /// Locates `blocks`, which must lie within one chunk. Returns runs of blocks, each with its file and its position
+    /// in that file. Blocks outside these runs are zero.
     pub(crate) fn locate(&self, blocks: &Range<u32>) -> Vec<(Range<u32>, ChunkId, usize)> {
         let origin = blocks.start - blocks.start % PAGE_BLOCKS;
         let chunk = self.chunks.get(&Self::position(blocks.start / CHUNK_BLOCKS));

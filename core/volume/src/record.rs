@@ -1,4 +1,5 @@
-//! A record: one write, as it is in the log of the lease holder and in the tail that a cluster replicates.
+//! A record encodes one write to a volume, both in the log of the lease holder and in the tail (the part of the log
+//! that a cluster has replicated).
 //!
 //! ```text
 //! CRC-32 u32 of the rest | kind u32: 1 write, 2 zero | sequence u64 | first block u32 | blocks u32 | data of a write
@@ -54,7 +55,7 @@ impl RecordHeader {
     }
 }
 
-/// Whether a whole record has its checksum.
+/// Whether a whole record matches its checksum.
 pub(crate) fn is_intact(record: &[u8]) -> bool {
     record.split_first_chunk().is_some_and(|(sum, rest)| u32::from_le_bytes(*sum) == crc32fast::hash(rest))
 }

@@ -1,4 +1,4 @@
-//! What the engine needs from the members of a cluster.
+//! The trait through which the engine replicates its catalog (the list of volumes) and its files in a cluster.
 
 use bytes::Bytes;
 use dockless_runtime::async_trait;
@@ -13,10 +13,11 @@ use crate::name::VolumeName;
 /// Without a quorum, the methods that need one end with [`Error::Unavailable`] within a second.
 #[async_trait]
 pub trait Replicas: Send + Sync {
-    /// The id of this node among them.
+    /// The member id of this node.
     fn member(&self) -> u64;
 
-    /// Whether all members are known to read patches, and to apply the checkpoints that merge them.
+    /// Whether all members are known to read patches (sparse changes over a chunk), and to apply the checkpoints that
+    /// merge patches.
     fn all_read_patches(&self) -> bool;
 
     /// Whether the cluster is known to have a catalog, which it gets with its first volume.
@@ -35,7 +36,8 @@ pub trait Replicas: Send + Sync {
     /// Waits until this node has applied all commands that were acknowledged. `nothing` is a command without effect.
     async fn catch_up(&self, nothing: Bytes) -> Result<(), Error>;
 
-    /// Waits until a quorum has applied what this node has, and has then [held](crate::Engine::hold) these files.
+    /// Waits until a quorum has applied all commands that this node has applied, and then [holds](crate::Engine::hold)
+    /// these files.
     async fn spread(&self, files: &[ChunkId]) -> Result<(), Error>;
 
     /// A file from another member, verified.

@@ -6,9 +6,9 @@ use std::time::Duration;
 /// Settings of an [`Engine`](crate::Engine).
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The directory of volumes. It is created with the first one.
+    /// The directory of volumes. It is created with the first volume.
     pub directory: PathBuf,
-    /// The name of this node for people.
+    /// The name of this node in messages.
     pub name: String,
     /// Refuse all changes, and new leases.
     pub read_only: bool,
@@ -19,7 +19,8 @@ pub struct Settings {
     /// The size of a log at which it is compacted. Writes wait at four times that, and a step of a compaction copies
     /// half as much from older files.
     pub compact_bytes: u64,
-    /// Differs between machines that were cloned from one disk; `None` if the machine has no such id.
+    /// An id of the machine, which differs between machines that were cloned from one disk; `None` if there is no such
+    /// id.
     pub machine: Option<String>,
 }
 
@@ -33,7 +34,7 @@ impl Settings {
             read_only: false,
             scrub_every: None,
             trusted_keys: Vec::new(),
-            // More would rewrite fewer chunks, but a fail-over has to copy the log.
+            // A larger value would rewrite fewer chunks, but a fail-over has to copy the log.
             compact_bytes: 128 << 20,
             machine: None,
         }

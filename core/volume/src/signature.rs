@@ -16,7 +16,8 @@ use crate::settings::Settings;
 /// The file of the key in the directory of volumes.
 pub const KEY_FILE: &str = "node.key";
 
-/// Has a hash of [`Settings::machine`]. Backups leave it out, so that a restored node keeps its key on any machine.
+/// The file with a hash of [`Settings::machine`]. Backups leave it out, so that a restored node keeps its key on any
+/// machine.
 const MACHINE_FILE: &str = "machine";
 
 /// The Ed25519 keys that the members of a swarm know each other by.
@@ -62,7 +63,7 @@ impl Key {
         Self { seed, pair, is_kept: is_kept.into() }
     }
 
-    /// A new key, which is stored if this one was. Blocks.
+    /// Makes a new key, and stores it if the old key was stored. Blocks.
     pub(crate) fn replace(&self, runtime: &Runtime, settings: &Settings) -> io::Result<Self> {
         let mut seed = [0; 32];
         runtime.entropy.fill(&mut seed);
@@ -108,7 +109,8 @@ impl Key {
         hex::encode(self.pair.public_key().as_ref())
     }
 
-    /// Signs a message: `KEY:SIGNATURE` in hexadecimal for this key and that in the swarm, separated by a comma.
+    /// Signs a message with this key and, in a swarm, with the node's swarm key. Returns `KEY:SIGNATURE` in hexadecimal
+    /// for each key, separated by a comma.
     pub(crate) fn sign(&self, message: &[u8], swarm: Option<&dyn SwarmKeys>) -> String {
         let own = format!("{}:{}", self.public(), hex::encode(self.pair.sign(message).as_ref()));
         match swarm.and_then(|swarm| swarm.sign(message)) {
@@ -125,7 +127,7 @@ fn machines(disk: &dyn Disk, settings: &Settings) -> (Option<Vec<u8>>, Option<Ve
     (read_file(disk, &settings.directory.join(MACHINE_FILE), 1024).ok(), settings.machine.as_ref().map(hash))
 }
 
-/// The keys whose signatures of `message` are valid, of those that [`Key::sign`] returned.
+/// The keys that have validly signed `message`. `signatures` is a result of [`Key::sign`].
 pub(crate) fn signers(message: &[u8], signatures: &str) -> Vec<[u8; 32]> {
     let verify = |text: &str| {
         let (key, signature) = text.split_once(':')?;

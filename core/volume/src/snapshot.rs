@@ -1,5 +1,8 @@
-//! Snapshots as OCI artifacts: an index with one manifest for each page, whose configuration is the page and whose
-//! layers are its chunks and packs. An annotation of the index describes the root, and another one has its signatures.
+//! Exports and imports snapshots of volumes as OCI artifacts.
+//!
+//! A snapshot is an index with one manifest for each *page*, the map of one GiB of the volume. The page is the
+//! manifest's configuration, and its data files (chunks and packs) are the layers. One annotation of the index
+//! describes the *root*, the list of all pages, and another annotation has the signatures.
 
 use std::sync::Arc;
 
@@ -31,10 +34,10 @@ const CHUNK: &str = "application/vnd.dockless.volume.chunk.v1";
 const DESCRIPTION: &str = "dev.dockless.volume.snapshot";
 const SIGNATURES: &str = "dev.dockless.volume.signatures";
 
-/// Blobs that are copied at the same time, and so share the syncs of the ledger.
+/// The number of blobs that are copied at the same time, and so share the syncs of the registry's metadata.
 const BLOBS_AT_ONCE: usize = 8;
 
-/// What is signed.
+/// The signed description of a snapshot, which is stored in an annotation of its index.
 #[derive(Serialize, Deserialize)]
 struct Description {
     volume: VolumeName,
@@ -89,7 +92,7 @@ impl Engine {
         registry.check_not_mirrored(&repository)?;
         match self.find_index(&snapshot).await {
             Ok(_) => return Err(Error::SnapshotExists(snapshot.to_string())),
-            // In a swarm, an absent member must not prevent a snapshot. The push has the condition, too.
+            // In a swarm, an absent member must not prevent a snapshot. The push also requires that the tag is new.
             Err(Error::SnapshotUnknown(_) | Error::Unavailable(_)) => {}
             Err(error) => return Err(error),
         }
@@ -261,10 +264,10 @@ impl Engine {
     /// root names is read, whatever the manifests list.
     pub(crate) async fn import_snapshot(&self, source: &Verified, volume: &VolumeName) -> Result<Pin, Error> {
         let storage = &self.storage;
-        // Chunks without a catalog would be taken for those of a former cluster.
+        // Make sure that a catalog exists: chunks without one would be taken for those of a former cluster.
         storage.change(volume, Command::Nothing).await?;
         storage.keep_key().await?;
-        // Counts as a pull, so that it does not expire meanwhile.
+        // This counts as a pull, so that the snapshot does not expire meanwhile.
         let context = RequestContext::by_owner(&source.name.repository);
         self.registry()?.manifest(&context, &Reference::Digest(source.digest.clone())).await?;
         let pin = storage.store.pin(Root::default(), Vec::new());
@@ -298,7 +301,7 @@ impl Engine {
         };
         let context = RequestContext::by_owner(&source.name.repository);
         storage.store.keep(file, Some(pin));
-        // The repository must have it even so: a copy of the index alone gives no access to the content.
+        // Even a file that is here must be in the repository: a copy of the index alone gives no access to the content.
         if registry.replicas().stores_blob(&context.repository, &digest).await?
             && storage.with_files(move |store| Ok(store.get(file).is_ok() && store.has(file))).await?
         {

@@ -1,4 +1,5 @@
-//! What all parts of the engine share: the catalog and the chunk store, of this node alone or of its cluster.
+//! The state that all parts of the engine share: the catalog (all volumes and their leases) and the chunk store, of
+//! this node alone or of its cluster. The directory of volumes has this layout:
 //!
 //! ```text
 //! node.key          the key that identifies this node and signs its snapshots
@@ -37,7 +38,8 @@ use crate::volume::{LABEL_BYTES_MAX, Node};
 pub(crate) const CATALOG_FILE: &str = "catalog";
 pub(crate) const LOGS: &str = "logs";
 
-/// Enough for the most volumes with the longest labels, and petabytes in them.
+/// The size limit of a catalog: enough for the maximum number of volumes, with the longest labels and petabytes of
+/// data.
 pub(crate) const CATALOG_BYTES_MAX: usize = 256 << 20;
 
 /// Chunks that one job reads, writes or fetches at the same time, each with up to 2 MiB of memory.
@@ -58,12 +60,12 @@ pub(crate) enum Need {
     Copy,
 }
 
-/// The catalogs.
+/// The catalog of this node and the catalog of its cluster.
 #[derive(Default)]
 pub(crate) struct State {
-    /// That of this node alone. In a cluster it stays in force, and unchanged, until it is imported.
+    /// The catalog of this node alone. In a cluster it stays in force, and unchanged, until it is imported.
     pub(crate) own: Option<Catalog>,
-    /// That of the cluster, as far as this node has applied it.
+    /// The catalog of the cluster, as far as this node has applied its commands.
     pub(crate) shared: Catalog,
     pub(crate) replicas: Option<Arc<dyn Replicas>>,
     /// Grows whenever `shared` may refer to files that this member does not have.
@@ -75,7 +77,8 @@ impl State {
         self.own.as_ref().unwrap_or(&self.shared)
     }
 
-    /// Whether a lease has surely ended. After a restart, the catalog of a cluster may not have reached it yet.
+    /// Whether a lease has surely ended. After a restart, the cluster's catalog on this node may not have the lease
+    /// yet.
     pub(crate) fn has_ended(&self, fence: &Fence) -> bool {
         let catalog = self.catalog();
         catalog.leased(fence).is_none() && (self.own.is_some() || catalog.counter >= fence.token)
@@ -104,19 +107,20 @@ impl Default for Counters {
 /// The files of volumes that are missing or damaged on this node.
 #[derive(Default)]
 pub(crate) struct Lacking {
-    /// Their number, for each volume that has any. Files of a missing page count once it has arrived.
+    /// The number of lacking files of each volume that has any. The files that a missing page lists count only once the
+    /// page has arrived.
     pub(crate) by_volume: BTreeMap<VolumeName, u64>,
-    /// The [`State::new_roots`] that they were counted for.
+    /// The value of [`State::new_roots`] when the files were counted.
     pub(crate) new_roots: u64,
 }
 
 pub(crate) struct Storage {
     pub(crate) runtime: Runtime,
     pub(crate) settings: Settings,
-    /// Replaced under `writing`.
+    /// The key of this node. It is replaced only while `writing` is held.
     key: Mutex<Arc<Key>>,
     pub(crate) store: Store,
-    /// Appends change it without a notification.
+    /// The catalogs. `Append` commands change them without notifying watchers.
     pub(crate) state: watch::Sender<State>,
     /// Held while the files of the key or the catalog change.
     pub(crate) writing: Mutex<()>,
@@ -146,7 +150,7 @@ pub(crate) fn read_catalog(disk: &dyn Disk, path: &Path) -> Result<Option<Catalo
 }
 
 impl Storage {
-    /// Blocks.
+    /// Reads the key and the catalog, and opens the chunk store. Blocks.
     pub(crate) fn open(runtime: Runtime, settings: Settings, is_member: bool) -> Result<Self, Error> {
         let disk = &*runtime.disk;
         let directory = &settings.directory;
@@ -157,7 +161,8 @@ impl Storage {
         }
         let own = read_catalog(disk, &directory.join(CATALOG_FILE))?;
         let has_catalog = own.is_some();
-        // With volumes, the disk may as well have moved to another machine, and their users refer to the key.
+        // Only a node without volumes gets a new key. With volumes, the disk may just have moved to another machine,
+        // and their users refer to the key.
         let is_unused = !is_member && own.as_ref().is_none_or(|own| own.volumes.is_empty());
         if is_unused && key.is_of_another_machine(disk, &settings) {
             key = key.replace(&runtime, &settings)?;
@@ -241,7 +246,7 @@ impl Storage {
 
     /// A volume, and a pin for its base and tail.
     pub(crate) fn pinned_entry(&self, name: &VolumeName) -> Result<(CatalogEntry, Pin), Error> {
-        // While the catalog is borrowed, no garbage collection can see a later one without the pin.
+        // Pin while the catalog is borrowed, so that garbage collection cannot see a later catalog without the pin.
         let state = self.state.borrow();
         let entry = state.catalog().volumes.get(name).ok_or_else(|| Error::Unknown(name.clone()))?;
         Ok((entry.clone(), self.store.pin(entry.base.root.clone(), entry.tail.files())))
@@ -286,7 +291,7 @@ impl Storage {
         self.runtime.blocking("volumes-import", forget).await?
     }
 
-    /// Makes the key of this node durable. It must be before the catalog names the node.
+    /// Makes the key of this node durable. This must happen before the catalog names the node.
     pub(crate) async fn keep_key(self: &Arc<Self>) -> Result<(), Error> {
         let this = self.clone();
         let keep = move || {
@@ -323,7 +328,8 @@ impl Storage {
         }
     }
 
-    /// `None` if the node has joined a cluster meanwhile. Blocks.
+    /// Applies a command to this node's own catalog and saves it; `None` if the node has joined a cluster meanwhile.
+    /// Blocks.
     fn apply_alone(&self, command: Command, raw: Bytes) -> Result<Option<Outcome>, Error> {
         let _writing = self.writing.lock();
         if self.replicas().is_some() {
@@ -370,7 +376,7 @@ impl Storage {
         })
     }
 
-    /// Stages a root, and makes its new files durable on a quorum.
+    /// Stages a root, which protects its files from garbage collection, and makes the `new` files durable on a quorum.
     pub(crate) async fn stage(
         self: &Arc<Self>,
         name: &VolumeName,
@@ -407,7 +413,7 @@ impl Storage {
                 self.store.path(file).display()
             )));
         };
-        // A quorum of copies is part of a write.
+        // A copy has the priority of an overwrite, because a write needs copies on a quorum.
         let priority = if need == Need::Copy { Priority::Overwrite } else { Priority::Compaction };
         let _allocation = self.runtime.budget.allocate(priority, FILE_BYTES_MAX as u64).await?;
         let this = self.clone();
@@ -416,7 +422,7 @@ impl Storage {
         Ok(self.runtime.blocking("volumes-store", move || this.store.put(file, &bytes)).await??)
     }
 
-    /// Runs work that reads the chunk store, and again after fetching what it lacked.
+    /// Runs work that reads the chunk store. If the work lacks a file, fetches that file and runs the work again.
     pub(crate) async fn with_files<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Store) -> Result<T, ReadError> + Clone + Send + 'static,

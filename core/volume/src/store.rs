@@ -21,13 +21,14 @@ use crate::error::Error;
 use crate::extents::{Extent, byte_range};
 use crate::page::Page;
 
-/// Chunks that stay open, each with a descriptor and 4 KiB.
+/// The maximum number of chunks that stay open. Each takes a file descriptor and 4 KiB.
 const OPEN_MAX: usize = 128;
 
-/// Pages that stay in memory, each with 70 KiB and its patches: 1 MiB if half of its blocks have one.
+/// The maximum number of cached pages (see `page`). Each takes 70 KiB plus its patches: 1 MiB if half of its blocks
+/// have a patch.
 const PAGES_MAX: usize = 128;
 
-/// Damaged files that are remembered. Others are found again when they are read.
+/// The maximum number of damaged files that are remembered. Further damage is found again when the file is read.
 const DAMAGED_MAX: usize = 10_000;
 
 const DIRECTORY: &str = "chunks";
@@ -65,7 +66,8 @@ pub(crate) struct Store {
     touched: Mutex<Option<HashSet<ChunkId>>>,
     /// Directories with names that are not durable yet.
     unsynced: Mutex<BTreeSet<PathBuf>>,
-    /// Held during a sync of them, so that nobody returns before the names that another caller took are durable.
+    /// Held while `unsynced` is synced, so that no caller returns while another caller is still syncing its
+    /// directories.
     syncing: Mutex<()>,
     /// Directories that are known to be durable themselves.
     created: Mutex<BTreeSet<PathBuf>>,
@@ -125,7 +127,7 @@ impl Store {
         self.pins.lock().iter().filter_map(Weak::upgrade).map(|pin| pin.lock().clone()).collect()
     }
 
-    /// Keeps a file from the garbage collection that is running, and with a pin from later ones.
+    /// Protects a file from the running garbage collection and, if `pin` is given, from later collections.
     pub(crate) fn keep(&self, id: ChunkId, pin: Option<&Pin>) {
         if let Some(pin) = pin {
             pin.0.lock().1.push(id);
@@ -160,7 +162,7 @@ impl Store {
             self.disk.rename(&unfinished, &path)
         });
         if stored.is_err() {
-            // Otherwise the next start removes it.
+            // If this fails too, the next start removes the file.
             let _ = self.disk.remove(&unfinished);
             return stored;
         }
@@ -182,7 +184,7 @@ impl Store {
         let shard = self.shard(id.0[0] >> 4);
         let mut created = self.created.lock();
         if !created.contains(&shard) {
-            // An earlier process may have died before it synced them.
+            // Sync the parents too: an earlier process may have died before it synced them.
             for directory in [self.directory.parent().unwrap_or(&self.directory), &self.directory, &shard] {
                 create_dir_durable(&*self.disk, directory)?;
             }
@@ -242,7 +244,7 @@ impl Store {
         Ok(page)
     }
 
-    /// A page from its file, which may be lacking although the page is in memory.
+    /// Reads a page from its file and bypasses the cache: the file may be lacking although the page is cached.
     pub(crate) fn read_page(&self, id: ChunkId) -> Result<Page, ReadError> {
         let unknown =
             || Error::Failed(format!("a later release wrote the page {id} of a volume: upgrade this node"));
@@ -298,7 +300,7 @@ impl Store {
             return Ok(chunk);
         }
         let file = self.disk.open(&self.path(id), OpenMode::Read).map_err(|error| self.failed(id, error))?;
-        // Each chunk has a block, so it is longer than this.
+        // This read cannot pass the end: each chunk has at least one block, which is longer than any header.
         let mut header = [0; HEADER_BYTES_MAX];
         read_exact_at(&*file, &mut header, 0).map_err(|error| self.failed(id, error))?;
         let chunk = Arc::new((file, ChunkHeader::decode(&header).ok_or_else(|| self.note_damaged(id))?));
@@ -306,7 +308,8 @@ impl Store {
         Ok(chunk)
     }
 
-    /// All files, sorted. With `tidy`, what an earlier process left unfinished is removed; nothing may be stored then.
+    /// All files, sorted. With `tidy`, the unfinished files of an earlier process are removed, so no file may be stored
+    /// during the call.
     pub(crate) fn list(&self, tidy: bool) -> io::Result<Vec<ChunkId>> {
         let mut files = Vec::new();
         for shard in (0..16).map(|number| self.shard(number)) {

@@ -1,4 +1,4 @@
-//! What is known about a volume and its snapshots.
+//! The public types that describe volumes, their leases and their snapshots.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -119,7 +119,7 @@ impl fmt::Display for SnapshotName {
 /// A snapshot: an OCI artifact with the blocks of a volume. It outlives the volume, and is deleted like an image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
-    /// Where it is.
+    /// The repository and the tag or digest of the snapshot.
     pub name: SnapshotName,
     /// The digest of its manifest.
     pub digest: Digest,

@@ -1,4 +1,5 @@
-//! A page while it is compacted. Decides which chunks are rewritten and which packs are emptied, without I/O.
+//! A page (one GiB of a volume) while it is compacted. Decides which chunks are rewritten and which packs are emptied,
+//! without I/O. `page` explains chunks, patches and packs.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -17,7 +18,7 @@ const OWN_FILE_FROM: u32 = CHUNK_BLOCKS / 8;
 /// The packs of a page may have twice the blocks that are in use, and this many more.
 const DEAD_BLOCKS_SLACK: u32 = 16;
 
-/// A page may have a pack for this many blocks in use, and as many packs more.
+/// A page may have one pack for every `BLOCKS_PER_PACK` blocks in use, plus `BLOCKS_PER_PACK` more packs.
 const BLOCKS_PER_PACK: u32 = 64;
 
 /// From this many packs on, they are combined whatever the allowance, so that the page fits into its file.
@@ -26,11 +27,11 @@ const PACKS_MAX: usize = 8_192;
 /// How changes are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Policy {
-    /// As patches, until rewriting their chunk pays.
+    /// Changes are stored as patches until rewriting their chunk is worthwhile.
     Patch,
-    /// The disk is nearly full, and patches take space beside the blocks that they hide.
+    /// Patched chunks are rewritten: the disk is nearly full, and patches take space beside the blocks that they hide.
     SaveSpace,
-    /// A member of the cluster cannot read patches.
+    /// Every changed chunk is rewritten, because a member of the cluster cannot read patches.
     WholeChunks,
 }
 
@@ -141,6 +142,8 @@ impl Draft {
             let changed = loose + packed + zeros;
             let stored = self.chunks.get(position).map_or(0, blocks_in);
             let copied = packed + stored.min(CHUNK_BLOCKS - changed);
+            // A rewrite pays if much of the chunk has changed or was zeroed, if space is short, or if it copies no
+            // older block and does not make a tiny file.
             let pays = changed >= REWRITE_FROM
                 || stored > 0 && (2 * zeros >= stored || policy == Policy::SaveSpace)
                 || copied == 0 && (loose == 0 || loose >= OWN_FILE_FROM);
@@ -151,7 +154,7 @@ impl Draft {
         chosen
     }
 
-    /// Takes a rewritten chunk; `None` if it has only zeros.
+    /// Records a rewritten chunk. `file` is `None` if the chunk has only zeros.
     pub(super) fn set_chunk(&mut self, chunk: u32, file: Option<SizedFile>) {
         let position = Page::position(chunk);
         self.changed.remove(&position);
@@ -175,7 +178,7 @@ impl Draft {
         let mut dead: u32 = packs.iter().map(|(live, (_, file))| dead_in(*live, file)).sum();
         let count = packs.len();
         let limit = (all_live / BLOCKS_PER_PACK + BLOCKS_PER_PACK) as usize;
-        // Half of the limit, so that the next small pack does not cause this again.
+        // Go down to half of the limit, so that the next small pack does not exceed it again.
         let surplus = if count > limit { count - limit / 2 } else { 0 };
         let mut chosen = Vec::new();
         for (live, (pack, file)) in packs {
@@ -201,7 +204,7 @@ impl Draft {
         loose.map(|(block, _)| self.origin + block).collect()
     }
 
-    /// Takes a new pack that has these blocks of the volume; `None` if they are all zero.
+    /// Records a new pack that has these blocks of the volume. `file` is `None` if they are all zero.
     pub(super) fn add_pack(&mut self, blocks: &[u32], file: Option<SizedFile>) {
         let pack = self.packs.len() as u16;
         self.packs.extend(file);
@@ -245,7 +248,7 @@ impl Draft {
     }
 }
 
-/// The header of a file is shorter than a block.
+/// The number of blocks in a chunk or pack. Rounding down drops the header, which is shorter than a block.
 fn blocks_in((_, bytes): &SizedFile) -> u32 {
     bytes / BLOCK as u32
 }

@@ -1,4 +1,4 @@
-//! The work beside an open volume: it watches and renews the lease, and compacts the log.
+//! The background task of an open volume: it watches and renews the lease, and compacts the log of writes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,20 +13,20 @@ use crate::compaction::Policy;
 use crate::error::Error;
 use crate::extents::Extents;
 
-/// How often the log is looked at.
+/// How often the task checks whether the log needs compaction.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// A log that has not grown for this long is compacted.
 const IDLE: Duration = Duration::from_secs(30);
 
-/// A log that discards this much is compacted a few looks later, so that the space comes back.
+/// A log that zeroes this many bytes is compacted after `ZEROED_LOOKS` more checks, so that their space is freed.
 const ZEROED_BYTES: u64 = 8 << 20;
 const ZEROED_LOOKS: u32 = 3;
 
-/// A compaction that failed begins a new segment for each attempt, up to this many.
+/// Each new attempt after a failed compaction begins a new log segment, until the log has this many.
 const SEGMENTS_MAX: usize = 8;
 
-/// The pause after a compaction has failed for another reason than the cluster.
+/// The pause after a failed compaction, unless the cause was an unavailable cluster.
 const FAILED_PAUSE: Duration = Duration::from_secs(2);
 
 impl OpenVolume {
@@ -51,7 +51,8 @@ impl OpenVolume {
         self.lease_lost()
     }
 
-    /// Answers challenges, and hands a lease from before the cluster over to it.
+    /// Renews the lease when another node challenges it, and hands a lease that predates the cluster over to the
+    /// cluster.
     async fn keep_renewing(&self) -> Error {
         let mut state = self.storage.state.subscribe();
         loop {
@@ -179,7 +180,7 @@ impl OpenVolume {
             Some(earlier) if log.segment_count() >= SEGMENTS_MAX => frozen.insert(earlier),
             _ => frozen.insert(storage.runtime.blocking("volumes-freeze", move || log.freeze()).await??),
         };
-        // The chunks of an attempt that cannot be staged would be written in vain.
+        // After a failure, check for a quorum first: without one, the new chunks would be written in vain.
         if self.progress.borrow().problem.is_some() {
             storage.catch_up().await?;
         }
@@ -190,7 +191,7 @@ impl OpenVolume {
 
     /// Merges some patches of these pages into their chunks. Returns the pages that are left.
     async fn merge(&self, pages: BTreeSet<u32>) -> Result<BTreeSet<u32>, Error> {
-        // Frees what the last step has replaced, so that the steps do not add up.
+        // Free the files that the last step has replaced, so that the space of the steps does not add up.
         self.storage.collect().await?;
         let old = self.parts()?.1;
         self.step(&old.lease.base, old.lease.base.sequence, &Extents::default(), pages).await
@@ -224,7 +225,7 @@ impl OpenVolume {
         Ok(compacted.unmerged)
     }
 
-    /// Takes a newer base or size from the catalog, and trims the log. Returns whether there was one.
+    /// Adopts a newer base or size from the catalog, and trims the log. Returns whether anything was newer.
     async fn adopt(&self) -> Result<bool, Error> {
         let storage = &self.storage;
         let (log, old) = self.parts()?;
@@ -247,11 +248,11 @@ impl OpenVolume {
         if let Some((_, base)) = &mut *self.parts.lock() {
             *base = new;
         }
-        // Before the trim, so that a sync does not look for these records.
+        // Report the progress before the trim, so that a sync does not look for the trimmed records.
         self.progress.send_modify(|progress| (progress.compacted, progress.problem) = (sequence, None));
         storage.runtime.blocking("volumes-trim", move || log.trim(sequence)).await??;
         self.keep_room_for_compaction();
-        // The chunks of the old base can go now.
+        // Wake garbage collection: the chunks of the old base can be deleted now.
         storage.state.send_modify(|_| {});
         Ok(true)
     }

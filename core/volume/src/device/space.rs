@@ -1,4 +1,5 @@
-//! The disk space of an open volume. When it may no longer grow, it can still be overwritten, and so be emptied.
+//! Allocates disk space for an open volume. A volume that may no longer grow can still be overwritten, so that its user
+//! can empty it.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,19 +14,19 @@ use crate::chunk::{CHUNK_BLOCKS, PAGE_CHUNKS};
 use crate::error::Error;
 use crate::log::Log;
 
-/// A volume that is opened on a full disk may grow by one part in so many of what is left: its file system has to replay
-/// its journal. Each further mount then still finds room.
+/// A volume that is opened on a full disk may grow by the remaining space divided by this number, because its file
+/// system has to replay its journal. Each further mount then still finds room.
 const GRACE_SHARE: u64 = 8;
 
 pub(super) struct LogSpace {
-    /// As large as the log, for the chunks that its compaction writes.
+    /// Space for the chunks that compaction will write: as many bytes as the log has.
     compaction: Mutex<Allocation>,
-    /// See [`GRACE_SHARE`].
+    /// The bytes by which the volume may still grow on a full disk. See [`GRACE_SHARE`].
     grace: AtomicU64,
 }
 
 impl LogSpace {
-    /// For a log of `backlog` bytes. Blocks.
+    /// Allocates the space for compacting a log of `backlog` bytes. Blocks.
     pub(super) fn new(budget: &Arc<DiskBudget>, backlog: u64) -> Self {
         let mut compaction = budget.empty_allocation(Priority::Overwrite);
         compaction.resize(backlog);
@@ -58,7 +59,7 @@ impl OpenVolume {
         Ok(budget.allocate(Priority::Overwrite, bytes).await?)
     }
 
-    /// Follows the size of the log.
+    /// Resizes the space that is allocated for compaction to the current size of the log.
     pub(super) fn keep_room_for_compaction(&self) {
         let mut compaction = self.space.compaction.lock();
         let backlog = self.parts.lock().as_ref().map_or(0, |(log, _)| log.backlog().bytes);
