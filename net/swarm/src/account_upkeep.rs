@@ -1,4 +1,5 @@
-//! Keeps the accounts that a member shares with its swarm current.
+//! Keeps the accounts and settings that a member shares with its swarm (the shared rows) in sync with the other
+//! members.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +14,11 @@ use crate::connection::Connection;
 use crate::rotation::{News, ROTATION_DELAY};
 use crate::rotator::Rotator;
 
-/// How often a process notes that it runs, and looks for work if nothing wakes it.
+/// How often the process records that it is not paused, and how often it looks for work if nothing wakes it.
 const TICK: Duration = Duration::from_millis(500);
 
-/// How long a member leaves it to the one that has excluded another to replace the keys.
+/// How long a member waits after connecting before it replaces exposed keys. The member that made the exclusion goes
+/// first.
 const KEYS_REPLACED_WITHIN: Duration = Duration::from_secs(5);
 
 /// The size of a swarm up to which all members are connected to each other.
@@ -51,7 +53,8 @@ impl AccountUpkeep {
         let greeted = Lru::new(GREETED_MAX);
         loop {
             if self.connection.is_misannounced() {
-                // The response to the member that caused it may use the old connection.
+                // Wait before reconnecting: the response to the member that caused the change may use the old
+                // connection.
                 clock.sleep(ROTATION_DELAY).await;
                 if let Err(error) = self.connection.announce_anew().await {
                     tracing::error!(%error, "reconnecting to the swarm with other logins failed; restart the node");
@@ -101,7 +104,8 @@ impl AccountUpkeep {
         let mut due = self.connection.accounts.take_differing();
         let own_instance = exchange.peers.discovery.instance();
         let members = exchange.sharers();
-        // In a large swarm, lookups meet new members all the time, and gossip has reached these on other ways.
+        // In a large swarm, lookups meet new members all the time, which gossip has already reached. So compare only
+        // with members that have returned, unless this node was out of touch.
         let greets_all = members.len() < ALL_CONNECTED_UP_TO || freshness.is_out_of_touch();
         let has_returned = |member: &Member| member.session_ms > member.met_ms + 1_000;
         for member in members.iter().filter(|member| member.is_ready()) {
@@ -136,7 +140,7 @@ impl AccountUpkeep {
                 Ok((changed, _)) => drop(exchange.pass_on(changed, Vec::new(), Duration::ZERO)),
                 Err(error) => {
                     tracing::debug!(member = ?node, %error, "comparing the accounts with a member failed");
-                    // Each comparison makes the member compare too, so a full disk would keep both busy.
+                    // Pause: each comparison makes the member compare too, so a full disk would keep both nodes busy.
                     if matches!(error, ExchangeError::Unstored(_)) {
                         self.connection.runtime.clock.sleep(TICK).await;
                     }
@@ -144,7 +148,7 @@ impl AccountUpkeep {
             }
         });
         join_all(repairs).await;
-        // Another side of a partition has made its keys without knowing of all exclusions.
+        // Replace exposed keys: the other side of a partition may have made its keys without knowing of all exclusions.
         if exchange
             .peers
             .joined_at

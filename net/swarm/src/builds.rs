@@ -1,7 +1,8 @@
-//! The images that engines of the members offer under a tag. Their names are in no ledger, so each pull asks.
+//! Finds the latest image that the container engines of the members have under a tag. Such tags are in no ledger (a
+//! node's metadata store), so each pull asks the members.
 //!
-//! The latest build wins. Its member copies it into its store with compressed layers, from where it travels like a pushed
-//! image. Members remember what they have served, and name that while its builder is away.
+//! The latest build wins. Its builder copies the image into the store with compressed layers, from where it travels
+//! like a pushed image. Members remember the build that they served last, and report it while its builder is away.
 
 pub(crate) mod choice;
 mod records;
@@ -26,7 +27,7 @@ use self::records::Records;
 /// The time limit for a member that stays responsive: its engine may export the image, and it compresses the layers.
 const ANSWER_MAX: Duration = Duration::from_secs(3600);
 
-/// How many members are asked that have only pulled from the repository.
+/// The maximum number of members to ask among those that have only pulled from the repository.
 const PULLERS_MAX: usize = 8;
 
 pub(crate) struct Builds {
@@ -40,7 +41,7 @@ pub(crate) struct Builds {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wanted {
     Description,
-    /// It also copies its build into its store.
+    /// The member describes its build, and also copies it into its store.
     Content,
 }
 
@@ -183,7 +184,7 @@ impl Builds {
         Ok(Response::json(&Box::pin(self.answer(repository, &tag, wanted)).await?))
     }
 
-    /// What this node knows of a name.
+    /// Describes the builds that this node has under a tag, in its engines and in its store.
     async fn answer(
         self: &Arc<Self>,
         repository: &RepositoryName,
@@ -234,7 +235,7 @@ impl Builds {
         if wanted == Wanted::Description {
             return Some(Build { manifest: None, ..build });
         }
-        // A client that gives up and tries again must not begin the compression anew.
+        // Compress in a separate task, so that a client that gives up and retries does not restart the compression.
         let (done, stored) = oneshot::channel();
         let compressor = self.compressor.clone();
         let earlier = build.manifest.clone();

@@ -1,4 +1,4 @@
-//! Connects a node to its swarm, and runs the parts of a member meanwhile.
+//! Connects a node to its swarm, and starts and stops the components (parts) that run while the node is a member.
 
 mod guests;
 mod rollout;
@@ -45,10 +45,11 @@ use crate::safety::share::Newcomers;
 use crate::uploads::{self, Uploads};
 use crate::{Token, rotation as secrets};
 
-/// How long the port may stay in use after leaving a swarm: until the task that has it runs.
+/// How long the port may stay in use after leaving a swarm: until the task that owns the port gets to run.
 const PORT_FREE_WITHIN: Duration = Duration::from_secs(30);
 
-/// Several members often connect at the same time, and their addresses follow a moment later.
+/// The delay before the list of members is saved. Several members often connect at the same time, and their addresses
+/// follow a moment later.
 const SETTLED_WITHIN: Duration = Duration::from_secs(1);
 
 /// How often the list of members is saved.
@@ -57,7 +58,7 @@ const REMEMBER_EVERY: Duration = Duration::from_secs(30);
 /// How long deletions are kept: a node that was away for less time learns of them when it returns.
 const DELETIONS_KEPT: Duration = Duration::from_secs(90 * 24 * 3600);
 
-/// How often the older ones are looked for, which reads all names.
+/// How often expired deletions are removed. Each search reads all names.
 const FORGET_EVERY: Duration = Duration::from_secs(6 * 3600);
 
 /// Whether a node knows that its swarm has no other members yet.
@@ -69,7 +70,7 @@ pub(crate) enum JoinKind {
     Returner,
 }
 
-/// The parts of a node while it is in a swarm. Each uses only those before it.
+/// The parts of a node while it is in a swarm. Each part uses only the parts listed before it.
 pub(crate) struct Running {
     pub(crate) token: Token,
     pub(crate) peers: Arc<Peers>,
@@ -136,7 +137,7 @@ pub(crate) struct Connection {
     pub(crate) failed_reconnection: Mutex<Option<(Token, String)>>,
     /// Notified whenever the node has connected to its swarm, or has failed to.
     pub(crate) connected: Notify,
-    /// Notified whenever it has connected, for another task.
+    /// Notified whenever the node has connected. Wakes the task that waits for a new member's share of the replicas.
     pub(crate) entered: Notify,
 }
 
@@ -199,7 +200,8 @@ impl Connection {
         })
     }
 
-    /// If nothing runs, whether that is only because the secret or key of the node changes.
+    /// Whether the node is still a member. While no parts run, this means that it is reconnecting with a new secret or
+    /// key.
     pub(crate) fn is_reconnecting(&self) -> bool {
         self.is_member.load(Ordering::SeqCst)
     }
@@ -435,7 +437,7 @@ impl Connection {
         }
     }
 
-    /// Starts the discovery service. The one of a swarm that was just left may still use the port for a moment.
+    /// Starts the discovery service. Retries while the service of a swarm that was just left still holds the port.
     async fn take_place(
         &self,
         settings: dockless_transport::Settings,
@@ -458,7 +460,7 @@ impl Connection {
         }
     }
 
-    /// Reconnects with a new key, for this reason.
+    /// Reconnects with a new key, and logs `why` as the reason.
     pub(crate) async fn replace_key(&self, why: &str) -> Result<(), SwarmError> {
         let _changing = self.changing.lock().await;
         let running = self.running().ok_or(SwarmError::Alone)?;
@@ -482,7 +484,7 @@ impl Connection {
         result
     }
 
-    /// Stops all tasks and closes the port, whatever requests still use the parts.
+    /// Stops all tasks and closes the port, even if requests still use the parts.
     pub(crate) fn stop(&self) {
         self.has_left.store(true, Ordering::Relaxed);
         self.accounts.on_disconnect();
@@ -490,7 +492,7 @@ impl Connection {
         stopped.inspect(|(running, _)| running.peers.discovery.close());
     }
 
-    /// Whether this is a new storage member that has yet to get its share.
+    /// Whether this is a new storage member that has yet to get its share of the replicas.
     pub(crate) fn is_filling(&self) -> bool {
         self.settings.role == Role::Storage && self.is_reconnecting() && self.joining.join.record().is_filling
     }
@@ -522,7 +524,8 @@ impl Connection {
         let has_other_upstreams = self
             .running()
             .is_some_and(|running| running.peers.registry.upstream_names() != *self.upstreams.lock());
-        // With the upstream `*`, an agent would drop its peers at the first pull from each registry.
+        // Agents do not reconnect for new upstreams: with the upstream `*`, they would drop their peers at the first
+        // pull from each registry.
         (has_other_upstreams && !self.settings.is_agent) || self.accounts.is_misannounced()
     }
 
@@ -550,7 +553,7 @@ async fn remember(running: Arc<Running>, state: State) {
     loop {
         let mut changes = running.peers.discovery.changes();
         let members = running.peers.discovery.members();
-        // The hour keeps the time at which each was last seen roughly current.
+        // Compare `seen_ms` by the hour, so that the saved time stays roughly current without a write in every round.
         let now: Vec<_> = members
             .into_iter()
             .map(|one| {
@@ -594,7 +597,8 @@ async fn forget_old_deletions(peers: Arc<Peers>) {
     }
 }
 
-/// The digits of an id that the status shows. Fewer could be the name of another machine, such as `db`.
+/// The shortest id prefix that selects a member, which is what the status shows. A shorter prefix could be the name of
+/// another machine, such as `db`.
 const ID_DIGITS_MIN: usize = 8;
 
 /// The one member with this name, or else with an id that begins with this text.

@@ -1,6 +1,7 @@
 //! Fetches content from other members: a [`manifest`], a [`blob`], a [`delta`], or [`ranges`] of a layer.
 //!
-//! For a blob, [`holder`] chooses the member. If that fails or is slow, the fetcher of the registry asks for another.
+//! For a blob, [`holder`] chooses the member. If that member fails or is slow, the registry's fetcher asks for another
+//! sender.
 
 mod blob;
 mod delta;

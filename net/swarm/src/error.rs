@@ -1,4 +1,4 @@
-//! Errors of replication.
+//! Errors of replication, of joining and leaving a swarm, and of merging accounts.
 
 use std::io;
 
@@ -29,7 +29,7 @@ pub(crate) enum ReplicationError {
     FutureChange,
     #[error("it has not confirmed {0}")]
     Unconfirmed(Digest),
-    /// The problem in its receipt.
+    /// The problem that the member reported in its receipt.
     #[error("{0}")]
     Reported(String),
 }
@@ -61,7 +61,7 @@ pub enum HandOverError {
         .examples.join(", ")
     )]
     Unconfirmed {
-        /// Their number.
+        /// The number of these repositories.
         count: usize,
         /// The names of the first ones.
         examples: Vec<String>,
@@ -73,10 +73,10 @@ pub enum HandOverError {
 /// Why a node cannot join or leave a swarm.
 #[derive(Debug, thiserror::Error)]
 pub enum SwarmError {
-    /// It is in a swarm already.
+    /// The node is in a swarm already.
     #[error("this node is already in a swarm: `dockless swarm leave` first")]
     Joined,
-    /// It is not in a swarm.
+    /// The node is not in a swarm.
     #[error(
         "this node is in no swarm: create one with `dockless swarm create`, or join one with `dockless join TOKEN`"
     )]
@@ -84,10 +84,10 @@ pub enum SwarmError {
     /// The token is invalid.
     #[error(transparent)]
     Token(#[from] TokenError),
-    /// It cannot listen for other nodes, or another error at the start.
+    /// The node cannot listen for other nodes, or failed to start for another reason.
     #[error("{0}{fix}", fix = fix_of(.0))]
     Start(#[from] StartError),
-    /// Its files cannot be read or written.
+    /// The node's state files cannot be read or written.
     #[error("cannot read or write the files of the swarm: {0}")]
     State(#[from] io::Error),
     /// The ledger failed.
@@ -127,7 +127,7 @@ pub enum MergeError {
     /// The node is an agent.
     #[error("agents have no accounts of their own, so a swarm of agents shares none")]
     Agent,
-    /// The conflicts cannot be known.
+    /// No member with the shared accounts answers, so the conflicts cannot be determined.
     #[error(
         "no member with the shared accounts answers ({0}): connect one, or `dockless swarm forget` those that are lost"
     )]

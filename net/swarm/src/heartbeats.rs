@@ -21,7 +21,8 @@ use parking_lot::Mutex;
 /// The interval between heartbeats, and their timeout.
 pub(crate) const HEARTBEAT_EVERY: Duration = Duration::from_secs(3);
 
-/// The number of members closest to its id that get every heartbeat of a node. A clone chooses the same ones.
+/// The number of witnesses: the members closest to a node's id, which get all its heartbeats. A clone has the same id,
+/// so it chooses the same witnesses.
 const WITNESSES: usize = 2;
 
 /// The number of members that get each heartbeat because they are silent or of unknown status. It is small, because
@@ -64,7 +65,7 @@ impl Witness {
         self.sequence += 1;
         let Some(at) = self.instances.iter().position(|instance| instance.id == id) else {
             if self.instances.len() == INSTANCES_MAX {
-                // The first ones stay, so that any number of clones cannot displace each other for ever.
+                // Keep the earliest instances, so that any number of clones cannot displace each other for ever.
                 self.instances.remove(INSTANCES_MAX / 2);
             }
             self.instances.push(Instance { id, first: self.sequence, echoed: 0 });
@@ -101,7 +102,7 @@ impl Heartbeats {
             let request = post("/peer/v1/departures", &departed);
             async move { self.peers.client.ask(&node, request, HEARTBEAT_EVERY).await }
         };
-        // Those that do not answer, or are of an earlier release, learn it from a heartbeat.
+        // Members that do not answer, or run an earlier release, learn of the departures from a heartbeat.
         join_all(members.iter().map(tell)).await;
     }
 
@@ -158,7 +159,7 @@ impl Heartbeats {
         let sending = sending.map(|member| self.send(member, witnesses.contains(&member.node)));
         self.peers.client.close_unused();
         let mut replies = join_all(sending).await;
-        // If all machines are clones of one, there is no witness.
+        // Also look for machines with this node's own key: if all machines are clones of one, there is no witness.
         for stream in self.peers.discovery.connect_to_own_key().await {
             if let Ok(Some((_, body))) =
                 self.peers.client.ask_over(stream, self.request(0), HEARTBEAT_EVERY).await
@@ -170,15 +171,16 @@ impl Heartbeats {
         replies.iter().flatten().any(|reply| reply.is_clone)
     }
 
-    /// Sends a heartbeat to those of some members that are not known to be silent. Returns the ones that have answered,
-    /// each with whether it has the accounts and settings of this node, if both share them.
+    /// Sends a heartbeat to each of `nodes` that is not known to be silent. Returns the members that answered, each
+    /// with whether its accounts and settings match this node's (if both share them).
     pub(crate) async fn call(&self, nodes: BTreeSet<NodeId>) -> BTreeMap<NodeId, bool> {
         let call = |member: Member| async move {
             if member.protocol > 0 && !compat::takes_heartbeats(&member) {
                 return Some((member.node, false));
             }
             let reply = self.send(&member, true).await?;
-            // After a restart its disk may be another one, and the connection may not have shown that yet.
+            // Do not count a member that has restarted: it may have another disk, and the connection may not show the
+            // restart yet.
             let known = self.peers.member(&member.node).instance;
             if reply.instance.is_some_and(|instance| instance != known) {
                 self.peers
@@ -201,7 +203,8 @@ impl Heartbeats {
         )
     }
 
-    /// `is_direct`: whether it is worth a connection of its own.
+    /// Sends one heartbeat. With `is_direct`, or to a silent member, it gets a connection of its own instead of using
+    /// libp2p.
     async fn send(&self, member: &Member, is_direct: bool) -> Option<HeartbeatReply> {
         let Peers { client, statuses, .. } = &*self.peers;
         let node = member.node;
@@ -235,7 +238,8 @@ impl Heartbeats {
     }
 }
 
-/// Connects anew unless a member's description changes soon. That of its previous process may have been read last.
+/// Disconnects from a member unless its description changes soon. The description that was read last may be that of its
+/// previous process.
 async fn renew_if_stale(peers: Arc<Peers>, node: NodeId, instance: u64) {
     peers.runtime.clock.sleep(HEARTBEAT_EVERY).await;
     if instance != 0 && peers.member(&node).instance == instance {
@@ -243,8 +247,8 @@ async fn renew_if_stale(peers: Arc<Peers>, node: NodeId, instance: u64) {
     }
 }
 
-/// Ends the libp2p connection to a member that answers only on new ones, as after a NAT has forgotten it. Its pings would
-/// take a minute to notice.
+/// Ends the libp2p connection to a member that answers only on new connections, as after a NAT has dropped the mapping.
+/// The pings of libp2p would take a minute to notice.
 async fn replace_if_dead(peers: Arc<Peers>, node: NodeId) {
     let probe = || request(Method::HEAD, "/peer/v1/probe", Bytes::new());
     if let Err(PeerError::Timeout(_)) = peers.client.ask_over_libp2p(&node, probe(), HEARTBEAT_EVERY).await

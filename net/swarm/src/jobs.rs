@@ -1,4 +1,5 @@
-//! Exchanges the jobs that members offer, and carries the requests between their workers.
+//! Tells members which jobs (such as webhooks, scans and sync rules) each node offers to run, and answers the requests
+//! between their workers.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use http::StatusCode;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-/// How often the node checks whether a connected member lacks its offers. Nothing is sent unless one does.
+/// How often the node checks whether a connected member lacks its offers. Otherwise nothing is sent.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 /// The timeout of an exchange of offers.
@@ -24,7 +25,7 @@ const EXCHANGE_MAX: Duration = Duration::from_secs(3);
 /// The number of members with which offers are exchanged at the same time.
 const EXCHANGED_AT_ONCE: usize = 16;
 
-/// The size of a member's offers: those of some hundred webhooks, scans and sync rules.
+/// The maximum size of a member's offers, enough for some hundred webhooks, scans and sync rules.
 const OFFERS_BYTES_MAX: usize = 256 << 10;
 
 /// How long a node that has started needs to meet the members that it remembers.
@@ -212,7 +213,7 @@ impl JobOffers {
     }
 }
 
-/// Machines of a fleet may have the same name.
+/// A worker's name followed by the start of its id, because machines of a fleet may have the same name.
 fn label(name: &str, id: &str) -> String {
     format!("{name} {id:.8}").trim_start().to_owned()
 }

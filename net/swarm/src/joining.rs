@@ -1,4 +1,4 @@
-//! What a node does when it enters another swarm than that of its last start, and how it stays out of one that it has
+//! Prepares a node that enters a different swarm than at its last start, and keeps the node out of a swarm that it has
 //! left.
 
 mod withdrawal;
@@ -19,7 +19,7 @@ use crate::safety::share::Share;
 /// A file of this name in the directory of the swarm makes a restored node start outside the swarm of its original.
 pub const DETACH_FILE: &str = "detach";
 
-/// The past of a node in its swarm and in earlier ones.
+/// The history of a node's membership, in its current swarm and in earlier ones.
 pub(crate) struct Joining {
     runtime: Runtime,
     settings: Arc<Settings>,
@@ -28,7 +28,7 @@ pub(crate) struct Joining {
     pub(crate) join: Arc<JoinState>,
     /// The fingerprint of the token in the configuration.
     configured: Mutex<Option<String>>,
-    /// What a new member knows about its share.
+    /// What a new member knows about its share of the replicas.
     pub(crate) share: Mutex<Share>,
 }
 
@@ -62,7 +62,8 @@ impl Joining {
         if is_member && is_same {
             self.join.record().secret.clone_from(&secret);
             if before.secret != secret {
-                // A node with a full disk must start. The replaced secrets tell the same.
+                // Ignore a failure: a node with a full disk must start, and the list of replaced secrets also
+                // identifies the swarm.
                 let _ = self.join.save().await;
             }
         } else {
@@ -95,7 +96,7 @@ impl Joining {
         Ok(())
     }
 
-    /// Lists the brought repositories after a join or a restart.
+    /// After a join or a restart, lists the repositories that this node brought into the swarm and has yet to compare.
     pub(crate) fn list_brought(&self, sharing: &dockless_peers::Sharing) -> Result<(), SwarmError> {
         if self.join.brought().is_empty() {
             let uncompared = self.join.record().uncompared.clone();
@@ -109,7 +110,7 @@ impl Joining {
         Ok(())
     }
 
-    /// Whether the swarm of a token is that with the `recorded` fingerprint.
+    /// Whether `token` belongs to the swarm whose secret, current or since replaced, has the `recorded` fingerprint.
     async fn has_changes_of(
         &self,
         token: &Token,
@@ -165,7 +166,7 @@ impl Joining {
         }
         if ignored.is_some() {
             self.join.record().ignored_token = None;
-            // After a failure, the next start does it.
+            // If saving fails, the next start clears the ignored token again.
             let _ = self.join.save().await;
         }
         Ok(token)

@@ -26,7 +26,8 @@ use futures_util::future::join_all;
 
 use crate::names::NameResolver;
 
-/// A parameter with which release 0.3.0 takes a name literally: it resolves none for a registry that is no host.
+/// A parameter with which release 0.3.0 takes a name literally: it resolves none for a registry that is not a host
+/// name.
 const LITERALLY: &str = "ns=literal";
 
 /// How often the node looks for members that have connected, each of which may have a proof.
@@ -45,7 +46,7 @@ const BATCH: usize = 50;
 /// The number of untagged manifests that are read at once.
 const PAGE: usize = 1_000;
 
-/// The number of suspects of one search. Each takes about 100 bytes.
+/// The maximum number of suspects from one search. Each takes about 100 bytes.
 const SUSPECTS_MAX: usize = 100_000;
 
 /// The number of remembered proofs.
@@ -58,7 +59,7 @@ pub(crate) struct Leftovers {
     peers: Arc<Peers>,
     locator: Arc<Locator>,
     names: Arc<NameResolver>,
-    /// So that a member which has not dropped its copy yet does not bring it back.
+    /// The proven leftovers, remembered so that a member which has not dropped its copy yet does not bring it back.
     proven: Lru<(RepositoryName, Digest), ()>,
 }
 
@@ -67,13 +68,14 @@ impl Leftovers {
         Arc::new(Self { peers, locator, names, proven: Lru::new(PROVEN_MAX) })
     }
 
-    /// `path`, such that `member` takes the name of `repository` in it literally.
+    /// Returns `path`, with a parameter if one is needed to make `member` take the name of `repository` literally.
     pub(crate) fn literal_path(&self, member: &Member, repository: &RepositoryName, path: &str) -> String {
         if !compat::may_resolve_short_names(member) {
             return path.to_owned();
         }
         let Some(full) = full_name(repository) else { return path.to_owned() };
-        // The parameter would hide the images of its engines, and a short name that it holds means its own repository.
+        // Omit the parameter for a holder: it would hide the images of the member's engines, and a short name that the
+        // member holds means its own repository.
         if !full.explicit && self.locator.is_holder(&member.node, repository) {
             return path.to_owned();
         }
@@ -189,7 +191,7 @@ impl Leftovers {
         Ok(())
     }
 
-    /// Those of `digests` that this node or one of `members` has under the full name of `repository`.
+    /// Returns the `digests` that this node or one of `members` has under the full name of `repository`.
     async fn prove(
         &self,
         members: &[Member],
@@ -217,7 +219,7 @@ impl Leftovers {
         Ok(self.peers.client.json(&member.node, &path, ANSWER_MAX).await?.unwrap_or_default())
     }
 
-    /// Those of the `proven` manifests of which the other members know no push either.
+    /// Returns the `proven` manifests of which the other members know no push either.
     async fn confirm(
         &self,
         repository: &RepositoryName,
@@ -232,7 +234,7 @@ impl Leftovers {
         }
         self.names.refresh(repository, None).await;
         for digest in proven {
-            // A list has no pushes of manifests.
+            // Ask for each digest: the list of all names omits pushes of manifests.
             self.names.refresh(repository, Some(&[Reference::Digest(digest.clone())])).await;
             if !is_pushed(&self.view()?, repository, digest)? {
                 self.proven.insert((repository.clone(), digest.clone()), ());

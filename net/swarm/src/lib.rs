@@ -5,6 +5,9 @@
 //! members, and ensures that each repository has enough replicas. Nothing is trusted: content is verified by its
 //! digest, and changes of tags by the signature of the node that made them.
 //!
+//! A node's *ledger* is its metadata store. *Names* are the tags and digests of a repository, and its *replica holders*
+//! are the members chosen to store it.
+//!
 //! Each part uses only those in the rows below it, and the crates `dockless-exchange`, `dockless-accounts` and
 //! `dockless-peers`:
 //!

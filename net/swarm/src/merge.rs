@@ -34,7 +34,7 @@ enum Standpoint {
     Shares,
     /// Only its own operator can merge its accounts.
     Refuses,
-    /// Any member can merge this.
+    /// Any member may merge these accounts.
     Offers(OwnState),
 }
 
@@ -131,7 +131,8 @@ impl Merges {
         Ok(())
     }
 
-    /// Removes the accounts that have lost these names, and gives their repositories to those that have them.
+    /// Removes the accounts that lost these names in a conflict, and gives their repositories to the accounts that kept
+    /// the names.
     pub(crate) async fn resolve_conflicts(&self, names: Vec<String>) -> Result<(), SwarmError> {
         self.connection.running().ok_or(SwarmError::Alone)?;
         let conflicts = self.connection.accounts.store.conflicts();
@@ -166,7 +167,8 @@ impl Merges {
         })
     }
 
-    /// Whoever has the token must not gain what this node keeps from members.
+    /// Decides whether other members may merge this node's accounts. Whoever has the token must not gain what this node
+    /// keeps from members.
     fn standpoint(&self) -> Result<Standpoint, SwarmError> {
         let store = &self.connection.accounts.store;
         let has_nothing_private = !self.connection.access.required() && !store.has_own_state()?;
@@ -201,7 +203,8 @@ impl Merges {
         };
         let unreachable = |error: PeerError| MergeError::Unreachable(error.to_string());
         self.begin_sharing(exchange.table_of(node).await.map_err(unreachable)?, expected).await?;
-        // The next member must find these accounts there, so this node does not reconnect before.
+        // Hold the lock so that this node does not reconnect yet: the next member to merge must find these accounts on
+        // `node`.
         let _changing = self.connection.changing.lock().await;
         exchange.hand_to(node).await.map_err(unreachable)?;
         Ok(Response::json(&true))
@@ -262,7 +265,7 @@ async fn shared_table(
     outcome
 }
 
-/// The part of a node's state that a plan depends on. Of its keys, only the names are.
+/// The part of a node's state that a plan depends on. Token keys are reduced to their names.
 fn described(mut own: OwnState) -> OwnState {
     own.rows.retain(|key, text| {
         if key.starts_with(TOKEN_KEY_ROWS) {

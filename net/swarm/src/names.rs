@@ -1,11 +1,11 @@
-//! Keeps the tags and manifests of this node current with those of the other members.
+//! Keeps this node's names (the tags and manifest digests of its repositories) current with those of the other members.
 //!
 //! A read or a change begins with a lookup, whose changes are merged into the ledger, unless a [`recent`] result or one
 //! of the [`leases`] still holds. [`serve`] answers the lookups of others, and [`absence`] decides between 404 and 503.
 //! A pull by digest asks nobody, so [`deletions`] are announced. [`links`] finds blobs that no manifest references yet.
-//! [`long_lists`] are read by jobs, and [`completeness`] decides whether a list may be served. [`inventory`] finds
-//! what is left of a repository that is being deleted. [`absent_holders`] are tried before a tag is answered without
-//! them, and one that alone has the newest image of a tag is [`awaited`].
+//! [`long_lists`] are read by jobs, and [`completeness`] decides whether a list may be served. [`inventory`] finds what
+//! is left of a repository that is being deleted. [`absent_holders`] are tried before a tag is answered without them,
+//! and a holder that alone has the newest image of a tag is [`awaited`].
 
 mod absence;
 mod absent_holders;
@@ -47,15 +47,15 @@ const REFRESH_EVERY: Duration = Duration::from_secs(3600);
 /// The answers of the members about some names.
 struct NameLookup {
     freshness: Freshness,
-    /// The clocks of those that answered, in milliseconds since 1970.
+    /// The clocks of the members that answered, in milliseconds since 1970.
     clocks: Vec<UnixTime>,
-    /// Whether no member was changing names, so that the next one will tell this node.
+    /// Whether no member was changing names, so that the next writer will notify this node.
     is_reusable: bool,
     coverage: Coverage,
     found: Findings,
     /// Members that have more names than they have sent.
     unfinished: Vec<Member>,
-    /// Why their changes were not merged, and the time of the newest.
+    /// Why the members' changes were not merged, and the time of the newest change.
     unmerged: Option<(Error, u64)>,
 }
 
@@ -78,7 +78,7 @@ pub(crate) struct NameResolver {
     peers: Arc<Peers>,
     locator: Arc<Locator>,
     asked: RecentQueries,
-    /// Up to where the changes of each member are merged.
+    /// The position in each member's ledger up to which its changes are merged.
     merged: Arc<Positions>,
     long_lists: Arc<LongLists>,
     leases: Leases,
@@ -116,8 +116,7 @@ impl NameResolver {
         if let Some(freshness) = self.reusable(repository, names) {
             return freshness;
         }
-        // Writers tell only those members that have asked within the time of reuse, so it counts from before the
-        // lookup.
+        // Take the time before the lookup: writers notify only the members that have asked within the reuse period.
         let begun = self.peers.runtime.clock.monotonic();
         let leasing =
             if matches!(names, Some([Reference::Tag(_)])) { Leasing::Takes } else { Leasing::Never };
@@ -130,7 +129,8 @@ impl NameResolver {
             self.settle_announcement(repository, tag, &answers.found);
         }
         if names.is_none() {
-            // Only without replication has the lookup waited for all that were late.
+            // The lookup waits for all late members only if there is no replication, so only then do they count as
+            // failed.
             let needs_all = self.peers.sharing.settings.copies == 1;
             let failed = if needs_all { answers.found.silent.clone() } else { BTreeSet::new() };
             if let Some(gap) = self.gap_in(repository, &answers, &failed) {
@@ -165,7 +165,7 @@ impl NameResolver {
         self.asked.begins_change(repository, names, self.peers.runtime.clock.monotonic());
         self.peers.check_clock(&answers.clocks)?;
         match answers.unmerged {
-            // The change would get an earlier stamp than the one that it must replace.
+            // Fail: the change would get an earlier stamp than the unmerged change that it must replace.
             Some((error, newest_ms)) if newest_ms >= self.peers.runtime.clock.unix_ms() => Err(error.into()),
             _ => Ok(()),
         }
@@ -202,8 +202,9 @@ impl NameResolver {
         }
     }
 
-    /// A node that has only pulled from a repository knows few of its names. If all replica holders are connected and
-    /// silent, their first page may have been too long for the link.
+    /// Marks a lookup as partial, and reads the lists in the background, if all replica holders are connected but
+    /// silent. Their first page may have been too long for the link, and a node that has only pulled from a repository
+    /// knows few of its names.
     fn unless_holders_are_silent(&self, repository: &RepositoryName, lookup: NameLookup) -> NameLookup {
         let silent = self.silent_holders(&lookup, &BTreeSet::new());
         let mut holders = lookup.found.holders.iter().filter(|(_, claim)| **claim >= Claim::Replica);
@@ -343,7 +344,8 @@ impl NameResolver {
         if authors.is_empty() {
             return Ok(());
         }
-        // A list has no pushes of manifests. The member that set a tag may have pushed this one again.
+        // Also ask for the digest, because the list of all names omits pushes of manifests. The member that set a tag
+        // may have pushed this manifest again.
         let names = [Reference::Digest(manifest.clone())];
         let mut is_certain = self.refresh_completely(repository).await
             && self.read_names(repository, Some(&names)).await.found.silent.is_empty();

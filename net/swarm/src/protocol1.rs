@@ -121,8 +121,8 @@ pub(crate) fn list_manifests(
     Ok(Response::json(&Names { names, next, surroundings: None }))
 }
 
-/// Adds the changes of the manifests that `changes` point to. These members do not ask whether a deleted manifest was
-/// pushed again.
+/// Adds the changes of the manifests that `changes` point to. Members of protocol 1 do not ask whether a deleted
+/// manifest was pushed again.
 pub(crate) fn add_targets(
     view: &View,
     repository: &RepositoryName,

@@ -1,8 +1,9 @@
 //! Ensures that enough members have a confirmed replica of everything that this node has.
 //!
-//! Every node that has content of a repository makes an [`offer`] to its replica holders, whether or not it is one of
-//! them, and they [`receive`] it. A replica counts only once the [`tracker`] has its confirmation. Acknowledgements,
-//! the status, leaving and the eviction of surplus replicas ([`release`]) all rely on these confirmations.
+//! Every node that has content of a repository makes an [`offer`] to the replica holders (the members chosen to store
+//! the repository), even if it is not one of them. The holders [`receive`] the offer. A replica counts only once the
+//! [`tracker`] has its confirmation. Acknowledgements, the status, leaving and the eviction of surplus replicas
+//! ([`release`]) all rely on these confirmations.
 //!
 //! So the count of replicas may be too low, but a member that has not confirmed never raises it. Nobody coordinates:
 //! all nodes rank the members of a repository in the same way, and a repeated offer copies nothing twice.
@@ -175,10 +176,11 @@ impl Replication {
             let now = clock.monotonic();
             let moved = sessions.changed(members.values());
             if !moved.is_empty() {
-                // Members often arrive together, and the first of them would get replicas that they need not keep.
+                // Delay the check: members often arrive together, and the first would get replicas that it need not
+                // keep.
                 self.state.tracker.lock().schedule_affected(&moved, now + CHECK_EVERY);
             }
-            // A repository can become shared without a change of its content.
+            // List all repositories now and then: a repository can become shared without a change of its content.
             let lists = now > listed_at + RETRY_MAX;
             if lists {
                 listed_at = now;
@@ -218,8 +220,8 @@ impl Replication {
         Ok(())
     }
 
-    /// The number of repositories for which [`Replication::refill`] has not ended, and one that `newcomer` may read, with
-    /// its last error.
+    /// The number of repositories for which [`Replication::refill`] has not ended, and an example that `newcomer` may
+    /// read, with its last error.
     pub(crate) fn refilling(&self, newcomer: Option<&Member>) -> (usize, Option<String>) {
         let tracker = self.state.tracker.lock();
         let pending =
@@ -319,7 +321,8 @@ impl Replication {
         at.is_some_and(|at| self.peers.runtime.clock.monotonic() < at + CONFIRMED_EVERY)
     }
 
-    /// Whether a cache has nothing of a repository that it must hand over. If so, notes that.
+    /// Whether this node is a pure cache with no changes of its own in a repository, and so has nothing to hand over.
+    /// If so, marks the repository as exempt.
     fn exempt(&self, repository: &RepositoryName) -> bool {
         let Some(view) = self.peers.registry.stored().view().ok() else {
             return false;
@@ -332,7 +335,7 @@ impl Replication {
         }
         let mut tracker = self.state.tracker.lock();
         let tracked = tracker.repositories.entry(repository.clone()).or_default();
-        // After a later change it is scheduled again.
+        // If the repository has changed since this view, leave it unmarked: the change schedules it again.
         if tracked.changed <= view.index() {
             (tracked.is_exempt, tracked.is_settled, tracked.is_handed_over) = (true, true, true);
         }
@@ -400,7 +403,7 @@ impl Replication {
         if before != (tracked.is_holder, tracked.is_handed_over, tracked.has_parts()) {
             self.locator.note_change(repository);
         }
-        // Other members may remove their replicas as surplus.
+        // Forget the confirmations of members that get no offers any more: they may remove their replicas as surplus.
         tracked.replicas.retain(|node, replica| replica.is_active || wanted.contains_key(node));
         let mut offers = Vec::new();
         let mut next = now + CONFIRMED_EVERY;
@@ -453,7 +456,7 @@ impl Replication {
             *replica = match confirmation {
                 // Leaving needs confirmations from after the moment at which this node stopped giving its own.
                 Ok(_) if was_leaving != self.state.is_leaving() => Replica::default(),
-                // The member has said that the repository is spread, which is no failure of it.
+                // The member has said that the repository is spread, which does not count as a failure.
                 Err(_) if parts.is_none() && self.state.is_spread(&repository) => Replica::default(),
                 Ok(confirmation) => Replica { confirmation: Some(confirmation), ..Replica::default() },
                 Err(error) => {

@@ -1,7 +1,7 @@
-//! The latest reports of members on their transfers.
+//! Requests and caches the members' reports on their transfers, for the page that shows a rollout to the operator.
 //!
 //! A rollout fills the link of its sender, so requests to and from that member wait behind layers. A request therefore
-//! outlives the page that caused it, and the next page shows its result.
+//! outlives the page load that caused it, and the next load shows its result.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use dockless_runtime::{Lru, timeout};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// The members that are asked. The page that shows them asks again every few seconds.
+/// The maximum number of members that are asked. The page that shows them asks again every few seconds.
 pub(crate) const MEMBERS_MAX: usize = 50;
 
-/// The layers that one node reports, and that it is asked about. Images have at most 127.
+/// The maximum number of layers that one node reports, and that it is asked about. Images have at most 127.
 pub(crate) const LAYERS_MAX: usize = 128;
 
 /// How long a page waits for a report.
@@ -30,11 +30,11 @@ const REPORT_MAX: Duration = Duration::from_secs(15);
 /// The reports, and the requests for them.
 pub(crate) struct Reports {
     peers: Arc<Peers>,
-    /// Each with the time of its arrival.
+    /// The latest report of each member, with the time of its arrival.
     latest: Lru<NodeId, (Duration, NodeProgress)>,
-    /// Each is closed when its request has ended.
+    /// The running requests. A channel is closed when its request has ended.
     requests: Mutex<HashMap<NodeId, watch::Receiver<()>>>,
-    /// The layers that were on their way last time.
+    /// The layers that were being transferred at the last page load.
     pub(crate) layers: Mutex<BTreeSet<Digest>>,
 }
 
@@ -44,7 +44,7 @@ impl Reports {
         Arc::new(Self { peers, latest: Lru::new(2 * MEMBERS_MAX), requests, layers })
     }
 
-    /// What a member transfers, and which of `layers` it has. If it is late, this is its previous report.
+    /// What a member transfers, and which of `layers` it has. If the member answers late, returns its previous report.
     pub(crate) async fn of(
         self: &Arc<Self>,
         node: NodeId,

@@ -1,6 +1,8 @@
-//! Spreads a new secret by gossip. No node knows all members, so each vouches for those that it knew before.
+//! Spreads a new secret of the swarm (a rotation) by gossip. No node knows all members, so each node vouches for the
+//! members that it knew before.
 //!
-//! A member that the gossip has missed asks for the secret (`watch`), and `generation` decides between concurrent ones.
+//! A member that the gossip has missed asks for the secret (`watch`), and `generation` decides between concurrent
+//! rotations.
 
 pub(crate) mod late;
 mod watch;
@@ -111,7 +113,8 @@ pub(crate) const LATE_FILE: &str = "late_exclusions";
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct StoredGeneration {
-    /// A fingerprint. With another secret, the node may be in another swarm.
+    /// The fingerprint of the secret that the generation belongs to. With another secret, the node may be in another
+    /// swarm.
     pub(crate) secret: String,
     pub(crate) generation: Generation,
 }

@@ -73,7 +73,7 @@ impl Rotator {
         )
     }
 
-    /// Passes on the new secret that a member has sent after `delay`, and switches to it.
+    /// After `delay`, passes on the new secret that a member has sent, and switches to it.
     pub(crate) async fn follow(
         &self,
         sender: NodeId,
@@ -85,7 +85,7 @@ impl Rotator {
         let replaced = told.or_else(|| Some(fingerprint(&self.connection.running()?.token)));
         let _changing = self.connection.changing.lock().await;
         let running = self.connection.running().ok_or(SwarmError::Alone)?;
-        // If another rotation came first, this node asks the members that it loses by this one.
+        // Ignore this rotation if another came first. This node then loses the members that follow it, and asks them.
         let is_outdated = replaced != Some(fingerprint(&running.token));
         if is_outdated
             || running.token.secret == token.secret
@@ -93,7 +93,7 @@ impl Rotator {
         {
             return Ok(());
         }
-        // Under the lock, or the node could fetch the secret meanwhile and never learn who was shut out.
+        // Sleep under the lock, or the node could fetch the secret meanwhile and never learn who was shut out.
         self.connection.runtime.clock.sleep(delay).await;
         let replaces_keys = rotation.gossip.as_ref().is_some_and(|gossip| !gossip.replaces_keys);
         self.pass_on(running, sender, token, rotation).await?;
@@ -130,7 +130,7 @@ impl Rotator {
         self.switch(running, token, members, generation).await
     }
 
-    /// Reconnects with a new secret, which `members` may get from this node with the present one.
+    /// Reconnects with a new secret, which `members` may get from this node by proving the present secret.
     async fn switch(
         &self,
         running: Arc<Running>,
@@ -239,7 +239,8 @@ impl Rotator {
             Step::Learn(generation) => {
                 self.connection.joining.take_back_from_excluded(&peers.registry).await?;
                 let stored = StoredGeneration { secret: fingerprint(&running.token), generation };
-                // A member with a full disk must go on, and learns it again after its next start.
+                // Ignore a failure: a member with a full disk must go on, and learns the generation again after its
+                // next start.
                 let _ = self.connection.state.save(GENERATION_FILE, &stored).await;
                 *running.secrets.generation.lock() = stored.generation;
                 Ok(())

@@ -1,4 +1,4 @@
-//! The one measure of a swarm: whether everything is copied to members that answer now.
+//! Measures whether a swarm is safe, that is, whether everything is copied to members that answer now.
 //!
 //! The status, the problems, the metric, leaving and stopping read it here. A new member's readiness follows from the
 //! same confirmations (`share`).
@@ -44,15 +44,15 @@ pub(crate) struct Safety {
     pub(crate) replication: Arc<Replication>,
     pub(crate) newcomers: Newcomers,
     pub(crate) missing: Mutex<Missing>,
-    /// The number of [`Missing::lasting`].
+    /// The number of repositories in [`Missing::lasting`].
     pub(crate) metric: Gauge,
 }
 
-/// The repositories that lack replicas. Each push does for a moment, so only the lasting ones are a problem.
+/// The repositories that lack replicas. Every push causes a brief shortage, so only a lasting shortage is a problem.
 #[derive(Default)]
 pub(crate) struct Missing {
     at_last_count: BTreeSet<RepositoryName>,
-    /// Those that did at the count before, too.
+    /// The repositories that lacked replicas at the last two counts.
     lasting: BTreeSet<RepositoryName>,
 }
 
@@ -83,7 +83,8 @@ impl Census {
 }
 
 impl Safety {
-    /// Counts after the members have answered a heartbeat, so that the result may decide about a machine.
+    /// Sends heartbeats and then counts the replicas, so that the result is fresh enough to decide whether a machine
+    /// may be switched off.
     pub(crate) async fn measure(&self) -> Result<Census, Error> {
         let own = usize::from(!self.peers.is_cache());
         let wanted = self.wanted();

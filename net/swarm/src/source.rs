@@ -29,7 +29,7 @@ impl SwarmSource {
         Arc::new(Self { swarm, traits })
     }
 
-    /// As [`Swarm::about`], for blobs. Guests share no repository, but blobs by their permits.
+    /// As [`Swarm::about`], for blobs. Guests share no repositories, but they share blobs under permits.
     fn about_blobs(&self, repository: &RepositoryName) -> Option<Arc<Running>> {
         self.swarm
             .about(repository)

@@ -118,7 +118,8 @@ impl Swarm {
             AccountUpkeep::start(self.connection.clone(), self.rotator.clone());
             let _changing = self.connection.changing.lock().await;
             if self.connection.state.exists(LEFT_BEHIND_FILE).await? {
-                // It would pass for the result of this run. A disk that refuses must not keep the node from starting.
+                // The old file would pass for the result of this run. A failure to remove it must not keep the node
+                // from starting.
                 let _ = self.connection.state.remove(LEFT_BEHIND_FILE).await;
             }
             let token = match self
@@ -155,7 +156,8 @@ impl Swarm {
             };
             let Some(token) = token else { return Ok(()) };
             self.connection.run(token.clone(), JoinKind::Returner).await?;
-            // Started alone, without the configured token, this node would accept logins that the swarm has revoked.
+            // Store the token: if it were started alone, without the configured token, this node would accept logins
+            // that the swarm has revoked.
             let is_stored = self
                 .connection
                 .state

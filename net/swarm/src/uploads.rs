@@ -47,7 +47,8 @@ async fn status_on(peers: &Peers, member: &Member, id: &UploadId) -> Option<(Nod
     shares_uploads(peers, member, &status.repository).then_some((member.node, status))
 }
 
-/// Each of two members relies on the other to have checked the client, which guests cannot.
+/// Whether this node and a member may continue each other's uploads to a repository. Each relies on the other to have
+/// checked the client, which guests cannot do.
 fn shares_uploads(peers: &Peers, member: &Member, repository: &RepositoryName) -> bool {
     peers.guest.is_none()
         && peers.sharing.trusts_names_of(member)

@@ -6,10 +6,10 @@ use dockless_meta::NodeId;
 use dockless_oci::Digest;
 use serde::{Deserialize, Serialize};
 
-/// The image that an engine has under a tag.
+/// The image that a container engine has under a tag.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Build {
-    /// The id of the member whose engine has it.
+    /// The id of the member whose engine has the image.
     pub(super) builder: String,
     /// Its digest in the engine.
     pub(super) image: Digest,
@@ -32,7 +32,7 @@ pub(crate) struct BuildAnswer {
     pub(super) stored: Option<Build>,
 }
 
-/// The latest build, and the member that has named it. A stored one counts only while its builder gives no answer.
+/// The latest build, and the member that has named it. A stored build counts only while its builder gives no answer.
 pub(super) fn choose(answers: &BTreeMap<NodeId, BuildAnswer>) -> Option<(NodeId, &Build)> {
     let mut by_builder = BTreeMap::<&str, (NodeId, &Build)>::new();
     for (node, answer) in answers {
@@ -41,7 +41,7 @@ pub(super) fn choose(answers: &BTreeMap<NodeId, BuildAnswer>) -> Option<(NodeId,
             answer.is_some_and(|answer| answer.failure.is_none())
         };
         for build in answer.own.iter().chain(answer.stored.iter().filter(|build| !has_answered(build))) {
-            // A builder may have gone back to an earlier image.
+            // Compare by `seen_ms`, not by `built_ms`: a builder may have gone back to an earlier image.
             if by_builder.get(&*build.builder).is_none_or(|(_, other)| other.seen_ms < build.seen_ms) {
                 by_builder.insert(&build.builder, (*node, build));
             }

@@ -1,4 +1,5 @@
-//! The builds that this node has offered and served, in a file of its state.
+//! Remembers, in a state file, which builds (images of container engines) this node has offered and served for each
+//! tag.
 
 use dockless_oci::{RepositoryName, Tag};
 use dockless_peers::State;
@@ -9,15 +10,15 @@ use super::choice::Build;
 
 const FILE: &str = "builds";
 
-/// The most names, of up to 700 bytes each. Those that changed first are dropped.
+/// The maximum number of records, of up to 700 bytes each. The least recently changed record is dropped first.
 const RECORDS_MAX: usize = 2_000;
 
 /// What this node remembers of a name.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct KnownBuild {
-    /// What its own engine had when it was last asked.
+    /// The build that this node's engine had when it was last asked.
     pub(super) own: Option<Build>,
-    /// What it has served last; `None` again once the builder has withdrawn that.
+    /// The build that this node served last; `None` again once the builder has withdrawn it.
     pub(super) served: Option<Build>,
 }
 

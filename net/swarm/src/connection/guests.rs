@@ -1,4 +1,5 @@
-//! What a guest does among the other guests.
+//! The tasks of a guest, a node that pulls from the swarm without being a member. A guest greets the members to learn
+//! of other guests, and serves blobs to guests that show a permit.
 
 use std::sync::Arc;
 use std::time::Duration;

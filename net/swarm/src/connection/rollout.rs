@@ -1,4 +1,4 @@
-//! Collects how far the members are with the layers that are being exchanged, for the operator.
+//! Collects each member's progress with the layers that are being transferred, to show a rollout to the operator.
 
 use std::collections::BTreeSet;
 

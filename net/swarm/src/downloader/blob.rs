@@ -1,4 +1,4 @@
-//! Downloads a blob from other members: in pieces from many, or else from one.
+//! Downloads a blob from other members: in pieces from many members (an exchange), or else whole from one member.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -103,7 +103,7 @@ impl Downloader {
             return Err(SourceError::Refused("after wrong bytes, one member must send all".to_owned()));
         }
         let mut without = self.named(tried);
-        // Members that do not respond count like those that lack it: the swarm as a source stays healthy.
+        // Treat members that do not respond as lacking the blob, so that the swarm as a source still counts as healthy.
         while let Ok(Some((sender, size))) = self.find_holder(repository, digest, &without, attempts).await {
             if size == rest.end {
                 let name = label(&self.peers.member(&sender.node)).into();
@@ -182,7 +182,7 @@ impl Download {
         bytes.boxed()
     }
 
-    /// The bytes at the offset.
+    /// Reads the next bytes from the exchange, or from one member once the exchange has stalled.
     async fn next(&mut self) -> Result<Bytes, SourceError> {
         if let Some(pieces) = self.pieces.clone() {
             if let Some(bytes) = pieces.next(self.offset).await {
@@ -203,7 +203,8 @@ impl Download {
             self.downloader.note_failure(&self.repository, &self.sender, begun, &self.attempts);
             unavailable(&self.sender, &error)
         })?;
-        // If the sender is gone, the pull may fail, and its retry needs the pieces.
+        // Discard the pieces only now: if the sender had been gone, the pull might have failed, and its retry would
+        // need them.
         stalled.iter().for_each(|pieces| pieces.discard());
         Ok(bytes)
     }

@@ -1,7 +1,7 @@
-//! Gets deltas from other members, who answer below `/v2/` as a registry does.
+//! Gets deltas (a layer encoded against a base layer) from other members, which answer below `/v2/` as a registry does.
 //!
-//! When many members need one delta, they form a tree: the member with the layer sends it to the first few, and refers
-//! each later one to an earlier one (`POST /peer/v1/delta-sender`).
+//! When many members need one delta, they form a tree: the member with the layer sends the delta to the first few that
+//! ask, and refers each later member to an earlier one (`POST /peer/v1/delta-sender`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use super::{Downloader, unavailable};
 /// The time limit for a response, and between two parts of its body.
 const STALL_MAX: Duration = Duration::from_secs(15);
 
-/// The members to which each one passes a delta on.
+/// The number of members to which each member passes a delta on.
 const FAN_OUT: usize = 3;
 
 /// How long a tree takes new members, and how long a member keeps its sender: longer than a rollout takes.
@@ -51,7 +51,7 @@ type Tree = Arc<Mutex<Vec<NodeId>>>;
 /// Who passes deltas on to whom. Each entry has the time at which it ends.
 pub(super) struct DeltaTrees {
     trees: Lru<TreeKey, (Duration, Tree)>,
-    /// The member that this one asks, by the layer and the member that has it.
+    /// The member that this node asks for a delta, keyed by the layer and the member that holds the layer.
     senders: Lru<(Digest, NodeId), (Duration, NodeId)>,
 }
 
@@ -86,10 +86,10 @@ impl Downloader {
     ) -> Result<DeltaAnswer<BlobStream>, SourceError> {
         let holder =
             self.peers.discovery.select(|member| (label(member) == holder).then(|| member.clone())).pop();
-        // The layer of a suspect could not be resumed if its delta failed.
         let Some(holder) = holder else {
             return Ok(DeltaAnswer::Declined);
         };
+        // Decline if a member is suspected of wrong bytes: the layer could not be resumed if its delta failed.
         if self.has_suspects(&wanted.digest) {
             return Ok(DeltaAnswer::Declined);
         }

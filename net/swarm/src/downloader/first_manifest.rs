@@ -1,5 +1,5 @@
-//! The first copy of a manifest of an upstream registry. One member fetches it for all, because the registry counts each
-//! download against the limit of their common address.
+//! Lets one member fetch a manifest from an upstream registry for the whole swarm, because that registry counts each
+//! download against the rate limit of the members' common address.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use super::Downloader;
 const FETCHED_WITHIN: Duration = Duration::from_secs(20);
 
 impl Downloader {
-    /// Asks the mirror whose id is closest to the repository's name to fetch a manifest, and returns it once it has done
-    /// so. `None` if this node should fetch it.
+    /// Asks the mirror whose id is closest to the repository's name to fetch a manifest, and returns that member once
+    /// it has done so. `None` if this node should fetch the manifest itself.
     pub(super) async fn fetcher_of_manifest(
         &self,
         repository: &RepositoryName,

@@ -1,4 +1,4 @@
-//! Chooses the member that sends a blob.
+//! Finds the members that have a blob (its holders), and chooses the one that sends it.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -211,7 +211,7 @@ impl Downloader {
             && let Some(parent) = self.pieces.parent()
             && first.iter().all(|one| one.node != parent)
         {
-            // It spares the holder a copy for each member.
+            // Also ask this node's parent in the chain, which spares the holder a copy for each member.
             first.extend(members.iter().find(|member| member.node == parent));
         }
         (first, alone_for)
@@ -225,7 +225,7 @@ impl Downloader {
             || !self.peers.mirrors_of(repository).is_empty()
     }
 
-    /// The size of a blob on a member; `None` if it does not have it.
+    /// The size of a blob on a member; `None` if the member does not have the blob.
     async fn size_on(
         &self,
         member: &Member,
@@ -244,7 +244,7 @@ impl Downloader {
             None
         };
         let answer = match over_libp2p {
-            // A member drops the streams for which its queue has no room.
+            // Fall back to an HTTP connection: a member drops the libp2p streams for which its queue has no room.
             None | Some(Err(PeerError::Connect(_) | PeerError::Http(_) | PeerError::Body(_))) => {
                 self.peers.client.ask(&member.node, request, limit).await
             }
@@ -260,8 +260,8 @@ impl Downloader {
         }
     }
 
-    /// Records that a request to a member has failed. A mirror does not wait for busy members, because its upstream
-    /// registry has the blob as well.
+    /// Notes in `attempts` that a member is only busy, if its request failed late and it is still connected. A mirror
+    /// does not wait for busy members, because its upstream registry has the blob as well.
     pub(super) fn note_failure(
         &self,
         repository: &RepositoryName,
@@ -279,7 +279,7 @@ impl Downloader {
     }
 
     /// Whether a connected member is suspected of wrong bytes for a blob. Then one member must send all of it, so that
-    /// they can be attributed.
+    /// wrong bytes can be attributed.
     pub(super) fn has_suspects(&self, digest: &Digest) -> bool {
         self.peers.connected().iter().any(|member| self.suspects.weight(digest, &member.node) > 0)
     }

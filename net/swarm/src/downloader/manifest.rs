@@ -77,7 +77,7 @@ impl Downloader {
             // Content with a digest can be verified. For a tag, the member must be trusted.
             members.retain(|member| digest.is_some() || self.peers.may_resolve(member, repository));
             members.retain(|member| !is_hurried || !self.pieces.is_avoided(&member.node));
-            // Of a tag, members may have different images.
+            // Ask the likeliest member alone only for a digest: members may have different images under a tag.
             if digest.is_some()
                 && let Some(likeliest) = self.locator.likeliest(repository, &members)
                 && let Ok(Ok(Some(manifest))) =
@@ -103,7 +103,7 @@ impl Downloader {
         {
             return Ok(Some(manifest));
         }
-        // Whether members that failed are a reason for doubt is decided with the answers of the directory.
+        // If the directory has answered, its answers decide whether members that failed are a reason for doubt.
         absent |= self.locator.was_answered(repository);
         if let (Some(digest), Some(_)) = (digest, &failed) {
             self.names.lookup_failed(digest);

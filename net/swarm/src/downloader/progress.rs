@@ -1,4 +1,4 @@
-//! The progress of the downloads in which one member sends a blob. `Pieces` has that of exchanges.
+//! Tracks the progress of downloads in which one member sends a whole blob. `Pieces` tracks that of piece exchanges.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -15,7 +15,7 @@ pub(crate) struct DirectDownloads(Mutex<Vec<Weak<Mutex<Transfer>>>>);
 pub(super) struct DirectDownload(Arc<Mutex<Transfer>>);
 
 impl DirectDownloads {
-    /// A download begins, of a blob whose first `held` bytes are here.
+    /// Registers the download of a blob whose first `held` bytes are already here.
     pub(super) fn begin(
         &self,
         repository: &RepositoryName,
@@ -51,7 +51,7 @@ impl DirectDownloads {
 }
 
 impl DirectDownload {
-    /// The member with this label has sent the next bytes.
+    /// Records that the member with the label `sender` has sent more bytes.
     pub(super) fn advance(&self, sender: String, bytes: u64) {
         let mut transfer = self.0.lock();
         transfer.held += bytes;

@@ -1,4 +1,4 @@
-//! Exchanges indexes and spans of layers with other members: `POST /peer/v1/layer-part`.
+//! Fetches and serves parts of layers (a layer's index, or a span of its bytes): `POST /peer/v1/layer-part`.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -25,9 +25,10 @@ const STALL_MAX: Duration = Duration::from_secs(5);
 const BUILD_MAX: Duration = Duration::from_secs(300);
 /// How long a member is asked alone, before the next one is asked too (hedged request).
 const ALONE_FOR: Duration = Duration::from_millis(500);
-/// The same once its response has begun.
+/// How long a member is asked alone once its response has begun.
 const SENT_ALONE_FOR: Duration = Duration::from_secs(3);
-/// How long the members that may have a repository are remembered. A start reads hundreds of spans in this time.
+/// How long the members that may have a repository are remembered. A container start reads hundreds of spans in this
+/// time.
 const HOLDERS_FOR: Duration = Duration::from_secs(2);
 /// Members that a background download tries before the one that is known to have the layer. When many nodes start one
 /// image, this spreads the load.
@@ -82,7 +83,7 @@ impl Downloader {
             }
             let alone_for = if is_index { STALL_MAX } else { ALONE_FOR };
             let next = timeout(clock, alone_for, asking.next()).await;
-            // A second transfer slows down the first, so it begins only if that one may be trickling.
+            // A second transfer slows down the first, so it begins only if the first may be trickling.
             asks_next = match receiving.load(Ordering::Relaxed) {
                 0 => true,
                 1 => clock.monotonic() >= hedged_at + SENT_ALONE_FOR,
@@ -123,8 +124,8 @@ impl Downloader {
                     members
                 }
             };
-        // Only a range can be verified. For the rest, the member's word ties the layer to the repository and to its
-        // index.
+        // Only a range can be verified. For other parts, ask only trusted members: nothing but their word ties the
+        // layer to the repository and to its index.
         if !matches!(request.part, LayerPart::Range { .. }) {
             members.retain(|member| self.peers.may_resolve(member, repository));
         }

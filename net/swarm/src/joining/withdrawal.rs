@@ -13,7 +13,8 @@ use crate::error::SwarmError;
 use crate::rotation::LATE_FILE;
 use crate::rotation::late::LateExclusion;
 
-/// The file with the time at which the node joined, in milliseconds since 1970. What it had before, it has brought.
+/// The file with the time at which the node joined, in milliseconds since 1970. Earlier content counts as brought into
+/// the swarm, and is not withdrawn for lack of a login.
 const JOINED_FILE: &str = "joined";
 
 impl Joining {
@@ -22,8 +23,8 @@ impl Joining {
         let _full_disk = self.state.save(JOINED_FILE, &self.runtime.clock.unix_ms()).await;
     }
 
-    /// Withdraws those pushes if the node is about to connect with logins for the first time. Until then, members with
-    /// logins take nothing from it.
+    /// Withdraws the pushes that this node took without a login, if the node is about to connect with logins for the
+    /// first time. Until then, members with logins take nothing from this node.
     pub(crate) async fn withdraw_open_pushes(
         &self,
         registry: &InternalRegistry,
@@ -54,7 +55,7 @@ impl Joining {
         Ok(())
     }
 
-    /// Takes back what came from excluded machines before this node knew of that.
+    /// Takes back what came from excluded machines before this node learned of their exclusion.
     pub(crate) async fn take_back_from_excluded(
         &self,
         registry: &InternalRegistry,
@@ -66,7 +67,7 @@ impl Joining {
         let excluded = late.iter().filter_map(|(id, one)| Some((id.parse().ok()?, one.here_ms)));
         let distrusted_ms = self.accounts.store.distrust(excluded.collect()).await?;
         let applies_to = |change: &NameChange, arrived_ms: Option<u64>| {
-            // The excluded machine may have added the retention rule or the user that has made it.
+            // The excluded machine may have added the retention rule or the user that made a deletion.
             let is_doubtful_deletion = change.target.is_none()
                 && distrusted_ms
                     .is_some_and(|since_ms| arrived_ms.unwrap_or(change.stamp.time_ms) >= since_ms);

@@ -1,5 +1,7 @@
-//! What a merge of accounts means for the repositories of each side. Only that side knows its private ones, so it is
-//! asked, with the rows that would change but without any secret.
+//! Forecasts what a merge of accounts means for the repositories of each side.
+//!
+//! Only a side itself knows its private repositories, so each side is asked. The request has the rows (account and
+//! settings records) that would change, without any secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -20,7 +22,7 @@ use super::Merges;
 /// The time limit for a member to work out its effects.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
 
-/// Members read 1 MiB of a request.
+/// The maximum size of a request. Members read at most 1 MiB.
 const QUESTION_BYTES_MAX: usize = 900 << 10;
 
 /// The number of tags that a member sends for the comparison.
@@ -29,7 +31,7 @@ const TAGS_MAX: usize = 20_000;
 /// Tells what other accounts and settings would mean on this node.
 #[async_trait]
 pub trait Forecast: Send + Sync {
-    /// What of a row the effects depend on, without secrets; `None` if they do not.
+    /// The part of a row that the effects depend on, without secrets; `None` if they do not depend on the row.
     fn relevant_part(&self, key: &str, text: &str) -> Option<String>;
 
     /// The repositories that the rules of this node apply to, and why some may be missing.
@@ -141,7 +143,7 @@ impl Merges {
         effects
     }
 
-    /// The error completes a sentence.
+    /// Asks a node for the effects on its side. The error text completes "the effects are unknown, because".
     async fn ask_for_outlook(
         &self,
         exchange: &Exchange,

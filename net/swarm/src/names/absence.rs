@@ -33,7 +33,7 @@ pub(super) struct Coverage {
     pub(super) silent: BTreeSet<NodeId>,
     /// Whether the holders may be away, or the lookup did not get as far as their directory.
     pub(super) holders_away: bool,
-    /// If too few directories have answered, the largest number of storage members that another one reaches.
+    /// If too few directories have answered, the largest number of storage members that another member reaches.
     pub(super) swarm_size: usize,
 }
 
@@ -69,17 +69,17 @@ impl NameResolver {
         self.evidence.queries.insert(key, (self.peers.runtime.clock.monotonic(), coverage.clone()));
     }
 
-    /// A member failed to say whether it has a digest.
+    /// Records that a member failed to say whether it has a digest.
     pub(crate) fn lookup_failed(&self, digest: &Digest) {
         self.evidence.failed_lookups.insert(digest.clone(), self.peers.runtime.clock.monotonic());
     }
 
-    /// A member is about to change a name.
+    /// Records that a member is about to change a name.
     pub(super) fn note_writer(&self, node: NodeId, repository: &RepositoryName, name: &Reference) {
         self.evidence.announced.insert((repository.clone(), name.clone()), node);
     }
 
-    /// A member is about to change these names.
+    /// Records the tag among the names that a member is about to change.
     pub(super) fn note_last_tag(&self, node: NodeId, repository: &RepositoryName, names: &[Reference]) {
         if let Some(tag) = names.iter().find(|name| matches!(name, Reference::Tag(_))) {
             self.evidence.last_tags.insert((repository.clone(), node), tag.clone());
@@ -155,7 +155,8 @@ impl NameResolver {
         Ok(())
     }
 
-    /// Whether this is one of two servers, and the other one is off. Each has all that the other has confirmed.
+    /// Whether this is one of two servers, and the other one is off. Each server has everything that the other has
+    /// confirmed.
     async fn answers_for_both(&self, repository: &RepositoryName) -> bool {
         match self.peers.only_partner() {
             Some(partner) => self.locator.has_replica(repository) && self.peers.confirm_gone(&partner).await,

@@ -1,4 +1,5 @@
-//! Tries the holders that a lookup would pass over, before a tag is answered from memory.
+//! Tries to reach the holders (the members that store a repository) that a lookup would skip, before a tag is answered
+//! from what this node already knows.
 //!
 //! A push is acknowledged once two members have it. So a read that misses one holder still sees it, and a read that
 //! misses two may not. With one server at each of two sites, for example, a line full of uploads makes the other server
@@ -29,13 +30,13 @@ use super::{NameLookup, NameResolver};
 /// How long a read waits for a connected holder. Clients give up after 30 seconds.
 pub(super) const READ_WITHIN: Duration = DOWN_AFTER;
 
-/// The same for a push, which then waits ten seconds for its second copy.
+/// How long a push waits for a connected holder. The push then waits ten seconds for its second copy.
 pub(super) const ANNOUNCED_WITHIN: Duration = Duration::from_secs(12);
 
 /// A holder with a longer round trip is late because of its line, so it is waited for even beside other answers.
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(250);
 
-/// How long a member is not waited for again after it has let all the time pass. It may still answer probes.
+/// How long a member is not waited for again after a wait for it has timed out. It may still answer probes.
 const GIVEN_UP_FOR: Duration = Duration::from_secs(60);
 
 /// When this node last waited for each member in vain.
@@ -164,7 +165,7 @@ impl NameResolver {
         member.connected && !is_given_up && !self.peers.is_down(&member.node)
     }
 
-    /// Returns whether the changes of the member are merged.
+    /// Asks a late holder until `deadline`. Returns whether its changes were merged.
     async fn ask_late(
         &self,
         member: &Member,

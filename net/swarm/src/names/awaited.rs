@@ -17,7 +17,7 @@ const REMEMBERED_MAX: usize = 10_000;
 /// A member has said that it is about to change a tag.
 #[derive(Clone)]
 struct Announcement {
-    /// The member, and the time of this node.
+    /// The member, and the time of the announcement by this node's clock.
     stamp: Stamp,
     /// The latest change of the tag that this node knew then.
     before: Option<Stamp>,
@@ -58,7 +58,8 @@ impl NameResolver {
         self.announcements.0.insert((repository.clone(), tag.clone()), announcement);
     }
 
-    /// Forgets an announcement whose member has answered after its push ended, which may have failed.
+    /// Forgets an announcement once its member answers after its push has ended, because the push may have failed.
+    /// Otherwise records whether the member left the lookup unanswered.
     pub(super) fn settle_announcement(&self, repository: &RepositoryName, tag: &Reference, found: &Findings) {
         let key = (repository.clone(), tag.clone());
         let Some(announcement) = self.announcements.0.get(&key) else { return };
@@ -74,7 +75,8 @@ impl NameResolver {
         }
     }
 
-    /// The announcement of a change of a tag, unless `latest`, which has set it to `image`, is that change or a later one.
+    /// The announcement of a change of a tag, unless that change has already happened. `latest` is the last known
+    /// change, which set the tag to `image`.
     fn unfinished_change(
         &self,
         repository: &RepositoryName,

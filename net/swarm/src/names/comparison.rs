@@ -1,5 +1,5 @@
-//! Compares the repositories that this node has brought with those of its swarm, so that the join can name each tag that
-//! changes.
+//! Compares the repositories that this node had before it joined (the brought ones) with those of its swarm, so that
+//! the join can report each tag that changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ const COMPARED_WITHIN: Duration = Duration::from_millis(400);
 const SAVED_MAX: usize = 10_000;
 
 impl NameResolver {
-    /// Runs until all are compared. One that this node does not share is compared when it does.
+    /// Runs until all brought repositories are compared. An unshared repository is compared once this node shares it.
     pub(crate) async fn compare_brought(self: Arc<Self>) {
         let peers = &self.peers;
         let join = &self.peers.join;
@@ -35,7 +35,7 @@ impl NameResolver {
             let mut membership = peers.discovery.changes();
             if peers.connected().iter().any(|member| member.is_ready()) {
                 let met_at = *met_at.get_or_insert(clock.monotonic());
-                // A new member knows only some of the others, so its first lookups end no protection.
+                // A new member knows only some of the others, so its first comparisons are not final.
                 let is_final = clock.monotonic() >= met_at + JOINED_WITHIN;
                 self.compare_all(is_final).await;
                 if !is_final {
@@ -87,10 +87,11 @@ impl NameResolver {
         lookup.is_complete()
     }
 
-    /// A member that takes this node's tag first would hide that the swarm had another image.
+    /// Compares a brought repository before this node answers a lookup of it. A member that took this node's tag first
+    /// would hide that the swarm had another image.
     pub(crate) async fn compare_before_answering(&self, repository: &RepositoryName) {
         if self.peers.join.brought().get(repository) == Some(&false) {
-            // The member may be waiting for this node in the same way.
+            // Limit the wait: the member may be waiting for this node in the same way.
             let _ = timeout(&*self.peers.runtime.clock, COMPARED_WITHIN, self.compare(repository)).await;
         }
     }

@@ -1,6 +1,7 @@
-//! Decides whether the names that a lookup has merged are all names of a repository.
+//! Decides whether a lookup has found all names (tags and digests) of a repository.
 //!
-//! They are if one replica holder has contributed, so the loss of fewer than `swarm.copies` members refuses no list.
+//! The list is complete if one replica holder has contributed. So no list is refused while fewer than `swarm.copies`
+//! members are lost.
 
 use std::collections::BTreeSet;
 

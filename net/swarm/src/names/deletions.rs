@@ -14,8 +14,8 @@ use tokio::sync::oneshot;
 use super::NameResolver;
 
 impl NameResolver {
-    /// Tells the holders and the connected members of the digests that this node has just deleted. Returns when those
-    /// that respond have deleted them too.
+    /// Tells the holders and the connected members of the digests that this node has just deleted. Returns when the
+    /// responsive members have deleted the digests too.
     pub(crate) async fn announce_deletions(self: &Arc<Self>, repository: &RepositoryName) {
         let tombstones = self.take_tombstones(repository);
         if tombstones.is_empty() {
@@ -65,7 +65,8 @@ impl NameResolver {
             sending.push(async move {
                 match self.peers.client.ask(&member.node, request.clone(), LOOKUP_ANSWER_MAX).await {
                     Ok(None) => {
-                        // An earlier release asks for the changes after this notice. Otherwise it learns of them later.
+                        // An earlier release lacks this endpoint, but asks for the changes after this notice. If the
+                        // notice fails, it learns of them later.
                         let query = ChangesQuery { names: Some(names), since: None, parameters: "&changing" };
                         let _ = self.peers.changes_of(member, repository, query, LOOKUP_ANSWER_MAX).await;
                     }

@@ -1,4 +1,5 @@
-//! The leases of this node on hot tags.
+//! This node's leases on hot tags, which many members read. While a lease holds, the node answers for the tag without
+//! asking other members.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +49,7 @@ impl Leases {
         self.find(repository, name)?.left(now)
     }
 
-    /// Takes the result of a lookup whose changes are merged.
+    /// Extends the lease on a tag with the result of a lookup whose changes are merged.
     pub(crate) fn extend(
         &self,
         repository: &RepositoryName,
@@ -63,8 +64,8 @@ impl Leases {
 }
 
 impl NameResolver {
-    /// The lease that this node passes on to a reader. With many readers it gets or renews one in the background, so
-    /// that no member waits for another on behalf of a third.
+    /// The lease that this node passes on to a reader. With many readers, this node gets or renews the lease in the
+    /// background, so that no member waits for another on behalf of a third.
     pub(super) fn lease_for_reader(
         self: &Arc<Self>,
         repository: &RepositoryName,

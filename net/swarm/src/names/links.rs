@@ -84,7 +84,7 @@ impl NameResolver {
             repository.is_none_or(|repository| link.repository == *repository)
                 && self.peers.sharing.may_read(Some(&member), &link.repository)
         });
-        // The time becomes that of a tombstone.
+        // Cap the time at a plausible value, because it can become the timestamp of a tombstone.
         let newest_ms = self.peers.newest_plausible().as_ms();
         links.iter_mut().for_each(|link| link.used_ms = link.used_ms.min(newest_ms - 1));
         (member, links)

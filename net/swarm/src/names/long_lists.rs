@@ -1,5 +1,6 @@
-//! Jobs that read the names of a repository which do not fit into a lookup. They merge page by page, and end only when
-//! the member stops answering.
+//! Background jobs that read a member's list of names (tags and digests) if it is too long for one lookup.
+//!
+//! A job merges the list page by page. It has no overall time limit, and gives up when the member stops answering.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ const STALL_MAX: Duration = Duration::from_secs(120);
 /// The pause before a page is requested again.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// How long a request waits for the lists. It then fails, and they go on.
+/// How long a request waits for the lists. The request then fails, and the jobs continue.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Becomes true when a list is complete, and is closed when its job has ended.
@@ -36,9 +37,9 @@ type Completion = watch::Receiver<bool>;
 pub(super) enum Arrival {
     /// All were read after the lookup.
     Complete,
-    /// One began earlier, and may lack the latest changes.
+    /// One list began before the lookup, and may lack the latest changes.
     Earlier,
-    /// One is still being read, or has failed.
+    /// One list is still being read, or has failed.
     Unfinished,
 }
 
@@ -55,8 +56,8 @@ impl LongLists {
         Arc::new(Self { peers, merged, running: Mutex::default(), permits: Semaphore::new(AT_ONCE) })
     }
 
-    /// Begins to read the lists of members, unless that is under way. With `is_full`, also the names that were merged
-    /// before. Returns how they will have arrived once they are complete.
+    /// Begins to read the lists of members, unless that is under way. With `is_full`, also reads the names that were
+    /// merged before. Returns the `Arrival` that applies once the lists are complete, and a `Completion` for each.
     pub(super) fn start(
         self: &Arc<Self>,
         repository: &RepositoryName,
@@ -83,7 +84,7 @@ impl LongLists {
         (arrival, lists)
     }
 
-    /// Like [`LongLists::start`], and waits a while for them.
+    /// Like [`LongLists::start`], but also waits up to `WAIT_MAX` for the lists.
     pub(super) async fn read(
         self: &Arc<Self>,
         repository: &RepositoryName,
@@ -106,7 +107,7 @@ impl LongLists {
         let this = self.clone();
         let (completed, completion) = watch::channel(false);
         self.peers.spawn("long list of names", async move {
-            // Never closed.
+            // `acquire` cannot fail: the semaphore is never closed.
             let _permit = this.permits.acquire().await;
             match this.merge_all(&repository, &member, is_full).await {
                 Ok(()) => completed.send_modify(|is_complete| *is_complete = true),

@@ -1,4 +1,5 @@
-//! The results of recent lookups of names, and the changes that members have announced.
+//! Caches the results of recent lookups of names (tags and digests), and remembers the changes that members have
+//! announced.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -14,7 +15,7 @@ const REMEMBERED_MAX: usize = 10_000;
 /// How long a change on this node may take after its announcement.
 const PUSHING_FOR: Duration = Duration::from_secs(60);
 
-/// How soon after its announcement another member has pushed or deleted a manifest.
+/// The time after its announcement by which another member is expected to have pushed or deleted a manifest.
 pub(super) const DONE_WITHIN: Duration = Duration::from_secs(2);
 
 /// Recent queries to other members about tags and manifests.
@@ -71,7 +72,7 @@ impl RecentQueries {
         }
     }
 
-    /// This node is about to change names.
+    /// Records that this node is about to change names.
     pub(super) fn begins_change(&self, repository: &RepositoryName, names: &[Reference], now: Duration) {
         let mut memory = self.0.lock();
         memory.pushing.retain(|_, at| now < *at + PUSHING_FOR);
@@ -86,7 +87,8 @@ impl RecentQueries {
         }
     }
 
-    /// This node has changed names. Returns the manifests that `is_done` is true for, of those that it announced without a tag.
+    /// Records that this node's change has ended. Removes and returns the manifests that it announced without a tag and
+    /// for which `is_done` is true.
     pub(super) fn ends_change(
         &self,
         repository: &RepositoryName,
@@ -103,7 +105,7 @@ impl RecentQueries {
         self.0.lock().pushing.get(repository).is_some_and(|at| now < *at + PUSHING_FOR)
     }
 
-    /// Another member is about to change a name, and may not send the result.
+    /// Records that another member is about to change a name, and may not send the result.
     pub(super) fn expect(&self, repository: &RepositoryName, name: &Reference, now: Duration) {
         let mut memory = self.0.lock();
         // If there are too many, this node learns of the rest later, like nodes that were away.

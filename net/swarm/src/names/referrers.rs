@@ -113,7 +113,7 @@ impl NameResolver {
         Err(PeerError::Status(StatusCode::PAYLOAD_TOO_LARGE))
     }
 
-    /// Copies those that this node does not have.
+    /// Copies the referrers that this node does not have.
     async fn copy_referrers(
         &self,
         repository: &RepositoryName,
@@ -127,7 +127,7 @@ impl NameResolver {
         let mut copied = Ok(());
         while let Some(one) = copying.next().await {
             match one {
-                // It was deleted.
+                // An unknown manifest was deleted meanwhile.
                 Ok(()) | Err(Error::ManifestUnknown) => {}
                 Err(error) => copied = Err(error.into()),
             }

@@ -1,4 +1,4 @@
-//! Answers the lookups of other members with the changes of names that this node knows.
+//! Answers the lookups of other members with the changes of names (tags and digests) that this node knows.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ impl NameResolver {
         let asker = self.peers.member(node);
         let after = request.get("after").and_then(|after| Reference::parse(after).ok());
         let lookup = if after.is_none() { request.get("lookup") } else { None };
-        // The directory and the lease come before the ledger, so that no change falls between them.
+        // Consult the directory and the lease before reading the ledger, so that no change falls between them.
         let mut entry = lookup.map(|_| self.locator.entry_for(&asker, repository, request));
         if request.get("changing").is_some() {
             if entry.is_none() {
@@ -109,7 +109,7 @@ impl NameResolver {
         }))
     }
 
-    /// A member is about to change names.
+    /// Records a member's announcement that it is about to change names.
     fn note_announcement(&self, node: NodeId, repository: &RepositoryName, names: &[Reference]) {
         let now = self.peers.runtime.clock.monotonic();
         self.note_last_tag(node, repository, names);
@@ -132,7 +132,7 @@ impl NameResolver {
     }
 }
 
-/// The names that have changed since the position in a request; `None` if it wants all.
+/// The names that have changed since the position in a request; `None` if the whole list must be sent.
 fn changed_since(
     registry: &Registry,
     view: &View,

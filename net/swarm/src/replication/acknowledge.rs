@@ -1,4 +1,4 @@
-//! Lets a change that a client made wait for its replicas.
+//! Delays the response to a client's push or deletion until other members have confirmed replicas.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::{RETRY_MIN, Replication};
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(50);
 const ACKNOWLEDGED_WHILE_COPYING: Duration = Duration::from_secs(600);
 
-/// How long a push waits for a second copy without that key. Clients give up after 30 seconds.
+/// How long a push waits for a second copy if `swarm.acknowledge` is not set. Clients give up after 30 seconds.
 const SECOND_COPY_WITHIN: Duration = Duration::from_secs(10);
 
 impl Replication {
@@ -49,7 +49,7 @@ impl Replication {
         Ok(Copies::Enough)
     }
 
-    /// A new member may not have met any yet.
+    /// Whether the swarm is expected to have other storage members. A new member may not have met any yet.
     fn expects_others(&self) -> bool {
         self.peers.known_storage_members() > 1 || self.peers.join.record().is_filling
     }
@@ -102,7 +102,8 @@ impl Replication {
                 if is_copied(index) {
                     return Copies::Enough;
                 }
-                // Each manifest of an image would wait again behind the same slow copy.
+                // Do not wait while an earlier push is overdue: each manifest of an image would wait again behind the
+                // same slow copy.
                 let is_behind = tracked.overdue.is_some_and(|earlier| !is_copied(earlier));
                 if is_behind || tracked.is_settled || !members.values().any(Member::is_reachable) {
                     return Copies::OnlyHere;

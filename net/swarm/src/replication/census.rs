@@ -1,4 +1,4 @@
-//! Counts the replicas of what this node has.
+//! Counts the confirmed replicas of this node's repositories, and lists the repositories that have too few.
 
 use std::collections::BTreeSet;
 
@@ -19,9 +19,9 @@ const SEARCHED_MAX: usize = 1_000;
 pub(crate) struct UnderReplicated {
     pub(crate) repository: RepositoryName,
     pub(crate) replicas: Replicas,
-    /// Whether this node has only deletions of it.
+    /// Whether this node has only deletions of the repository, and no manifest.
     pub(crate) is_deletion: bool,
-    /// Whether a member that answers is expected to confirm it.
+    /// Whether a member that answers is expected to confirm a replica.
     pub(crate) is_copying: bool,
     pub(crate) problem: Option<String>,
 }
@@ -29,11 +29,12 @@ pub(crate) struct UnderReplicated {
 /// The confirmed replicas of a repository, or of its part with the fewest.
 #[derive(Clone, Copy)]
 pub(crate) struct Replicas {
-    /// The whole ones, including those on members that are away for less than `swarm.absent_after`.
+    /// The complete replicas, including those on members that are away for less than `swarm.absent_after`.
     pub(crate) whole: usize,
-    /// The whole ones on this node and on members that answer.
+    /// The complete replicas on this node and on members that answer.
     pub(crate) answering: usize,
-    /// The other members that have all that this node has, and how many of them answer. They lack what it lacks.
+    /// The other members that have all that this node has, and how many of them answer. Layers that this node lacks may
+    /// be missing there too.
     pub(crate) others: usize,
     pub(crate) others_answering: usize,
 }
@@ -127,8 +128,8 @@ impl Replication {
         }
     }
 
-    /// Whether a repository without a manifest here has deletions that need replicas. Its images would return from an
-    /// absent member without them. A node that has only listed the tags of a repository keeps none.
+    /// Whether a repository without a manifest here has deletions that need replicas. Without the deletions, an absent
+    /// member would bring the images back. A node that has only listed the tags of a repository keeps none.
     pub(super) fn keeps_deletions(&self, view: &View, repository: &RepositoryName) -> Result<bool, Error> {
         if view.usage(repository)?.tags > 0 && !self.locator.is_author(repository) {
             return Ok(false);

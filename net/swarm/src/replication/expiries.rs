@@ -1,8 +1,8 @@
-//! How long manifests without a tag are replicated.
+//! Limits how long manifests without a tag are replicated.
 //!
-//! Garbage collection counts from the time of a replica. If a replica were offered for that long too, members would
-//! return an expired image to each other for ever. So a replica is only offered as long as its original, unless it is
-//! used.
+//! Garbage collection counts a replica's lifetime from the time it was copied. If a replica were offered for that long
+//! too, members would return an expired image to each other for ever. So a replica is only offered as long as its
+//! original, unless it is used.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Offers the content of a repository to a member, and compares its receipts with what this node has.
+//! Offers the content of a repository to a member, and compares the member's receipts (lists of what it has stored)
+//! with what this node has.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,8 +35,9 @@ const BLOBS_MAX: usize = 10_000;
 const PROBLEM_CHARS_MAX: usize = 300;
 
 impl Replication {
-    /// Makes a member copy what this node has of a repository, of a spread one only the blobs of `parts`. With an
-    /// `earlier` confirmation, only the changes are offered, else the differences.
+    /// Makes a member copy what this node has of a repository. If the repository is spread, only the blobs in `parts`
+    /// are copied. With an `earlier` confirmation, offers only the changes since then; otherwise offers the differences
+    /// between the two replicas.
     pub(super) async fn replicate_to(
         &self,
         member: &Member,
@@ -149,7 +151,7 @@ impl Replication {
         }
     }
 
-    /// Merges a member's changes of the names that this node has, so that it does not offer what was deleted.
+    /// Merges a member's changes of the names that this node has, so that this node does not offer what was deleted.
     async fn catch_up(
         &self,
         member: &Member,
@@ -225,8 +227,9 @@ impl Replication {
         }
     }
 
-    /// Whether a blob that a manifest lacks went with a deleted image. A node can receive a manifest, by a pull or an
-    /// offer, without ever learning of the tag or index whose deletion released it. No replica can be made of that.
+    /// Whether a blob that a manifest lacks was garbage-collected with a deleted image. A node can receive a manifest,
+    /// by a pull or an offer, without ever learning of the tag or index whose deletion released it. No complete replica
+    /// of such a manifest can be made.
     async fn was_collected(
         &self,
         repository: &RepositoryName,
@@ -256,7 +259,7 @@ impl Replication {
         }
         for changes in changes.chunks(BATCH) {
             let receipt = self.send_offer(member, repository, changes, &[], parts).await?;
-            // Its garbage collection may have removed a manifest before the tag arrived.
+            // The member's garbage collection may have removed a manifest before the tag arrived.
             for target in changes.iter().filter_map(|change| change.target.as_ref()) {
                 self.require_manifest(repository, target, &receipt)?;
             }
@@ -335,13 +338,14 @@ impl Replication {
 
 fn unconfirmed(digest: &Digest, receipt: &Receipt) -> ReplicationError {
     let Some(problem) = &receipt.problem else { return ReplicationError::Unconfirmed(digest.clone()) };
-    // The text is shown in terminals.
+    // Remove control characters and limit the length: the text is shown in terminals.
     ReplicationError::Reported(
         problem.chars().filter(|letter| !letter.is_control()).take(PROBLEM_CHARS_MAX).collect(),
     )
 }
 
-/// `manifests` and those of `names`, with their platforms and referrers, which a new tag may have saved from expiry.
+/// Returns `manifests` and the manifests that `names` point to. The latter come with their platforms and referrers,
+/// which a new tag may have saved from expiry.
 fn images_of(
     view: &View,
     repository: &RepositoryName,

@@ -1,4 +1,4 @@
-//! Counts the layers that this node should have and has, in its own ledger.
+//! Finds the layers that this node's own replicas lack, and fetches them from other members.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +14,8 @@ use super::offer::BATCH;
 use super::{RETRY_MAX, RETRY_MIN, Replication};
 
 impl Replication {
-    /// Whether a blob is missing here, and belongs to an image that needs replicas. An unreadable ledger proves no copy.
+    /// Whether a blob is missing here, and belongs to an image that needs replicas. If the ledger cannot be read, the
+    /// blob counts as missing.
     pub(super) fn lacks(&self, view: &View, repository: &RepositoryName, blob: &Digest) -> bool {
         if matches!(view.blob(repository, blob), Ok(Some(_))) {
             return false;
@@ -90,7 +91,7 @@ impl Replication {
         }
     }
 
-    /// Returns false if another attempt may get more.
+    /// Fetches layers, skipping those that no member has. Returns `false` after an error, when a retry may get more.
     async fn fetch_layers(&self, repository: &RepositoryName, layers: &BTreeSet<Digest>) -> bool {
         let context = RequestContext::by_owner(repository);
         for layer in layers {
@@ -105,8 +106,8 @@ impl Replication {
         true
     }
 
-    /// Fetches the layers that this node lacks as a replica holder. Returns a sentence about the first that it cannot
-    /// get although the swarm needs this copy.
+    /// Fetches the layers that this node lacks as a replica holder. Describes the first layer that it cannot get
+    /// although the swarm needs this copy.
     pub(crate) async fn complete_own_layers(self: &Arc<Self>) -> Result<Option<String>, Error> {
         self.track_changes(true)?;
         let members = self.locator.present();
@@ -120,11 +121,11 @@ impl Replication {
             let context = RequestContext::by_owner(repository);
             for layer in self.missing_layers(repository).await? {
                 let error = match self.peers.registry.replicate_layer(&context, &layer).await {
-                    // No member has it, so none can lose it.
+                    // Skip an unknown layer: no member has it, so none can lose it.
                     Ok(()) | Err(Error::BlobUnknown) => continue,
                     Err(error) => error,
                 };
-                // Another member may have taken the place of this one.
+                // Report the layer only if it has too few copies: another member may have taken this node's place.
                 if self.names.links(&layer, Some(repository)).await.len() < copies {
                     return Ok(Some(format!("{repository}@{layer}: {error}")));
                 }

@@ -1,4 +1,5 @@
-//! Stores what other members offer, and confirms what is durable here.
+//! Stores the replicas that other members offer, and answers with a receipt for the content that is durable on this
+//! node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -154,7 +155,8 @@ impl Replication {
                 return Err(ReplicationError::Mirrored);
             }
         }
-        // A bucket cannot be listed while it has a name without its manifest, and the sender may be lost at any time.
+        // Merge the tags of objects only after their manifests are stored. A bucket cannot be listed while it has a
+        // name without its manifest, and the sender may be lost at any time.
         let offered: BTreeSet<_> = manifests.iter().map(|manifest| manifest.digest.clone()).collect();
         let (objects, changes): (Vec<_>, Vec<_>) = changes.into_iter().partition(|change| {
             matches!(&change.name, Reference::Tag(tag) if is_object_tag(tag))

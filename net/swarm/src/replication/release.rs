@@ -47,7 +47,7 @@ impl Drop for Leaving<'_> {
 pub(super) struct Guarantors {
     pub(super) is_spread: bool,
     of_parts: Vec<(Parts, Vec<NodeId>)>,
-    /// Those of its names and manifests, if this node keeps no share at all.
+    /// The members that must confirm the names and manifests, if this node keeps no share at all.
     pub(super) of_names: Option<Vec<NodeId>>,
 }
 
@@ -71,7 +71,7 @@ impl Replication {
         let mut copies = self.peers.sharing.settings.copies;
         let own = self.peers.discovery.id();
         if self.peers.is_cache() {
-            // Its copy does not count, so giving it up takes no replica from a swarm that has too few members.
+            // A cache's copy does not count, so giving it up takes no replica from a swarm that has too few members.
             copies = copies.min(ranking.nodes.len()).max(1);
         }
         let of = |nodes: &[NodeId]| guarantors(nodes, copies, &own).map(<[NodeId]>::to_vec);
@@ -173,7 +173,7 @@ impl Replication {
         Ok(idle)
     }
 
-    /// The blobs on this node that some of `manifests` reference, and no others.
+    /// The blobs on this node that some of `manifests` reference, and that no other manifest references.
     fn blobs_only_of(
         &self,
         repository: &RepositoryName,

@@ -1,5 +1,5 @@
-//! Which repositories are spread: each of their replica holders has all names and manifests, but only some of the
-//! blobs.
+//! Decides which repositories are spread. Each replica holder of a spread repository has all its tags and manifests,
+//! but only some of its blobs.
 //!
 //! A node that has more of a repository than `swarm.spread_above` begins to spread it, and the others learn that from
 //! its offers and receipts. A node that does not know it yet only causes surplus replicas.

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use super::spread::Spread;
 use super::tracker::{Tracked, Tracker};
 
-/// All but `spread` is rebuilt after a restart.
+/// The replication state of a node. Only `spread` is saved; the rest is rebuilt after a restart.
 #[derive(Default)]
 pub(crate) struct ReplicaState {
     pub(super) tracker: Mutex<Tracker>,
@@ -24,9 +24,9 @@ pub(crate) struct ReplicaState {
     pub(super) progress: watch::Sender<()>,
     /// The requests of other members that are in progress.
     pub(super) jobs: Mutex<HashMap<JobKey, Job>>,
-    /// When the last one arrived.
+    /// When the last such request arrived.
     pub(super) offered_at: Mutex<Duration>,
-    /// The sessions of the members that were away when a new one came.
+    /// The sessions of the members that were away when a new member joined.
     pub(super) replaced: Mutex<BTreeMap<NodeId, u64>>,
     pub(super) leaving: AtomicBool,
     /// The repository whose surplus replica is being evicted, and the parts if its manifests stay.
@@ -87,7 +87,8 @@ impl ReplicaState {
         Releasing { state: self, _alone }
     }
 
-    /// A node confirms nothing that it is giving up: two nodes could otherwise rely on each other.
+    /// Whether this node is giving up a repository, or any of these `parts`. It must not confirm them then: two nodes
+    /// could otherwise rely on each other.
     pub(super) fn is_giving_up(&self, repository: &RepositoryName, parts: Option<Parts>) -> bool {
         self.is_leaving()
             || self.releasing.lock().as_ref().is_some_and(|(name, released)| {

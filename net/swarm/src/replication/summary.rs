@@ -91,7 +91,8 @@ struct Checksums {
 }
 
 impl Replication {
-    /// Compares the replica of a member with that of this node. For a small one, or an earlier release, all differs.
+    /// Compares the replica of a member with that of this node. If the repository is small or the member runs an
+    /// earlier release, every bucket counts as different.
     pub(super) async fn differences(
         &self,
         member: &Member,
@@ -127,7 +128,8 @@ impl Replication {
         let replication = self.clone();
         let name = repository.clone();
         let compare = async move {
-            // A mirror evicts what it has. An offer finds out whether it takes the repository.
+            // A mirror may evict what it has, so it reports no bucket as equal. An offer finds out whether it takes the
+            // repository.
             let may_tell =
                 replication.peers.sharing.may_read(Some(&replication.peers.member(&sender)), &name);
             if !may_tell || replication.peers.registry.is_mirrored(&name) {

@@ -1,8 +1,8 @@
 //! Tracks the replicas of each repository, and chooses the members that get offers. No I/O.
 //!
 //! A [`Confirmation`] names a session of a member and an index of this node's ledger. It counts only while that session
-//! lasts, and only for changes up to that index. So nothing has to withdraw it: a restart of the member, which may have
-//! lost its disk, and a new push each make it outdated.
+//! lasts, and only for changes up to that index. So a confirmation never has to be withdrawn: a restart of the member,
+//! which may have lost its disk, and a new push each make it outdated.
 //!
 //! Example: B confirms index 40. A push changes the repository at index 45, and B counts for none of the new content
 //! until it confirms 45. If B restarts, it counts for nothing until it has confirmed everything again.
@@ -25,10 +25,10 @@ use super::{CONFIRMED_EVERY, RETRY_MAX};
 /// After this many failures in a row, such as a full disk, the next member gets a replica as well.
 const FAILURES_MAX: u32 = 2;
 
-/// After this many, which take two minutes, a new member no longer waits for the replica of another one.
+/// After this many failures, which take two minutes, a new member no longer waits for the replica on another member.
 const REFILL_FAILURES_MAX: u32 = 8;
 
-/// The number of running offers from which only those for waiting pushes are started.
+/// With this many offers running, further offers start only for pushes that are waiting.
 const AT_ONCE: usize = 12;
 
 #[derive(Default)]
@@ -48,9 +48,9 @@ pub(super) struct Tracker {
 pub(super) struct Tracked {
     /// The ledger index of its last change.
     pub(super) changed: u64,
-    /// That of the last change without an event, which only a full comparison finds.
+    /// The ledger index of the last change without an event, which only a full comparison finds.
     pub(super) restamped: u64,
-    /// That of the last push that gave up waiting for a second copy.
+    /// The ledger index of the last push that gave up waiting for a second copy.
     pub(super) overdue: Option<u64>,
     pub(super) refill: Option<Refill>,
     pub(super) due: Option<Duration>,
@@ -62,12 +62,12 @@ pub(super) struct Tracked {
     pub(super) is_settled: bool,
     /// Whether enough other members are replica holders and have confirmed their replicas.
     pub(super) is_handed_over: bool,
-    /// Whether this node is a cache and has only pulled it.
+    /// Whether this node is a cache and has only pulled the repository.
     pub(super) is_exempt: bool,
     /// The position of the repository and the horizon of its ranking.
     pub(super) reach: Option<(Position, u64)>,
     pub(super) writer: Option<NodeId>,
-    /// Whether a lookup for the closest members is running, and when the last one ended.
+    /// Whether a lookup for the closest members is running, and when the last lookup ended.
     pub(super) is_locating: bool,
     pub(super) located_at: Option<Duration>,
     /// When a member last reported that it is still copying.
@@ -76,7 +76,7 @@ pub(super) struct Tracked {
 
 /// What the replica holders must confirm before new members are ready.
 pub(super) struct Refill {
-    /// The ledger index up to which they must.
+    /// The ledger index up to which they must confirm.
     index: u64,
     newcomers: BTreeSet<NodeId>,
 }
@@ -99,10 +99,10 @@ pub(super) struct Confirmation {
     pub(super) session_ms: u64,
     /// The ledger index of this node.
     pub(super) index: u64,
-    /// When the member last confirmed everything, and when the latest changes.
+    /// When the member last confirmed everything, and when it last confirmed changes.
     pub(super) full_at: Duration,
     pub(super) renewed_at: Duration,
-    /// Of a spread repository, the only blobs that it has confirmed.
+    /// For a spread repository, the only blobs that the member has confirmed.
     pub(super) parts: Option<Parts>,
     /// Manifests with blobs that neither node has.
     pub(super) incomplete: BTreeSet<Digest>,
@@ -116,7 +116,7 @@ impl Confirmation {
         self.session_ms == member.session_ms && self.index >= index
     }
 
-    /// The blobs that it is about.
+    /// The blobs that the confirmation covers.
     pub(super) fn parts(&self) -> Parts {
         self.parts.unwrap_or(Parts::ALL)
     }
@@ -132,7 +132,7 @@ impl Confirmation {
 }
 
 impl Tracker {
-    /// Checks a repository at `at`, unless that is planned earlier.
+    /// Schedules a check of a repository for `at`, unless an earlier check is scheduled.
     pub(super) fn schedule(&mut self, repository: &RepositoryName, at: Duration) -> &mut Tracked {
         let tracked = self.repositories.entry(repository.clone()).or_default();
         if tracked.due.is_none_or(|due| at < due) {
@@ -159,7 +159,7 @@ impl Tracker {
         tracked.replicas.values_mut().for_each(|replica| replica.retry_at = Duration::ZERO);
     }
 
-    /// The repositories whose replica holders may change with some members.
+    /// The repositories whose replica holders may change when the `moved` members come or go.
     fn affected(&self, moved: &[(NodeId, Position)]) -> Vec<RepositoryName> {
         let is_affected = |tracked: &Tracked| {
             moved.iter().any(|(node, position)| {
@@ -327,7 +327,7 @@ impl Tracked {
 }
 
 impl Replica {
-    /// Its confirmation, if that is about these blobs.
+    /// The replica's confirmation, if it covers these blobs.
     pub(super) fn confirmation_of(&self, parts: Parts) -> Option<&Confirmation> {
         self.confirmation.as_ref().filter(|confirmation| confirmation.parts().contains(parts))
     }

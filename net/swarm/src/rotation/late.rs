@@ -1,4 +1,4 @@
-//! Which pushes and deletions a member takes back when it learns late of an exclusion. It has no I/O.
+//! Decides which pushes and deletions a member takes back when it learns late that a machine was excluded. No I/O.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct LateExclusion {
     /// When the member was excluded.
     pub(crate) at_ms: u64,
-    /// The same by this node's clock.
+    /// When the member was excluded, by this node's clock.
     pub(crate) here_ms: u64,
     /// Since when this node has had a secret that the machine lacks; `None` if it only gets one now.
     #[serde(default)]

@@ -36,7 +36,7 @@ const ASKED_MAX: usize = 16;
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Note {
-    /// Its clock, in milliseconds since 1970.
+    /// The sender's clock, in milliseconds since 1970.
     now_ms: u64,
     generation: Generation,
 }
@@ -57,7 +57,7 @@ pub(crate) struct News {
     /// The token of the other member.
     pub(crate) token: Token,
     pub(crate) step: Step,
-    /// If it has replaced this node's secret, when, by this node's clock.
+    /// When the member replaced this node's secret, by this node's clock; `None` if it has not.
     pub(crate) replaced_ms: Option<u64>,
     /// How far this node's clock is ahead of that member's.
     pub(crate) ahead_ms: i64,
@@ -69,7 +69,7 @@ pub(crate) struct SecretWatch {
     pub(crate) state: State,
     pub(crate) token: Token,
     pub(crate) generation: Arc<Mutex<Generation>>,
-    /// False from the start of the node until the members had the time to answer. It exchanges nothing meanwhile.
+    /// False from the start of the node until the members had the time to answer. The node exchanges nothing meanwhile.
     pub(crate) is_confirmed: watch::Sender<bool>,
     /// The member that has last said that this node is excluded.
     pub(crate) excluded_by: Mutex<Option<NodeId>>,
@@ -80,13 +80,13 @@ impl SecretWatch {
         self.generation.lock().clone()
     }
 
-    /// The member that says that this node is excluded, unless another one is still in a swarm with it.
+    /// The member that says that this node is excluded, unless this node is still connected to any member.
     pub(crate) fn excluded_by(&self) -> Option<Member> {
         let member = self.peers.member(&(*self.excluded_by.lock())?);
         self.peers.discovery.select(|one| one.connected.then_some(())).is_empty().then_some(member)
     }
 
-    /// Asks again and again, and soon whenever other members are lost.
+    /// Asks with back-off until an answer needs action. The back-off is reset when the set of lost members changes.
     pub(crate) async fn news(&self) -> News {
         let runtime = &self.peers.runtime;
         let discovery = &self.peers.discovery;
@@ -147,8 +147,8 @@ impl SecretWatch {
         None
     }
 
-    /// The first report that needs a step, each with the time of its arrival. An excluded machine may claim that the
-    /// others are, so the members that the fewest reports exclude come first.
+    /// Returns the first report that this node must act on. Each report comes with the time of its arrival. An excluded
+    /// machine may claim that the others are excluded, so the members that the fewest reports exclude come first.
     async fn choose(&self, reports: Vec<(SecretReport, u64)>) -> io::Result<Option<News>> {
         let own = self.generation();
         let exclusion =
@@ -161,7 +161,8 @@ impl SecretWatch {
                 Note { now_ms: at_ms, generation: Generation { issued_ms: at_ms, ..own.clone() } };
             let mut note: Note = match serde_json::from_str(&report.note) {
                 Ok(note) => note,
-                // It does not say what it excludes, so only the successor of this node's own secret is safe.
+                // An earlier release does not say whom it excludes, so only the successor of this node's own secret is
+                // safe.
                 Err(_) if report.is_about_current => old_release,
                 Err(_) => return None,
             };
@@ -177,7 +178,7 @@ impl SecretWatch {
             let token = match report.successor.parse::<Token>() {
                 Ok(token) => token,
                 Err(_) if report.is_about_current && report.successor.is_empty() => self.token.clone(),
-                // It is behind, and will ask this node.
+                // The member is behind, and will ask this node.
                 Err(_) => continue,
             };
             let relation = Relation::of(&token.secret, &self.token.secret, report.is_about_current);

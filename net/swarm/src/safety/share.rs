@@ -1,4 +1,5 @@
-//! Whether a new storage member has its share. It asks the others what they still copy, and then counts its own layers.
+//! Finds out whether a new storage member has its share: the replicas that it should hold. The member asks the others
+//! what they are still copying, and then checks its own layers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,7 +40,7 @@ struct ShareProgress {
     /// One of them, with its last error.
     #[serde(default)]
     example: Option<String>,
-    /// The storage members that answer it, including the one that asks.
+    /// The number of storage members that answer the responding member, including the one that asks.
     members: usize,
 }
 
@@ -51,7 +52,7 @@ pub(crate) enum Share {
     Arriving(usize, Option<String>),
     /// The members are done, but this layer is not on the disk, for this reason.
     Lacking(String),
-    /// Not all members have told.
+    /// Not all members have reported their progress.
     Unknown,
     /// No member answers.
     Unreached,
@@ -98,7 +99,7 @@ impl Safety {
         is_planned.store(true, Ordering::SeqCst);
     }
 
-    /// Asks the connected members.
+    /// Asks the connected members whether they are still copying replicas, and then checks this node's own layers.
     pub(crate) async fn ask_for_share(&self) -> Share {
         let mut members = self.peers.connected();
         // A member that is silent for a moment may have more for this node.
@@ -138,7 +139,7 @@ impl Safety {
         if !is_known || !has_settled && !self.has_met_all(&members, expected).await {
             return Share::Unknown;
         }
-        // Members of earlier releases report that they are done when they give up.
+        // Check the layers here too: members of earlier releases report that they are done when they give up.
         match self.replication.complete_own_layers().await {
             Ok(None) => Share::Complete,
             Ok(Some(layer)) => Share::Lacking(layer),

@@ -1,4 +1,5 @@
-//! What an agent asks of the swarm of agents.
+//! The requests of an agent to the other agents of its swarm, about images and logins, and the check that it reaches
+//! them.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,19 +17,19 @@ use http::Method;
 use super::Swarm;
 use crate::connection::Running;
 
-/// The agents that are asked about one image.
+/// The maximum number of agents that are asked about one image.
 const ASKED_MAX: usize = 16;
 
-/// A pull waits for the answers.
+/// The time limit for an answer. It is short because a pull waits for the answers.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 /// Why an agent shares nothing with others that it should reach.
 #[derive(Debug, thiserror::Error)]
 pub enum Isolation {
-    /// It may also be the only agent.
+    /// No bootstrap name resolves. This agent may also be the only one.
     #[error("the names in `swarm.bootstrap` cannot be resolved")]
     Unresolved,
-    /// As behind a firewall.
+    /// No other agent answers, for example because of a firewall.
     #[error("no other agent answers, such as the one at {0}")]
     Unanswered(SocketAddr),
     /// The agents form two swarms.
@@ -70,8 +71,8 @@ impl Swarm {
         })
     }
 
-    /// Tells the other agents that a registry has refused the login with this hash. One that misses it learns it with
-    /// [`Swarm::ask_publicity`].
+    /// Tells the other agents that a registry has refused the login with this hash. An agent that misses the notice
+    /// learns of the refusal with [`Swarm::ask_publicity`].
     pub fn announce_refusal<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -90,7 +91,8 @@ impl Swarm {
         })
     }
 
-    /// `None` if this agent reaches the others, or is the only one. That some machines are off is no isolation.
+    /// Why this agent is isolated; `None` if it reaches the others, or is the only one. Some machines being off does
+    /// not count as isolation.
     #[must_use]
     pub fn isolation(&self) -> Option<Isolation> {
         let running = self.connection.running().filter(|running| running.peers.guest.is_none())?;

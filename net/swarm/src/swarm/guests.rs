@@ -1,4 +1,5 @@
-//! The swarm and guests: a member passes their connections on, and a guest runs a swarm of guests.
+//! Support for guests, which pull from a swarm without being members. A member passes their connections on to a queue,
+//! and a guest runs a swarm of guests.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The swarm as the [`JobPeers`] of the registry.
+//! Implements [`JobPeers`] for the swarm, so that the registry can list the members' workers and send jobs to them.
 
 use std::time::Duration;
 
@@ -28,7 +28,8 @@ impl JobPeers for Swarm {
         };
         // Guests do no work for each other.
         let mut workers = running.peers.guest.is_none().then(|| running.jobs.workers())?;
-        // An excluded machine would take over all jobs, and send its outdated tags to other registries.
+        // An excluded machine is never settled. Otherwise it would take over all jobs, and send its outdated tags to
+        // other registries.
         workers.is_settled &= running.secrets.excluded_by().is_none();
         Some(workers)
     }

@@ -1,4 +1,5 @@
-//! The swarm as the [`Names`] of the registry.
+//! Implements [`Names`] for the swarm, through which the registry keeps its tags and manifests in sync with other
+//! members.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use super::Swarm;
 use crate::connection::Running;
 
 impl Swarm {
-    /// The parts of this member, if it shares the repository.
+    /// The running parts of this node, if it is in a swarm and shares the repository.
     pub(crate) fn about(&self, repository: &RepositoryName) -> Option<Arc<Running>> {
         self.connection.running().filter(|running| running.peers.sharing.is_shared(repository))
     }
@@ -118,7 +119,8 @@ impl Names for Swarm {
             _ if self.connection.settings.is_agent => Ok(Freshness::Current),
             Some(running) => {
                 let freshness = running.peers.confirm_list(list, begun)?;
-                // One of two servers answers alone. Its lists of tags stay unconfirmed, because rules delete by them.
+                // One of two servers answers alone. Its lists of tags stay unconfirmed, because retention rules delete
+                // based on them.
                 let is_answer = matches!(list, ListOf::Referrers(..)) && self.is_one_of_two();
                 Ok(if is_answer { Freshness::Current } else { freshness })
             }

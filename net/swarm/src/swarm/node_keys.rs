@@ -1,4 +1,4 @@
-//! Signatures by the keys that the members know each other by.
+//! Signs with this node's key, and checks whether a key belongs to a member. A member's public key is its id.
 
 use dockless_meta::NodeId;
 

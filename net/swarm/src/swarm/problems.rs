@@ -1,4 +1,4 @@
-//! The problems of a member of a swarm.
+//! Lists a member's current problems for the operator, each with its effect and remedy.
 
 use dockless_peers::label;
 use dockless_registry::WITHDRAWN_PREFIX;
@@ -46,7 +46,7 @@ const FILLING: ProblemKind = ProblemKind {
     remedy: "wait, or start the other members; see `dockless swarm status`",
 };
 
-/// Its details name repositories.
+/// Like `FILLING`, but with a fixed summary, because the details name repositories.
 const LACKING: ProblemKind = ProblemKind { summary: Some("this new member waits for replicas"), ..FILLING };
 
 const EXCLUDED: ProblemKind = ProblemKind {

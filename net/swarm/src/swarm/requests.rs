@@ -1,4 +1,4 @@
-//! Handles requests of other members below `/peer/v1/`. They cannot distinguish between unknown and forbidden content.
+//! Handles requests of other members below `/peer/v1/`. Unknown and forbidden content get the same response.
 
 use std::sync::Arc;
 
@@ -63,7 +63,8 @@ impl Swarm {
                 return self.connection.uploads.on_status_request(&running.peers, node, &request).await;
             }
             let mut member = running.peers.discovery.member(node);
-            // Without its description, private content would look absent to a member that has just connected.
+            // Fetch the member's description first. Without it, private content would look absent to a member that has
+            // just connected.
             if running.peers.sharing.has_accounts()
                 && matches!(
                     request.path.as_str(),
@@ -296,7 +297,8 @@ impl Running {
         digest: Digest,
         request: &Request,
     ) -> Result<Response, Error> {
-        // The member links the blob into the repository that it names, and serves it to the readers of that.
+        // The member links the blob into the repository that it names, and serves it to the readers of that repository.
+        // So if it names one, search only public repositories.
         let reader = if request.repository().is_none() { member } else { None };
         let shared = match request.get("linked") {
             Some(_) => None,

@@ -1,4 +1,5 @@
-//! The settings of the registry on the other members: whether they apply those in the ledger, and have the same files.
+//! Compares registry settings across members: whether the others apply the settings in the ledger, and whether their
+//! configuration files have the same settings.
 
 use std::sync::atomic::Ordering;
 
@@ -19,8 +20,8 @@ impl Swarm {
         self.connection.running().is_some() && !self.connection.accounts.is_shared()
     }
 
-    /// The members of earlier releases. If this node shares its settings, also those that do not, until they have
-    /// answered.
+    /// The members whose release is too old to apply the settings. If this node shares its settings, members that do
+    /// not share them are also listed until they have answered.
     #[must_use]
     pub fn members_without_settings(&self) -> Vec<String> {
         let Some(running) = self.connection.running() else { return Vec::new() };

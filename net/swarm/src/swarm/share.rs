@@ -31,7 +31,7 @@ impl Swarm {
             match share {
                 Some(Share::Complete) if self.connection.accounts.is_caught_up() => {
                     self.connection.joining.join.record().is_filling = false;
-                    // After a failure, the next start asks again.
+                    // If saving fails, the next start asks again.
                     let _ = self.connection.joining.join.save().await;
                 }
                 // The first member of a swarm stays ready while it asks the second.
@@ -42,7 +42,8 @@ impl Swarm {
         }
     }
 
-    /// [`Share::Unreached`] only if this node may be the first member.
+    /// Asks the members about this node's share. Returns [`Share::Unreached`] only if this node may be the first
+    /// member.
     async fn share(&self, running: &Running) -> Share {
         let share = running.safety.ask_for_share().await;
         if share != Share::Unreached {

@@ -254,7 +254,7 @@ impl Swarm {
     }
 }
 
-/// An unreadable body must not count as an empty one: `rotate` would then exclude nobody.
+/// Parses a request body. An unreadable body must not count as an empty one: `rotate` would then exclude nobody.
 fn read<O: Typed>(body: &[u8]) -> Result<O::Body, Refused> {
     serde_json::from_slice(if body.is_empty() { b"{}" } else { body }).map_err(Refused::Body)
 }

@@ -22,7 +22,8 @@ impl Swarm {
         !self.connection.settings.is_agent && self.connection.running().is_some()
     }
 
-    /// Waits while other members copy what only this node has, for two minutes at most. They must be able to reach it.
+    /// Waits while other members copy what only this node has, for two minutes at most. They must be able to reach this
+    /// node meanwhile.
     pub async fn hand_over(&self) {
         let Some(running) = self.connection.running() else { return };
         if !self.may_hand_over() {
@@ -44,7 +45,7 @@ impl Swarm {
         let count = left.len();
         tracing::warn!(count, first = %left[0], "no other member has confirmed these repositories as they are here; start this node again to copy them");
         left.truncate(NAMED_MAX);
-        // The log has it too.
+        // Ignore a failure: the warning above is in the log.
         let _ = self.connection.state.save(LEFT_BEHIND_FILE, &(count, left)).await;
     }
 

@@ -22,13 +22,13 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// How long a leaving node passes on its uses. A silent member must not keep it from leaving.
 const HANDED_OVER_WITHIN: Duration = Duration::from_secs(15);
 
-/// Members that are asked concurrently.
+/// The number of members that are asked concurrently.
 const AT_ONCE: usize = 32;
 
 /// The maximum number of manifests in an announcement, whose body is limited to 64 KiB.
 const ANNOUNCED_MAX: usize = 400;
 
-/// Repositories that are read at once.
+/// The number of repositories that are read at once.
 const PAGE: usize = 1_000;
 
 /// A member that was not seen for 30 days is taken to have served no pulls since.
@@ -164,9 +164,9 @@ impl Running {
         }
     }
 
-    /// Returns whether the uses on a member are known now. One that `has_failed` is not asked again.
+    /// Merges a member's uses, and returns whether they are known now. A member that `has_failed` is not asked again.
     async fn gather_uses(&self, member: &Member, repository: &RepositoryName, has_failed: bool) -> bool {
-        // The name of a private repository is not sent to a member that cannot serve it. One that was never seen
+        // The name of a private repository is not sent to a member that cannot serve it. A member that was never seen
         // has not said yet whether it has accounts.
         if member.seen_ms > 0 && !self.peers.sharing.may_read(Some(member), repository) {
             return true;
