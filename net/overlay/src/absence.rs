@@ -37,7 +37,7 @@ pub fn replica_holders_lost_together(
         let is_in_group = |node: &_| group.iter().any(|member| member.candidate.node == *node);
         let there = members.iter().filter(|member| (member.met_ms..=member.seen_ms).contains(&at_ms));
         let there: Vec<Candidate<'_>> = there.map(|member| member.candidate).collect();
-        // One replica holder is the writer, which may be any member. Earlier releases ignore zones.
+        // One replica holder is the writer, which may be any member. Rank without zones first, as earlier releases do.
         let plain = there.iter().map(|candidate| Candidate { zone: "", ..*candidate }).collect();
         if rank(key, None, plain).nodes.iter().take(copies - 1).all(is_in_group) {
             return true;

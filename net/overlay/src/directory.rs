@@ -1,4 +1,4 @@
-//! What a member knows of who holds, reads and changes repositories. It learns that from their queries.
+//! A member's directory: which members hold, read and change each repository. It is filled from their queries.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -21,8 +21,9 @@ pub const ANSWERS_REUSED_FOR: Duration = Duration::from_secs(1);
 /// How long a repository stays hot after it had more readers than a writer could notify.
 const HOT_FOR: Duration = Duration::from_secs(5);
 
-/// The readers in one second above which a member that lookups only pass holds a lease. In a large swarm, hundreds of
-/// members share the first step, so each sees a small part of the readers.
+/// A member that lookups only pass through holds a lease if it has more readers per second than this.
+///
+/// In a large swarm, hundreds of members share the first step, so each sees a small part of the readers.
 const PASSING_READERS_MAX: usize = 2;
 
 /// How long a member counts as a writer after its announcement: longer than the rest of any push takes.
@@ -71,7 +72,7 @@ pub struct Query {
     pub is_read: bool,
     /// Whether it is about to change names.
     pub is_change: bool,
-    /// Whether it only announces that, and says nothing of what it has.
+    /// Whether the member only announces a change, and says nothing of what it has.
     pub is_notice: bool,
     /// Whether it wants a lease for other members.
     pub wants_lease: bool,
@@ -80,17 +81,17 @@ pub struct Query {
 /// The members that a directory names for a repository.
 #[derive(Clone, Debug, Default)]
 pub struct Listing {
-    /// Those that are changing it, and may be the only ones that know the result so far.
+    /// The members that are changing the repository, and may be the only ones that know the result so far.
     pub writers: Vec<NodeId>,
-    /// Those that have it, the most important first.
+    /// The members that have the repository, the most important first.
     pub holders: Vec<(NodeId, Claim)>,
-    /// For a change, those that still reuse an answer; otherwise some that have read it lately.
+    /// For a change, the members that still reuse an answer; otherwise some that have read the repository lately.
     pub readers: Vec<NodeId>,
     /// For a change, whether leases may be running; otherwise whether this member grants one.
     pub is_hot: bool,
 }
 
-/// A reachable storage member near this one, with a number that changes when it restarts.
+/// A reachable storage member near this member, with a number that changes when it restarts.
 pub type Neighbour = (NodeId, Position, u64);
 
 /// A claim that one directory passes to another.
@@ -98,9 +99,9 @@ pub type Neighbour = (NodeId, Position, u64);
 pub struct Handover<K> {
     /// The repository.
     pub name: K,
-    /// The member that has it.
+    /// The member that has the repository.
     pub holder: NodeId,
-    /// What it has.
+    /// What the holder has of the repository.
     pub claim: Claim,
     /// How much longer the claim holds.
     pub left: Duration,
@@ -117,9 +118,9 @@ pub struct Directory<K> {
 struct RepositoryEntry {
     /// Each claim with its expiry.
     holders: BTreeMap<NodeId, (Claim, Duration)>,
-    /// With the time of the last query, the latest first.
+    /// Each reader with the time of its last query, the latest first.
     readers: VecDeque<(NodeId, Duration)>,
-    /// Until when each may be changing names.
+    /// Until when each writer may be changing names.
     writers: BTreeMap<NodeId, Duration>,
     /// The tags that were last announced, the latest first.
     announced: VecDeque<(Box<str>, Stamp)>,
@@ -167,7 +168,7 @@ impl<K: Ord + Clone> Directory<K> {
 
     fn entry(&mut self, key: Position, name: &K) -> &mut RepositoryEntry {
         if self.entries.len() > ENTRIES_MAX {
-            // Closer members are responsible for the farthest repository.
+            // Drop the farthest repository: closer members are responsible for it.
             self.entries.pop_last();
         }
         self.entries.entry((self.own.distance(key), name.clone())).or_default()
@@ -223,7 +224,7 @@ impl<K: Ord + Clone> Directory<K> {
         }
     }
 
-    /// Records that a member is about to change a tag, with the time by the clock of this one.
+    /// Records that a member is about to change a tag, with the time by this node's clock.
     pub fn announce(&mut self, key: Position, name: &K, tag: &str, announcement: Stamp) {
         let announced = &mut self.entry(key, name).announced;
         announced.retain(|(known, _)| **known != *tag);
@@ -269,7 +270,7 @@ impl<K: Ord + Clone> Directory<K> {
         self.find(key, name).is_some_and(|entry| entry.may_be_leased(now))
     }
 
-    /// The entries in the neighbourhood of this member. It has others only because lookups passed it.
+    /// The entries in the neighbourhood of this member. It has other entries only because lookups passed it.
     fn near(&self, neighbours: &[Neighbour]) -> impl Iterator<Item = (&(u64, K), &RepositoryEntry)> {
         let distances = neighbours.iter().map(|(_, position, _)| self.own.distance(*position));
         let radius =
@@ -317,7 +318,7 @@ impl<K: Ord + Clone> Directory<K> {
         handovers
     }
 
-    /// Takes a claim that another directory hands over, unless the holder has spoken for itself.
+    /// Records a claim that another directory hands over, unless this directory already has a claim of that holder.
     pub fn inherit(&mut self, key: Position, handover: &Handover<K>, now: Duration) {
         let entry = self.entry(key, &handover.name);
         if !entry.holders.contains_key(&handover.holder) {

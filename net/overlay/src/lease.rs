@@ -1,5 +1,7 @@
-//! Leases on hot tags. A member that many others ask about a tag holds a lease on it, and answers them in place of the
-//! replica holders for the time that is left. A push of a hot repository returns only when earlier leases have ended.
+//! Leases on hot tags, which many members read.
+//!
+//! A member that many others ask about a tag holds a lease on it, and answers them in place of the replica holders for
+//! the time that is left. A push of a hot repository returns only when earlier leases have ended.
 
 use std::time::Duration;
 
@@ -13,36 +15,37 @@ const RENEWED_AFTER: Duration = Duration::from_millis(250);
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Lease {
     until: Duration,
-    /// The earliest time of the next renewal; the maximum while one is running.
+    /// The earliest time of the next renewal; `Duration::MAX` while a renewal is running.
     next_renewal: Duration,
 }
 
 /// What a read does about leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leasing {
-    /// It asks the replica holders.
+    /// The read ignores leases, and asks the replica holders.
     Never,
-    /// It ends with leases of any length.
+    /// The read accepts leases of any remaining length in place of the replica holders' answers.
     Takes,
-    /// It gets a lease for other members: from the replica holders, or from long ones of members that are closer
-    /// than this distance.
+    /// The read gets a lease for other members: from the replica holders, or from members that have a long lease and
+    /// are closer to the repository than this distance.
     Renews(u64),
 }
 
 impl Lease {
-    /// The time for which it still holds.
+    /// The time for which the lease still holds.
     #[must_use]
     pub fn left(&self, now: Duration) -> Option<Duration> {
         self.until.checked_sub(now).filter(|left| !left.is_zero())
     }
 
-    /// Whether a member with many readers, at `distance` from the repository, should renew it now for one of them. If so,
-    /// the caller must do that and call [`Lease::end_renewal`].
+    /// Whether a member with many readers, at `distance` from the repository, should renew the lease now for this
+    /// `reader`. If so, the caller must do that and call [`Lease::end_renewal`].
     pub fn begin_renewal(&mut self, reader: Leasing, distance: u64, now: Duration) -> bool {
         let needed = match reader {
             Leasing::Takes => LEASE / 4,
             Leasing::Renews(of_reader) if distance < of_reader => LEASE * 3 / 4,
-            // A renewing member accepts leases only from closer ones. Renewing for it would let renewals trigger each other.
+            // Do not renew for a renewing reader that is at least as close: it accepts leases only from closer members,
+            // and renewals would trigger each other.
             Leasing::Renews(_) | Leasing::Never => return false,
         };
         let is_due = self.until < now + needed && self.next_renewal <= now;
@@ -52,12 +55,13 @@ impl Lease {
         is_due
     }
 
-    /// A renewal has ended. If it brought no lease, the network is probably congested, and the next one waits longer.
+    /// Records the end of a renewal. If it brought no lease, the network is probably congested, and the next renewal
+    /// waits longer.
     pub fn end_renewal(&mut self, now: Duration) {
         self.next_renewal = now + if self.left(now).is_some() { RENEWED_AFTER } else { LEASE };
     }
 
-    /// Takes the result of a lookup that began at a time.
+    /// Extends the lease by the time that a lookup was `granted`, counted from when the lookup had `begun`.
     pub fn extend(&mut self, begun: Duration, granted: Option<Duration>) {
         self.until = self.until.max(granted.map_or(Duration::ZERO, |left| begun + left.min(LEASE)));
     }

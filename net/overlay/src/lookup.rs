@@ -1,7 +1,7 @@
 //! Chooses the members to ask about a repository.
 //!
 //! A lookup asks the closest storage members that the node knows. They name closer ones, as in Kademlia, until those
-//! with the directory entry have answered. It also asks the replica holders and writers that these name.
+//! with the directory entry have answered. The lookup also asks the replica holders and writers that the entry lists.
 //!
 //! Any of these members may lie. So a lookup asks more of them if their [`Spacing`] is implausible, takes a lease only
 //! from several [`Witnesses`], and asks the last writer of a tag if no answer has its change.
@@ -15,18 +15,20 @@ use crate::spacing::Spacing;
 use crate::witnesses::{Verdict, Witnesses};
 use crate::{ASKED_MAX, Claim, DIRECTORY_MEMBERS, LEASE, Leasing, Listing, Position};
 
-/// The number of members that a lookup asks on its way: eight steps of three, and as many that cannot answer.
+/// The number of members that a lookup asks on its way: eight steps of three, and as many again for members that cannot
+/// answer.
 const STEPS_MAX: usize = 48;
 
-/// In a large swarm, a lookup asks all members within the distance from the key in which this many are expected.
+/// In a large swarm, a lookup asks all members within a radius of the key. This many members are expected within that
+/// radius.
 const REGION: usize = 2;
 
-/// The closest members are implausibly far if this many times as many are expected within their distance. About one
+/// The closest members are implausibly far if their radius should contain this many times as many members. About one
 /// lookup in ten finds that by chance.
 const SPARSE_FACTOR: usize = 2;
 
-/// The number of closest members that a writer tells in a large swarm. If liars mislead it, all readers miss its change,
-/// so it asks more than they do.
+/// The number of closest members that a writer tells in a large swarm. If liars mislead the writer, all readers miss
+/// its change, so a writer asks more members than a reader does.
 const TOLD_OF_CHANGE: usize = 2 * DIRECTORY_MEMBERS;
 
 /// The number of members in each answer that such a writer follows.
@@ -66,13 +68,13 @@ pub enum Purpose {
 /// The answer of a member.
 #[derive(Debug, Default)]
 pub struct Reply {
-    /// Whether it keeps a directory that can be believed, also where that says nothing.
+    /// Whether the member keeps a trustworthy directory, so that even an empty entry counts as an answer.
     pub counts: bool,
     /// What it has of the repository.
     pub claim: Option<Claim>,
     /// Its directory entry.
     pub listing: Listing,
-    /// Keepers that it knows to be away.
+    /// The replica holders that the member knows to be away.
     pub away: Vec<NodeId>,
     /// Storage members close to the repository.
     pub closer: Vec<(NodeId, Position)>,
@@ -89,15 +91,15 @@ pub struct Reply {
 pub struct Findings {
     /// The members that have the repository.
     pub holders: BTreeMap<NodeId, Claim>,
-    /// The members that are changing it.
+    /// The members that are changing the repository.
     pub writers: BTreeSet<NodeId>,
-    /// Members that have read it lately.
+    /// The members that have read the repository lately.
     pub readers: BTreeSet<NodeId>,
     /// The other members that answered.
     pub answered: BTreeSet<NodeId>,
     /// The members that were needed and did not answer.
     pub silent: BTreeSet<NodeId>,
-    /// The number of replica holders that are away or silent; 0 if another one answered.
+    /// The number of replica holders that are away or silent; 0 if any replica holder answered.
     pub replica_holders_away: usize,
     /// Whether a replica holder or a writer is away or silent.
     pub lacks_holder: bool,
@@ -145,7 +147,7 @@ pub struct Lookup {
     witnesses_asked: usize,
     followed: usize,
     changes: BTreeSet<Stamp>,
-    /// `None` once they have been compared with the changes.
+    /// The announced changes of the tag; `None` once they have been compared with `changes`.
     announcements: Option<Vec<Stamp>>,
     away: BTreeSet<NodeId>,
     has_replica_holder: bool,
@@ -298,7 +300,8 @@ impl Lookup {
             let due = self.next_members();
             return if due.is_empty() { self.cross_check() } else { due };
         }
-        // Replica holders may have confirmed a change and dropped it. Its writer keeps it for days.
+        // Ask the writer of each announced change that no answer has. Replica holders may have confirmed the change and
+        // dropped it, but its writer keeps it for days.
         let is_found = |announced: &Stamp| {
             self.changes.iter().any(|change| {
                 let skew_ms = if change.node == announced.node { SKEW_MS } else { 0 };
@@ -332,7 +335,8 @@ impl Lookup {
         let radius = self.spacing.map_or(0, |spacing| spacing.of(REGION));
         let mut reached = 0;
         for (distance, node) in &self.ranked {
-            // The entry may have been lost with its members, until the holders have noticed that.
+            // Search more widely if the closest members failed: the directory entry may be lost with them until the
+            // holders notice.
             let is_blind = passed >= DIRECTORY_MEMBERS && self.found.holders.is_empty();
             let is_wide = is_blind && self.purpose != Purpose::Register;
             let wanted = if reached < radius { WIDENED_MAX } else { self.wanted };
@@ -367,7 +371,7 @@ impl Lookup {
         self.states.values().any(|known| *known == state)
     }
 
-    /// A member has answered.
+    /// Records the answer of a member.
     pub fn on_reply(&mut self, node: NodeId, reply: Reply) {
         let Reply { counts, claim, listing, away, closer, lease, change, announcement } = reply;
         self.states.insert(node, State::Answered { counts });
@@ -431,12 +435,12 @@ impl Lookup {
         self.extra.extend(new);
     }
 
-    /// A request has failed.
+    /// Records that the request to a member has failed.
     pub fn on_failure(&mut self, node: NodeId) {
         self.states.insert(node, State::Failed);
     }
 
-    /// A member has not answered within the time that is usual.
+    /// Records that a member has not answered within the usual time.
     pub fn on_overdue(&mut self, node: NodeId) {
         if let Some(state @ State::Asked) = self.states.get_mut(&node) {
             *state = State::Overdue;

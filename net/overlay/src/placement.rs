@@ -1,7 +1,7 @@
-//! Chooses the replica holders of a repository.
+//! Chooses the replica holders of a repository: the members that must keep a copy of it.
 //!
 //! Nodes may know different members and so choose different replica holders. That costs surplus copies and loses none,
-//! because a copy is only given up against new proofs of all replica holders.
+//! because a node gives up a copy only after all replica holders have confirmed theirs anew.
 
 use dockless_meta::NodeId;
 
@@ -61,9 +61,9 @@ pub enum CopyState {
     Own,
     /// The member has confirmed everything.
     Proven,
-    /// It has not, but is reachable and has not failed repeatedly.
+    /// The member has not confirmed everything, but is reachable and has not failed repeatedly.
     Awaited,
-    /// It is away, full or refuses.
+    /// The member is away, has a full disk, or refuses.
     Unavailable,
 }
 
@@ -98,7 +98,8 @@ pub fn plan(ranking: &[NodeId], copies: usize, mut state: impl FnMut(&NodeId) ->
     plan
 }
 
-/// The members that must all confirm their copies anew before a node removes its own; `None` if it must keep it.
+/// The members that must all confirm their copies anew before a node removes its own; `None` if the node must keep its
+/// copy.
 #[must_use]
 pub fn guarantors<'a>(ranking: &'a [NodeId], copies: usize, own: &NodeId) -> Option<&'a [NodeId]> {
     ranking.get(..copies).filter(|replica_holders| !replica_holders.contains(own))

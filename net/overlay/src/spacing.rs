@@ -14,7 +14,7 @@ const LARGE: u64 = 256;
 pub(crate) struct Spacing(u64);
 
 impl Spacing {
-    /// Estimates it from the neighbours of a node, all of which it knows. `None` in a small swarm.
+    /// Estimates the spacing from the neighbours of a node, all of which it knows. `None` in a small swarm.
     pub(crate) fn around(own: Position, members: impl Iterator<Item = Position>) -> Option<Self> {
         let mut distances: Vec<u64> = members.map(|member| own.distance(member)).collect();
         if distances.len() <= NEIGHBOURS {

@@ -34,7 +34,7 @@ impl Parts {
         (0..u64::BITS).map(|number| Self(1 << number))
     }
 
-    /// Whether it has all parts of `other`.
+    /// Whether the set has all parts of `other`.
     #[must_use]
     pub fn contains(self, other: Self) -> bool {
         self & other == other
@@ -63,8 +63,8 @@ impl Not for Parts {
     }
 }
 
-/// For each part, the order in which members become its replica holders: those of the window, in different zones as far
-/// as possible, then the others by distance.
+/// For each part, the order in which members become its replica holders. The `WINDOW` closest members come first, in
+/// different zones as far as possible, and then the next members by distance.
 #[must_use]
 pub fn rank_parts(key: Position, mut candidates: Vec<Candidate<'_>>) -> Vec<(Parts, Vec<NodeId>)> {
     candidates.sort_unstable_by_key(|one| (one.is_crowded, key.distance(one.position), one.node));

@@ -25,7 +25,7 @@ const LINGER: Duration = Duration::from_secs(5);
 pub struct Known {
     pub node: NodeId,
     pub position: Position,
-    /// Whether it keeps no replicas.
+    /// Whether the member is a cache, which keeps no replicas.
     pub is_cache: bool,
     /// Whether it is connected, or has replicas on which this node relies.
     pub is_in_use: bool,

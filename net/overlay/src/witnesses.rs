@@ -1,8 +1,8 @@
 //! Decides whether a read may end with the leases of other members, instead of asking the replica holders.
 //!
 //! A liar can claim a lease on an outdated tag, and name accomplices that do the same. So a lease must be found on each
-//! of several disjoint paths, as in S/Kademlia. Each begins at a member that this node knew before. If one of them ends
-//! at an honest member, the read has the newest tag.
+//! of several disjoint paths, as in S/Kademlia. Each path begins at a member that this node knew before. If one path
+//! ends at an honest member, the read has the newest tag.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +19,8 @@ const PATHS: usize = 6;
 /// About this many members closest to a hot repository have so many readers that each holds a lease.
 const NEAR: usize = 8;
 
-/// About this many closest members renew their leases at the replica holders. All others renew at these.
+/// About this many closest members renew their leases at the replica holders. All other members renew at these closest
+/// ones.
 const INNER: usize = 32;
 
 /// What a read does next.
@@ -27,11 +28,11 @@ const INNER: usize = 32;
 pub(crate) enum Verdict {
     /// No member has offered a lease so far.
     Unoffered,
-    /// It needs the answers of these members.
+    /// The read needs the answers of these members.
     Awaits(Vec<NodeId>),
-    /// It ends, and its result holds for this time.
+    /// The read ends, and its result holds for this time.
     Confirmed(Duration),
-    /// It goes on to the directory.
+    /// The read goes on to the directory.
     Refused,
 }
 
@@ -69,7 +70,7 @@ impl Witnesses {
                 if own <= inner {
                     return None;
                 }
-                // Each member renews at other ones, which spares the closest.
+                // Each member prefers different inner members, which spares the closest ones.
                 known.sort_by_key(|(distance, _)| if *distance <= inner { distance ^ own } else { u64::MAX });
                 expects_leases = true;
             }
@@ -79,8 +80,8 @@ impl Witnesses {
         Some(Self { leasing, spacing, starts, answers: BTreeMap::new(), expects_leases, is_refused: false })
     }
 
-    /// A member at `distance` from the repository has answered with or without a lease, and has named `closer`, the
-    /// closest first.
+    /// Records the answer of a member at `distance` from the repository: its lease, if any, and the `closer` members
+    /// that it named, the closest first.
     pub(crate) fn on_reply(
         &mut self,
         node: NodeId,
