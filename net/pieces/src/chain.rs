@@ -1,4 +1,5 @@
-//! Decides whether a node takes part in the chain of a rollout, and at which place.
+//! Decides whether a node takes part in the chain of a rollout (many nodes pulling one image at once), and at which
+//! place.
 //!
 //! In a chain, each node gets all pieces from the one before it. No piece is requested, and no two senders share a link, so
 //! all links stay full. But the chain is only as fast as its slowest link, so a slow node moves to the end. A node that lags
@@ -10,8 +11,9 @@
 //! Example: A and B have fast links, and C a slow one. The order is holder, A, B, C, so C delays nobody. If A's link
 //! becomes slow, B skips A and reads from the holder.
 //!
-//! If the chain still delivers much less than the trial did, the node leaves it for a longer trial. If one of its nodes
-//! lags then, all give up the chain for the rest of the pull: those that stayed would take the senders from those that left.
+//! If the chain still delivers much less than the trial did, the node leaves it for a longer trial. If a node of the
+//! chain lags at that time, all nodes give up the chain for the rest of the pull: nodes that stayed would take the
+//! senders from nodes that left.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,7 +24,7 @@ use crate::laggards::Laggards;
 use crate::place::{AHEAD_BY, Place, Role};
 use crate::queue::{PREDECESSORS, Ticket};
 
-/// The first trial lasts for so many pieces, and at least this long. A shorter one would measure the buffers.
+/// The first trial lasts for so many pieces, and at least this long. A shorter trial would measure the buffers.
 const TRIAL_PIECES: u64 = 4;
 const TRIAL_TIME: Duration = Duration::from_millis(250);
 
@@ -30,14 +32,14 @@ const TRIAL_TIME: Duration = Duration::from_millis(250);
 const TRIAL_GROWTH: u32 = 4;
 const TRIAL_FACTOR_MAX: u32 = 256;
 
-/// The chain must deliver this part of the best rate that the node has seen.
+/// The chain must deliver this fraction of the best rate that the node has seen.
 const RATE_PART: f64 = 0.6;
 
 /// The rate of the chain is measured over so many pieces, and at least this long.
 const MEASURED_PIECES: u64 = 24;
 const MEASURED_TIME: Duration = Duration::from_millis(1_500);
 
-/// The own link is compared with that of the parent after this time.
+/// This node's link is compared with that of the parent after this time.
 const SUPPLIED_TIME: Duration = Duration::from_millis(700);
 
 /// A parent that owes fewer pieces may be waiting for them itself.
@@ -49,8 +51,8 @@ const PAUSE_MEASUREMENTS: f64 = 3.0;
 /// A shaped link that was idle lets so many bytes pass at once. They say nothing about its rate.
 const BURST_BYTES: u64 = 128 << 10;
 
-/// A node whose shortest round trip is longer takes no place. There, each lost packet stops its one connection for long, and
-/// with it all later nodes.
+/// A node whose shortest round trip is longer takes no place. At that distance, each lost packet stalls the node's only
+/// connection for long, and with it all later nodes.
 const DISTANT_FROM: Duration = Duration::from_millis(60);
 
 /// A node that has lacked nothing for this long begins a new pull.
@@ -59,10 +61,10 @@ const PULL_ENDED_AFTER: Duration = Duration::from_secs(5);
 /// How often a node lets others pass in one pull. Nodes may disagree about their order.
 const MOVES_MAX: u8 = 16;
 
-/// The nodes that read from the holder in turn, before a third one stays there.
+/// The number of nodes that take a turn at reading from the holder, before the next node keeps the first place.
 const TRIED_AS_FIRST: usize = 2;
 
-/// A node that was slow in its last pull lets the others take their tickets first.
+/// How long a node that was slow in its last pull lets the others take their tickets first.
 const SLOW_NODE_WAITS: Duration = Duration::from_millis(500);
 
 /// What the exchanges of a node show, summed up by [`Exchange::survey`](crate::Exchange::survey).
@@ -72,9 +74,9 @@ pub struct Survey<P> {
     pub nearest: Option<Duration>,
     /// The size of the largest missing piece; zero if none is missing.
     pub(crate) piece_bytes: u64,
-    /// The most other receivers of one blob.
+    /// The largest number of other receivers of any one blob.
     pub(crate) receivers: usize,
-    /// Whether one of them is [`Role::NoChain`].
+    /// Whether one of the receivers is [`Role::NoChain`].
     pub(crate) has_no_chain: bool,
     /// Whether a node of the chain lags or is silent.
     pub(crate) has_laggard: bool,
@@ -86,7 +88,7 @@ pub struct Survey<P> {
     pub(crate) later: BTreeMap<P, (Place, isize)>,
     /// The nearest node before this one.
     pub(crate) parent: Option<(Place, P)>,
-    /// The pieces that it has and this node lacks.
+    /// The number of pieces that the parent has and this node lacks.
     pub(crate) owed: usize,
 }
 
@@ -115,7 +117,7 @@ struct Reading {
 }
 
 impl Reading {
-    /// The bytes per second since an earlier reading, if so many bytes and so much time have passed.
+    /// The bytes per second since an earlier reading, once at least `bytes` have arrived and `time` has passed.
     fn rate_since(self, earlier: Self, bytes: u64, time: Duration) -> Option<f64> {
         let arrived = self.bytes - earlier.bytes;
         let passed = self.at.saturating_sub(earlier.at);
@@ -129,7 +131,8 @@ enum Bottleneck {
     None,
     /// The node announces half its rate, and moves behind the later ones, which can then measure their own.
     OwnLink,
-    /// The node has sent faster itself, so it skips this parent. If the next one is no better, it blames itself.
+    /// The node has sent faster itself, so it skips this parent. If the next parent is no better, the node blames its
+    /// own link.
     Uplink,
 }
 
@@ -137,16 +140,16 @@ enum Bottleneck {
 #[derive(Debug)]
 struct Position {
     place: Place,
-    /// The best rate, zero before the first measurement; and the beginning of the next one.
+    /// The best rate, or zero before the first measurement. The next measurement begins at `measured`.
     rate: f64,
     measured: Reading,
     /// The beginning of the next measurement of the link, which is shorter.
     recent: Reading,
-    /// The rate at which it has sent its latest piece.
+    /// The rate at which this node sent its latest piece.
     sent_rate: f64,
     /// Since when the present parent has had pieces to send.
     supplied: Reading,
-    /// The bytes by which the chain has lately stayed below its part of that rate.
+    /// The bytes by which the chain has lately stayed below `RATE_PART` of the best rate.
     shortfall: f64,
     /// Whether the first pieces of the chain have arrived.
     is_flowing: bool,
@@ -228,7 +231,7 @@ impl Position {
 
 #[derive(Debug)]
 enum Phase {
-    /// It is measured from its first bytes on.
+    /// The node asks all its neighbours. The rate is measured from the first bytes on.
     Trial(Option<Reading>),
     Placed(Position),
     NoChain,
@@ -238,12 +241,12 @@ enum Phase {
 /// What a node has from the queue of its pull.
 #[derive(Debug)]
 enum Queueing<P> {
-    /// It asks for a ticket after this time.
+    /// The node asks for a ticket after this time.
     Due(Duration),
-    /// It has got none.
+    /// The node asked, and got no ticket.
     Without,
     Held(Ticket<P>),
-    /// It keeps this one until it has the last place.
+    /// The node keeps this ticket until it gets a new one for the last place.
     Moving(Ticket<P>),
 }
 
@@ -265,14 +268,14 @@ impl<P> Queueing<P> {
     }
 }
 
-/// The part of one node in the chain, for all its blobs. Times are those of the caller's monotonic clock.
+/// The state of one node in the chain, for all its blobs. Times are those of the caller's monotonic clock.
 #[derive(Debug)]
 pub struct Chain<P> {
     phase: Phase,
     queueing: Queueing<P>,
     /// The length of the next trial, as a multiple of the first.
     trial_factor: u32,
-    /// How often it has let others pass in this pull.
+    /// How often this node has let others pass in this pull.
     moves: u8,
     was_skipped: bool,
     /// The last update, and the last one at which a piece was missing.
@@ -281,7 +284,7 @@ pub struct Chain<P> {
     /// The most bytes per second that its link has carried in this pull, in either direction.
     link_rate: f64,
     parent: Option<P>,
-    /// Whether it has yet to send pieces of a blob that both exchange.
+    /// Whether the parent has yet to send pieces of a blob that both exchange.
     is_parent_busy: bool,
     /// A parent with a slow uplink that has yet to be skipped.
     slow_parent: Option<P>,
@@ -313,7 +316,7 @@ impl<P: Copy + Ord> Chain<P> {
         }
     }
 
-    /// A node keeps its place after its pull, for those who come later.
+    /// This node's role. A node keeps its place after its pull, to serve nodes that come later.
     #[must_use]
     pub fn role(&self) -> Role {
         match self.phase {
@@ -324,8 +327,10 @@ impl<P: Copy + Ord> Chain<P> {
         }
     }
 
-    /// The node at a place was skipped. If it is this one, it leaves that place, because its parent cannot send two copies.
-    /// With a ticket it gets one more chance at the end, where it delays few others. Otherwise it steps aside.
+    /// Handles the news that the node at a place was skipped.
+    ///
+    /// If that is this node, it leaves the place, because its parent cannot send two copies. With a ticket it gets one
+    /// more chance at the end, where it delays few others. Otherwise it steps aside.
     pub fn on_skip(&mut self, skipped: Place) {
         if !self.role().place().is_some_and(|own| own.is_at(skipped)) || self.wants_last_place() {
             return;
@@ -338,7 +343,8 @@ impl<P: Copy + Ord> Chain<P> {
         self.was_skipped = true;
     }
 
-    /// Whether it was skipped in this pull. All nodes look slow from behind its link, so it accuses none.
+    /// Whether this node was skipped in this pull. All nodes look slow from behind its link, so it reports none as
+    /// lagging.
     pub(crate) fn was_skipped(&self) -> bool {
         self.was_skipped
     }
@@ -358,7 +364,7 @@ impl<P: Copy + Ord> Chain<P> {
         matches!(self.queueing, Queueing::Moving(_))
     }
 
-    /// Takes the answer of the queue, or its failure.
+    /// Records the ticket from the queue; `None` if the request brought none.
     pub fn on_ticket(&mut self, now: Duration, ticket: Option<Ticket<P>>) {
         let is_first = self.first_ticket_due().is_some();
         let Some(ticket) = ticket.or_else(|| self.queueing.ticket().cloned()) else {
@@ -375,13 +381,13 @@ impl<P: Copy + Ord> Chain<P> {
         self.queueing = Queueing::Held(ticket);
     }
 
-    /// The nodes of its ticket.
+    /// The earlier nodes that this node's ticket names, the nearest last.
     #[must_use]
     pub fn predecessors(&self) -> &[P] {
         self.queueing.ticket().map_or(&[], |ticket| &ticket.predecessors)
     }
 
-    /// Whether the node needs no other neighbours than these and a holder.
+    /// Whether the node needs no other neighbours than its predecessors and a holder.
     #[must_use]
     pub fn follows_predecessors(&self) -> bool {
         self.parent.is_some_and(|parent| self.predecessors().contains(&parent))
@@ -402,7 +408,8 @@ impl<P: Copy + Ord> Chain<P> {
         if self.role().place().is_some() { patience / 3 } else { Duration::MAX }
     }
 
-    /// A neighbour has confirmed a piece of `bytes` this long after it began. That shows what the link can do.
+    /// Records that a neighbour confirmed a piece of `bytes`, `took` after the transfer began. That shows what the link
+    /// can do.
     pub fn sent(&mut self, bytes: u64, took: Duration) {
         if bytes >= 2 * BURST_BYTES {
             let seconds = took.as_secs_f64().max(1e-6);
@@ -424,8 +431,10 @@ impl<P: Copy + Ord> Chain<P> {
         if self.is_parent_busy && self.follows_predecessors() { self.parent } else { None }
     }
 
-    /// `arrived` counts the bytes of all pieces. The caller does this several times a second, when an exchange begins, and
-    /// during a trial after each piece.
+    /// Measures progress, and updates this node's role and parent.
+    ///
+    /// `arrived` counts the bytes of all pieces. Call this several times a second, when an exchange begins, and during
+    /// a trial after each piece.
     pub fn update(&mut self, now: Duration, arrived: u64, survey: &Survey<P>) {
         let reading = Reading { at: now.max(self.last.at), bytes: arrived.max(self.last.bytes) };
         let before = std::mem::replace(&mut self.last, reading);
@@ -436,7 +445,7 @@ impl<P: Copy + Ord> Chain<P> {
         if now > lacked_at + PULL_ENDED_AFTER {
             self.begin_pull();
         }
-        // Later in a pull, full queues make every node look distant.
+        // Check the distance only at the beginning: later in a pull, full queues make every node look distant.
         if self.is_beginning() && survey.nearest > Some(DISTANT_FROM) {
             self.phase = Phase::Aside;
         }
@@ -509,9 +518,10 @@ impl<P: Copy + Ord> Chain<P> {
         }
     }
 
-    /// If the first node is slow and no two fast ones follow each other, none shows its speed. That is likely only in a short
-    /// chain, where the first two therefore let the next one read from the holder. Returns the last place if this node
-    /// should do so now.
+    /// Returns the last place if this node should now let the next node read from the holder.
+    ///
+    /// If the first node is slow and no two fast nodes follow each other, no node shows its speed. That is likely only
+    /// in a short chain, so there the first two nodes give up the first place in turn.
     fn untried(&self, own: Place, survey: &Survey<P>) -> Option<Place> {
         let is_among_first = match self.queueing.ticket() {
             Some(ticket) => ticket.predecessors.len() < TRIED_AS_FIRST && survey.receivers < PREDECESSORS,
@@ -554,8 +564,8 @@ impl<P: Copy + Ord> Chain<P> {
         matches!(self.phase, Phase::Trial(None)) && self.trial_factor == 1
     }
 
-    /// A node that comes late joins a fast chain at once, because its trial would take bandwidth from all nodes. It expects a
-    /// little less than the last one has reached.
+    /// The rate that a late node expects from a fast chain: a little less than the last node has reached. Such a node
+    /// joins at once, because its trial would take bandwidth from all nodes.
     fn rate_of_running_chain(&self, survey: &Survey<P>) -> Option<f64> {
         let is_late = survey.later.values().any(|(_, lead)| *lead >= AHEAD_BY);
         if !self.is_beginning() || !is_late {
@@ -578,7 +588,7 @@ impl<P: Copy + Ord> Chain<P> {
         self.take_place(Place { speed: place.speed_of(rate.max(self.link_rate)), ..place }, rate);
     }
 
-    /// `rate` is zero if it is unknown.
+    /// Takes a place, and restarts all measurements. `rate` is zero if it is unknown.
     fn take_place(&mut self, place: Place, rate: f64) {
         let now = self.last;
         self.phase = Phase::Placed(Position {

@@ -26,7 +26,7 @@ pub enum Control {
         size: u64,
         /// The node has just received the blob itself, so that it is asked before those that had it from the beginning.
         is_relay: bool,
-        /// It understands [`Message::Role`](crate::Message::Role).
+        /// The node understands [`Message::Role`](crate::Message::Role).
         knows_chains: bool,
     },
     /// Refuses or ends the exchange.

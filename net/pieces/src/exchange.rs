@@ -1,4 +1,6 @@
-//! The state of one node in an exchange: its pieces, its neighbours, and what they must be told.
+//! The state of one node in the exchange of a blob: its pieces, its neighbours, and what they must be told.
+//!
+//! Neighbours are the other nodes in the exchange. A *source* is a node that had the whole blob from the beginning.
 
 mod follow;
 mod receive;
@@ -38,11 +40,11 @@ pub struct Status {
 /// What a neighbour must learn about this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Due {
-    /// Its status: see [`Exchange::status`].
+    /// This node's status: see [`Exchange::status`].
     pub status: bool,
     /// The pieces that the neighbour is asked for: see [`Exchange::asks`].
     pub asks: bool,
-    /// Its part in the chain: see [`Exchange::role`].
+    /// This node's role in the chain: see [`Exchange::role`].
     pub role: bool,
     /// The place of a parent that this node has skipped, because it lags.
     pub skip: Option<Place>,
@@ -82,7 +84,7 @@ pub struct Exchange<P> {
     unconfirmed_elsewhere: usize,
     /// Since when a piece could be sent.
     ready_since: Option<Duration>,
-    /// Since when this node waits for neighbours about pieces.
+    /// When each wait began, by its kind, neighbour and piece.
     waits: BTreeMap<(Wait, P, usize), Duration>,
     /// How often a neighbour has got a piece since it joined.
     gained: u64,
@@ -93,12 +95,12 @@ pub struct Exchange<P> {
     origins: BTreeSet<P>,
     /// The neighbours that are [`Role::Aside`].
     aside: BTreeSet<P>,
-    /// What the transfers of all blobs leave.
+    /// The receivers for which the link has room, given the transfers of all blobs.
     room: Room,
     /// Whether a neighbour has been [`Role::NoChain`].
     has_no_chain: bool,
     supply: Supply<P>,
-    /// When it began to wait for a parent.
+    /// When this node began to wait for a parent.
     awaited_since: Duration,
     /// See [`Chain::was_skipped`](crate::Chain::was_skipped).
     was_skipped: bool,
@@ -251,7 +253,8 @@ impl<P: Copy + Ord> Exchange<P> {
         }
     }
 
-    /// A future neighbour has just received the blob itself. It is not spared like a source, which may have more to send.
+    /// Marks a future neighbour as a relay, which has just received the blob itself. It is not spared like a source,
+    /// which may have more to send.
     pub fn add_relay(&mut self, neighbour: P) {
         self.relays.insert(neighbour);
     }
@@ -262,12 +265,12 @@ impl<P: Copy + Ord> Exchange<P> {
         self.due.keys().copied()
     }
 
-    /// What a neighbour must learn. The caller must then tell it.
+    /// Removes and returns what a neighbour must learn. The caller must then tell the neighbour.
     pub fn take_due(&mut self, neighbour: P) -> Due {
         self.due.remove(&neighbour).unwrap_or_default()
     }
 
-    /// All neighbours must learn the status.
+    /// Marks the status as due for all neighbours.
     pub fn notify_all(&mut self) {
         self.has_untold_status = false;
         for neighbour in self.neighbours.keys() {
@@ -280,7 +283,8 @@ impl<P: Copy + Ord> Exchange<P> {
         !self.have.contains(piece) && !self.arriving.contains_key(&piece)
     }
 
-    /// Records the status of a neighbour. Returns `false`, and ignores it, if it is about another number of pieces.
+    /// Records the status of a neighbour. Ignores the status and returns `false` if it has a different number of
+    /// pieces.
     pub fn on_status(&mut self, from: P, status: Status) -> bool {
         if status.lacks.length() != self.have.length() {
             return false;
@@ -326,7 +330,8 @@ impl<P: Copy + Ord> Exchange<P> {
             }
         }
         if !self.asks_all {
-            // It may have lost the neighbour that was sending a piece to it.
+            // Ask others for the pieces that this neighbour no longer holds: it may have lost the node that was sending
+            // them.
             self.ask_others(from);
             let mut backlogs = if news.is_empty() { BTreeMap::new() } else { self.backlogs() };
             news.into_iter().for_each(|piece| self.consider(piece, from, &mut backlogs));

@@ -1,19 +1,20 @@
-//! Decides which nodes hold up the exchanges of this one. It holds for all blobs, so a layer profits from the one before.
+//! Decides which nodes lag, that is, hold up this node's exchanges. The verdict applies to all blobs, so each layer
+//! benefits from what earlier layers showed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// The number of transfers whose durations are kept, and the number from which they say something.
+/// The number of transfers whose durations are kept, and the minimum number for an estimate.
 const SAMPLES_MAX: usize = 32;
 const SAMPLES_MIN: usize = 4;
 
 /// Shorter pieces count as this many bytes, because their time is mostly latency.
 const PIECE_BYTES_MIN: u64 = 256 << 10;
 
-/// A piece is overdue after this multiple of the time that three quarters of the pieces keep.
+/// A piece is overdue after this multiple of the usual transfer time (the 75th percentile).
 const OVERDUE_FACTOR: u32 = 4;
 
-/// But not before this time, which covers the retransmission of lost packets.
+/// No piece is overdue before this time, which covers the retransmission of lost packets.
 const OVERDUE_MIN: Duration = Duration::from_millis(1_500);
 
 /// How long a node lags, unless it sends a piece in time. Then it gets another chance.
@@ -21,7 +22,7 @@ const LAGS_FOR: Duration = Duration::from_secs(30);
 
 /// The nodes that are much slower than the others. Times are those of the caller's monotonic clock.
 ///
-/// The measure is what pieces usually take at this node, so a slow link of its own makes nobody lag.
+/// The measure is what pieces usually take at this node, so if this node's own link is slow, no other node is blamed.
 #[derive(Debug)]
 pub struct Laggards<P> {
     /// The latest transfers, as nanoseconds for [`PIECE_BYTES_MIN`].
@@ -34,7 +35,7 @@ pub struct Laggards<P> {
 enum LastEvent {
     Delivered(Duration),
     Lagged(Duration),
-    /// By the next node of the chain.
+    /// The next node of the chain skipped the node.
     Skipped(Duration),
 }
 
@@ -58,14 +59,15 @@ impl<P: Copy + Ord> Laggards<P> {
         Some((Duration::from_nanos(u64::try_from(usual).ok()?) * OVERDUE_FACTOR).max(OVERDUE_MIN))
     }
 
-    /// A piece was transferred, in either direction.
+    /// Records the duration of a piece's transfer, in either direction.
     pub fn transferred(&mut self, bytes: u64, took: Duration) {
         self.samples.truncate(SAMPLES_MAX - 1);
         let bytes = u128::from(bytes.max(PIECE_BYTES_MIN));
         self.samples.push_front(took.as_nanos() * u128::from(PIECE_BYTES_MIN) / bytes);
     }
 
-    /// A node has sent a piece. If that was in time, it counts as busy; if well in time, it no longer lags.
+    /// Records a piece from a node. If the piece came in time, the node counts as busy; if well in time, it no longer
+    /// lags.
     pub fn received(&mut self, now: Duration, from: P, bytes: u64, took: Duration) {
         let margin = if self.lags(now, from) { OVERDUE_FACTOR } else { 1 };
         if took * margin <= self.patience(bytes).unwrap_or(OVERDUE_MIN) {
@@ -74,7 +76,8 @@ impl<P: Copy + Ord> Laggards<P> {
         self.transferred(bytes, took);
     }
 
-    /// A piece has waited for a node for `waited`. It lags, unless it has sent others meanwhile. Returns whether that is news.
+    /// Records that a node has held up a piece for `waited`. The node then lags, unless it has sent other pieces
+    /// meanwhile. Returns whether it has just begun to lag.
     pub fn overdue(&mut self, now: Duration, node: P, waited: Duration) -> bool {
         let is_news = !self.lags(now, node);
         let is_busy = matches!(self.nodes.get(&node), Some(LastEvent::Delivered(at)) if now < *at + waited);
@@ -84,18 +87,19 @@ impl<P: Copy + Ord> Laggards<P> {
         is_news && !is_busy
     }
 
-    /// Whether other nodes are preferred to this one.
+    /// Whether `node` lags, so that other nodes are preferred.
     #[must_use]
     pub fn lags(&self, now: Duration, node: P) -> bool {
         matches!(self.nodes.get(&node), Some(LastEvent::Lagged(at) | LastEvent::Skipped(at)) if now < *at + LAGS_FOR)
     }
 
-    /// The next node of the chain has skipped this one, which therefore lags.
+    /// Records that its successor in the chain has skipped `node`, which therefore lags.
     pub fn skipped(&mut self, now: Duration, node: P) {
         self.nodes.insert(node, LastEvent::Skipped(now));
     }
 
-    /// Whether a node lags for that reason. Its own complaints then mean nothing: all look slow from behind its link.
+    /// Whether a node lags because it was skipped. Its own complaints then mean nothing: all nodes look slow from
+    /// behind its link.
     #[must_use]
     pub fn was_skipped(&self, now: Duration, node: P) -> bool {
         self.lags(now, node) && matches!(self.nodes.get(&node), Some(LastEvent::Skipped(_)))

@@ -1,4 +1,4 @@
-//! The messages of two nodes about one blob.
+//! The wire format of the messages that two nodes exchange about one blob.
 //!
 //! ```text
 //! type u8 | length of the rest u32 | rest        integers are big-endian
@@ -52,9 +52,9 @@ pub enum Message {
     },
     /// The receiver has the whole piece.
     Done(usize),
-    /// The pieces that the receiver of the message may send, as far as its sender lacks them.
+    /// The pieces that the sender of this message asks for, as far as it still lacks them.
     Asks(PieceSet),
-    /// The part of the sender in the chain. Only for nodes that have said that they understand it.
+    /// The sender's role in the chain. Only for nodes that have said that they understand it.
     Role(Role),
     /// The sender has skipped its parent at this place, which lags. Only for nodes that understand roles.
     Skip(Place),
@@ -174,7 +174,7 @@ fn with_place(start: &[u8], Place { number, lot, speed }: Place) -> Bytes {
     [start, &number.to_be_bytes(), &lot.to_be_bytes(), &[speed]].concat().into()
 }
 
-/// Pieces and lengths are far below 2^32.
+/// Converts a piece number or a length for the wire. Both are far below 2^32.
 fn number(value: usize) -> u32 {
     u32::try_from(value).unwrap_or(u32::MAX)
 }

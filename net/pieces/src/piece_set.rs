@@ -1,4 +1,4 @@
-//! Sets of pieces.
+//! A bit set of the pieces of a blob, and its wire encoding.
 
 /// A set of the pieces `0..length` of a blob.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,7 +12,7 @@ struct Scale {
 /// Places from trials keep the unit of release 0.3.0. Much faster is 1.4 to 2.8 times.
 const COARSE: Scale = Scale { steps_per_doubling: 2.0, faster_by: 1, much_faster_by: 2 };
 
-/// Much faster is about 1.5 times.
+/// The unit of places from tickets. Much faster is about 1.5 times.
 const FINE: Scale = Scale { steps_per_doubling: 8.0, faster_by: 3, much_faster_by: 5 };
 
 /// A node is far ahead of another if it has so many more pieces.
@@ -21,9 +21,10 @@ pub(crate) const AHEAD_BY: isize = 12;
 /// A position in the chain. Fields are compared in order, and the lowest is first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
-    /// That of its ticket, or one more than the highest that the node had seen.
+    /// The number of the node's ticket, or one more than the highest that the node had seen.
     pub(crate) number: u32,
-    /// The queue of its ticket. Otherwise random, for nodes that take their places at the same time.
+    /// Identifies the queue of the ticket. Without a ticket it is random, to order nodes that take their places at the
+    /// same time.
     pub(crate) lot: u32,
     /// The best rate of its link so far, as the logarithm of the bytes per second: see [`Scale`].
     pub(crate) speed: u8,
@@ -33,7 +34,7 @@ impl Place {
     /// The bits that are set in the lot of a ticket, and in no other.
     pub(crate) const OF_QUEUE: u32 = 0b11 << 30;
 
-    /// Whether both are from one queue, or from none. Other places cannot be compared.
+    /// Whether both places are from one queue, or from none. Other places cannot be compared.
     pub(crate) fn is_in_chain_of(self, other: Self) -> bool {
         self.lot == other.lot || (!self.is_from_queue() && !other.is_from_queue())
     }
@@ -64,7 +65,7 @@ impl Place {
         speed.saturating_add(self.scale().much_faster_by)
     }
 
-    /// Whether both are one position. Its speed changes.
+    /// Whether both places are the same position. The speed is ignored, because it changes.
     pub(crate) fn is_at(self, other: Self) -> bool {
         (self.number, self.lot) == (other.number, other.lot)
     }
@@ -84,16 +85,18 @@ impl Place {
 /// What a node tells its neighbours about its part in the chain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// It asks all its neighbours, as nodes do that know no chains.
+    /// The node asks all its neighbours, as nodes do that know no chains.
     #[default]
     Unplaced,
-    /// It asks only the nearest node before it.
+    /// The node asks only the nearest node before it.
     Placed(Place),
-    /// It has a place, and gets this blob from an upstream registry. The blob goes round the chain from there.
+    /// The node has a place, and gets this blob from an upstream registry. The blob goes round the chain from there.
     Origin(Place),
-    /// None should take a place, because the chain has failed, or because not all receivers are each other's neighbours.
+    /// No node should take a place, because the chain has failed, or because not all receivers are each other's
+    /// neighbours.
     NoChain,
-    /// It has held up the chain, or is distant. It asks all its neighbours, and gets what the chain leaves of their links.
+    /// The node has held up the chain, or is distant. It asks all its neighbours, and gets what the chain leaves of
+    /// their links.
     Aside,
 }
 

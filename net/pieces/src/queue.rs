@@ -1,18 +1,18 @@
-//! Hands out the places of a chain, in the order in which nodes begin to pull.
+//! Hands out the places of a chain (a line of nodes that pass pieces on), in the order in which nodes begin to pull.
 //!
 //! One member keeps the queue of a repository. Its [`Ticket`] gives a node a place, and names the few nodes before it. So
 //! the chain stands after one round trip, and a node has about twelve neighbours however long the chain is. A ticket is only a
 //! hint: a node whose predecessors fail asks the holder, and one without a ticket finds its place by a trial.
 //!
-//! Example: A, B and C begin to pull in this order. C gets place 3 and the names A and B. It reads from B, and from A if B
-//! fails. If B is slow, it asks again, and gets place 4 behind C.
+//! Example: A, B and C begin to pull in this order. C gets place 3 and the names A and B. It reads from B, and from A
+//! if B fails. If B is slow, B asks again, and gets place 4 behind C.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::place::Place;
 
-/// The nodes that a ticket names: the parent, and spares for a parent that fails or moves to the end.
+/// The number of nodes that a ticket names: the parent, and spares for a parent that fails or moves to the end.
 pub const PREDECESSORS: usize = 6;
 
 /// The most tickets within [`BURST`]. Each hop adds the time of a piece, so for more nodes, requests are faster.
@@ -31,7 +31,7 @@ pub struct Ticket<P> {
     /// Tells this queue from others, whose numbers mean something else.
     pub queue: u32,
     pub number: u32,
-    /// The nodes before it, the nearest last.
+    /// The nodes before this place, the nearest last.
     pub predecessors: Vec<P>,
     /// Whether the nearest of them began long before, so that it may be slow, or have pulled another image.
     pub is_late: bool,

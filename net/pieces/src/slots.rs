@@ -1,7 +1,7 @@
-//! How many pieces a node sends at the same time.
+//! Limits how many pieces a node sends at the same time.
 //!
-//! Too few leave the uplink idle. Too many fill the queues of the links, so that messages come late and pieces are sent twice.
-//! Like TCP Vegas, a node compares the pieces that it delivers with the fastest recent one.
+//! Too few leave the uplink idle. Too many fill the queues of the links, so that messages come late and pieces are sent
+//! twice. Like TCP Vegas, a node compares its total delivery rate with the rate of its fastest recent transfer.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ const FASTEST_FOR: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub struct Slots {
     active: usize,
-    /// Those of them whose receivers lag. They hardly use the uplink.
+    /// The active transfers whose receivers lag. They hardly use the uplink.
     stuck: usize,
     limit: usize,
     /// The highest rate of a single transfer in bytes per second, and when it ended.

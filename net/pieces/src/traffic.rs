@@ -1,7 +1,7 @@
-//! The transfers of all blobs together.
+//! Sums up a node's transfers over all blobs.
 //!
-//! The layers of an image share the links, and a small one has too few pieces to show who is busy. So every choice of a piece
-//! counts the pieces of all layers, as if they were one blob.
+//! The layers of an image share the links, and a small layer has too few pieces to show who is busy. So every choice of
+//! a piece counts the pieces of all layers, as if they were one blob.
 
 use std::collections::BTreeMap;
 
@@ -36,16 +36,16 @@ pub(crate) enum Room {
     All,
 }
 
-/// The pieces of one neighbour.
+/// The piece counts of one neighbour.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Flow {
-    /// Those that it lacks and does not receive.
+    /// The pieces that the neighbour lacks and is not receiving.
     pub(crate) missing: usize,
-    /// Those that it receives, from any node.
+    /// The pieces that the neighbour is receiving, from any node.
     pub(crate) inbound: usize,
-    /// Those that this node has sent to it.
+    /// The pieces that this node has sent to the neighbour.
     pub(crate) sent: usize,
-    /// Those that this node is writing to it.
+    /// The pieces that this node is writing to the neighbour.
     pub(crate) unwritten: usize,
 }
 
@@ -77,7 +77,8 @@ impl<P> Default for Traffic<P> {
 }
 
 impl<P: Ord> Traffic<P> {
-    /// Who may get a piece beside the chain. Others get one at a time, so that the chain always has a slot.
+    /// Who may get a piece beside the chain. Nodes outside the chain get one piece at a time, so that the chain always
+    /// has a slot.
     pub(crate) fn room(&self) -> Room {
         match self.chain {
             Demand::Nothing => Room::All,

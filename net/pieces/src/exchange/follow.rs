@@ -17,7 +17,8 @@ const PARENTS_PROBED: usize = 4;
 /// How long a new exchange waits for the parent of the earlier ones, which begins it at about the same time.
 const PARENT_AWAITED_FOR: Duration = Duration::from_secs(1);
 
-/// How long that wait may be extended. An earlier node that steps in has to feed two others.
+/// How long that wait may be extended. Waiting is better than asking an earlier node, which would have to feed two
+/// others.
 const EXTENDED_FOR: Duration = Duration::from_secs(5);
 
 /// How often the neighbours get a status that they need only if the chain breaks.
@@ -34,10 +35,10 @@ pub(super) enum BlobOrigin {
 /// Whom a node asks for the pieces of a blob.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Supply<P> {
-    /// From the neighbour that is chosen for each piece.
+    /// The node asks the neighbour that is chosen for each piece.
     Chosen,
     Parent(P),
-    /// From nobody, until this node joins or the time has come.
+    /// The node asks nobody, until the awaited parent joins or the deadline passes.
     Awaited(P, Duration),
 }
 
@@ -48,17 +49,18 @@ impl<P> Supply<P> {
 }
 
 impl<P: Copy + Ord> Exchange<P> {
-    /// This node brings the blob from an upstream registry, so it is its [`Role::Origin`].
+    /// Records that this node brings the blob from an upstream registry, so it is the blob's [`Role::Origin`].
     pub fn bring_from_upstream(&mut self) {
         self.entry = BlobOrigin::Upstream;
     }
 
-    /// This node brings the blob from another zone. It announces no place, which the other zone would take for one of its own.
+    /// Records that this node brings the blob from another zone. It announces no place, which the other zone would take
+    /// for one of its own.
     pub fn bring_from_other_zone(&mut self) {
         self.entry = BlobOrigin::OtherZone;
     }
 
-    /// What the neighbours are told.
+    /// The role that this node announces to its neighbours.
     #[must_use]
     pub fn role(&self) -> Role {
         self.role
@@ -115,7 +117,7 @@ impl<P: Copy + Ord> Exchange<P> {
         }
     }
 
-    /// Takes the role that the node has now. The caller does this after each [`Chain::update`].
+    /// Adopts the node's current role in the chain. Call this after each [`Chain::update`].
     pub fn follow(&mut self, now: Duration, chain: &Chain<P>) {
         let role = match (chain.role(), self.entry) {
             (_, BlobOrigin::OtherZone) => Role::Unplaced,
@@ -151,7 +153,7 @@ impl<P: Copy + Ord> Exchange<P> {
         self.choose_parent();
     }
 
-    /// A node is being connected, or sends other blobs. If it is the awaited parent, it gets more time.
+    /// Gives `node` more time if it is the awaited parent. Call this while it is being connected, or sends other blobs.
     pub fn extend_wait_for(&mut self, now: Duration, node: P) {
         if let Supply::Awaited(parent, until) = &mut self.supply
             && *parent == node
@@ -211,7 +213,7 @@ impl<P: Copy + Ord> Exchange<P> {
         if before == supply || self.is_complete() {
             return;
         }
-        // All learn of it from this node, because the messages of the skipped one may take many seconds.
+        // This node tells all neighbours of the skip, because the messages of the skipped parent may take many seconds.
         let skipped = before.parent().filter(|parent| self.lags(*parent));
         if !self.was_skipped
             && let Some(place) = skipped.and_then(|parent| self.places.get(&parent))
@@ -231,7 +233,7 @@ impl<P: Copy + Ord> Exchange<P> {
     /// row cost the chain only one pause.
     #[must_use]
     pub fn next_parents(&self) -> Vec<P> {
-        // All nodes are quiet until the first piece has come down the chain.
+        // Probe nobody before the first piece: all nodes are quiet until the first piece has come down the chain.
         if self.is_complete() || self.have.is_empty() {
             return Vec::new();
         }
@@ -286,7 +288,7 @@ impl<P: Copy + Ord> Exchange<P> {
         self.supply != Supply::Chosen && !self.asks_all
     }
 
-    /// Whether a neighbour must learn of each piece at once. In a chain, that is true only of the next ones.
+    /// Whether a neighbour must learn of each piece at once. In a chain, that is true only of adjacent nodes.
     pub(super) fn needs_each_status(&self, node: P, neighbour: &Neighbour) -> bool {
         let is_elsewhere =
             if neighbour.is_source { self.is_following() } else { self.places.contains_key(&node) };

@@ -3,8 +3,8 @@
 use super::{Exchange, INBOUND_MAX};
 
 impl<P: Copy + Ord> Exchange<P> {
-    /// A neighbour begins to send a piece. Returns `false` if it must stop, because this node has the piece, already
-    /// receives it, or is paused.
+    /// Records that a neighbour begins to send a piece. Returns `false` if the neighbour must stop, because this node
+    /// has the piece, already receives it, or is paused.
     pub fn begun(&mut self, from: P, piece: usize) -> bool {
         let wanted =
             piece < self.have.length() && !self.have.contains(piece) && !self.arriving.contains_key(&piece);
@@ -28,7 +28,7 @@ impl<P: Copy + Ord> Exchange<P> {
         wanted
     }
 
-    /// A piece was received and verified.
+    /// Records that a piece was received and verified.
     pub fn arrived(&mut self, piece: usize) {
         let was_busy = self.arriving.len() > INBOUND_MAX / 2;
         let from = self.arriving.remove(&piece);
@@ -46,7 +46,7 @@ impl<P: Copy + Ord> Exchange<P> {
                     self.due.entry(node).or_default().status = true;
                 }
             }
-            // This node has room for another piece, which any of them may send.
+            // This node has room for another piece, which any neighbour may send.
             _ => self.notify_all(),
         }
         if let Some(from) = from {
@@ -60,7 +60,7 @@ impl<P: Copy + Ord> Exchange<P> {
         }
     }
 
-    /// A piece was not received completely, or was wrong.
+    /// Records that a piece was not received completely, or was wrong.
     pub fn failed(&mut self, piece: usize) {
         self.arriving.remove(&piece);
         self.notify_all();

@@ -6,7 +6,7 @@ use super::{Due, Exchange};
 use crate::piece_set::PieceSet;
 
 impl<P: Copy + Ord> Exchange<P> {
-    /// A client waits for a piece out of turn. Returns `false` if the status stays as it was.
+    /// Records that a client waits for a piece out of turn. Returns `false` if the status stays as it was.
     pub fn want(&mut self, piece: usize) -> bool {
         let is_new = piece < self.have.length() && self.wanted.replace(piece) != Some(piece);
         if is_new {
@@ -32,14 +32,15 @@ impl<P: Copy + Ord> Exchange<P> {
         asks
     }
 
-    /// Asks for nothing while it is paused. Only the pieces that have begun still arrive.
+    /// Pauses or resumes the exchange. A paused exchange asks for nothing. Only the pieces that have begun still
+    /// arrive.
     pub fn set_paused(&mut self, is_paused: bool) {
         if std::mem::replace(&mut self.is_paused, is_paused) != is_paused {
             self.ask_anew();
         }
     }
 
-    /// All neighbours must learn the status, and what they are asked for.
+    /// Marks the status and the requested pieces as due for all neighbours.
     pub(super) fn ask_anew(&mut self) {
         for neighbour in self.neighbours.keys() {
             let due = self.due.entry(*neighbour).or_default();
@@ -56,8 +57,8 @@ impl<P: Copy + Ord> Exchange<P> {
         }
     }
 
-    /// Moves each request of a neighbour that is busy or withholds pieces to another one that can forward the piece. Unlike
-    /// [`Exchange::ask_all`], that causes at most one duplicate.
+    /// Moves each request from a neighbour that is busy or withholds pieces to another neighbour that can forward the
+    /// piece. Unlike [`Exchange::ask_all`], that causes at most one duplicate.
     pub(super) fn ask_another(&mut self, instead_of: P) {
         for piece in 0..self.have.length() {
             if self.asked[piece] != Some(instead_of) || !self.is_missing(piece) {
@@ -95,9 +96,11 @@ impl<P: Copy + Ord> Exchange<P> {
         counts
     }
 
-    /// Decides whether to ask `holder` for a piece that it has as of now. Whoever was asked first stays if it has little else
-    /// to send, because another choice would arrive when it has already begun. Neighbours that had the whole blob from the
-    /// beginning are only asked if there are no others, and share the work. `backlogs`: see [`Exchange::backlogs`].
+    /// Decides whether to ask `holder` for a piece that it now has.
+    ///
+    /// The neighbour that was asked first keeps the request if it has little else to send, because a change would
+    /// arrive after it has begun. Sources are asked only if no other neighbour has the piece, and share the work.
+    /// `backlogs`: see [`Exchange::backlogs`].
     pub(super) fn consider(&mut self, piece: usize, holder: P, backlogs: &mut BTreeMap<P, usize>) {
         let sources = |exchange: &Self| exchange.neighbours.values().filter(|other| other.is_source).count();
         let is_source = |other: P| self.neighbours.get(&other).is_some_and(|other| other.is_source);
@@ -137,7 +140,8 @@ impl<P: Copy + Ord> Exchange<P> {
         }
     }
 
-    /// Asks only a neighbour that does send for what all were asked for. Otherwise they would all send the same pieces.
+    /// Asks only `sender`, which has just delivered, for the pieces that all neighbours were asked for. Otherwise they
+    /// would all send the same pieces.
     pub(super) fn ask_only(&mut self, sender: P) {
         let Some(neighbour) = self.neighbours.get(&sender) else { return };
         let is_asked_of_all = |piece: &usize| {

@@ -14,19 +14,19 @@ const STARVED_AFTER: Duration = Duration::from_millis(1_500);
 /// What this node expects of a neighbour about a piece.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Wait {
-    /// That it begins to send it.
+    /// The neighbour begins to send the piece.
     Begin,
-    /// That it sends the rest.
+    /// The neighbour sends the rest of the piece.
     Rest,
-    /// That it sends any piece, as the parent in the chain.
+    /// The neighbour sends any piece, as the parent in the chain.
     Any,
-    /// That it confirms it.
+    /// The neighbour confirms the piece.
     Confirmation,
-    /// That it passes it on, so that a source need not send it again.
+    /// The neighbour passes the piece on, so that a source need not send it again.
     Forwarding,
-    /// That its client gets the piece for which it waits.
+    /// The neighbour's client gets the piece for which it waits.
     Client,
-    /// That it begins the piece for which a client of this node waits. It may be busy without lagging.
+    /// The neighbour begins the piece for which a client of this node waits. It may be busy without lagging.
     OwnClient,
 }
 
@@ -77,7 +77,7 @@ impl<P: Copy + Ord> Exchange<P> {
             waits.extend(neighbour.on_way.iter().map(|piece| (Wait::Confirmation, *to, *piece)));
         }
         waits.extend(self.owed().map(|(parent, _)| (Wait::Any, parent, 0)));
-        // A node of the chain serves that first, so only the next one can tell whether it withholds pieces.
+        // A node with a place serves the chain first, so only its successor can tell whether it withholds pieces.
         let is_free = |node: &P| !self.places.contains_key(node);
         let may_wait = self.is_awaited && !self.is_paused && !self.is_following();
         for piece in 0..self.have.length() {
@@ -133,7 +133,7 @@ impl<P: Copy + Ord> Exchange<P> {
         self.choose_parent();
         let mut backlogs = self.backlogs();
         for piece in 0..self.have.length() {
-            // What only such neighbours have got is not in the swarm yet.
+            // A piece that only lagging neighbours have received counts as not sent yet.
             if self.sent[piece] > 0 && self.forwarders(piece).next().is_none() {
                 self.sent[piece] = 0;
             }
@@ -141,7 +141,7 @@ impl<P: Copy + Ord> Exchange<P> {
                 continue;
             }
             let mut others: Vec<P> = self.timely_holders(piece).collect();
-            // The transfer goes on, and the piece that is complete first counts.
+            // Ask another neighbour too. The lagging transfer goes on, and the copy that is complete first counts.
             if !others.is_empty() && self.arriving.get(&piece).is_some_and(|from| self.lags(*from)) {
                 self.failed(piece);
             }

@@ -22,8 +22,8 @@ const PROGRESS_STEPS: usize = 32;
 /// A neighbour that only claims to have little gets at most so many more pieces than others.
 pub(super) const AHEAD_PIECES: usize = 8;
 
-/// Messages are quick compared with pieces as long as no more of the sent pieces are unconfirmed. Then the status of a node is
-/// still true when it arrives.
+/// Latency counts as low while at most this many sent pieces are unconfirmed. Messages are then quick compared with
+/// pieces, so a node's status is still true when it arrives.
 pub(super) const LOW_LATENCY_UNCONFIRMED_MAX: usize = 3;
 
 /// A neighbour that receives fewer pieces than this also gets pieces that it asked other nodes for, because those are busy.
@@ -36,10 +36,12 @@ pub(super) const LAST_PIECES: usize = 4;
 /// A blob whose pieces have given way to others for this long sends the next one, so that no transfer stands still.
 pub(super) const PASSED_OVER_MAX: Duration = Duration::from_secs(1);
 
-/// The same for a piece that others can send. Many small layers would otherwise fill the link of a source with repetitions.
+/// The same limit for a piece that other nodes can send too. Many small layers would otherwise fill the link of a
+/// source with repetitions.
 pub(super) const DISPENSABLE_PASSED_OVER_MAX: Duration = Duration::from_secs(8);
 
-/// A neighbour that declined so many pieces gets only those that it asks for. It excludes nodes that send it too many others.
+/// A neighbour that declined so many pieces gets only those that it asks for. A receiver excludes nodes that send it
+/// too many unrequested pieces.
 pub(super) const DECLINED_MAX: usize = 2;
 
 /// The rank of a piece for a receiver. Fields are compared in order, and the lowest rank is sent first.
@@ -105,8 +107,8 @@ pub struct Urgency {
 }
 
 impl<P: Copy + Ord> Exchange<P> {
-    /// Records which pieces a neighbour asks this node for. Returns `false`, and ignores it, if it is about another number of
-    /// pieces, or if the neighbour has no status yet.
+    /// Records which pieces a neighbour asks this node for. Ignores the request and returns `false` if it has a
+    /// different number of pieces, or if the neighbour has no status yet.
     pub fn on_request(&mut self, from: P, asks: PieceSet) -> bool {
         if asks.length() != self.have.length() {
             return false;
@@ -247,7 +249,7 @@ impl<P: Copy + Ord> Exchange<P> {
                     Some((least, ..)) if least == rank => ties += 1,
                     _ => ties = 1,
                 }
-                // One of equal choices at random, so that other senders choose others. A single receiver gets the pieces
+                // Break ties at random, so that different senders choose differently. A single receiver gets the pieces
                 // in their order, which its clients can read at once.
                 if ties == 1 || !alone && self.random.u32(0..ties) == 0 {
                     best = Some((rank, *to, piece));
@@ -267,7 +269,8 @@ impl<P: Copy + Ord> Exchange<P> {
         Some(Choice { to, piece, urgency })
     }
 
-    /// All bytes of a piece were written, or it was given up. A single receiver may get another before it confirms this one.
+    /// Records that a piece was written completely, or given up. A single receiver may get another before it confirms
+    /// this one.
     pub fn written(&mut self, to: P) {
         if let Some(neighbour) = self.neighbours.get_mut(&to) {
             neighbour.unwritten = neighbour.unwritten.saturating_sub(1);
@@ -283,14 +286,15 @@ impl<P: Copy + Ord> Exchange<P> {
         }
     }
 
-    /// A neighbour does not want a piece. The caller must also call [`Exchange::confirmed`] once the transfer has ended.
+    /// Records that a neighbour does not want a piece. The caller must also call [`Exchange::confirmed`] once the
+    /// transfer has ended.
     pub fn declined(&mut self, to: P) {
         if let Some(neighbour) = self.neighbours.get_mut(&to) {
             neighbour.declined += 1;
         }
     }
 
-    /// A neighbour has confirmed a piece, or the transfer was given up.
+    /// Records that a neighbour has confirmed a piece, or that the transfer was given up.
     pub fn confirmed(&mut self, to: P, piece: usize) {
         self.release(to);
         if let Some(neighbour) = self.neighbours.get_mut(&to)
