@@ -6,14 +6,14 @@ use std::time::Duration;
 use dockless_meta::View;
 use parking_lot::Mutex;
 
-/// `copies.rs` writes it. Surveys, problems and readiness read it.
+/// The progress of copying blobs. `copies.rs` writes it; surveys, problems and readiness read it.
 #[derive(Default)]
 pub(crate) struct Backlog {
-    /// Their number.
+    /// The number of blobs left to copy.
     pub(crate) missing: AtomicU64,
     /// The number of the last entry whose blobs are counted in `missing`.
     pub(crate) compared: AtomicU64,
-    /// Since when each round of copying has left a blob of an image behind.
+    /// Since when every round of copying has failed for at least one blob of an image.
     pub(crate) lacks_layers_since: Mutex<Option<Duration>>,
 }
 

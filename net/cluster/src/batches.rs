@@ -1,7 +1,7 @@
 //! Merges concurrent requests to one node into one message.
 //!
-//! A request is sent at once if no message to its node is under way, and otherwise with the next one. So it never gets an
-//! answer that is older than itself, and a caller that gives up does not cost the connection.
+//! A request is sent at once if no message to its node is in flight, and otherwise with the next message. So an answer
+//! is never older than its request, and a caller that gives up does not close the connection.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -15,13 +15,13 @@ use tokio::sync::oneshot;
 /// The most requests in one message.
 const BATCH_MAX: usize = 256;
 
-/// The requests that wait, for each key that has a sender.
+/// The waiting requests of each key whose sender task is running.
 type Queues<K, Q, A> = Mutex<HashMap<K, Vec<(Q, oneshot::Sender<A>)>>>;
 
-/// Requests `Q` with answers `A`. Those with the same key `K` can share a message.
+/// Batches requests `Q` with answers `A`. Requests with the same key `K` can share a message.
 pub(crate) struct Batches<K, Q, A> {
     queues: Arc<Queues<K, Q, A>>,
-    /// The messages so far.
+    /// Counts the messages sent.
     pub(crate) sent: Counter,
 }
 
@@ -39,8 +39,8 @@ impl<K, Q, A> Default for Batches<K, Q, A> {
 }
 
 impl<K: Copy + Eq + Hash + Send + 'static, Q: Send + 'static, A: Send + 'static> Batches<K, Q, A> {
-    /// The answer to a request; `None` if there is none. `send` returns the answers to a batch in its order, within a limited
-    /// time. It must be equal for all requests with this key.
+    /// Queues a request and returns its answer; `None` if there is none. `send` must return the answers in the order of
+    /// the batch, within a limited time, and must be equivalent for all requests with this key.
     pub(crate) async fn ask(
         &self,
         runtime: &Runtime,
@@ -53,7 +53,7 @@ impl<K: Copy + Eq + Hash + Send + 'static, Q: Send + 'static, A: Send + 'static>
             let mut queues = self.queues.lock();
             let has_sender = queues.contains_key(&key);
             let queue = queues.entry(key).or_default();
-            // Requests for a silent node must not pile up.
+            // Drop the requests whose callers have given up, so that they do not pile up for a silent node.
             queue.retain(|(_, done)| !done.is_closed());
             queue.push((request, done));
             has_sender
@@ -77,7 +77,7 @@ impl<K: Copy + Eq + Hash + Send + 'static, Q: Send + 'static, A: Send + 'static>
 }
 
 impl<K: Eq + Hash, Q, A> Sender<K, Q, A> {
-    /// Removes the queue once it is empty.
+    /// Takes the next batch from the queue, or removes the queue if it is empty.
     fn next_batch(&mut self) -> Option<(Vec<Q>, Vec<oneshot::Sender<A>>)> {
         let mut queues = self.queues.lock();
         let queue = queues.get_mut(self.key.as_ref()?)?;

@@ -1,4 +1,5 @@
-//! A node's way into a cluster, and its state there.
+//! Creates, joins and leaves a cluster, and reports this node's state in it. On joining, the cluster's replicated
+//! ledger (the registry's metadata) replaces the node's own ledger.
 
 mod registry;
 
@@ -37,22 +38,22 @@ use crate::settings::Settings;
 use crate::volumes::forget_group;
 use crate::{Token, TokenError, listener};
 
-/// The empty file beside the directory of the raft that a node keeps after its removal.
+/// The empty file, beside the raft's directory, that records that this node was removed from a cluster.
 const REMOVED_FILE: &str = "removed-from-cluster";
 
 /// How long the first member may take to become the leader.
 const FOUNDED_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long a node may take to join, or to make further progress, before its caller is told that it goes on.
+/// How long a node may take to join, or to make further progress, before the caller gets `ClusterError::Waiting`.
 const JOINED_WITHIN: Duration = Duration::from_secs(50);
 
-/// How long a leader that has contacted a joining node may take to write its state, of which that node sees nothing.
+/// How long a leader may take to write the snapshot for a joining node, which sees no progress meanwhile.
 const STATE_WRITTEN_WITHIN: Duration = Duration::from_secs(600);
 
 /// How long another node may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// How long a member may take to dial this node and to say so.
+/// How long a member may take to dial this node and to report the result.
 const PROBE_MAX: Duration = Duration::from_secs(10);
 
 /// How long this node may take to learn of a committed removal.
@@ -61,30 +62,30 @@ const REMOVAL_SEEN_WITHIN: Duration = Duration::from_secs(5);
 /// How long a node that starts waits for a member.
 const REACHABLE_WITHIN: Duration = Duration::from_secs(60);
 
-/// How often a node that is no member yet asks again, and looks whether it is one.
+/// The retry interval of a node that is not a member yet, and the polling interval while its ledger opens.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Why a node is in no cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// It is in one already.
+    /// The node is in a cluster already.
     #[error("this node is in a cluster already")]
     Member,
-    /// It is in none.
+    /// The node is in no cluster.
     #[error(
         "this node is in no cluster: `dockless cluster create` creates one, `dockless join TOKEN` joins one"
     )]
     Alone,
-    /// It is in a swarm.
+    /// The node is in a swarm.
     #[error("this node is in a swarm, and no node can be in a cluster too: `dockless swarm leave` first")]
     Swarm,
-    /// It has images, which would be lost.
+    /// The node has images, which joining would lose.
     #[error(
         "this node has images, and only an empty node can join: start it with an empty data directory, or create the cluster here with `dockless cluster create` and let the others join"
     )]
     NotEmpty,
-    /// It has volumes.
+    /// The node has volumes.
     #[error(
         "this node has volumes, and only an empty node can join: take snapshots, export them and remove the volumes, or create the cluster here with `dockless cluster create` and let the others join"
     )]
@@ -97,7 +98,7 @@ pub enum ClusterError {
         "no node of the cluster answers ({0}): check that one runs, that this machine reaches it, and that the token is the current one"
     )]
     Unreachable(String),
-    /// It cannot listen for the others.
+    /// The node cannot listen for the other nodes.
     #[error(
         "cannot listen for the other nodes on {address}: {error}; `cluster.listen` names another address"
     )]
@@ -134,12 +135,12 @@ pub enum ClusterError {
     /// The recovery failed after the raft was stopped.
     #[error("the cluster was not recovered: {0}; restart the node and try again")]
     RecoveryInterrupted(#[source] Box<ClusterError>),
-    /// The others did not make it a member yet.
+    /// The cluster has not admitted this node yet.
     #[error(
         "the cluster has not admitted this node yet ({0}); the node keeps trying, see `dockless cluster status`"
     )]
     Waiting(String),
-    /// The ledger of the node alone cannot be opened.
+    /// The node's own ledger cannot be opened.
     #[error("cannot open the ledger: {0}")]
     Open(#[from] OpenError),
     /// The ledger failed.
@@ -153,12 +154,12 @@ pub enum ClusterError {
     Files(#[from] io::Error),
 }
 
-/// How a node begins.
+/// How a node enters a cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Begin {
-    /// As the first member, with what it has.
+    /// As the first member, which keeps its data.
     Founder,
-    /// Empty.
+    /// As a further member, which must be empty.
     Joiner,
 }
 
@@ -166,7 +167,7 @@ enum Begin {
 pub struct Cluster {
     pub(crate) runtime: Runtime,
     pub(crate) settings: Settings,
-    /// That of `settings`, until the configuration is read again.
+    /// The policy of `settings`, until the configuration is reloaded.
     pub(crate) policy: RwLock<Policy>,
     tables: dockless_meta::Settings,
     /// The directories of the ledger and of the raft.
@@ -191,8 +192,9 @@ impl std::fmt::Debug for Cluster {
 }
 
 impl Cluster {
-    /// Opens the ledger of a node: that of its cluster if it is in one, else its own. `directory` is that of the raft. The
-    /// caller makes sure that no other process uses the directories.
+    /// Opens the ledger of the node's cluster, or the node's own ledger if it is in no cluster.
+    ///
+    /// `directory` is the raft's directory. The caller makes sure that no other process uses the directories.
     ///
     /// # Errors
     /// [`ClusterError`]. It is no error if no other node answers.
@@ -243,7 +245,7 @@ impl Cluster {
                     cluster.go_on_alone().await?;
                 } else if let Some(token) = &cluster.settings.token
                 && !member.keyring.accepts(&token.secret)
-                // Otherwise the difference is reported as a problem.
+                // If the secret cannot be adopted, the mismatch is reported as a problem.
                 && cluster.adopt_secret(&member, token).await.is_ok()
                 {
                     member.catch_up().await;
@@ -286,14 +288,15 @@ impl Cluster {
         self.ledger.get().expect("it is set before anybody has the cluster").clone()
     }
 
-    /// Sets the content of this node, from which the others copy. Until then it gives them none.
+    /// Sets the registry and the blob store from which the other members copy. Until then this node serves them no
+    /// content.
     pub fn attach(self: &Arc<Self>, registry: InternalRegistry, blobs: Arc<dyn BlobStore>) {
         registry.set_membership(Arc::<Self>::downgrade(self));
         // A second call has no effect.
         let _ = self.content.set(Content { registry, blobs });
     }
 
-    /// Sets the volumes of this node. They are those of its cluster while it is in one.
+    /// Sets the volume engine of this node. While the node is in a cluster, the engine has the cluster's volumes.
     ///
     /// # Errors
     /// If their files cannot be used.
@@ -304,7 +307,7 @@ impl Cluster {
             let engine = self.volumes.get_or_init(|| engine).clone();
             match self.member() {
                 Some(member) => Ok(member.volume_raft.attach_volumes(engine).await?),
-                // It may have been removed since the volumes were opened.
+                // The node may have been removed from its cluster since the volumes were opened.
                 None => Ok(engine.leave().await.map_err(io::Error::other)?),
             }
         })
@@ -329,13 +332,15 @@ impl Cluster {
         self.member().is_some()
     }
 
-    /// Whether the cluster has committed the removal of this node, which still names it in its configuration.
+    /// Whether the cluster has committed the removal of this node, while the node's configuration still names the
+    /// cluster.
     #[must_use]
     pub fn is_removed(&self) -> bool {
         self.member().is_some_and(|member| member.exclusion() == Some(Exclusion::Removed))
     }
 
-    /// Whether this node does what one node does for all: the leader of a cluster, or a node alone.
+    /// Whether this node does the tasks that only one node may do. That is the leader of a cluster, or a node in no
+    /// cluster.
     #[must_use]
     pub fn delivers(&self) -> bool {
         self.member().is_none_or(|member| member.leads())
@@ -455,8 +460,10 @@ impl Cluster {
         })
     }
 
-    /// Removes a node, by its name or the beginning of its id. It keeps its images, and goes on alone unless its
-    /// configuration names the cluster. Unless `force` is set, most of the others must have all images.
+    /// Removes a node, given by its name or the beginning of its id.
+    ///
+    /// The node keeps its images, and continues as a single node unless its configuration names the cluster. Unless
+    /// `force` is set, a quorum of the other members must have all images.
     pub fn remove<'a>(
         self: &'a Arc<Self>,
         node: &'a str,
@@ -491,7 +498,8 @@ impl Cluster {
         })
     }
 
-    /// Whether this node was removed from a cluster, and has joined none since. The agents of that one may still ask it.
+    /// Whether this node was removed from a cluster, and has joined none since. The agents of that cluster may still
+    /// send it requests.
     pub fn was_removed(&self) -> bool {
         self.is_removed() || (!self.is_joined() && self.has_left.load(Ordering::SeqCst))
     }
@@ -501,7 +509,7 @@ impl Cluster {
         member.exclusion() == Some(Exclusion::Removed) && self.settings.token.is_none()
     }
 
-    /// Lets a node that was removed go on with what it has. No effect on any other node.
+    /// Turns a removed member into a single node that keeps its data. No effect on any other node.
     async fn go_on_alone(self: &Arc<Self>) -> Result<(), ClusterError> {
         let _alone = self.changing.lock().await;
         let Some(member) = self.member().filter(|member| self.may_go_alone(member)) else { return Ok(()) };
@@ -524,7 +532,7 @@ impl Cluster {
         let directory = self.directory.clone();
         let tables = self.ledger_directory.clone();
         let forget = move || {
-            // They end where the node joined the cluster. The tables have all of it.
+            // The journal and the snapshots end where the node joined the cluster. The tables have all their changes.
             remove_tree(&*runtime.disk, &tables.join("journal"))?;
             remove_tree(&*runtime.disk, &tables.join("snapshots"))?;
             runtime.disk.sync_dir(&tables)?;
@@ -548,7 +556,7 @@ impl Cluster {
                 match self.join(token.clone()).await {
                     Err(ClusterError::Unreachable(_) | ClusterError::Refused(_))
                         if self.runtime.clock.monotonic() < until => {}
-                    // It goes on trying.
+                    // The node keeps trying in the background.
                     Err(ClusterError::Waiting(_)) => return Ok(()),
                     joined => return joined,
                 }
@@ -586,7 +594,7 @@ impl Cluster {
         self.while_greeting(&channel, probing).await?.map_err(ClusterError::Refused)
     }
 
-    /// Lets the raft take over from the ledger of the node alone. After an error that one goes on.
+    /// Replaces the node's own ledger with the raft. After an error, the node continues with its own ledger.
     async fn enter(self: &Arc<Self>, identity: &Identity, begin: Begin) -> Result<(), ClusterError> {
         let listeners = bind(&*self.runtime.network, &self.settings.listen)?;
         let ledger = self.ledger();
@@ -646,7 +654,7 @@ impl Cluster {
                     replica_here.checkpoint()?;
                 }
             }
-            // What an attempt that failed has left.
+            // Remove what a failed attempt has left behind.
             remove_tree(&*runtime.disk, &directory)?;
             Ok(kept.write(&runtime, &directory)?)
         };
@@ -719,7 +727,7 @@ impl Cluster {
                 () = removed.stopping.requested() => return,
                 _ = roster.wait_for(|roster| roster.exclusion.is_some()) => {}
             }
-            // A node that starts has no ledger yet.
+            // Wait for the ledger, which a starting node does not have yet.
             while cluster.ledger.get().is_none() {
                 cluster.runtime.clock.sleep(LOOK_EVERY).await;
             }
@@ -730,7 +738,7 @@ impl Cluster {
         Ok(member)
     }
 
-    /// This member, and then the others.
+    /// The members that guests are told about, this member first.
     pub fn members_for_guests(&self) -> Vec<KnownMember> {
         let Some(member) = self.member() else { return Vec::new() };
         let known = |node: Node| KnownMember {
@@ -743,7 +751,7 @@ impl Cluster {
         [member.node.clone()].into_iter().chain(member.others().into_values()).map(known).collect()
     }
 
-    /// How the cluster is. Asks all nodes.
+    /// The status of the cluster. Asks all members.
     pub fn status(&self) -> BoxFuture<'_, ClusterStatus> {
         Box::pin(async move {
             let Some(member) = self.member() else { return ClusterStatus::default() };
@@ -770,7 +778,7 @@ impl Cluster {
                     connected: seen.is_some(),
                     role: role.to_owned(),
                     applied: seen.map(|seen| seen.applied),
-                    // A node cannot count the blobs of entries that it lacks.
+                    // Report at least 1 for a node that is behind: it cannot count the blobs of entries that it lacks.
                     missing_blobs: seen.map(|seen| {
                         seen.missing
                             .max(u64::from(seen.applied < applied || seen.volumes_applied < of_volumes))
@@ -786,7 +794,7 @@ impl Cluster {
     }
 }
 
-/// Why a node cannot begin so.
+/// Fails if the node is in a swarm, or wants to join although it has images.
 fn refuse(view: &View, begin: Begin) -> Result<(), ClusterError> {
     if view.member()?.is_some() {
         return Err(ClusterError::Swarm);
@@ -812,7 +820,7 @@ pub(crate) fn bind(
     for address in addresses {
         match network.listen(*address) {
             Ok(listener) => listeners.push(listener),
-            // A machine without IPv6.
+            // Ignore the error: the machine may have no IPv6.
             Err(error)
                 if has_v4
                     && error.kind() != ErrorKind::AddrInUse

@@ -1,5 +1,5 @@
-//! The check before a member is removed: a quorum of the others must hold every blob. It takes as long as it needs, and
-//! fails when a member stalls or stops reporting.
+//! The check before a member is removed: a quorum of the remaining members must hold every blob. The check has no
+//! overall time limit, but fails when a member stalls or stops reporting.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,19 +16,20 @@ use crate::entry::{Members, Node};
 use crate::member_error::MemberError;
 use crate::message::{self, Answer, REPORT_EVERY, Request};
 
-/// The name of the jobs that check the blobs before a removal, or wait for that.
+/// The name of the jobs that check the blobs before a removal, or wait for such a check.
 pub const REMOVAL_JOB: &str = "check before the removal of a member";
 
 /// How long a member may send neither a report nor its answer. Earlier releases send no reports.
 const SILENCE_MAX: Duration = Duration::from_secs(52);
 
-/// How long a check may find or copy no blob. A bucket is retried for a minute, and may then be silent for two.
+/// How long a check may go without finding or copying a blob. A bucket is retried for a minute, and may then be silent
+/// for two.
 const STALL_MAX: Duration = Duration::from_secs(300);
 
 /// A check that takes longer is slow: its result is remembered, and the blobs of later pushes are checked afterwards.
 pub(crate) const SLOW: Duration = Duration::from_secs(15);
 
-/// How long it is remembered.
+/// How long the result of a slow check is remembered.
 const SLOW_CHECK_VALID: Duration = Duration::from_secs(600);
 
 impl BlobCopies {
@@ -96,7 +97,7 @@ impl BlobCopies {
         }
     }
 
-    /// Does the work of a request, and meanwhile tells its `sender` how far the check is.
+    /// Runs the work of a request, and meanwhile reports the progress of the check to `sender`.
     pub(crate) async fn reporting<T>(
         &self,
         sender: Option<&mut PeerStream>,
@@ -109,7 +110,7 @@ impl BlobCopies {
             }
             let jobs = self.member.runtime.jobs.list();
             let done = jobs.iter().filter(|job| job.name == REMOVAL_JOB).map(|job| job.done).min();
-            // If the sender is gone, its next attempt can use the result.
+            // Finish the work even if the sender is gone: its next attempt can use the result.
             if message::send(stream, &Answer::Checking(done.unwrap_or(0)), &[]).await.is_err() {
                 return work.await;
             }
@@ -157,7 +158,8 @@ impl BlobCopies {
         let mut missing = 0;
         job.begin_step("blobs checked", view.totals().ok().map(|totals| totals.blobs));
         drop(view);
-        // The layers of an unfinished push may have gone with the member that is being removed.
+        // Count only blobs that a manifest needs: the layers of an unfinished push may have gone with the member that
+        // is being removed.
         let count_needed =
             |failed: BTreeSet<_>| failed.iter().filter(|digest| self.is_needed(digest)).count();
         if linked.is_none() {

@@ -1,32 +1,32 @@
-//! Whether a member follows a quorum of its cluster, by what it has heard lately.
+//! Tracks whether this member keeps up with a quorum of its cluster, from the answers that it got recently.
 //!
 //! A member takes changes only while it is [`Following::Current`]. That needs a proof within [`AGREED_WITHIN`], so a
 //! member that is cut off refuses changes by itself, without being told.
 //!
-//! Example: a member loses its line. Three seconds later it has `NoQuorum`. When the line returns, the leader answers,
-//! and the member is `Behind` until it has applied what the leader had committed. Then it is `Current` again.
+//! Example: a member loses its network. Three seconds later it has `NoQuorum`. When the network returns, the leader
+//! answers, and the member is `Behind` until it has applied what the leader had committed. Then it is `Current` again.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// How long a member counts as current after it has had everything that its leader had. An election takes about a second.
+/// How long a member counts as current after it last caught up with its leader. An election takes about a second.
 pub(crate) const AGREED_WITHIN: Duration = Duration::from_secs(3);
 
-/// After so many surveys, it is no coincidence of timing that others still follow a quorum.
+/// If other members accept changes in this many surveys in a row, and this member does not, timing is not the cause.
 const OVERTAKEN_AFTER_SURVEYS: u64 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Following {
-    /// A moment ago, it had everything that a leader with a quorum had.
+    /// A moment ago, this member had applied everything that a leader with a quorum had committed.
     Current,
     /// The cluster takes changes, and this member does not keep up.
     Behind,
-    /// It knows of no member that takes changes.
+    /// This member knows of no member that takes changes.
     NoQuorum,
 }
 
-/// Times are those of the monotonic clock.
+/// What this member last heard from its cluster. Times are monotonic.
 #[derive(Default)]
 pub(crate) struct Contact(Mutex<Heard>);
 
@@ -34,7 +34,7 @@ pub(crate) struct Contact(Mutex<Heard>);
 struct Heard {
     /// When this node last had everything that a leader with a quorum had.
     agreed_at: Option<Duration>,
-    /// Whether a leader with a quorum answered the last look.
+    /// Whether a leader with a quorum answered the last status request.
     sees_leader: bool,
     /// The surveys in a row in which another member took changes, and this one did not.
     surveys_behind: u64,
@@ -79,7 +79,7 @@ impl Contact {
         heard.surveys_behind = if is_behind { heard.surveys_behind + 1 } else { 0 };
     }
 
-    /// The member has acted on all answers to a survey.
+    /// Records that this member has acted on all answers to a survey.
     pub(crate) fn note_surveyed(&self) {
         self.0.lock().has_surveyed = true;
     }

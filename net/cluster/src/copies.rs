@@ -1,4 +1,5 @@
-//! Copies of blobs: every member holds every blob, and a push is acknowledged when a majority does.
+//! Replicates blobs: every member holds every blob, and by default a push is acknowledged when a majority holds its
+//! blobs.
 
 mod confirmation;
 mod file_check;
@@ -37,10 +38,10 @@ const HELD_AT_ONCE: usize = 1_000;
 /// How long a push waits for other nodes to copy its blobs.
 const SPREAD_MAX: Duration = Duration::from_secs(60);
 
-/// How soon another node is asked again that could not copy a blob.
+/// The pause before a member that could not copy a blob is asked again.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
-/// How often blobs are tried again that no node could give, or that were found damaged.
+/// The retry interval for blobs that no node could send, or that were found damaged.
 const MISSING_RETRY: Duration = Duration::from_secs(5);
 
 /// A blob in so many repositories is assumed to be needed.
@@ -71,7 +72,7 @@ pub(crate) async fn run(copies: Arc<BlobCopies>) {
         let until = view.index();
         match after.and_then(|after| linked_since(&view, after)) {
             Some(linked) => missing.extend(linked.into_iter().filter(|digest| !copies.shares(digest))),
-            // The events do not tell what was linked so far.
+            // The events do not list all newly linked blobs, so check the files of all blobs.
             None => {
                 member.backlog.compared.store(0, Ordering::Relaxed);
                 check = (!has_no_blobs(&view)).then(|| file_check::begin(&copies));
@@ -108,7 +109,7 @@ async fn end_of(check: &mut Option<FileCheck>) -> Option<BTreeSet<Digest>> {
     left
 }
 
-/// The blobs that were linked after a command; `None` if that is no longer known.
+/// The blobs that were linked into a repository after the entry `after`; `None` if that is no longer known.
 pub(crate) fn linked_since(view: &View, after: u64) -> Option<Vec<Digest>> {
     let mut wanted = Vec::new();
     let is_complete = EventFollower::after(after).visit_rest(view, usize::MAX, |event| {
@@ -126,7 +127,7 @@ pub(crate) struct BlobCopies {
     pub(crate) volume_raft: Arc<VolumeRaft>,
     /// When a slow check of all files ended, and the last entry that it covered.
     pub(crate) slow_check: tokio::sync::Mutex<Option<(Duration, u64)>>,
-    /// The file with the last blob of an unfinished check after a start.
+    /// The file that records the last blob that an unfinished file check has reached.
     pub(crate) check_cursor: PathBuf,
     pub(crate) confirmations: Confirmations,
     pub(crate) acknowledge: Acknowledge,
@@ -156,7 +157,7 @@ impl BlobCopies {
             || holders.iter().any(|repository| view.referenced_by(repository, digest) != Ok(None))
     }
 
-    /// Takes what a round of copying has left. Damaged blobs are a problem of their own.
+    /// Records whether a round of copying has left a needed blob uncopied. Damaged blobs are reported separately.
     fn note_uncopied(&self, uncopied: &BTreeSet<Digest>) {
         let damaged = self.damaged();
         let lacks_layers = uncopied.difference(&damaged).any(|digest| self.is_needed(digest));
@@ -168,7 +169,8 @@ impl BlobCopies {
         }
     }
 
-    /// Copies blobs that this node lacks; returns those that no node could give. Each shows that `job` is at work.
+    /// Copies blobs that this node lacks, and returns those that no node could send. Each attempt counts as activity of
+    /// `job`.
     pub(crate) async fn copy_all(&self, wanted: BTreeSet<Digest>, job: Option<&Job>) -> BTreeSet<Digest> {
         let copying: Vec<_> = wanted.into_iter().map(|digest| self.try_copy(digest).boxed()).collect();
         let mut copying = stream::iter(copying).buffer_unordered(AT_ONCE);
@@ -182,7 +184,7 @@ impl BlobCopies {
         left
     }
 
-    /// Copies a blob; returns it if that is not possible yet.
+    /// Copies a blob; returns its digest if the copy must be retried later.
     async fn try_copy(&self, digest: Digest) -> Option<Digest> {
         let copied = tokio::select! {
             () = self.member.stopping.requested() => return Some(digest),
@@ -190,7 +192,8 @@ impl BlobCopies {
         };
         match copied {
             Ok(()) => None,
-            // The blob of an unfinished push has gone with its node. A client that needs it pushes it again.
+            // Do not retry: the blob of an unfinished push has gone with its node. A client that needs it pushes it
+            // again.
             Err(_) if !self.is_needed(&digest) && self.damaged().contains(&digest) => None,
             Err(why) => {
                 tracing::debug!(%digest, %why, "cannot replicate a blob to this node; retrying later");
@@ -250,7 +253,7 @@ impl BlobCopies {
         if found.len() == blobs.len() {
             return Ok(found);
         }
-        // The others may have been pushed through another member a moment ago.
+        // Catch up and look again: the remaining blobs may have been pushed through another member a moment ago.
         let latest =
             self.member.look_at_all(&self.member.members()).await.values().map(|seen| seen.applied).max();
         self.member
@@ -282,7 +285,8 @@ impl BlobCopies {
             return Ok(());
         }
         self.member.check()?;
-        // The holders are away. The client uploads these blobs in its next attempt instead of skipping them.
+        // The members with the blobs are away. Report the blobs that are not here as damaged, so that the client
+        // uploads them in its next attempt instead of skipping them.
         if let Some(content) = self.member.content.get() {
             for digest in &digests {
                 if matches!(content.blobs.open(digest).await, Ok(None)) {
@@ -295,7 +299,7 @@ impl BlobCopies {
         ))
     }
 
-    /// An error if full disks prevent it.
+    /// Whether a quorum of the members holds the blobs in time. Fails if full disks prevent that.
     async fn quorum_holds(
         &self,
         members: &Members,
@@ -333,7 +337,7 @@ impl BlobCopies {
         if full.is_empty() { Ok(false) } else { Err(LedgerError::MembersFull(full)) }
     }
 
-    /// Whether a node has some blobs before `until`; without a node, this one.
+    /// Makes `node` copy the blobs, and retries up to the time `until`. `None` stands for this node.
     async fn holds(
         &self,
         node: Option<&Node>,

@@ -1,4 +1,4 @@
-//! A raft waits while its disk is full.
+//! Retries the writes of a raft while the disk is full.
 
 use std::io;
 use std::sync::Arc;

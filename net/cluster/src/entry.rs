@@ -39,7 +39,7 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// A node as the others know it.
+/// A node as the other members know it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Node {
     /// The public key that its certificate proves, in hexadecimal.
@@ -56,7 +56,7 @@ impl Node {
         Self { addresses, ..Self::default() }
     }
 
-    /// The node in a message for the operator. Host names need not be unique.
+    /// Names the node in a message for the operator. The id is included because host names need not be unique.
     pub(crate) fn label(&self, id: u64) -> String {
         format!("node {} ({id})", self.name)
     }
@@ -104,7 +104,7 @@ impl From<Ballot> for Vote {
     }
 }
 
-/// The nodes of the cluster. There are two sets of voters while one replaces the other.
+/// The nodes of the cluster. There are two sets of voters while the membership changes (joint consensus).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Members {
     pub(crate) voters: Vec<BTreeSet<u64>>,

@@ -1,21 +1,22 @@
-//! Puts the unlinked files of this node back into the tables, which may have lost them in a crash.
+//! Restores the list of this node's blob files that no repository links, which the tables may have lost in a crash.
 //!
-//! The records about them have no place among the entries of the log, and the tables may be far ahead of them. Repeating an
-//! old one could forget a file that has become unused again since, so only the last of each file counts, and only to add it.
+//! The records about these files are not ordered among the entries of the log, and the tables may be far ahead of them.
+//! Replaying an old record could forget a file that has become unused again since. So only the last record of each file
+//! counts, and only to add the file.
 
 use std::collections::HashMap;
 
 use dockless_meta::{Command, LedgerError, Replica, record};
 use dockless_oci::Digest;
 
-/// The files that were expected and not deleted afterwards, with the time.
+/// The files with an `ExpectBlob` and no later `ForgetBlob`, each with the time of its record.
 #[derive(Default)]
 pub(crate) struct ExpectedFiles(HashMap<Digest, u64>);
 
 impl ExpectedFiles {
     /// Takes the next record of [`RaftLog::append_local`](crate::log::RaftLog::append_local).
     pub(crate) fn replay(&mut self, bytes: &[u8]) {
-        // A later release wrote a record that cannot be read. At worst, an unneeded file stays.
+        // Skip a record of a later release that cannot be decoded. At worst, an unneeded file stays.
         match record::decode(0, bytes).map(|entry| (entry.command, entry.time_ms)) {
             Ok((Command::ExpectBlob { digest }, time_ms)) => drop(self.0.insert(digest, time_ms)),
             Ok((Command::ForgetBlob { digest }, _)) => drop(self.0.remove(&digest)),
@@ -23,7 +24,7 @@ impl ExpectedFiles {
         }
     }
 
-    /// Blocks.
+    /// Adds the files to the tables, unless they are listed with the same or a later time. Blocks.
     pub(crate) fn restore(self, tables: &Replica) -> Result<(), LedgerError> {
         let mut files = Vec::from_iter(self.0);
         files.sort_unstable();

@@ -1,5 +1,5 @@
-//! A member that has joined with an empty disk is not ready until it has its copies. Whoever replaces one server after the
-//! other takes readiness as the sign that the next one may go.
+//! Tracks the filling of a new member, which joins with an empty disk and is not ready until it has copied all content.
+//! An operator who replaces one server after another takes readiness as the sign that the next server may go.
 
 use std::sync::atomic::AtomicBool;
 
@@ -17,7 +17,7 @@ pub(crate) struct Filling {
 
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Goal {
-    /// The last entries of the ledger and of the volumes when it first followed the cluster.
+    /// The last entries of the ledger and of the volumes when this member first followed the cluster.
     pub(crate) entries: Option<(u64, u64)>,
     /// The fewest files that another member lacks; 0 unless all have answered.
     pub(crate) lacked_by_all: u64,

@@ -1,5 +1,5 @@
-//! Founders: the first nodes of a cluster, which the configuration names. They begin it by themselves once all of them
-//! answer, so that no node begins a second cluster while it cannot see the others.
+//! Creates a cluster from its founders, the first nodes, which the configuration names. The founders create the cluster
+//! by themselves once all of them answer, so that no node creates a second cluster while it cannot see the others.
 
 use std::io;
 use std::sync::Arc;
@@ -72,7 +72,7 @@ impl Cluster {
                     Ok(Step::Join(member)) => {
                         let addresses = vec![token.addresses[member].clone()];
                         match self.join(Token { secret: token.secret.clone(), addresses }).await {
-                            // It goes on trying.
+                            // The node keeps trying in the background.
                             Err(ClusterError::Waiting(_)) => return Ok(()),
                             Err(why @ (ClusterError::Unreachable(_) | ClusterError::Refused(_))) => {
                                 tracing::info!(%why, "the cluster has not admitted this node yet; retrying");
@@ -114,7 +114,8 @@ impl Cluster {
         }
     }
 
-    /// Asks the founders until something can be done, or for a while; then the error names those that do not answer.
+    /// Asks the founders until the next step is known. After a while without a decision, fails with the addresses that
+    /// do not answer.
     async fn ask_founders(
         &self,
         channel: &SecureChannel,
@@ -159,7 +160,7 @@ async fn ask(
     }
 }
 
-/// Answers the other founders, one after another: there are a few.
+/// Answers the other founders one at a time, since there are only a few.
 async fn greet(clock: &dyn Clock, channel: &SecureChannel, listener: &dyn Listener, greeting: Greeting) {
     loop {
         let Ok((socket, _)) = listener.accept().await else {

@@ -19,14 +19,15 @@ const FILE_BYTES_MAX: usize = 64 << 10;
 /// Whether the node that keeps its raft in `directory` is in a cluster. Blocks.
 #[must_use]
 pub fn is_member(disk: &dyn Disk, directory: &Path) -> bool {
-    // After any other error it must not run alone with the data of a member.
+    // Only a missing file means no. After any other error, the node must not run alone with the data of a member.
     !disk.stat(&directory.join(FILE)).is_err_and(|error| error.kind() == ErrorKind::NotFound)
 }
 
 /// Who a node is in its cluster.
 #[derive(Clone)]
 pub(crate) struct Identity {
-    /// Its id in the raft. A node that begins with an empty log takes another one: the old id has voted already.
+    /// The node's id in the raft. A node that starts over with an empty log takes a new id, because the old id has
+    /// voted already.
     pub(crate) id: u64,
     seed: [u8; 32],
     pub(crate) token: Token,
@@ -34,7 +35,7 @@ pub(crate) struct Identity {
     pub(crate) staged: Vec<Secret>,
 }
 
-/// The file.
+/// The content of the file `member.json`.
 #[derive(Serialize, Deserialize)]
 struct Stored {
     version: u32,
@@ -54,7 +55,7 @@ impl Identity {
         let mut seed = [0; 32];
         runtime.entropy.fill(&mut id);
         runtime.entropy.fill(&mut seed);
-        // JSON readers of other languages lose digits above 2^53.
+        // Keep 53 bits: JSON readers in other languages lose digits above 2^53.
         let id = (u64::from_le_bytes(id) >> 11).max(1);
         Self { id, seed, token, staged: Vec::new() }
     }
@@ -79,7 +80,7 @@ impl Identity {
         NodeKey::from_seed(self.seed)
     }
 
-    /// Reads it; `None` if the node is in no cluster. Blocks.
+    /// Reads the identity; `None` if the node is in no cluster. Blocks.
     pub(crate) fn read(runtime: &Runtime, directory: &Path) -> io::Result<Option<Self>> {
         let path = directory.join(FILE);
         let bytes = match read_file(&*runtime.disk, &path, FILE_BYTES_MAX) {
@@ -101,12 +102,12 @@ impl Identity {
         Some(Self { id: stored.id, seed, token: stored.token.parse().ok()?, staged })
     }
 
-    /// Removes it, durably. From then on the node is in no cluster. Blocks.
+    /// Removes the identity durably. From then on the node is in no cluster. Blocks.
     pub(crate) fn forget(runtime: &Runtime, directory: &Path) -> io::Result<()> {
         remove_durable(&*runtime.disk, &directory.join(FILE))
     }
 
-    /// Writes it, durably. From then on the node is in the cluster. Blocks.
+    /// Writes the identity durably. From then on the node is in the cluster. Blocks.
     pub(crate) fn write(&self, runtime: &Runtime, directory: &Path) -> io::Result<()> {
         create_dir_durable(&*runtime.disk, directory)?;
         let stored = Stored {

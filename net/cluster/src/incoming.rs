@@ -18,7 +18,7 @@ use crate::machine::State;
 use crate::message::{self, Answer, REPORT_EVERY, Transfer};
 use crate::server::Responder;
 
-/// How long the leader may send no piece.
+/// How long the leader may take to send the next piece of a snapshot.
 const STALL_MAX: Duration = Duration::from_secs(20);
 
 /// Bytes that are written at once.
@@ -62,12 +62,12 @@ fn open(
 impl Responder {
     /// Answers [`Request::Received`](crate::message::Request::Received).
     pub(crate) async fn received(&self, id: u64) -> io::Result<u64> {
-        // The interrupted attempt saves its progress when it ends.
+        // Wait for the interrupted attempt, which saves its progress when it ends.
         let _alone = self.installing.lock().await;
         self.in_snapshots(move |disk, directory| Ok(received(disk, directory, id))).await
     }
 
-    /// Receives the state of the leader and takes it over.
+    /// Receives the leader's snapshot and installs it.
     pub(crate) async fn install(
         &self,
         stream: &mut PeerStream,
@@ -94,11 +94,11 @@ impl Responder {
             }
             let jobs = self.member.runtime.jobs.list();
             if reports && jobs.iter().any(|job| job.name == Replica::INSTALL_JOB && job.idle < REPORT_EVERY) {
-                // The snapshot is of use even if its sender is gone.
+                // Ignore an error: the snapshot is useful even if its sender is gone.
                 let _ = message::send(stream, &Answer::Installing, &[]).await;
             }
         };
-        // Also after an error, which a damaged file would cause again.
+        // Delete the snapshot after an error too, because a damaged file would cause the same error again.
         self.in_snapshots(|disk, directory| remove_tree(disk, directory)).await?;
         Ok(answer.map_err(io::Error::other)?.vote)
     }

@@ -1,4 +1,4 @@
-//! The members of a cluster as workers for jobs. Their offers are part of their profiles.
+//! Makes the members of a cluster workers for jobs. Each member announces the jobs that it offers in its profile.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,8 @@ use crate::member_error::MemberError;
 use crate::message::Answer;
 use crate::raft_member::RaftMember;
 
-/// After this many failed surveys in a row, the jobs of a member go to the next. Joining or an election takes fewer.
+/// After this many failed surveys in a row, the jobs of a member go to the next worker. Joining or an election takes
+/// fewer surveys.
 const LOST_AFTER: u8 = 3;
 
 /// For each surveyed member, the surveys in a row in which it was silent or accepted no changes.
@@ -17,13 +18,15 @@ const LOST_AFTER: u8 = 3;
 pub(crate) struct FailedSurveys(BTreeMap<u64, u8>);
 
 impl FailedSurveys {
-    /// Records for each member of a survey whether it accepts changes, and forgets all others.
+    /// Records for each member of a survey whether it accepts changes, and forgets the members that are not in the
+    /// survey.
     pub(crate) fn record(&mut self, survey: impl Iterator<Item = (u64, bool)>) {
         let failures = |id| self.0.get(&id).copied().unwrap_or(0).saturating_add(1);
         self.0 = survey.map(|(id, is_writable)| (id, if is_writable { 0 } else { failures(id) })).collect();
     }
 
-    /// A member that was never surveyed is not lost: it would choose itself for a job beside this node.
+    /// Whether a member has failed too many surveys in a row. A member that was never surveyed is not lost: otherwise
+    /// it and this node could both choose themselves for a job.
     pub(crate) fn is_lost(&self, id: u64) -> bool {
         self.0.get(&id).is_some_and(|failures| *failures >= LOST_AFTER)
     }

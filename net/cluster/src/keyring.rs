@@ -1,4 +1,5 @@
-//! The secrets with which a member accepts and opens connections: one, and further ones during a rotation.
+//! The secrets with which a member accepts and opens connections: the current secret, and the staged secrets of a
+//! rotation.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -13,7 +14,7 @@ use crate::identity::Identity;
 use crate::message::PROTOCOL;
 use crate::peers::{Dial, SecureDial};
 
-/// Told the key for login tokens whenever it changes; `None` outside a cluster.
+/// A callback that gets the key for login tokens whenever it changes; `None` outside a cluster.
 pub(crate) type OnLoginKey = Arc<OnceLock<Box<dyn Fn(Option<[u8; 32]>) + Send + Sync>>>;
 
 /// Receives the connections of guests.
@@ -114,7 +115,8 @@ impl Keyring {
         Ok(())
     }
 
-    /// The key follows from the secret, so all members have it, and a rotation takes it from those who left.
+    /// Passes the key for login tokens to the callback. The key is derived from the secret, so all members have it, and
+    /// a rotation takes it from the nodes that have left.
     pub(crate) fn publish_login_key(&self) {
         if let Some(tell) = self.on_login_key.get() {
             tell(Some(self.keys().identity.token.secret.derive("cluster login tokens")));

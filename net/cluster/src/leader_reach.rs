@@ -1,5 +1,5 @@
-//! Finds a leader that accepts no new connections, as behind a firewall. Its own connections keep it elected, but the
-//! members cannot send it changes. They say so in the answers to its surveys.
+//! Detects a leader that accepts no new connections, for example behind a firewall. Its outgoing connections keep it
+//! elected, but the members cannot send it changes. The members report this in their answers to the leader's surveys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 use crate::entry::Members;
 use crate::message::Seen;
 
-/// The number of surveys in a row that the leader must miss. A dead one is replaced sooner.
+/// The number of surveys in a row that a leader must miss to count as unreachable. A dead leader is replaced sooner.
 const MISSED_SURVEYS: u32 = 5;
 
-/// Keeps the lead from circling if no member is reachable for all.
+/// The minimum time between two step-downs. It keeps the leadership from circling if no member is reachable for all.
 const STEP_DOWN_EVERY: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -22,7 +22,7 @@ pub(crate) struct LeaderReach(Mutex<State>);
 struct State {
     /// The leader that has not answered although a quorum has, and in how many surveys.
     missed: Option<(u64, u32)>,
-    /// Whether another member misses this one.
+    /// Whether another member reports this node as an unreachable leader.
     is_missed: bool,
     stepped_down_at: Option<Duration>,
 }
@@ -48,7 +48,7 @@ impl LeaderReach {
         self.0.lock().missed.filter(|(_, count)| *count >= MISSED_SURVEYS).map(|(id, _)| id)
     }
 
-    /// Whether this leader should step down now. If so, it is assumed to.
+    /// Whether this leader should step down now. If so, records the step-down as done.
     pub(crate) fn begin_step_down(&self, now: Duration) -> bool {
         let mut state = self.0.lock();
         let is_due = state.is_missed && state.stepped_down_at.is_none_or(|at| now > at + STEP_DOWN_EVERY);

@@ -1,4 +1,5 @@
-//! The ledger of a node in a cluster: commands go through the raft, and reads see the tables of this node.
+//! The ledger (the registry's metadata) of a node in a cluster: commands go through the raft, and reads see the tables
+//! of this node.
 
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ impl RaftLedger {
         if let Command::ExpectBlob { digest } = &command
             && !member.replica.view().blob_holders(digest, None, 1)?.is_empty()
         {
-            // Only a file that nobody links has to be remembered.
+            // Nothing to record: only a file that no repository links has to be remembered.
             return Ok(applied);
         }
         let now_ms = member.runtime.clock.unix_ms();
@@ -69,7 +70,7 @@ impl Ledger for RaftLedger {
 
     fn check(&self) -> Result<(), LedgerError> {
         match self.member().replica.check() {
-            // It needs a restart, which the loss of the quorum must not hide.
+            // Report a failure of the tables first: it needs a restart, which the loss of the quorum must not hide.
             Err(failure @ LedgerError::Failed(_)) => Err(failure),
             own => self.member().check().and(own),
         }
@@ -79,7 +80,7 @@ impl Ledger for RaftLedger {
         if self.member().stopping.is_requested() {
             return Err(LedgerError::Stopped);
         }
-        // Empty tables would deny every image of the cluster.
+        // Refuse reads until the node has the cluster's state: empty tables would report every image as unknown.
         self.member().check_admitted()?;
         Ok(self.member().replica.view())
     }

@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use crate::member::Member;
 use crate::message::{self, Answer, Request};
 
-/// Connections of other nodes at the same time: those of the raft, and some hundred transfers.
+/// The maximum number of incoming connections: enough for the raft and some hundred transfers.
 const CONNECTIONS_MAX: usize = 1_024;
 
 /// Accepts connections until the node leaves the cluster or stops.
@@ -28,7 +28,7 @@ pub(crate) async fn run(member: Arc<Member>, listener: Box<dyn Listener>) {
         let (socket, from) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                // Such as too many open files: others may be closed in a moment.
+                // Retry: with too many open files, for example, some may be closed in a moment.
                 tracing::warn!(%error, "cannot accept a connection from another member; retrying");
                 member.pause(Duration::from_millis(100)).await;
                 continue;

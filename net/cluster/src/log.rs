@@ -1,4 +1,4 @@
-//! The raft log on the disk: a journal of everything that was done to it. What waits is written with one sync.
+//! The raft log on the disk, as a journal of all operations on the log. Queued writes share one sync.
 //!
 //! The entries are also kept in memory. [`RaftLog::bytes`] tells how much they take, so that the log is cut in time.
 
@@ -29,16 +29,17 @@ use crate::entry::{
     encode_entry, from_json, to_json,
 };
 
-/// Writes that may wait. Beyond, the raft waits, too.
+/// The maximum number of queued writes. With a full queue, the raft waits.
 const QUEUE_MAX: usize = 4_096;
 
 /// Bytes after which the journal continues in a new segment.
 const SEGMENT_BYTES: u64 = 64 << 20;
 
-/// Bytes of records after which a frame is closed; a frame takes a little more than the longest record beyond.
+/// Bytes of records after which a frame is closed. Beyond this, a frame has room for a little more than the longest
+/// record.
 const FRAME_BYTES: usize = BATCH_BYTES - (64 << 10);
 
-/// Bytes of entries that are sent to another node at once, one longer entry excepted.
+/// The maximum bytes of entries that are sent to another node at once. A longer entry is sent alone.
 const SENT_BYTES_MAX: usize = 4 << 20;
 
 /// How often a write is tried again while the disk is full.
@@ -57,7 +58,7 @@ const ENTRY: u8 = 1;
 const MARK: u8 = 2;
 const LOCAL: u8 = 3;
 
-/// Anything but an entry that happens to the log.
+/// A record of a change to the log other than a new entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Mark {
@@ -89,7 +90,7 @@ pub(crate) struct State {
 
 struct Write {
     records: Vec<Vec<u8>>,
-    /// Whether these records say everything that is still needed, so that older ones can go.
+    /// Whether these records restate the whole log, so that older records can be deleted.
     complete: bool,
     done: Done,
 }
@@ -110,7 +111,7 @@ impl Done {
 }
 
 impl State {
-    /// Takes in a record of the journal. `visit` gets those of [`RaftLog::append_local`].
+    /// Replays a record of the journal. `visit` gets the records of [`RaftLog::append_local`].
     pub(crate) fn replay(&mut self, record: &[u8], visit: &mut dyn FnMut(&[u8])) -> Result<(), LogError> {
         match record.split_first() {
             Some((&ENTRY, entry)) => self.insert(decode_entry(&Bytes::copy_from_slice(entry))?),
@@ -145,7 +146,7 @@ impl State {
         }
     }
 
-    /// Records from which all of this can be read again.
+    /// The records from which this whole state can be rebuilt.
     fn restate(&self) -> Vec<Vec<u8>> {
         let vote = self.vote.map(|vote| Mark::Vote(vote.into()));
         let purged = self.purged.map(|id| Mark::Purge(id.into()));
@@ -184,8 +185,10 @@ pub(crate) enum LogError {
 }
 
 impl RaftLog {
-    /// Opens or creates the log in `directory`. `visit` gets the records of [`RaftLog::append_local`] again, which the
-    /// tables may lack after a crash. `checkpoint` makes the tables durable; it is called before such records go. Blocks.
+    /// Opens or creates the log in `directory`. Blocks.
+    ///
+    /// `visit` gets the records of [`RaftLog::append_local`] again, which the tables may lack after a crash.
+    /// `checkpoint` makes the tables durable; it is called before such records are deleted.
     pub(crate) fn open(
         runtime: &Runtime,
         directory: &Path,
@@ -213,7 +216,7 @@ impl RaftLog {
         Ok(Self { state: Arc::new(Mutex::new(state)), is_long, queue })
     }
 
-    /// Makes a record durable that is about this node alone and no part of the log.
+    /// Durably appends a record that concerns only this node and is not replicated.
     pub(crate) async fn append_local(&self, record: &[u8]) -> io::Result<()> {
         let mut bytes = vec![LOCAL];
         bytes.extend_from_slice(record);
@@ -258,7 +261,7 @@ fn ended() -> io::Error {
     io::Error::other("the log of the cluster takes no more writes")
 }
 
-/// The one task that writes.
+/// The only task that writes to the journal.
 struct Writer {
     runtime: Runtime,
     journal: Arc<Mutex<Journal>>,
@@ -288,7 +291,8 @@ impl Writer {
         }
     }
 
-    /// Appends records. From the one at `complete_from` on, they say everything that is needed.
+    /// Appends records. The records from `complete_from` on restate the whole log, so the journal is trimmed before
+    /// them.
     async fn write(&self, records: Vec<Vec<u8>>, complete_from: Option<u64>) -> io::Result<()> {
         let first = self.journal.lock().newest() + 1;
         self.append(records).await?;
@@ -296,7 +300,7 @@ impl Writer {
             let journal = self.journal.clone();
             let checkpoint = self.checkpoint.clone();
             let shorten = move || {
-                // The tables may lack what the records of this node's own files say.
+                // Checkpoint first: the tables may still lack the records about this node's own files.
                 if let Err(error) = checkpoint() {
                     tracing::debug!(%error, "the old part of the raft log stays until the next cut");
                     return Ok(());
@@ -325,7 +329,8 @@ impl Writer {
                     match journal.append(frame) {
                         Ok(()) => drop(frames.remove(0)),
                         Err(JournalError::Full) => {
-                            // The entries may be deletions that another member has proposed.
+                            // Free the reserved disk space: the entries may be deletions that another member has
+                            // proposed.
                             budget.release_ballast();
                             return Ok(frames);
                         }
@@ -408,7 +413,8 @@ impl RaftLogStorage<Types> for RaftLog {
         self.durable(vec![mark_record(&Mark::Vote((*vote).into()))], false).await
     }
 
-    /// Written with the next entries: a sync of its own would cost more than what is applied again after a crash.
+    /// Only updates the memory. The index is written with the next entries, because a sync of its own would cost more
+    /// than applying some entries again after a crash.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.state.lock().committed = committed;
         Ok(())

@@ -21,12 +21,12 @@ const RESUMED_WITHIN: Duration = Duration::from_secs(600);
 /// Bytes of commands in memory beyond which the log is cut anyway: at 200 changes a second, those of about an hour.
 const HELD_BYTES_MAX: usize = 512 << 20;
 
-/// The state as the leader sends it.
+/// A snapshot that the leader has written to a file for sending.
 pub(crate) struct WrittenState {
     /// See [`Transfer::id`](crate::message::Transfer::id).
     pub(crate) id: u64,
     pub(crate) meta: SnapshotMetaOf<Types>,
-    /// It has no name, and ends with its last user.
+    /// The file is already unlinked, and disappears when its last user closes it.
     pub(crate) file: Arc<dyn DiskFile>,
     pub(crate) bytes: u64,
 }
@@ -37,7 +37,7 @@ pub(crate) struct LogHold(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// The number of snapshots on their way.
+    /// The number of snapshots that are being written, sent or installed.
     snapshots: usize,
     until: Duration,
     /// The last entry that each member had at the last review.
@@ -52,7 +52,7 @@ struct State {
 /// Holds the log while a snapshot is written, sent and installed.
 pub(crate) struct SnapshotHold<'a> {
     hold: &'a LogHold,
-    /// Kept if the hold is dropped before the member has installed it.
+    /// The snapshot being sent. It is kept for a resume if the hold is dropped before the member has installed it.
     sending: Option<Arc<WrittenState>>,
 }
 
@@ -67,13 +67,14 @@ impl LogHold {
         self.0.lock().interrupted.as_ref().map(|(snapshot, _)| snapshot.clone())
     }
 
-    /// The log loses the entries up to `last`, so earlier snapshots are of no use.
+    /// Notes that the log loses the entries up to `last`, which makes earlier snapshots useless.
     pub(crate) fn note_cut(&self, last: Option<LogId>) {
         let mut state = self.0.lock();
         (state.cut, state.interrupted) = (last, None);
     }
 
-    /// Takes the last entry of each member, and the size of the log. Members before the entry `kept_from` are behind.
+    /// Updates the hold from the last entry of each member and the size of the log. A member whose last entry is before
+    /// `kept_from` is behind.
     pub(crate) fn review(
         &self,
         matched: BTreeMap<u64, u64>,
@@ -101,7 +102,7 @@ impl SnapshotHold<'_> {
         self.sending = Some(snapshot);
     }
 
-    /// The member has the snapshot, and needs the entries since.
+    /// Notes that the member has installed the snapshot, and holds the log for the entries after it.
     pub(crate) fn installed(mut self, now: Duration) {
         let sent = self.sending.take().map(|sent| sent.id);
         let mut state = self.hold.0.lock();

@@ -20,7 +20,7 @@ use crate::disk_faults::until_room;
 use crate::entry::{AppliedLog, LogId, RaftEntry, StoredMembership, Types, from_json, to_json};
 use crate::log_hold::{LogHold, WrittenState};
 
-/// Most entries that one transaction applies.
+/// The maximum number of entries that one transaction applies.
 const BATCH_ENTRIES: usize = 512;
 
 /// Proposals of this node whose callers wait for the outcome.
@@ -78,18 +78,18 @@ pub(crate) struct Machine {
     term: watch::Sender<u64>,
 }
 
-/// The state after some entry: as this node sees it, or as a file that another one sent.
+/// The data of a snapshot: a view of this node's tables, or a file that is sent or received.
 pub(crate) enum State {
     View(View),
     /// A view that was written for a transfer, which was interrupted.
     Written(Arc<WrittenState>),
     /// The number of a snapshot in [`Machine::snapshots`].
     File(u64),
-    /// That of the raft of volumes.
+    /// The state of the raft of volumes.
     Volumes(Bytes),
 }
 
-/// The state at one moment, with what belongs to it.
+/// Builds a snapshot from a view of the tables and the raft's metadata at the same moment.
 pub(crate) struct Builder {
     runtime: Runtime,
     replica: Arc<Replica>,
@@ -136,7 +136,7 @@ impl Machine {
         }
     }
 
-    /// After its snapshot, the raft cuts the log.
+    /// A builder for a snapshot after which the raft cuts the log.
     fn builder_for_cut(&self) -> Builder {
         self.log_hold.note_cut(self.applied);
         self.builder()
@@ -232,7 +232,7 @@ impl RaftStateMachine<Types> for Machine {
         let install = move || replica.install(&snapshots, index, &progress);
         until_room(&self.runtime, "raft-install", SnapshotError::is_disk_full, install).await?;
         self.log_hold.note_cut(meta.last_log_id);
-        // Whether their commands are in the state is not known.
+        // Fail the waiting proposals: it is unknown whether the snapshot contains their commands.
         self.tickets.give_up();
         self.reached(meta.last_log_id, meta.last_membership.clone());
         Ok(())

@@ -34,7 +34,7 @@ use crate::survey::Survey;
 use crate::volume_group::MemberVolumes;
 use crate::volumes::VolumeRaft;
 
-/// The parts of a member.
+/// What a member is started with.
 pub(crate) struct Parts {
     pub(crate) runtime: Runtime,
     pub(crate) id: u64,
@@ -51,7 +51,7 @@ pub(crate) struct Parts {
     pub(crate) seeds: Vec<String>,
 }
 
-/// The parts of a member. Each uses only those before it.
+/// The components of a running member. Each uses only the components listed before it.
 pub(crate) struct Member {
     core: Arc<RaftMember>,
     pub(crate) survey: Arc<Survey>,
@@ -117,7 +117,7 @@ impl Member {
         let config = config().map_err(io::Error::other)?;
         let raft = Raft::new(id, config, network, log.clone(), machine).await.map_err(io::Error::other)?;
         let (stop, stopping) = shutdown();
-        // The raft publishes its members only after a moment.
+        // Wait for the raft's metrics, which show the members only after a moment.
         if replica.progress().map_err(io::Error::other)?.is_some() {
             let wait = raft.wait(None);
             wait.metrics(|metrics| metrics.last_applied.is_some(), "start")

@@ -102,7 +102,8 @@ impl MemberError {
         Self::Raft(Box::new(error))
     }
 
-    /// Whether this node or the other member has no room on its disk. Only its message tells, which all releases begin alike.
+    /// Whether the disk of this node or of the other member is full. Only the message tells; it begins alike in all
+    /// releases.
     pub(crate) fn is_disk_full(&self) -> bool {
         self.to_string().contains("the disk of the registry is full")
     }

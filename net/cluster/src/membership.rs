@@ -20,7 +20,7 @@ use crate::raft_member::{ANSWERED_WITHIN, RaftMember};
 use crate::survey::Survey;
 use crate::volumes::VolumeRaft;
 
-/// How long a new member may take to get the state of the cluster until it has to ask again.
+/// How long a new member may take to get the state of the cluster. After that, it has to ask again.
 const CATCH_UP_MAX: Duration = Duration::from_secs(40);
 
 /// How long the commit of a membership may take.
@@ -29,7 +29,7 @@ const COMMIT_MAX: Duration = Duration::from_secs(10);
 /// How long a request that was passed on to the leader may take; less than a command waits for its node.
 const FORWARDED_MAX: Duration = Duration::from_secs(52);
 
-/// How often a node that the cluster does not know as it is asks again.
+/// The retry interval of a node that is not a voter yet, or whose addresses have changed.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
 /// Admits and removes members, and replaces their secret.
@@ -102,8 +102,8 @@ impl MemberChanges {
         }
     }
 
-    /// Makes a node a voter once it has the state of the cluster, or notes its new addresses. Other nodes than the leader
-    /// pass this on to it.
+    /// Makes a node a voter once it has the state of the cluster, or records its new addresses. A follower forwards the
+    /// request to the leader.
     pub(crate) async fn admit(&self, id: u64, node: Node, returns: bool) -> Result<(), MemberError> {
         if !self.member.leads() {
             return self.member.ask_leader(&Request::Join { id, node, returns }).await;
@@ -150,7 +150,8 @@ impl MemberChanges {
         let mut voters = members.voters.last().cloned().unwrap_or_default();
         voters.insert(id);
         for (old, known) in &members.nodes {
-            // The same machine with an empty disk. Its old id has voted, and must not come back.
+            // The same machine has returned with an empty disk. Remove its old id, which has voted and must not come
+            // back.
             if known.addresses == node.addresses && !running.contains_key(old) {
                 tracing::info!(
                     node = known.name,
@@ -187,8 +188,8 @@ impl MemberChanges {
         Ok(changed.map_err(MemberError::raft)?.log_id.index)
     }
 
-    /// Removes a node from the cluster. Other nodes than the leader pass this on to it, and the leader does so when it is
-    /// the one to go.
+    /// Removes a node from the cluster. A follower forwards the request to the leader. A leader that is to be removed
+    /// hands over first, and then forwards it too.
     pub(crate) async fn remove(&self, id: u64, force: bool) -> Result<(), MemberError> {
         if self.member.members().voters.last().is_some_and(|voters| voters.iter().eq([&id])) {
             return Err(MemberError::NotAllowed("it is the only node of the cluster"));
@@ -208,7 +209,7 @@ impl MemberChanges {
         let Some((_, checked)) = self.without(id).await? else { return Ok(()) };
         let began = self.member.runtime.clock.monotonic();
         if !force {
-            // It can take hours, so other changes of the members do not wait for it.
+            // Check before taking the lock: this can take hours, and other membership changes must not wait for it.
             self.copies.check_complete(&checked).await?;
         }
         let _alone = self.member.changing_members.lock().await;
@@ -225,12 +226,13 @@ impl MemberChanges {
         let change =
             if is_voter { ChangeMembers::RemoveVoters(ids) } else { ChangeMembers::RemoveNodes(ids) };
         self.change_members(change).await?;
-        // One that does not answer finds out when it returns.
+        // Ignore an error: a node that does not answer learns of its removal when it returns.
         let _ = self.member.peers.order(&node, &Request::Leave, ANSWERED_WITHIN).await;
         Ok(())
     }
 
-    /// A member and the others, unless it is none. Refuses if the running others would be no quorum.
+    /// The node `id` and the membership without it; `None` if it is not a member. Fails if the remaining running
+    /// members would be no quorum.
     async fn without(&self, id: u64) -> Result<Option<(Node, Members)>, MemberError> {
         let mut remaining = self.member.members();
         let Some(node) = remaining.nodes.remove(&id) else { return Ok(None) };

@@ -30,10 +30,10 @@ pub(crate) const PROTOCOL: &[u8] = b"dockless-cluster/1";
 /// How long this node may take to apply what another one has applied already.
 pub(crate) const APPLIED_WITHIN: Duration = Duration::from_secs(10);
 
-/// How often the sender of a long request is told that its work goes on.
+/// How often the sender of a long request gets a progress report.
 pub(crate) const REPORT_EVERY: Duration = Duration::from_secs(5);
 
-/// The longest message: entries for some MiB and one of the longest commands.
+/// The maximum length of a message: some MiB of entries plus one command of the maximum length.
 const MESSAGE_BYTES_MAX: usize = 32 << 20;
 
 /// A request of one node to another.
@@ -42,7 +42,7 @@ const MESSAGE_BYTES_MAX: usize = 32 << 20;
 pub(crate) enum Request {
     /// Raft: append the entries in the parts.
     Append { vote: Ballot, previous: Option<Position>, committed: Option<Position> },
-    /// Raft: vote for a node, or say whether this one would.
+    /// Raft: vote for a node. With `only_asked`, only say whether the receiver would (pre-vote).
     Vote { vote: Ballot, last: Option<Position>, transfer: bool, only_asked: bool },
     /// Raft: take over the state of the leader. The snapshot follows, `bytes` long, or the rest of it that
     /// `transfer` names. With `reports`, the sender understands [`Answer::Installing`].
@@ -59,12 +59,13 @@ pub(crate) enum Request {
     Received { id: u64 },
     /// Raft: become the leader.
     Lead { vote: Ballot, node: u64, last: Option<Position> },
-    /// Put the command in the parts into the log, if the leader is still the one of this term. The same ticket gets there
-    /// once.
+    /// Append the command in the parts to the log, if the receiver is still the leader of this term. A repeated ticket
+    /// is appended only once.
     Propose { term: u64, leader: u64, ticket: u64 },
     /// As [`Request::Propose`] for each of the parts.
     ProposeAll { term: u64, leader: u64, tickets: Vec<u64> },
-    /// Make a node a member. One that `returns` was a member when it stopped, and is refused if it was removed meanwhile.
+    /// Make a node a member. `returns` says that the node was a member when it stopped; it is refused if it was removed
+    /// meanwhile.
     Join {
         id: u64,
         node: Node,
@@ -108,7 +109,7 @@ pub(crate) enum Request {
     Has { digests: Vec<Digest>, applied: u64 },
     /// Return when the images of a repository were last used.
     Uses { repository: RepositoryName },
-    /// Return those of these blobs and manifests that a push relies on. The sender is about to remove the others.
+    /// Return which of these blobs and manifests a push relies on. The sender is about to remove the rest.
     Wanted { content: Vec<(RepositoryName, Digest)> },
     /// Send a blob from `offset` on. It follows the answer.
     Read { digest: Digest, offset: u64 },
@@ -121,7 +122,7 @@ pub(crate) enum Request {
     ReadUpload { id: String },
     /// Delete an upload.
     CancelUpload { id: String },
-    /// Anything about volumes.
+    /// A request about volumes.
     Volumes(VolumeRequest),
     /// Send a part of a layer, as the only part of the answer.
     LayerPart(PartRequest),
@@ -208,7 +209,7 @@ pub(crate) enum Answer {
     },
     /// The bytes of [`Request::Received`].
     Received(u64),
-    /// The check before a removal goes on, and has passed so many blobs. Another answer follows.
+    /// The check before a removal continues, and has checked this many blobs. Another answer follows.
     Checking(u64),
     /// The content of [`Request::Wanted`] that must stay.
     Wanted(Vec<(RepositoryName, Digest)>),
@@ -227,7 +228,7 @@ pub(crate) enum Answer {
     Uses(Uses),
     /// The answer to [`Request::Query`]; `None` if its kind is unknown.
     Query(Option<serde_json::Value>),
-    /// The entry of a command for volumes, and what came of it.
+    /// The log entry of a command for volumes, and its outcome.
     Applied {
         index: u64,
         outcome: dockless_volume::Outcome,
@@ -242,7 +243,7 @@ pub(crate) enum Answer {
     },
 }
 
-/// The answer to entries.
+/// The answer to `Request::Append`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Appended {
@@ -256,11 +257,11 @@ pub(crate) enum Appended {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Proposed {
-    /// It is in the log.
+    /// The command is in the log.
     Taken,
-    /// It is not, and will not be.
+    /// The command is not in the log, and will not get there.
     Refused,
-    /// Nobody knows. Once an entry of a later term is applied, it is in the log or never will be.
+    /// The outcome is unknown. Once an entry of a later term is applied, the command is in the log or never will be.
     Unknown,
 }
 
@@ -273,7 +274,7 @@ pub(crate) struct Seen {
     pub(crate) leads: bool,
     /// The number of the last entry that it applied.
     pub(crate) applied: u64,
-    /// That of the last one that it knows a quorum to have. A leader whose disk hangs has not applied it.
+    /// The number of the last entry that the node knows to be committed. A leader whose disk hangs has not applied it.
     #[serde(default)]
     pub(crate) committed: u64,
     /// Blobs, and chunks of volumes, that it still has to copy.
@@ -294,7 +295,7 @@ pub(crate) struct Seen {
     /// The number of the last entry that it applied in the raft of volumes.
     #[serde(default)]
     pub(crate) volumes_applied: u64,
-    /// Its leader, if it reaches a quorum but not that one.
+    /// The node's leader, if the node reaches a quorum but not the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) unreachable_leader: Option<u64>,
     /// Absent in the answers of earlier releases.

@@ -1,4 +1,4 @@
-//! What a node knows of its cluster, as metrics.
+//! Exports this node's view of its cluster as metrics.
 
 use std::sync::{Arc, Weak};
 

@@ -1,4 +1,4 @@
-//! Messages of the raft to the other nodes, on connections of their own.
+//! Sends the raft's messages and snapshots to the other nodes, on connections that only the raft uses.
 
 use std::io;
 use std::path::PathBuf;
@@ -35,13 +35,14 @@ const APPEND_MAX: Duration = Duration::from_secs(10);
 /// Bytes per second of the slowest link over which the longest entries still arrive.
 const SLOWEST_RATE: usize = 128 << 10;
 
-/// How long it may take to answer anything else.
+/// How long a node may take to answer any other request.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// How long it may report no progress while it installs a snapshot. Earlier releases report none until they are done.
+/// How long a node may report no progress while it installs a snapshot. Earlier releases report none until they are
+/// done.
 const INSTALL_MAX: Duration = Duration::from_secs(600);
 
-/// How long a connection may take no more bytes of a snapshot.
+/// How long a write of snapshot bytes may block.
 const STALL_MAX: Duration = Duration::from_secs(20);
 
 /// Bytes of a snapshot that are read at once.
@@ -57,11 +58,11 @@ pub(crate) struct Network {
     pub(crate) ledger: Option<(Arc<Replica>, PathBuf, Arc<LogHold>)>,
 }
 
-/// The raft's way to one node.
+/// The raft's connection to one node.
 pub(crate) struct Link {
     network: Network,
     node: Node,
-    /// Taken while a request is under way, so that a request that was given up takes the connection with it.
+    /// Taken out while a request is in flight, so that a cancelled request closes the connection.
     stream: Mutex<Option<PeerStream>>,
 }
 
@@ -152,12 +153,12 @@ impl Link {
         let disk = runtime.disk.clone();
         let view = view.for_job(job);
         let write = move || -> io::Result<_> {
-            // Two nodes may get the same state at the same time.
+            // Use a directory for each transfer: two nodes may get the same state at the same time.
             let place = outgoing.join(id.to_string());
             let index = replica.write_snapshot(&view, &place).map_err(io::Error::other)?;
             let path = snapshot::path_of(&place, index);
             let file = disk.open(&path, OpenMode::Read)?;
-            // It stays readable until it is closed.
+            // Unlink the file now; it stays readable until it is closed.
             remove_durable(&*disk, &path)?;
             disk.remove(&place)?;
             Ok(WrittenState { id, meta, bytes: file.stat()?.size, file })
@@ -177,7 +178,7 @@ impl Link {
         if !understands {
             return Ok(0);
         }
-        // The node may still wait for bytes of the last attempt.
+        // Allow extra time: the node may still be waiting for bytes of the last attempt.
         match peers.ask(&self.node, &request, &[], 2 * STALL_MAX).await? {
             Answer::Received(bytes) => Ok(bytes),
             other => Err(io::Error::other(MemberError::unexpected(other))),
@@ -188,7 +189,8 @@ impl Link {
     async fn send_state(&self, vote: Vote, snapshot: SnapshotOf<Types, State>) -> io::Result<Vote> {
         let runtime = &self.network.runtime;
         let (_, _, log_hold) = self.network.ledger.as_ref().ok_or_else(not_own)?;
-        // Otherwise the state would be written again and again for a member that is down.
+        // Check first that the member is reachable. Otherwise the state would be written again and again for a member
+        // that is down.
         drop(self.network.peers.connect(&self.node).await?);
         let mut hold = log_hold.for_snapshot();
         let job = runtime.job("sending the state of the cluster");

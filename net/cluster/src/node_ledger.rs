@@ -1,4 +1,5 @@
-//! The ledger of a node, which becomes that of a cluster while the node runs.
+//! The ledger (the registry's metadata) of a node. It switches between the node's own ledger and the cluster's ledger
+//! while the node runs.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::ledger::RaftLedger;
 enum Current {
     Alone(Arc<LocalLedger>),
     Cluster(Arc<RaftLedger>),
-    /// One of them takes over from the other: everybody sees this.
+    /// One ledger is replacing the other. Readers see this last view meanwhile.
     Between(View),
 }
 
@@ -68,7 +69,7 @@ impl NodeLedger {
         }
     }
 
-    /// Passes on the numbers of applied commands.
+    /// Forwards the numbers of the commands that `current` applies to the subscribers of this ledger.
     fn follow(&self, current: &Current) {
         let mut from = match current {
             Current::Alone(ledger) => ledger.applied(),
@@ -85,14 +86,14 @@ impl NodeLedger {
         });
     }
 
-    /// Waits for running changes and holds back others.
+    /// Waits for the running changes, and holds back new changes until the result is dropped.
     pub(crate) async fn switch(&self) -> Switch<'_> {
         Switch { ledger: self, _alone: self.switching.write().await }
     }
 }
 
 impl Switch<'_> {
-    /// The ledger of a node alone; from now on readers see its last state.
+    /// Takes the node's own ledger; `None` if the node does not use it. From now on readers see its last state.
     pub(crate) fn take(&self) -> Result<Option<Arc<LocalLedger>>, LedgerError> {
         let Current::Alone(ledger) = self.ledger.current() else { return Ok(None) };
         self.set(Current::Between(ledger.view()?));
@@ -108,7 +109,7 @@ impl Switch<'_> {
         self.set(Current::Cluster(Arc::new(ledger)));
     }
 
-    /// Goes back to a node alone.
+    /// Switches back to the node's own ledger.
     pub(crate) fn leave(&self, ledger: Arc<LocalLedger>) {
         self.set(Current::Alone(ledger));
     }
@@ -129,7 +130,7 @@ impl Ledger for NodeLedger {
     fn check(&self) -> Result<(), LedgerError> {
         match self.ledger() {
             Ok(ledger) => ledger.check(),
-            // Changes wait for a moment.
+            // A switch is no failure: changes only wait for a moment.
             Err(_) => Ok(()),
         }
     }

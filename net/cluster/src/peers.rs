@@ -19,7 +19,7 @@ use crate::message::{self, Answer, Request};
 /// How long a node may take to accept a connection.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 
-/// The most connections to a node that are kept for the next request. A handshake costs more than many requests.
+/// The maximum number of idle connections that are kept for each node. A handshake costs more than many requests.
 const IDLE_MAX: usize = 64;
 
 /// Opens connections to other nodes.
@@ -55,7 +55,8 @@ pub(crate) struct Peers {
     runtime: Runtime,
     dial: Arc<dyn Dial>,
     own_key: String,
-    /// The addresses that members last announced, by key. The raft learns them only with a quorum, and its links not at all.
+    /// The addresses that members last announced, by key. The raft learns new addresses only with a quorum, and its
+    /// existing links never learn them.
     announced: Mutex<HashMap<String, Vec<String>>>,
     idle: Mutex<HashMap<String, Vec<PeerStream>>>,
 }
@@ -123,7 +124,7 @@ impl Peers {
     ) -> io::Result<(Answer, Vec<Bytes>)> {
         let asked = async {
             if let Some(mut stream) = self.take_idle(node) {
-                // The node may have closed it since, for example because it was started again.
+                // The node may have closed the idle connection, for example because it restarted.
                 match exchange_parts(&mut stream, request, parts).await.inspect_err(|_| self.forget(node)) {
                     Err(_) if repeat == Repeat::Allowed => {}
                     answer => return Ok::<_, io::Error>((answer?, stream)),
@@ -136,7 +137,7 @@ impl Peers {
         let (answer, stream) = timeout(&*self.runtime.clock, limit, asked).await.map_err(late)??;
         let mut idle = self.idle.lock();
         let of_node = idle.entry(node.key.clone()).or_default();
-        // Without a key, the next request may be for another node.
+        // Keep the connection only if the node's key is known: otherwise the next request may be for another node.
         if !node.key.is_empty() && of_node.len() < IDLE_MAX {
             of_node.push(stream);
         }

@@ -22,7 +22,7 @@ const LACKING: ProblemKind = ProblemKind::warning(
     "check the free space on its disk, and its connections to the other members",
 );
 
-/// A copy that fails is usually made at one of the next attempts.
+/// How long copying must fail before it is reported. A failed copy usually succeeds at one of the next attempts.
 const LACKING_AFTER: Duration = Duration::from_secs(15);
 
 const LOST: ProblemKind = ProblemKind::warning(
@@ -32,7 +32,7 @@ const LOST: ProblemKind = ProblemKind::warning(
     "start them again, or run `dockless cluster remove` for those that are gone for good",
 );
 
-/// A removal needs a quorum.
+/// The variant for a lost quorum, without which no member can be removed.
 const LOST_WITH_QUORUM: ProblemKind = ProblemKind {
     remedy: "start them again; the problem of the ledger says what to do if they are gone for good",
     ..LOST
@@ -46,7 +46,7 @@ const DISAGREEMENT: ProblemKind = ProblemKind::warning(
 );
 
 impl Cluster {
-    /// What is wrong now.
+    /// The current problems of this member.
     #[must_use]
     pub fn problems(&self) -> Vec<Problem> {
         let Some(member) = self.member() else { return Vec::new() };

@@ -1,4 +1,5 @@
-//! What a member announces about itself: the formats that it understands, and the settings that all members should share.
+//! The profile that a member announces: the formats that it understands, and the settings that all members should
+//! share.
 
 use std::time::Duration;
 
@@ -15,14 +16,14 @@ use crate::entry::Node;
 /// The newest versions that a release understands. It understands all earlier ones too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Versions {
-    /// Of the ledger's records.
+    /// The version of the ledger's records.
     pub(crate) records: u8,
-    /// Of the requests between members ([`Request::version`](crate::message::Request::version)).
+    /// The version of the requests between members ([`Request::version`](crate::message::Request::version)).
     pub(crate) messages: u8,
-    /// Of the settings in the ledger; 0 if it ignores them.
+    /// The version of the settings in the ledger; 0 if the release ignores them.
     #[serde(default)]
     pub(crate) settings: u8,
-    /// Of the pages and checkpoints of volumes: 1 has patches.
+    /// The version of the pages and checkpoints of volumes; version 1 has patches.
     #[serde(default)]
     pub(crate) volumes: u8,
 }
@@ -67,15 +68,15 @@ pub(crate) struct Announcement {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Policy {
-    /// Patterns of repositories and of tags.
+    /// The rules for immutable tags: a pattern of repositories and a pattern of tags.
     pub(crate) immutable: Vec<(String, String)>,
     pub(crate) grace: Duration,
-    /// `None` means never.
+    /// When a manifest without a tag expires; `None` means never.
     pub(crate) untagged_after: Option<Duration>,
     /// The repositories and `untagged_after` of each retention rule, if any of them has one.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     untagged_rules: Vec<(String, Option<Duration>)>,
-    /// Only compared, as are the quotas.
+    /// The retention rules. Like the quotas, they are only compared between members.
     pub(crate) retention: Vec<Value>,
     quotas: Vec<Value>,
     /// A hash of all settings of the registry in the member's configuration; `None` if it has not told.
@@ -107,7 +108,7 @@ impl From<&dockless_registry::StorageSettings> for Policy {
 }
 
 impl Policy {
-    /// How long it keeps a manifest without a tag.
+    /// How long this policy keeps a manifest without a tag.
     pub(crate) fn untagged_for(&self, repository: &RepositoryName) -> Duration {
         let matches =
             |names: &str| Pattern::parse(names).is_ok_and(|names| names.matches(repository.as_str()));

@@ -17,7 +17,7 @@ use crate::raft_member::RaftMember;
 /// How long a refused command waits until it is tried again.
 const RETRY_AFTER: Duration = Duration::from_millis(25);
 
-/// How often a command that waits looks whether the cluster still works.
+/// How often a waiting command checks whether the cluster still takes changes.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// How long the leader may take to say that a command is in the log.
@@ -32,9 +32,9 @@ const BATCHED_BYTES_MAX: usize = 64 << 10;
 /// What became of a proposal.
 enum Outcome {
     Applied(Applied),
-    /// It never got into the log.
+    /// The command never got into the log.
     Lost,
-    /// Nobody knows yet, and the leader is still the same.
+    /// The outcome is not known yet, and the leader is still the same.
     Open,
 }
 
@@ -64,7 +64,7 @@ pub(crate) struct Proposer<'a>(pub(crate) &'a RaftMember);
 impl Proposer<'_> {
     /// Puts a command into the log, and waits until this node has applied it.
     ///
-    /// It is proposed again only after it surely did not get into the log, so that it is applied once.
+    /// The command is proposed again only if it is certain not to be in the log, so that it is applied once.
     pub(crate) async fn propose(
         &self,
         command: &Command,
@@ -89,7 +89,7 @@ impl Proposer<'_> {
                 continue;
             };
             let proposal = Proposal { ticket: number, record: record.clone() };
-            // A leader without a majority does not answer. What came of the command is then found out by the ticket.
+            // A leader without a majority does not answer. The ticket then tells the outcome of the command.
             let mut offered = self.offer_within(leader, &proposal).await;
             if offered == Proposed::Refused {
                 clock.sleep(RETRY_AFTER).await;
@@ -103,7 +103,7 @@ impl Proposer<'_> {
                         return Ok(applied);
                     }
                     Outcome::Lost => break,
-                    // The offer may not have arrived. The leader takes it once.
+                    // Offer again: the first offer may not have arrived. The leader appends a ticket only once.
                     Outcome::Open => offered = self.offer_within(leader, &proposal).await,
                 }
             }
@@ -159,11 +159,12 @@ impl Proposer<'_> {
         loop {
             tokio::select! {
                 biased;
-                // The state of another node that this one took over may have the change in it.
+                // The ticket closes when this node installs a snapshot, which may or may not contain the change.
                 applied = &mut ticket.outcome => {
                     return applied.map(Outcome::Applied).map_err(|_| unconfirmed());
                 }
-                // The log has no entries of this leader beyond those of the next one. Outcomes are told before the term.
+                // After an entry of a later term, no entry of this leader can follow. Outcomes are delivered before the
+                // term is published, so a command without an outcome is lost.
                 later = term.wait_for(|term| *term > leader.term) => {
                     later.map_err(|_| LedgerError::Stopped)?;
                     return match ticket.outcome.try_recv() {

@@ -1,4 +1,5 @@
-//! A member deletes nothing that the settings of another member protect. Its own settings are enforced by its registry.
+//! Keeps a member from deleting what the settings of another member protect. The member's registry enforces its own
+//! settings.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,7 @@ pub(crate) struct Protection {
 }
 
 impl Protection {
-    /// The policies of other members that are not this node's; `None` for one that is unknown.
+    /// The policies of other members that differ from this node's policy; `None` for a member whose policy is unknown.
     pub(crate) fn other_policies(&self) -> Vec<Option<Policy>> {
         let others = self.member.others();
         let roster = self.member.roster.get();

@@ -14,7 +14,7 @@ use crate::message::{Answer, Request};
 const ANSWER_MAX: std::time::Duration = std::time::Duration::from_secs(2);
 
 impl Cluster {
-    /// The nodes that have a blob or manifest now. One that does not answer is left out.
+    /// The nodes that have a blob or manifest now. A node that does not answer is left out.
     ///
     /// # Errors
     /// [`ClusterError::Alone`], or the ledger cannot be read.
@@ -46,7 +46,7 @@ impl BlobCopies {
             let Some(content) = self.member.content.get() else { return false };
             return matches!(content.blobs.open(digest).await, Ok(Some(_)));
         }
-        // No byte follows the size, because no blob is that long.
+        // Read from beyond the end of any blob, so that the node sends only the size.
         let request = Request::Read { digest: digest.clone(), offset: u64::MAX };
         let answer = self.member.peers.ask(node, &request, &[], ANSWER_MAX).await;
         matches!(answer, Ok(Answer::Blob { size: Some(_) }))

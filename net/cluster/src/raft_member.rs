@@ -42,7 +42,8 @@ const HEARTBEAT_MS: u64 = 100;
 const ELECTION_MIN_MS: u64 = 300;
 const ELECTION_MAX_MS: u64 = 600;
 
-/// Entries after which the log is cut, and how many of the cut part are kept for nodes that are a little behind.
+/// The number of entries after which the log is cut, and how many older entries are kept for nodes that are a little
+/// behind.
 const CUT_AFTER_ENTRIES: u64 = 10_000;
 const KEPT_ENTRIES: u64 = 1_000;
 
@@ -50,10 +51,10 @@ const KEPT_ENTRIES: u64 = 1_000;
 const CUT_AFTER_BYTES: usize = 64 << 20;
 const KEPT_ENTRIES_MIN: u64 = 16;
 
-/// A leader that no majority answered for this time refuses writes.
+/// A leader refuses writes if no majority has answered it for this long.
 pub(crate) const ANSWERED_WITHIN: Duration = Duration::from_millis(1_500);
 
-/// How often a node finds out whether a majority agrees.
+/// How often a node checks that it keeps up with a leader that has a majority.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 
 /// How often changes become durable in the tables.
@@ -129,7 +130,8 @@ pub(crate) fn config() -> Result<Arc<Config>, openraft::ConfigError> {
 }
 
 impl RaftMember {
-    /// Waits until this node follows its cluster. Without a majority it goes on with what it has.
+    /// Waits a limited time until this node follows its cluster. Without a majority, the node continues with the data
+    /// that it has.
     pub(crate) async fn catch_up(&self) {
         if !self.wait_until(RECOVERY_MAX, || self.check().is_ok() || self.exclusion().is_some()).await {
             tracing::warn!("this node reaches no quorum of its cluster; it serves the images that it has");
@@ -202,7 +204,8 @@ impl RaftMember {
         admitted
     }
 
-    /// Whether this member has not had all blobs and volumes of its cluster yet, except those that no member has.
+    /// Whether this new member still has to copy blobs or volumes of its cluster. Files that no member has do not
+    /// count.
     pub(crate) fn is_filling(&self) -> bool {
         if !self.roster.get().is_filling {
             return false;
@@ -213,7 +216,7 @@ impl RaftMember {
         if !self.is_admitted() {
             return true;
         }
-        // In this order, so that the files are counted for all entries up to the goal.
+        // Read the entry numbers before the counts, so that the counts cover all entries up to the goal.
         let engine = self.volumes.engine();
         let has_entries = self.backlog.compared.load(Ordering::Relaxed) >= ledger
             && (engine.is_none() || self.volumes.applied() >= volumes);
@@ -264,7 +267,7 @@ impl RaftMember {
         }
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        // Nobody answers the only voter of a cluster.
+        // The only voter of a cluster gets no answers, and needs none.
         let is_alone = metrics.membership_config.membership().voter_ids().eq([self.id]);
         metrics.current_leader == Some(self.id)
             && (is_alone || metrics.last_quorum_acked.is_none_or(|at| at.elapsed() < ANSWERED_WITHIN))
@@ -278,7 +281,7 @@ impl RaftMember {
             None => has_no_blobs(&self.replica.view()),
         };
         let missing = self.backlog.missing.load(Ordering::Relaxed);
-        // In this order, so that the chunks are counted for all entries that are reported as applied.
+        // Read the entry number before the count, so that the count covers all entries that are reported as applied.
         let volumes_applied = self.volumes.applied();
         let chunks = self.volumes.engine().map_or(0, |engine| engine.chunks_to_copy());
         let writable = self.check().is_ok();
@@ -288,7 +291,8 @@ impl RaftMember {
             leads: self.leads(),
             applied,
             committed,
-            // The next entries may have blobs that this node lacks.
+            // Report at least one missing blob while entries are unchecked or still to come: they may have blobs that
+            // this node lacks.
             missing: chunks + if is_compared && !self.is_left_behind() { missing } else { missing.max(1) },
             writable,
             knows_you: true,
@@ -301,7 +305,7 @@ impl RaftMember {
         }
     }
 
-    /// Whether this node follows a cluster that takes changes.
+    /// Fails unless this node follows a cluster that takes changes.
     pub(crate) fn check(&self) -> Result<(), LedgerError> {
         if self.stopping.is_requested() {
             return Err(LedgerError::Stopped);
@@ -455,7 +459,7 @@ impl RaftMember {
         self.log_hold.review(matched, kept_from, self.log.bytes(), self.runtime.clock.monotonic());
     }
 
-    /// Waits, but not beyond the stop.
+    /// Sleeps for `time`, or until the member stops.
     pub(crate) async fn pause(&self, time: Duration) {
         let over = self.runtime.clock.sleep(time);
         tokio::select! {
@@ -482,7 +486,7 @@ impl RaftMember {
         if self.raft.trigger().transfer_leader(next).await.is_err() {
             return;
         }
-        // Otherwise the others elect one.
+        // Wait for the new leader. If the transfer fails, the other members elect one.
         self.wait_until(HAND_OVER_MAX, || self.leader().is_some_and(|leader| leader.node_id != self.id))
             .await;
     }

@@ -1,4 +1,5 @@
-//! The tasks and timers of openraft: tokio's, or those of a simulated process. The library cannot be given a runtime.
+//! The tasks and timers of openraft: tokio's, or those of a simulated process. Each call looks up the current runtime,
+//! because openraft cannot be given one.
 
 #![expect(clippy::disallowed_methods, reason = "outside a simulation, openraft uses tokio directly")]
 
@@ -51,7 +52,7 @@ impl AsyncRuntime for RaftRuntime {
             return tokio::spawn(task).map_err(|error| JoinError { is_panic: error.is_panic() }).boxed();
         };
         let (done, result) = oneshot::channel();
-        // Nobody may wait for it.
+        // Ignore a failed send: the caller may have dropped the handle.
         runtime.spawn("raft", task.map(|output| drop(done.send(output))));
         result.map_err(|_| JoinError { is_panic: false }).boxed()
     }

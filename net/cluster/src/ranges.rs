@@ -1,4 +1,5 @@
-//! Indexes and spans of layers, for a node that mounts an image before it has copied the blobs.
+//! Fetches and serves the indexes and spans (parts) of layers, for a node that mounts an image before it has copied the
+//! blobs.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ const INDEX_WITHIN: Duration = Duration::from_secs(120);
 const PART_BYTES_MAX: usize = 30 << 20;
 
 impl BlobCopies {
-    /// Asks one node after the other.
+    /// Asks the other members in turn for a part of a layer.
     pub(crate) async fn fetch_layer_part(
         &self,
         part: &PartRequest,
@@ -25,7 +26,8 @@ impl BlobCopies {
         let limit = if part.part.is_index() { INDEX_WITHIN } else { SPAN_WITHIN };
         let request = Request::LayerPart(part.clone());
         let mut failure = None;
-        // A mirrored image is linked only after a download, and until then no node has more of it than this one.
+        // Ask nobody for an unlinked blob. A mirrored image is linked only after its download, and until then no node
+        // has more of it than this node.
         if !self.member.replica.view().blob(&part.repository, &part.digest).is_ok_and(|size| size.is_some()) {
             return Ok(None);
         }

@@ -51,7 +51,8 @@ impl Cluster {
             member.keyring.change(|identity| identity.renew_key(&self.runtime)).await?;
             let identity = member.keyring.identity();
             let only = Members::only(identity.id, self.node(&identity));
-            // First, because a crash in between must leave a cluster that can be recovered again.
+            // Change the group of volumes first, because a crash in between must leave a cluster that can be recovered
+            // again.
             member.volume_raft.force_volume_members(only.clone()).await?;
             member.log.force_members(identity.id, only).await?;
             let recovered = self.resume(&identity).await?;
@@ -61,7 +62,7 @@ impl Cluster {
         match restarted.await {
             Ok(recovered) => switch.join(RaftLedger(recovered)),
             Err(error) => {
-                // A stopped member makes the node unready.
+                // Put the stopped member back, which makes the node unready.
                 switch.join(RaftLedger(member));
                 return Err(ClusterError::RecoveryInterrupted(Box::new(error)));
             }

@@ -13,12 +13,12 @@ use crate::member_error::MemberError;
 pub(crate) struct ElectionFloor(AtomicU64);
 
 impl ElectionFloor {
-    /// Admits nobody until the other members were asked.
+    /// A floor that refuses all candidates until the other members have been asked.
     pub(crate) const fn unknown() -> Self {
         Self(AtomicU64::new(u64::MAX))
     }
 
-    /// `None` admits nobody.
+    /// Sets the entry that a candidate's log must reach. `None` refuses all candidates.
     pub(crate) fn set(&self, index: Option<u64>) {
         self.0.store(index.unwrap_or(u64::MAX), Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! What a member has learned outside the raft log and must still know after a restart.
+//! The roster: what a member has learned outside the raft log and must still know after a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -50,7 +50,7 @@ pub enum Exclusion {
 pub(crate) struct Roster {
     /// Whether this node has ever applied a membership that contains it.
     pub(crate) admitted: bool,
-    /// Whether it has joined, and not had all files of the cluster since.
+    /// Whether this node has joined and not yet copied all files of the cluster.
     pub(crate) is_filling: bool,
     pub(crate) exclusion: Option<Exclusion>,
     /// The last announcement of each other member. It stays in force while the member is away.

@@ -13,7 +13,8 @@ use crate::member_error::MemberError;
 use crate::membership::MemberChanges;
 use crate::message::{Answer, Phase, Request};
 
-/// Secrets of interrupted rotations that a member keeps. Each costs a handshake when it dials.
+/// The maximum number of secrets of interrupted rotations that a member keeps. Each costs a handshake when the member
+/// dials.
 const STAGED_MAX: usize = 16;
 
 /// How long a member may take to store a secret.
@@ -87,7 +88,7 @@ impl MemberChanges {
     async fn coordinate_rotation(&self, secret: &Secret) -> Result<(), MemberError> {
         let request = |phase| Request::Rotate { phase, secret: secret.0 };
         self.member.check()?;
-        // The leader admits nobody meanwhile, and runs one rotation at a time.
+        // With this lock, the leader admits no node during a rotation, and runs one rotation at a time.
         let changing = self.member.changing_members.lock().await;
         let others = self.member.others();
         for (id, node) in &others {

@@ -1,4 +1,5 @@
-//! The settings of the registry on the other members: whether they apply those in the ledger, and have the same files.
+//! Compares the registry's settings between the members: whether all apply the settings in the ledger, and whether
+//! their configuration files agree.
 
 use std::sync::Arc;
 

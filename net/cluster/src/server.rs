@@ -28,7 +28,7 @@ use crate::raft_requests::answer_raft;
 use crate::roster::Exclusion;
 use crate::survey::Survey;
 
-/// How long a node may take no bytes of a blob.
+/// How long a write of blob bytes to another node may block.
 const STALL_MAX: Duration = Duration::from_secs(20);
 
 /// Answers the requests of other members.
@@ -38,7 +38,7 @@ pub(crate) struct Responder {
     pub(crate) copies: Arc<BlobCopies>,
     pub(crate) protection: Arc<Protection>,
     pub(crate) changes: Arc<MemberChanges>,
-    /// One snapshot at a time is received.
+    /// Held while a snapshot is received, so that only one arrives at a time.
     pub(crate) installing: tokio::sync::Mutex<()>,
     pub(crate) snapshots: PathBuf,
 }
@@ -160,7 +160,7 @@ impl Responder {
         })
     }
 
-    /// Sends a blob, verified as it is for clients. A connection that ends early tells that it is damaged.
+    /// Sends a blob, verified as it is for clients. If the blob is damaged, the connection ends early.
     pub(crate) async fn send_blob(
         &self,
         stream: &mut PeerStream,

@@ -20,13 +20,13 @@ pub enum Acknowledge {
 pub struct Settings {
     /// Where the node listens for the others.
     pub listen: Vec<SocketAddr>,
-    /// How the others reach it: addresses or host names, with ports.
+    /// How the other members reach this node: addresses or host names, with ports.
     pub advertise: Vec<String>,
     /// The name of the node for people.
     pub name: String,
     /// When a push is acknowledged.
     pub acknowledge: Acknowledge,
-    /// The cluster that the configuration names. With it, the node never goes on alone.
+    /// The token in the configuration. With a token, a removed node never continues as a single node.
     pub token: Option<Token>,
     /// What the node keeps and accepts.
     pub policy: Policy,

@@ -30,7 +30,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// How long a node is asked alone, before the next one is asked too (hedged request).
 const ALONE_FOR: Duration = Duration::from_millis(500);
 
-/// How long it may send nothing. Another one then goes on.
+/// How long a node may send nothing before another node continues the blob.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
 /// Bytes that are received at once.
@@ -40,7 +40,7 @@ const PIECE_BYTES: usize = 256 << 10;
 pub struct ClusterSource {
     cluster: Arc<Cluster>,
     traits: SourceTraits,
-    /// The id of the node that began to send a blob last. It is asked first.
+    /// The id of the node that most recently began to send a blob. That node is asked first.
     preferred: AtomicU64,
 }
 
@@ -52,7 +52,7 @@ impl ClusterSource {
         Arc::new(Self { cluster, traits, preferred: AtomicU64::new(0) })
     }
 
-    /// A node whose name is not among `tried` and that sends a blob from `offset` on, with the size of the blob.
+    /// Finds a node, not named in `tried`, that sends a blob from `offset` on. Also returns the size of the blob.
     async fn begin(
         &self,
         context: &RequestContext,
@@ -131,7 +131,7 @@ impl Source for ClusterSource {
 /// A connection on which a node sends a blob, the size of the blob, and the node with its id.
 type Sending = (PeerStream, u64, (u64, Node));
 
-/// Host names need not be unique.
+/// The name of a node with the beginning of its key, because host names need not be unique.
 fn name_of(node: &Node) -> Arc<str> {
     format!("{} {}", node.name, node.key.get(..8).unwrap_or(&node.key)).into()
 }
@@ -162,7 +162,7 @@ impl Download {
                 Ok(None) => break,
             }
         }
-        // One that does not answer may have it.
+        // Fail if a node did not answer: it may have the blob.
         problem.map_or(Ok(None), |problem| Err(SourceError::Refused(problem)))
     }
 

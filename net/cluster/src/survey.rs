@@ -1,5 +1,6 @@
-//! Members exchange announcements directly, because this must work without a quorum. The answers tell a member the
-//! addresses, releases and settings of the others, and whether it still belongs to the cluster.
+//! The survey: every second, a member asks all other members for their status. The answers tell it their addresses,
+//! releases and settings, and whether it still belongs to the cluster. The survey bypasses the raft, because it must
+//! work without a quorum.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,7 +35,7 @@ fn proves_removal(seen: &Seen, applied: u64) -> bool {
     !seen.knows_you && seen.applied >= applied && (seen.leads || seen.announcement.is_some())
 }
 
-/// Asks the other members who they are and what they know, and finds those that have moved.
+/// Asks the other members for their status and profile, and finds the members that have moved.
 pub(crate) struct Survey {
     pub(crate) member: Arc<RaftMember>,
     pub(crate) seeds: Mutex<Vec<String>>,
@@ -60,7 +61,7 @@ impl Survey {
 
     /// Exchanges announcements with all other members.
     pub(crate) async fn survey(&self) {
-        // In this order, so that `applied` includes the admission.
+        // Read the admission first, so that `applied` includes it.
         let was_admitted = self.member.is_admitted();
         let applied = self.member.applied();
         let others = self.member.others();
@@ -80,7 +81,7 @@ impl Survey {
             &answered.collect(),
         );
         self.member.filling.on_survey(&answers);
-        // Records the end of the filling.
+        // Called for its side effect: it records when this new member has copied everything.
         self.member.is_filling();
         let mut committed = 0;
         let mut of_volumes = 0;
@@ -124,8 +125,8 @@ impl Survey {
         self.member.contact.note_surveyed();
     }
 
-    /// Announces this node to whoever listens at the addresses of silent members and at the seeds. That reaches members
-    /// that have moved, and one that has recovered the cluster under a new key.
+    /// Announces this node at the addresses of silent members and at the seeds. This reaches members that have moved,
+    /// and a member that has recovered the cluster under a new key.
     async fn search(&self, mut places: Vec<Node>) {
         places.extend(self.seeds());
         places.sort_by(|one, other| one.addresses.cmp(&other.addresses));
@@ -192,7 +193,7 @@ impl Survey {
         Ok(())
     }
 
-    /// `None` stands for a release that announces nothing, also after a downgrade.
+    /// Stores the profile of a member. `None` stands for a release that announces nothing, also after a downgrade.
     pub(crate) fn note_profile(&self, id: u64, profile: Option<Profile>) {
         self.member.roster.update(|roster| match profile {
             Some(profile) => drop(roster.profiles.insert(id, profile)),

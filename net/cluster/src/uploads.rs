@@ -61,7 +61,7 @@ impl UploadPeers for Cluster {
 }
 
 impl BlobCopies {
-    /// The status of an upload of this node, for another one.
+    /// The status of an upload on this node, for another member.
     pub(crate) async fn held_upload(&self, id: &str) -> Option<HeldUpload> {
         Some(self.member.content.get()?.blobs.upload(&id.parse().ok()?).await.ok()?.into())
     }

@@ -25,7 +25,7 @@ use crate::volume_group::{Group, VolumeMachine};
 /// How long saving the state may take.
 const SAVE_MAX: Duration = Duration::from_secs(5);
 
-/// Longer than those of the ledger, because large writes keep disks and links busy.
+/// The election timeouts. They are longer than the ledger's, because large writes keep disks and links busy.
 const ELECTION_MIN_MS: u64 = 500;
 const ELECTION_MAX_MS: u64 = 1_000;
 
@@ -41,7 +41,7 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 /// Runs the second raft group, which orders the changes of volumes.
 pub(crate) struct VolumeRaft {
     pub(crate) member: Arc<RaftMember>,
-    /// For the tasks that it starts.
+    /// A handle to itself, for the tasks that it spawns.
     this: Weak<Self>,
 }
 
@@ -58,7 +58,7 @@ impl VolumeRaft {
         engine.join(replicas::of(self)).await.map_err(io::Error::other)?;
         let disk = self.member.runtime.disk.clone();
         let directory = self.member.volumes.directory.clone();
-        // The tables may not show the founding yet after a crash.
+        // Start the group if its directory exists: after a crash, the tables may not show its founding yet.
         let has_log = self.member.runtime.blocking("volumes-look", move || disk.stat(&directory).is_ok());
         if has_log.await.map_err(io::Error::other)? {
             self.start_volume_group().await?;
@@ -145,7 +145,7 @@ impl VolumeRaft {
         is_saved()
     }
 
-    /// Makes all durable that the engine has applied. Returns whether that was done in time.
+    /// Makes everything durable that the engine has applied. Returns whether that was done in time.
     async fn save_applied_volumes(&self) -> bool {
         match self.member.volumes.group.get() {
             Some(group) => self.save_volumes(group, group.begun.load(Ordering::SeqCst)).await,
@@ -158,7 +158,7 @@ impl VolumeRaft {
         self.member.members().nodes.keys().all(|id| self.member.versions_of(*id).volumes >= 1)
     }
 
-    /// Lets the voter with the longest log lead, if this node does.
+    /// If this node leads the group, hands over to the voter with the longest log.
     pub(crate) async fn hand_volumes_over(&self) {
         let Some(group) =
             self.member.volumes.group.get().filter(|group| group.leader() == Some(self.member.id))

@@ -17,8 +17,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 type Content = (RepositoryName, Digest);
 
 impl Protection {
-    /// See [`Membership::wanted_elsewhere`](dockless_registry::Membership::wanted_elsewhere). Absent and older members are
-    /// not waited for, or nobody could free a full disk.
+    /// See [`Membership::wanted_elsewhere`](dockless_registry::Membership::wanted_elsewhere). Does not wait for absent
+    /// members or older releases, because otherwise nobody could free a full disk.
     pub(crate) async fn wanted_elsewhere(
         &self,
         content: Vec<Content>,

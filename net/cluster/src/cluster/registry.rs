@@ -1,4 +1,4 @@
-//! What the registry asks of its cluster: who runs jobs, and what the other members keep.
+//! Implements the traits by which the registry asks its cluster who runs jobs, and what the other members keep.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;

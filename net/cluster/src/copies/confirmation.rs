@@ -1,7 +1,7 @@
 //! Asks members whether they have the blobs of a manifest, in one message for all pushes that wait.
 //!
-//! Nothing is remembered, because a file can be lost or collected at any time. Nothing is copied either, so that a large
-//! layer holds up no other push.
+//! Answers are not cached, because a file can be lost or collected at any time. The request copies no blob either, so
+//! that a large layer holds up no other push.
 
 use std::collections::HashSet;
 use std::sync::OnceLock;
@@ -29,11 +29,13 @@ const ANSWER_MAX: Duration = APPLIED_WITHIN.saturating_add(Duration::from_secs(1
 /// How long a push waits for its answer. The batch before may hang on a connection that is lost.
 const WAITED_MAX: Duration = Duration::from_secs(2);
 
-/// By member: some blobs and the entry that must be applied first, and whether the member has them all.
+/// Batches by member id. A request has some blobs and the entry that must be applied first; the answer says whether the
+/// member has all these blobs.
 pub(crate) type Confirmations = Batches<u64, (Vec<Digest>, u64), bool>;
 
 impl BlobCopies {
-    /// Whether a member has these blobs on its disk after the entry `applied`. `false` also if it does not tell.
+    /// Whether a member has these blobs on its disk after the entry `applied`. `false` also if the member does not
+    /// answer.
     pub(crate) async fn confirms(&self, id: u64, node: &Node, digests: &[Digest], applied: u64) -> bool {
         let is_own = id == self.member.id;
         let is_understood =
@@ -70,7 +72,7 @@ impl BlobCopies {
     }
 }
 
-/// Those of the blobs that are not known to be on this node's disk.
+/// The blobs among `digests` that are not known to be on this node's disk.
 pub(crate) async fn lacking(content: &OnceLock<Content>, digests: Vec<Digest>) -> Vec<Digest> {
     let Some(Content { registry, .. }) = content.get() else { return digests };
     let mut checks = Vec::new();

@@ -1,8 +1,9 @@
 //! The check after a start or a snapshot: finds the blobs of the ledger whose files this node lacks, and copies them.
 //! It runs beside the copies of new pushes, which do not wait for it.
 //!
-//! It begins where an interrupted check has ended, and wraps around. It cannot skip what that one has seen, because
-//! files may have been lost while the node was stopped. So every cursor is safe, and restarts starve no blob.
+//! The check begins where an interrupted check has ended, and wraps around. It cannot skip the blobs that the earlier
+//! check has seen, because files may have been lost while the node was stopped. So every cursor is safe, and restarts
+//! starve no blob.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use tokio::sync::oneshot;
 
 use super::BlobCopies;
 
-/// Blobs of the ledger that are looked at together.
+/// The number of blobs in a page, the batch that is read from the ledger and checked together.
 const PAGE: usize = 256;
 
 /// Files that are looked up at the same time. In a bucket, each takes a round trip.
@@ -24,7 +25,7 @@ const AT_ONCE: usize = 32;
 /// The maximum number of blobs that are remembered because no member could give them. With more, the check is repeated.
 const LEFT_MAX: usize = 10_000;
 
-/// The pause before that, and after a page has failed.
+/// The pause before the check is repeated, and after a page has failed.
 const REPEAT_AFTER: Duration = Duration::from_secs(5);
 
 /// How often the cursor is saved.
@@ -76,7 +77,8 @@ async fn check_all(copies: &BlobCopies) -> BTreeSet<Digest> {
             match (&after, &start) {
                 (None, Some(_)) if !has_wrapped => has_wrapped = true,
                 (None, _) => break,
-                // The table and the texts need not order the algorithms alike.
+                // Compare only digests of one algorithm: the table may order the algorithms differently from their
+                // text.
                 (Some(last), Some(start))
                     if has_wrapped && last.algorithm() == start.algorithm() && last >= start =>
                 {
@@ -118,11 +120,11 @@ async fn save_cursor(copies: &BlobCopies, cursor: Option<Digest>) {
     }
 }
 
-/// The result for some blobs of the ledger.
+/// The result of checking one page of blobs.
 pub(crate) struct CheckedPage {
     pub(crate) checked: usize,
     pub(crate) missing: Vec<Digest>,
-    /// `None` behind the last blob.
+    /// The last blob of the page; `None` if the page is empty, which ends the list.
     pub(crate) last: Option<Digest>,
 }
 
@@ -130,11 +132,11 @@ impl BlobCopies {
     /// Looks for the files of the next blobs; `None` if the tables cannot be read, or the store is away.
     pub(crate) async fn check_page(&self, after: Option<&Digest>) -> Option<CheckedPage> {
         let blobs = &self.member.content.get()?.blobs;
-        // A view for each page, because an old one keeps the tables from reusing their space.
+        // Take a new view for each page, because an old view keeps the tables from reusing their space.
         let page = self.member.replica.view().blobs(after, PAGE).ok()?;
         let checked = page.len();
         let last = page.last().map(|(digest, _)| digest.clone());
-        // With a shared bucket nothing below waits.
+        // Yield to other tasks: with a shared bucket, nothing below waits.
         tokio::task::yield_now().await;
         let mut opening = Vec::new();
         for (digest, _) in page {

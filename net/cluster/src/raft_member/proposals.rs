@@ -18,14 +18,14 @@ const REPEATED_WITHIN: Duration = Duration::from_secs(60);
 /// The proposals on their way to and from this node.
 #[derive(Default)]
 pub(crate) struct Proposals {
-    /// Those that it got as the leader.
+    /// The proposals that this node received as the leader.
     received: Mutex<ProposedTickets>,
-    /// Its own, by the term and the id of their leader.
+    /// This node's own proposals, batched by the term and the id of their leader.
     pub(crate) offers: Batches<(u64, u64), Proposal, Proposed>,
 }
 
-/// The tickets of the latest proposals that this node got as the leader of a term. One that was lost with its term may
-/// come again in the next.
+/// The tickets of the latest proposals that this node received as the leader of a term. A proposal that was lost with
+/// its term may come again in the next term.
 #[derive(Default)]
 struct ProposedTickets {
     term: u64,
@@ -53,8 +53,8 @@ impl ProposedTickets {
 }
 
 impl RaftMember {
-    /// Appends a proposal to the log if this node is still the leader of the term `leader`. Since no node leads again in
-    /// the same term after a restart, its memory is enough to do so once.
+    /// Appends a proposal to the log if this node is still the leader of the term `leader`. Tickets in memory are
+    /// enough to detect repeats, because no node leads again in the same term after a restart.
     pub(crate) async fn propose(&self, leader: LeaderId, proposal: Proposal) -> Proposed {
         if !self.leads() || self.check_record(&proposal.record).is_err() {
             return Proposed::Refused;

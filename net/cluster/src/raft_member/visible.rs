@@ -46,12 +46,12 @@ impl RaftMember {
         });
         tokio::select! {
             () = self.stopping.requested() => {}
-            // The sender is in `self`.
+            // The wait cannot fail: `self` owns the sender.
             _ = shown.wait_for(|shown| *shown >= index) => {}
         }
     }
 
-    /// Asks the other nodes for all changes that wait at the same time.
+    /// Waits for the other voters to apply the pending changes. One round of requests covers all changes that wait.
     pub(crate) async fn watch_visible(self: Arc<Self>) {
         let mut wanted = self.visible.wanted.subscribe();
         loop {
@@ -75,7 +75,8 @@ impl RaftMember {
         }
     }
 
-    /// Lets acknowledgements wait for a node again as soon as it keeps up, because clients are then sent to it.
+    /// Polls a skipped node until it keeps up. Acknowledgements then wait for it again, because clients are sent to it
+    /// again.
     async fn skip_while_behind(self: Arc<Self>, id: u64) {
         while !self.stopping.is_requested() {
             self.pause(ASK_EVERY).await;

@@ -25,7 +25,7 @@ use crate::machine::{State, Tickets};
 
 const FILE: &str = "state";
 
-/// Far more than one message can take to another member.
+/// The size limit of the file: far more than one message can carry to another member.
 const FILE_BYTES_MAX: usize = 256 << 20;
 
 type Meta = SnapshotMetaOf<Types>;
@@ -53,7 +53,7 @@ impl Saved {
         self.state.lock().clone()
     }
 
-    /// Writes a state, unless a later one is there.
+    /// Writes a state, unless the same or a later state is saved already.
     async fn save(self: &Arc<Self>, meta: Meta, state: Bytes) -> io::Result<()> {
         let this = self.clone();
         let save = move || {
@@ -62,7 +62,7 @@ impl Saved {
                 return Ok(());
             }
             this.engine.sync_files()?;
-            // Replaced chunks are deleted only after this.
+            // Free the reserved disk space for this write: replaced chunks are deleted only after it.
             this.runtime.budget.release_ballast();
             let progress = to_json(&AppliedLog::new(meta.last_log_id, &meta.last_membership));
             let length = u32::try_from(progress.len()).map_err(io::Error::other)?.to_le_bytes();
@@ -77,7 +77,7 @@ impl Saved {
         };
         loop {
             match self.runtime.blocking("volumes-save", save.clone()).await.map_err(io::Error::other)? {
-                // An error would end the raft of this node.
+                // Retry while the disk is full: an error would end the raft of this node.
                 Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
                     self.runtime.clock.sleep(crate::log::FULL_RETRY).await;
                 }
@@ -124,7 +124,7 @@ impl VolumeMachine {
         tickets: Arc<Tickets<Outcome>>,
     ) -> io::Result<Self> {
         let path = directory.join(FILE);
-        // The last process may have died before the file was durable.
+        // Sync the directory: the previous process may have died before the file was durable.
         runtime.disk.sync_dir(directory)?;
         let state = read_state(&*runtime.disk, &path)?;
         engine.install(state.as_ref().map(|(_, state)| state))?;
@@ -193,7 +193,7 @@ impl RaftStateMachine<Types> for VolumeMachine {
     }
 }
 
-/// The state at one moment.
+/// Builds a snapshot from the engine's state at one moment.
 pub(crate) struct Builder {
     saved: Arc<Saved>,
     meta: Meta,

@@ -1,8 +1,8 @@
-//! Founds the raft group of volumes, and keeps its members those of the ledger. The leader of the ledger decides both
-//! while it holds the lock for changes of members.
+//! Founds the raft group of volumes, and keeps its members equal to the members of the ledger's group. The leader of
+//! the ledger does both while it holds the lock for membership changes.
 //!
-//! The first members are a row of the ledger, so that all nodes begin the group with the same ones. A node leaves the
-//! group of volumes before it leaves that of the ledger, because it stops at once then.
+//! The founders are stored in a row of the ledger, so that all nodes begin the group with the same members. A node
+//! leaves the group of volumes first, because it stops as soon as it leaves the ledger's group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -22,7 +22,7 @@ use crate::proposer::Proposer;
 use crate::volume_group::Group;
 use crate::volumes::VolumeRaft;
 
-/// The key of the row. The record format is frozen, so it is in the table that holds the accounts.
+/// The key of the row with the founders. The record format is frozen, so the row is in the table of accounts.
 const FOUNDERS: &str = dockless_meta::RowKind::VolumeFounders.prefix();
 
 /// How often the members of both groups are compared.
@@ -86,7 +86,7 @@ impl VolumeRaft {
         let _alone = self.member.changing_members.lock().await;
         self.check_volume_releases()?;
         let founders = serde_json::to_string(&voters_of(self.member.members())).map_err(io::Error::from)?;
-        // It is refused if the row exists.
+        // The command is refused if the row exists already.
         let founded = Proposer(&self.member).propose(&change_row(None, Some(founders)), None).await;
         Ok(founded.map(drop)?)
     }
@@ -99,7 +99,7 @@ impl VolumeRaft {
         let founders: BTreeMap<u64, Node> = serde_json::from_str(&founders)?;
         let group = self.start_volume_group().await?;
         if founders.contains_key(&self.member.id) && group.log.last().is_none() {
-            // It is refused if another founder has reached this one first.
+            // Ignore an error: the raft refuses if another founder has reached this node first.
             let _ = group.raft.initialize(founders).await;
         }
         Ok(true)
@@ -261,7 +261,7 @@ impl VolumeRaft {
         Ok(())
     }
 
-    /// Makes these the members without agreement, after the stop.
+    /// Replaces the members without a quorum's agreement, for a recovery. The raft must have stopped.
     pub(crate) async fn force_volume_members(&self, members: Members) -> io::Result<()> {
         match self.member.volumes.group.get() {
             Some(group) => group.log.force_members(self.member.id, members).await,

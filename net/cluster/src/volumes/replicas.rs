@@ -1,4 +1,4 @@
-//! The members of the cluster as the engine of volumes uses them.
+//! Implements `Replicas`, through which the engine of volumes submits commands to the cluster and copies its files.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,14 +20,14 @@ use crate::peers::Repeat;
 use crate::volume_group::Group;
 use crate::volumes::VolumeRaft;
 
-/// Work that takes longer than the first of these goes on only while a quorum answers within the second.
+/// Work that takes longer than `CHECK_AFTER` continues only while a quorum answers within `QUORUM_WITHIN`.
 const CHECK_AFTER: Duration = Duration::from_millis(200);
 const QUORUM_WITHIN: Duration = Duration::from_millis(650);
 
 /// How long a command may take while a quorum answers: several elections.
 const COMMAND_MAX: Duration = Duration::from_secs(15);
 
-/// How long a quorum may take to copy the files of one request, or a holder to answer.
+/// How long a quorum may take to copy the files of one request, or a lease holder to answer.
 const TRANSFER_MAX: Duration = Duration::from_secs(30);
 
 /// How soon a command or request that was refused is sent again.
@@ -39,7 +39,7 @@ const HEDGE_AFTER: Duration = Duration::from_millis(300);
 struct ClusterReplicas {
     id: u64,
     raft: Weak<VolumeRaft>,
-    /// The member that had the last file.
+    /// The member that sent the last file. It is asked first.
     likeliest: AtomicU64,
 }
 
@@ -81,7 +81,7 @@ where
 }
 
 impl VolumeRaft {
-    /// Runs work for at most `limit`. An election is waited for, but without a quorum it ends within a second.
+    /// Runs work for at most `limit`. The work outlasts an election, but fails within a second if there is no quorum.
     async fn with_quorum<T>(
         &self,
         limit: Duration,
@@ -158,13 +158,14 @@ impl VolumeRaft {
                     self.member.runtime.clock.sleep(RETRY_AFTER).await;
                 }
             };
-            // An offer is not given up for an outcome, because that would close its connection.
+            // Do not cancel the offer when the ticket has its outcome: that would close the offer's connection.
             let outcome = tokio::select! {
                 biased;
                 outcome = offered => outcome,
                 () = replaced => None,
             };
-            // This node knows what came of the first time, unless it has taken over the state of another since.
+            // Prefer the ticket's outcome, which is that of the first time the command was applied. The ticket has none
+            // if this node has installed a snapshot instead.
             if let Some(outcome) = ticket.outcome.try_recv().ok().or(outcome) {
                 return Ok(outcome);
             }
@@ -260,7 +261,7 @@ impl Replicas for ClusterReplicas {
         let request = &request;
         let held = quorum_of(&members, |id, node| {
             async move {
-                // This node has made them durable before.
+                // This node counts at once: it has already made the files durable.
                 while id != raft.member.id
                     && raft.member.peers.order(node, request, TRANSFER_MAX).await.is_err()
                 {
