@@ -1,4 +1,4 @@
-//! One layer in the span cache. All calls block.
+//! The files of one layer in the span cache. A span is a part of a layer that can be read by itself. All calls block.
 //!
 //! `spans/DIGEST-ID/` has a copy of the `index`, the sparse file `data`, `present` with a byte for each span, the
 //! [order](crate::order), and `record`. Only a pinned layer is synced: each span is verified whenever it is
@@ -21,11 +21,12 @@ use crate::found;
 use crate::indexes::{read_index, write_derived};
 use crate::secret::{Cipher, OpenedIndex};
 
-/// The most repositories in a record. Sources confirm the others at each use.
+/// The maximum number of repositories in a record. For a further one, a source confirms at each use that it has the
+/// layer.
 const REPOSITORIES_MAX: usize = 64;
 const RECORD_BYTES_MAX: usize = 64 << 10;
 
-/// The state of a cached layer. The time of its file is that of the last use.
+/// The content of the file `record`. The file's change time tells when the layer was last used.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct CacheState {
     /// The repositories that were found to have the layer. A mention in a manifest does not count.
@@ -69,7 +70,7 @@ pub(crate) struct CachedLayer {
 }
 
 impl CachedLayer {
-    /// Replaces the directory with one that has no spans.
+    /// Replaces the directory with a new one that has the index and no spans.
     pub(crate) fn create(
         disk: &dyn Disk,
         directory: &Path,
@@ -81,7 +82,7 @@ impl CachedLayer {
         record.write(disk, directory)
     }
 
-    /// `None` if the directory is missing or damaged.
+    /// Opens the files of a layer; `None` if the directory is missing or damaged.
     pub(crate) fn open(disk: &dyn Disk, directory: &Path, cipher: &Cipher) -> io::Result<Option<Self>> {
         let index_path = directory.join("index");
         let Some(Ok(index)) = found(read_index(disk, &index_path))?.map(|file| cipher.open(&file)) else {
@@ -123,7 +124,7 @@ impl CachedLayer {
         self.present[span].load(Ordering::Acquire)
     }
 
-    /// The bytes of the spans that are there.
+    /// The total size of the cached spans, in bytes.
     pub(crate) fn present_bytes(&self) -> u64 {
         let present = (0..self.present.len()).filter(|span| self.has(*span));
         present.map(|span| self.index().stored_range(span)).map(|range| range.end - range.start).sum()
@@ -135,7 +136,7 @@ impl CachedLayer {
         self.index().verify(span, &plain).then_some(plain)
     }
 
-    /// A span, verified and decrypted. One that is damaged counts as missing from now on.
+    /// Reads a span, verified and decrypted. A damaged span counts as missing from now on.
     pub(crate) fn read(&self, span: usize) -> Option<Bytes> {
         if !self.has(span) {
             return None;
@@ -150,7 +151,7 @@ impl CachedLayer {
         plain
     }
 
-    /// Stores a verified span, given decrypted.
+    /// Stores a verified span. `plain` has its decrypted bytes.
     pub(crate) fn write(&self, span: usize, plain: Bytes) -> io::Result<()> {
         let start = self.index().stored_range(span).start;
         write_all_at(&*self.data, &self.data_cipher.apply(start, plain), start)?;

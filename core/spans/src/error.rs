@@ -18,7 +18,7 @@ pub enum SpanError {
     #[error("the layer {layer} {source}; the image can only be pulled as a whole")]
     Unsupported {
         layer: Digest,
-        /// What is wrong with it.
+        /// What is wrong with the layer.
         source: IndexError,
     },
     /// The layer is not the one that the image's configuration lists.

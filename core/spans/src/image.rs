@@ -23,11 +23,12 @@ use crate::repository::Repository;
 use crate::secret::Cipher;
 use crate::{DOWNLOADS_MAX, IndexSettings, Layers, order};
 
-/// Layers that are opened at once.
+/// The maximum number of layers that are opened concurrently.
 const OPENED_AT_ONCE: usize = 16;
-/// Once readers have waited for this share of the spans, they probably want all, and the download no longer pauses.
+/// Once readers have waited for one in this many spans, they probably want the whole image, and the background download
+/// no longer pauses.
 const MISSED_SHARE: u64 = 4;
-/// The same, at least. A start reads most of a small layer.
+/// The download pauses until at least this many waits, because a container's start reads most of a small layer.
 const MISSES_MIN: u64 = 64;
 /// The delays between attempts to complete an image.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
@@ -46,7 +47,7 @@ pub struct ImageRecord {
 }
 
 impl ImageRecord {
-    /// Whether reading it needs a key.
+    /// Whether reading the image needs a key.
     #[must_use]
     pub fn is_encrypted(&self) -> bool {
         self.layers.iter().any(|layer| is_encrypted(&layer.media_type))
@@ -56,7 +57,7 @@ impl ImageRecord {
 /// How much of an image the span cache has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageProgress {
-    /// The bytes of the spans that are there.
+    /// The bytes of the cached spans.
     pub present_bytes: u64,
     /// The bytes of all spans.
     pub bytes: u64,
@@ -66,7 +67,7 @@ pub struct ImageProgress {
 #[derive(Clone)]
 pub struct LazyImage {
     shared: Arc<Layers>,
-    /// Without origins while no node runs.
+    /// Each layer with the origin of its spans, which is `None` while no node runs.
     layers: Arc<[(Arc<Layer>, Option<Origin>)]>,
 }
 
@@ -156,7 +157,7 @@ impl LazyImage {
         }
     }
 
-    /// Some of its layers.
+    /// An image with only these layers.
     ///
     /// # Panics
     /// If it has fewer.
@@ -171,8 +172,8 @@ impl LazyImage {
         self.layers.iter().any(|(layer, _)| layer.is_rejected())
     }
 
-    /// Encrypts or decrypts bytes that tell about its files, if it has an encrypted layer. `name` must be used for no
-    /// other bytes.
+    /// Encrypts or decrypts metadata about the image's files, if the image has an encrypted layer. `name` selects the
+    /// key, and must not be used for any other bytes.
     #[must_use]
     pub fn apply_cipher(&self, name: &str, bytes: Bytes) -> Bytes {
         match self.layers.iter().find(|(layer, _)| layer.cipher.0.is_some()) {
@@ -190,7 +191,7 @@ impl LazyImage {
             .collect()
     }
 
-    /// The files that have their spans.
+    /// The files in which the spans of the layers are cached.
     #[must_use]
     pub fn span_files(&self) -> Vec<PathBuf> {
         self.layers.iter().map(|(layer, _)| layer.cached.directory.join("data")).collect()
@@ -202,7 +203,7 @@ impl LazyImage {
         self.layers.iter().map(|(layer, _)| layer.index().tar_size()).collect()
     }
 
-    /// How much the span cache has.
+    /// How much of the image is in the span cache.
     #[must_use]
     pub fn progress(&self) -> ImageProgress {
         let sum = |bytes: fn(&Layer) -> u64| self.layers.iter().map(|(layer, _)| bytes(layer)).sum();
@@ -217,7 +218,7 @@ impl LazyImage {
         self.allocate_where(|layer| layer.index().layout == Layout::Unpacked)
     }
 
-    /// Allocates the disk space for all that is missing.
+    /// Allocates the disk space for all missing spans.
     pub fn allocate_all(&self) -> BoxFuture<'_, Result<(), SpanError>> {
         self.allocate_where(|_| true)
     }
@@ -237,7 +238,7 @@ impl LazyImage {
         })
     }
 
-    /// Fails unless the node can fetch all that is missing, now and without the login of a client.
+    /// Fails unless the node can fetch all missing spans, now and without the login of a client.
     pub fn check_reachable(&self) -> BoxFuture<'_, Result<(), SpanError>> {
         let check = move |position: usize| async move {
             let (layer, origin) = &self.layers[position];
@@ -249,7 +250,7 @@ impl LazyImage {
         Box::pin(stream::iter(0..self.layers.len()).map(check).buffer_unordered(OPENED_AT_ONCE).try_collect())
     }
 
-    /// Makes what the span cache has of it survive a loss of power.
+    /// Syncs the cached indexes and spans of the image, so that they survive a loss of power.
     pub fn sync(&self) -> BoxFuture<'_, Result<(), SpanError>> {
         let layers = self.layers.clone();
         Box::pin(
@@ -257,7 +258,7 @@ impl LazyImage {
         )
     }
 
-    /// Its top layer as a directory of overlayfs. It must have all layers of the image below that, unless the result does
+    /// The top layer as a directory of overlayfs. `self` must have all layers below that layer, unless the result does
     /// not [depend on them](OverlayLayer::depends_on_lower).
     ///
     /// # Panics
@@ -304,7 +305,7 @@ impl LazyImage {
         })
     }
 
-    /// Like [`LazyImage::tree`], and keeps it for the next caller.
+    /// Like [`LazyImage::tree`], but caches the tree for the next caller.
     pub fn cached_tree(&self) -> BoxFuture<'_, Result<Arc<Tree>, SpanError>> {
         Box::pin(async move {
             let key: Vec<_> = self.layers.iter().map(|(layer, _)| layer.serial).collect();
@@ -344,8 +345,8 @@ impl LazyImage {
         })
     }
 
-    /// Downloads what is missing, first what earlier starts have read, until the image needs no network any more. Then
-    /// checks the indexes that came from other nodes.
+    /// Downloads all missing spans, beginning with those that earlier container starts have read. Then checks the
+    /// indexes that came from other nodes. Retries until the image needs no network.
     pub fn complete(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let runtime = &self.shared.runtime;
@@ -379,7 +380,7 @@ impl LazyImage {
             }
         }
         if failure.is_none() {
-            // Otherwise the space of a deleted blob would not come back.
+            // Close the blobs in the store: while a deleted blob is open, its disk space is not freed.
             self.layers
                 .iter()
                 .filter_map(|(_, origin)| origin.as_ref())
@@ -408,7 +409,7 @@ impl LazyImage {
         self.shared.on_disk(read).await
     }
 
-    /// Gets spans into the cache. With `pauses_since`, it gives way to readers.
+    /// Gets spans into the cache. With `pauses_since`, the download pauses while readers wait for other spans.
     async fn fetch(
         &self,
         spans: Vec<(usize, usize)>,
@@ -419,7 +420,8 @@ impl LazyImage {
             if layer.cached.has(span) || layer.is_rejected() {
                 return Ok(());
             }
-            // The stream of a whole layer cannot pause, and would keep a permit for long.
+            // Only the download of a single span takes a permit. The stream of a whole layer cannot pause, and would
+            // keep the permit for long.
             let _permit = if origin.local.lock().is_none() && layer.index().layout == Layout::Seekable {
                 self.take_turn(pauses_since).await
             } else {

@@ -1,8 +1,8 @@
 //! Builds and stores the indexes of the layers in this node's store. They are derived data: written without sync,
 //! checked when read, and deleted with their blob.
 //!
-//! `index/SHARD/DIGEST/` has the file `index`, or `index-KEY` for an encrypted layer, or a [received](crate::received)
-//! one, and the [order](crate::order).
+//! `index/SHARD/DIGEST/` has the [order](crate::order) and the index: the file `index`, `index-KEY` for an encrypted
+//! layer, or an index that was [received](crate::received) from another node.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -91,7 +91,8 @@ impl Layers {
         file: &Bytes,
     ) -> Result<(), SpanError> {
         let file = file.clone();
-        // An index that cannot be stored is built again when it is needed. It lives as long as its blob.
+        // Without disk space, skip the write: the index is built again when it is needed. A stored index lives as long
+        // as its blob.
         let Ok(_allocation) = self.runtime.budget.allocate(Priority::Push, file.len() as u64).await else {
             return Ok(());
         };
@@ -133,7 +134,7 @@ impl Layers {
         Ok(self.runtime.blocking("encrypt an index", move || cipher.seal(index)).await?)
     }
 
-    /// The outer error is one of reading, the inner one of indexing.
+    /// Builds the index with one layout. The outer error comes from reading, the inner error from indexing.
     async fn build_as(
         &self,
         layout: Layout,
@@ -155,8 +156,8 @@ impl Layers {
         Ok(self.runtime.blocking("index a layer", move || builder.finish()).await?)
     }
 
-    /// Permit and priority are chosen for each step, so that a layer that arrives slowly or a huge one holds up no other, and
-    /// a reader does not wait for work at low priority.
+    /// Runs one step of a build. Permit and priority are chosen for each step, so that a slow or huge layer holds up no
+    /// other layer, and a reader does not wait for work at low priority.
     async fn build_step<T: Send + 'static>(
         &self,
         digest: &Digest,
@@ -188,8 +189,8 @@ impl Layers {
             })
     }
 
-    /// The index of a blob that the repository has in this node's store; `None` if it has not. A missing or damaged index
-    /// is built, also if the caller gives up.
+    /// The index of a blob as this node has built it; `None` if the repository does not have the blob in this node's
+    /// store. A missing or damaged index is built, even if the caller gives up.
     pub(crate) async fn own_index(
         self: &Arc<Self>,
         repository: &Arc<dyn Repository>,
@@ -268,7 +269,7 @@ pub(crate) async fn read_piece(blob: &Blob, offset: u64) -> Result<Bytes, SpanEr
     Ok(piece)
 }
 
-/// Reads an index file. One that is too large is as damaged as an empty one.
+/// Reads an index file. A file that is too large is returned as empty, and so counts as damaged.
 pub(crate) fn read_index(disk: &dyn Disk, path: &Path) -> io::Result<Bytes> {
     match read_file(disk, path, 2 * INDEX_BYTES_MAX) {
         Err(error) if error.kind() == io::ErrorKind::FileTooLarge => Ok(Bytes::new()),

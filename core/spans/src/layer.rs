@@ -23,7 +23,8 @@ use crate::{Layers, Shared, order};
 
 /// The delays between attempts to get a span.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
-/// The timeout of reads for a while after one has timed out. The kernel repeats a failed read several times.
+/// The shorter timeout that applies for a while after a read has timed out, because the kernel repeats a failed read
+/// several times.
 const FAILING_TIMEOUT: Duration = Duration::from_secs(1);
 /// After so many failed requests for spans in a row, the whole layer is asked for. A source without ranges may have it.
 const FAILURES_MAX: u64 = 6;
@@ -59,7 +60,7 @@ pub(crate) struct Layer {
 
 #[derive(Default)]
 struct ReaderState {
-    /// The span after the one that was read last, and how many consecutive ones were read.
+    /// The span after the last one read. `streak` counts the consecutive spans that were read.
     next: usize,
     streak: usize,
     failing_until: Duration,
@@ -163,7 +164,7 @@ impl Layer {
         }
     }
 
-    /// Blocks.
+    /// Appends a span to the order file, unless it is noted already or the file is full. Blocks.
     fn note_read(&self, span: usize) {
         let mut reader = self.reader.lock();
         if reader.noted.len() < order::OFFSETS_MAX && !reader.noted.contains(&span) {
@@ -183,7 +184,7 @@ impl Layer {
         Ok(self.runtime.blocking("read a span", move || layer.cached.read(span)).await?)
     }
 
-    /// A span for a waiting reader. Fails after the read timeout without progress.
+    /// Gets a span for a waiting reader, with retries. Fails after the read timeout without progress.
     pub(crate) async fn read_stored(
         self: &Arc<Self>,
         origin: Option<&Origin>,
@@ -293,7 +294,8 @@ impl Layer {
                 if let Some(content) = local
                     && let Ok(stored) = read_range(&content, range.clone()).await
                 {
-                    // A reader finds the span in the store again; only a mount copies it.
+                    // Do not cache the span for a reader, who finds it in the store again. Only the background download
+                    // of a mount copies it.
                     if let Some(plain) = layer.accept(span, stored, !is_urgent).await? {
                         return Ok(Some(plain));
                     }
@@ -339,7 +341,7 @@ impl Layer {
         Ok(self.runtime.blocking("verify a span", accept).await?)
     }
 
-    /// Blocks.
+    /// Writes a span to the cache, and shrinks the disk allocation by its size. Blocks.
     fn write(&self, span: usize, plain: Bytes) -> std::io::Result<()> {
         let bytes = plain.len() as u64;
         self.shared.written.fetch_add(bytes, Ordering::Relaxed);
@@ -359,7 +361,7 @@ impl Layer {
         self.runtime.budget.allocate(Priority::Push, missing).await.map_err(disk_error)
     }
 
-    /// Fills the cache from the whole layer, read from its beginning. It goes on if the caller gives up.
+    /// Fills the cache from the whole layer, read from its beginning. The work continues if the caller gives up.
     fn stream(
         self: &Arc<Self>,
         origin: &Origin,
@@ -400,7 +402,8 @@ impl Layer {
         }
     }
 
-    /// Checks an index from another node against the complete layer. A wrong one is deleted, and fails all reads.
+    /// Checks an index from another node against the complete layer. A wrong index is deleted, and all reads of the
+    /// layer then fail.
     pub(crate) async fn check(self: &Arc<Self>, origin: &Origin) -> Result<(), SpanError> {
         let index = self.index();
         let _alone = self.checking.lock().await;

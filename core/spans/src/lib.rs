@@ -1,9 +1,10 @@
-//! Reads any part of a layer without the rest.
+//! Reads any part of a layer without downloading the rest. The index of a layer divides it into spans, which can be
+//! fetched, verified and decompressed one by one.
 //!
-//! `indexes` builds the index of each layer that this node stores, unless `received` gets it from another node, and
-//! `open` gets the others from sources. An open `layer` fetches spans into its directory of the span `cache`. An `image`
-//! combines open layers, and `parts` answers other nodes. Content comes from a [`Repository`]; permissions and the trust
-//! policy are checked by the caller.
+//! `indexes` builds the index of each layer that this node stores, unless `received` gets it from another node. `open`
+//! gets the indexes of all other layers from sources, such as other nodes. An open `layer` fetches spans into its
+//! directory of the span `cache`. An `image` combines open layers, and `parts` answers other nodes. Content comes from
+//! a [`Repository`]; the caller checks permissions and the trust policy.
 
 mod cache;
 mod error;
@@ -51,16 +52,17 @@ pub use self::repository::{PartCheck, ReceivedPart, Repository};
 pub use self::request::{LayerPart, PART_MEDIA_TYPE, PartRequest};
 pub use self::trim::IsReferenced;
 
-/// Decompressed spans in memory. The kernel caches what it has read, so this only spans one burst of reads.
+/// The size of the in-memory cache of decompressed spans. The kernel caches what it has read, so this only has to cover
+/// one burst of reads.
 const DECOMPRESSED_BYTES_MAX: u64 = 24 << 20;
-/// Trees in memory for listing files, and their inodes together, some 200 bytes each.
+/// The maximum number of file trees that are cached for listings, and of all their inodes (about 200 bytes each).
 const TREES_MAX: usize = 8;
 const TREE_INODES_MAX: u64 = 200_000;
 /// Indexes and trees that are built at once. Each keeps a core busy, and takes up to some hundred MiB at the limits.
 const BUILDS_MAX: usize = 2;
 /// Spans that are downloaded at once in the background. On a slow link, a reader's request waits behind them.
 const DOWNLOADS_MAX: usize = 4;
-/// Layers that are remembered as impossible to index.
+/// The maximum number of layers that are remembered as impossible to index.
 const FAILURES_MAX: usize = 10_000;
 /// Layers that stay open after their last use, for the next range or file.
 const RECENT_MAX: usize = 64;
@@ -95,27 +97,27 @@ pub struct Layers {
     /// The data directory; `None` for a registry in memory.
     data: Option<PathBuf>,
     settings: IndexSettings,
-    /// By their directory in the span cache.
+    /// The open layers, by their directory in the span cache.
     open: Mutex<HashMap<PathBuf, Weak<Layer>>>,
     /// Directories of mounts whose images are not open yet.
     kept: Mutex<Vec<Weak<[PathBuf]>>>,
     recent: Lru<PathBuf, Arc<Layer>>,
-    /// By directory, [`Repository::reader_id`] and what to do without an index.
+    /// The layers that are being opened, by directory, [`Repository::reader_id`] and what to do without an index.
     opening: SingleFlight<(PathBuf, String, IfUnindexed), Result<Arc<Layer>, SpanError>>,
     /// Taken for writing while a directory of the span cache is created or removed, and for reading while one is opened.
     directories: RwLock<()>,
     building: SingleFlight<PathBuf, Result<Bytes, SpanError>>,
     receiving: SingleFlight<PathBuf, Option<Bytes>>,
-    /// The layers for whose index a reader waits. The others are indexed at low priority.
+    /// The layers for whose index a reader waits. All other layers are indexed at low priority.
     awaited: Mutex<Vec<Weak<Digest>>>,
     builds: Semaphore,
     background_builds: Semaphore,
-    /// Indexes of stored layers, by whether they were built or received.
+    /// Counts the indexes of stored layers, by whether they were built or received.
     indexes: Family<[(&'static str, &'static str); 1], Counter>,
     downloads: Semaphore,
     refusals: Lru<PathBuf, SpanError>,
     trees: Lru<Vec<u64>, Arc<Tree>>,
-    /// Whether the mounts of the previous node have opened their layers, so that the others may be removed.
+    /// Whether the mounts from before the restart have claimed their layers, so that other layers may be removed.
     may_trim: AtomicBool,
     shared: Arc<Shared>,
 }
@@ -172,7 +174,7 @@ impl Layers {
         metrics.register("layer_indexes", help, self.indexes.clone());
     }
 
-    /// A directory of the data directory.
+    /// The subdirectory `name` of the data directory.
     fn directory(&self, name: &str) -> Result<PathBuf, SpanError> {
         Ok(self.data.as_ref().ok_or(SpanError::NoDataDirectory)?.join(name))
     }

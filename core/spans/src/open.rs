@@ -48,7 +48,8 @@ impl Layers {
         let path = directory.to_owned();
         let key = cipher.clone();
         let open = self.on_disk(move |disk| {
-            // The record is rewritten without a sync, and its loss must not cost the spans.
+            // Use an empty record if the file is unreadable: it is rewritten without a sync, and its loss must not cost
+            // the spans.
             let record = || CacheState::read(disk, &path).unwrap_or_default();
             Ok(CachedLayer::open(disk, &path, &key)?.map(|cached| (cached, record())))
         });
@@ -69,7 +70,8 @@ impl Layers {
         index: Bytes,
         is_verified: bool,
     ) -> Result<Option<Arc<Layer>>, SpanError> {
-        // Before the lock, which an eviction takes too. Without the index no file of the layer can be read.
+        // Allocate before taking the lock, which an eviction takes too. The priority is that of a push, because no file
+        // of the layer can be read without the index.
         let allocated = self.runtime.budget.allocate(Priority::Push, index.len() as u64).await;
         let _allocation = allocated.map_err(disk_error)?;
         let _alone = self.directories.write().await;
@@ -82,7 +84,7 @@ impl Layers {
         self.open_locked(directory, cipher).await
     }
 
-    /// Removes a layer whose index is wrong. Indexes of it are no longer taken from other nodes.
+    /// Removes a layer whose index is wrong. Indexes of this layer are no longer accepted from other nodes.
     pub(crate) async fn reject(&self, layer: &Layer) -> Result<(), SpanError> {
         let (_alone, directory) = (self.directories.write().await, layer.cached.directory.clone());
         self.recent.remove(&directory);
@@ -92,8 +94,8 @@ impl Layers {
             .await
     }
 
-    /// The directory of a layer in the span cache. Whoever may write the names of one upstream registry must not supply
-    /// indexes for other names, so each has its own.
+    /// The directory of a layer in the span cache. Each upstream registry has its own directory, because a node that
+    /// may write the names (such as tags) of one upstream must not supply indexes for other repositories.
     pub(crate) fn span_directory(
         &self,
         repository: &dyn Repository,
@@ -128,7 +130,7 @@ impl Layers {
         let repository = repository.clone();
         let digest = digest.clone();
         let cipher = cipher.clone();
-        // An engine may show the layer to this user alone.
+        // The key includes the user, because a container engine may show the layer to this user alone.
         let key = (directory.clone(), repository.reader_id(), otherwise);
         let open = async move { layers.add_layer(&repository, &digest, &cipher, directory, otherwise).await };
         self.opening.join(key, || Box::pin(open)).await
@@ -143,7 +145,7 @@ impl Layers {
         directory: PathBuf,
         otherwise: IfUnindexed,
     ) -> Result<Arc<Layer>, SpanError> {
-        // A source gives the order only if its repository has the layer.
+        // Get the read order. It also serves as proof: a source sends it only if its repository has the layer.
         let order = match repository.stored_blob(digest).await {
             Ok(Some(_)) => {
                 let own = self.index_directory(digest)?;
@@ -200,7 +202,8 @@ impl Layers {
             return Ok(index);
         }
         let is_valid = |file: &Bytes| cipher.open(file).is_ok_and(|index| index.head.digest == *digest);
-        // Any member that has the layer would build an index, although another one has it.
+        // Ask for a prepared index first. On a plain request, any member with the layer would build an index, even if
+        // another member has one already.
         let prepared = key_id.is_none().then_some(LayerPart::PreparedIndex { is_urgent: true });
         let parts = [prepared, Some(LayerPart::Index { key_id: key_id.clone() })];
         for part in parts.into_iter().flatten() {

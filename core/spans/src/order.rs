@@ -1,5 +1,5 @@
 //! The order in which containers first read the spans of a layer, as a file of their offsets (8 bytes each,
-//! little-endian). It is only a hint, so any node may give it.
+//! little-endian). The order is only a hint for prefetching, so any node may supply it.
 
 use std::io;
 use std::path::Path;
@@ -11,7 +11,7 @@ use crate::found;
 
 /// The name of the file, beside an index.
 pub(crate) const FILE: &str = "order";
-/// The most offsets. A start that reads more gains little from their order.
+/// The maximum number of offsets. A container start that reads more spans gains little from their order.
 pub(crate) const OFFSETS_MAX: usize = 1024;
 
 pub(crate) fn decode(bytes: &[u8]) -> Vec<u64> {
@@ -23,7 +23,7 @@ pub(crate) fn read(disk: &dyn Disk, directory: &Path) -> Vec<u8> {
     read_file(disk, &directory.join(FILE), 8 * OFFSETS_MAX).unwrap_or_default()
 }
 
-/// Appends the offsets that are new, if `directory` exists. Of concurrent callers, one may be lost.
+/// Appends the offsets that are new, if `directory` exists. With concurrent callers, the offsets of one may be lost.
 pub(crate) fn append(disk: &dyn Disk, directory: &Path, offsets: &[u64]) -> io::Result<()> {
     let mut known = decode(&read(disk, directory));
     let before = known.len();

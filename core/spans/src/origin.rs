@@ -13,7 +13,7 @@ use crate::error::SpanError;
 use crate::repository::Repository;
 use crate::request::{LayerPart, PartRequest};
 
-/// The least time between two searches for another repository, each of which reads the list of all.
+/// The minimum time between two searches for another repository. Each search reads the list of all repositories.
 const SEARCH_EVERY: Duration = Duration::from_secs(2);
 
 /// The origin of a layer for one reader. Clones share their state.
@@ -95,7 +95,7 @@ impl Origin {
     }
 }
 
-/// Whether a source has the whole layer. One that has only some spans sends no other range.
+/// Whether a source has the whole layer. Asks for the first byte: a source with only some spans sends only whole spans.
 async fn has_source(repository: &dyn Repository, digest: &Digest) -> Result<bool, SpanError> {
     let request = PartRequest::new(repository, digest, LayerPart::Range { range: 0..1, is_urgent: false });
     Ok(repository.ask_sources(&request, &|bytes: &Bytes| bytes.len() == 1).await?.is_some())

@@ -14,20 +14,20 @@ use crate::request::{LayerPart, PartRequest};
 use crate::secret::Cipher;
 use crate::{Layers, order};
 
-/// The longest range, which is the longest span.
+/// The maximum length of a requested range, which is that of the longest span.
 const RANGE_BYTES_MAX: u64 = 16 << 20;
 
 /// Which indexes another node gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IndexesFor {
-    /// It trusts the sources of this node, and so also gets the indexes that they sent.
+    /// The other node trusts the sources of this node, and so also gets the indexes that they sent.
     SameTrust,
-    /// It may trust fewer nodes, and gets only indexes that this node has built or checked.
+    /// The other node may trust fewer nodes, and gets only indexes that this node has built or checked.
     LessTrust,
 }
 
 impl Layers {
-    /// [`Repository::ask_sources`], with the metric.
+    /// Calls [`Repository::ask_sources`], and counts the received bytes.
     pub(crate) async fn ask_sources(
         &self,
         repository: &dyn Repository,
@@ -110,7 +110,8 @@ impl Layers {
         }
     }
 
-    /// The index of a stored layer. Only its indexer asks another node, and that is never a member.
+    /// The index of a stored layer, for another node. Only the layer's indexer (the node where the layer entered the
+    /// registry) asks a further node for the index, and it never asks a member.
     async fn index_for_member(
         self: &Arc<Self>,
         repository: &Arc<dyn Repository>,
@@ -163,7 +164,7 @@ impl Layers {
         }
     }
 
-    /// A layer that the span cache has for the repository. An encrypted one can be read only while it is open.
+    /// A layer that the span cache has for the repository. An encrypted layer can be read only while it is open.
     async fn cached_layer(
         &self,
         repository: &dyn Repository,
@@ -187,7 +188,7 @@ impl Layers {
                 }
             },
         };
-        // The image may have been deleted since.
+        // Check the reference again: the image may have been deleted since the layer was cached.
         let is_in_use = repository.references(digest)?;
         let layer =
             layer.filter(|layer| is_in_use && layer.record.lock().repositories.contains(repository.name()));

@@ -1,4 +1,4 @@
-//! When background downloads pause, so that readers have the links to themselves.
+//! Decides when background downloads pause, so that readers get the full bandwidth.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ const BEFORE_START: Duration = Duration::from_secs(3);
 const AFTER_READ: Duration = Duration::from_secs(1);
 /// The longest pause for one read. Its source may be gone, which must not hold up other images.
 const DURING_READ_MAX: Duration = Duration::from_secs(5);
-/// How often a paused download looks again, since readers may turn out to want the whole image.
+/// How often a paused download checks again, since readers may turn out to want the whole image.
 const RECHECK: Duration = Duration::from_millis(250);
 
 /// The reads of a node that wait for a source. Times are monotonic.
@@ -21,11 +21,11 @@ pub(crate) struct Pauses(Mutex<Reads>);
 #[derive(Default)]
 struct Reads {
     waiting: usize,
-    /// When the last one began or ended.
+    /// When a read last began or stopped waiting.
     changed_at: Option<Duration>,
 }
 
-/// A read that waits until this is dropped.
+/// Counts a read as waiting until this is dropped.
 pub(crate) struct WaitingRead<'a> {
     pauses: &'a Pauses,
     clock: &'a dyn Clock,

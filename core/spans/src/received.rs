@@ -1,7 +1,7 @@
 //! Gets the index of a stored layer from the node that has built it, so that a registry builds each index once.
 //!
-//! A received index is trusted like one for a layer that is not here: it counts only for the repositories of its
-//! [span directory](Layers::span_directory), and a mount checks it against the layer.
+//! A received index gets the same trust as the index of a layer that this node does not store. It counts only for the
+//! repositories of its [span directory](Layers::span_directory), and a mount checks it against the layer.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::repository::Repository;
 use crate::request::{LayerPart, PartRequest};
 use crate::secret::Cipher;
 
-/// A smaller layer is indexed in about the time of a request.
+/// The minimum size of a layer whose index is requested. Indexing a smaller layer takes about as long as a request.
 const ASKED_BYTES_MIN: u64 = 1 << 20;
 
 /// The bytes of a gzip layer that one core indexes in a second, roughly.
@@ -26,7 +26,7 @@ const INDEXED_PER_SECOND: u64 = 100 << 20;
 /// A reader waits this much longer for another node than a build would take.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-/// Without a reader, the node waits so many times as long, because the other one works at low priority.
+/// Without a reader, the node waits this many times as long, because the other node works at low priority.
 const BACKGROUND_PATIENCE: u32 = 60;
 
 /// The index of a layer that is not encrypted.
@@ -44,7 +44,7 @@ impl Layers {
         Ok(self.index_directory(digest)?.join(format!("received-{scope}")))
     }
 
-    /// The index that this node has for a layer in its store, without any work.
+    /// The built or received index that this node already has for a stored layer. Builds and fetches nothing.
     pub(crate) async fn held_index(
         &self,
         repository: &dyn Repository,
@@ -57,8 +57,8 @@ impl Layers {
         Ok(self.intact_index(path, &Cipher(None)).await?.map(|file| PlainIndex { file, is_own: false }))
     }
 
-    /// The index of a layer that the repository has in this node's store; `None` if it has not. It is built only if no
-    /// source has one. `is_urgent` says that a reader waits.
+    /// The index of a layer; `None` if the repository does not have the layer in this node's store. The index of a
+    /// large layer is built only if no source sends it in time. `is_urgent` says that a reader waits.
     pub(crate) async fn plain_index(
         self: &Arc<Self>,
         repository: &Arc<dyn Repository>,
@@ -109,7 +109,7 @@ impl Layers {
                 return None;
             }
         };
-        // If it cannot be stored, it is asked for again.
+        // Ignore an error: an index that cannot be stored is requested again.
         let _: Result<(), SpanError> = self.store_index(repository, digest, path, &file).await;
         self.count_index("received");
         Some(file)

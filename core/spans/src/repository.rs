@@ -26,10 +26,10 @@ pub struct ReceivedPart {
 pub trait Repository: Send + Sync {
     fn name(&self) -> &RepositoryName;
 
-    /// Equal for two values only if sources give them the same content.
+    /// Identifies the reader. Two ids are equal only if sources give both readers the same content.
     fn reader_id(&self) -> String;
 
-    /// Whether it mirrors an upstream registry.
+    /// Whether the repository mirrors an upstream registry.
     fn is_mirrored(&self) -> bool;
 
     /// Whether a source shows content to some users only.
@@ -44,7 +44,7 @@ pub trait Repository: Send + Sync {
     /// Whether this node indexes layers for which no reader waits.
     fn indexes_in_background(&self) -> bool;
 
-    /// Some other repositories whose manifests reference the layer. None unless the user owns the node.
+    /// Some other repositories whose manifests reference the layer. Empty unless the user owns the node.
     async fn others_with(&self, layer: &Digest) -> Result<Vec<Arc<dyn Repository>>, SpanError>;
 
     /// Whether one of its manifests references the layer.
@@ -59,7 +59,7 @@ pub trait Repository: Send + Sync {
     /// The layer, from the store or from a source.
     async fn blob(&self, layer: &Digest) -> Result<Blob, SpanError>;
 
-    /// Asks the sources in turn. An error only if none had the part and one did not answer.
+    /// Asks the sources in turn. Fails only if no source had the part and at least one did not answer.
     async fn ask_sources(
         &self,
         request: &PartRequest,

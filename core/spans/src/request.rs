@@ -22,21 +22,24 @@ pub struct PartRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LayerPart {
-    /// The order in which containers have read it, which may be empty. An answer shows that the repository has the layer.
+    /// The order in which containers have read the layer's spans; may be empty. An answer shows that the repository has
+    /// the layer.
     Order,
-    /// Its index. It must come from a node that has verified the whole layer, and that may write the repository's names.
+    /// The layer's index. It must come from a node that has verified the whole layer, and that may write the
+    /// repository's names (such as tags).
     Index {
-        /// Which key it is encrypted with, for an encrypted layer.
+        /// The id of the key, for an encrypted layer.
         key_id: Option<String>,
     },
-    /// Its index, only from a node that has it or is [its indexer](crate::Repository::is_indexer). Not for an encrypted layer.
+    /// The layer's index, only from a node that already has it or is
+    /// [the layer's indexer](crate::Repository::is_indexer). Not for an encrypted layer.
     PreparedIndex {
         /// Whether a reader waits for it.
         is_urgent: bool,
     },
-    /// Some of its bytes.
+    /// A range of the layer's bytes.
     Range {
-        /// A span.
+        /// The offsets of a span in the blob.
         range: Range<u64>,
         /// Whether a reader waits for them.
         is_urgent: bool,
@@ -44,7 +47,7 @@ pub enum LayerPart {
 }
 
 impl LayerPart {
-    /// Whether it is an index, which the node may have to build first.
+    /// Whether the part is an index, which the node may have to build first.
     #[must_use]
     pub const fn is_index(&self) -> bool {
         matches!(self, Self::Index { .. } | Self::PreparedIndex { .. })

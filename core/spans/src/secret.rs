@@ -1,7 +1,7 @@
 //! Keeps the index and the cached spans of an encrypted layer as secret as the layer.
 //!
-//! Its index file is a tag of 32 bytes, then the index in AES-256-CTR. The tag is the HMAC of the index, and selects the
-//! cipher's key (synthetic IV). All keys are derived from the layer's.
+//! The index file of such a layer is a tag of 32 bytes, then the index in AES-256-CTR. The tag is the HMAC of the
+//! index, and selects the cipher's key (synthetic IV). All keys are derived from the layer's key.
 
 use bytes::{Bytes, BytesMut};
 use dockless_index::{IndexError, LayerIndex};
@@ -28,19 +28,19 @@ impl Cipher {
         Self(self.0.as_ref().map(|key| key.derive(purpose)))
     }
 
-    /// Tells indexes for different keys apart, and reveals nothing about the key.
+    /// An id that tells the indexes for different keys apart, and reveals nothing about the key.
     pub(crate) fn id(&self) -> Option<String> {
         Some(hex::encode(&self.0.as_ref()?.derive(b"id").authenticate(&[])[..16]))
     }
 
-    /// An index as it is stored and sent.
+    /// Encrypts an index, if there is a key, into the form that is stored and sent.
     pub(crate) fn seal(&self, index: Vec<u8>) -> Bytes {
         let Some(key) = &self.0 else { return index.into() };
         let tag = key.derive(b"index").authenticate(&index);
         [&tag[..], &self.derive(&tag).apply(0, index.into())].concat().into()
     }
 
-    /// Checks a stored index.
+    /// Verifies a stored index, and decodes its head.
     pub(crate) fn open(&self, file: &Bytes) -> Result<OpenedIndex, IndexError> {
         let Some(key) = &self.0 else {
             return Ok(OpenedIndex { head: LayerIndex::decode(file)?, start: 0, cipher: Self(None) });

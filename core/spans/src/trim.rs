@@ -1,4 +1,4 @@
-//! Bounds the span cache, lets it give way on a full disk, and removes the layers of deleted images from it.
+//! Limits the size of the span cache, evicts layers when the disk is full, and removes the layers of deleted images.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -16,7 +16,7 @@ use crate::{Layers, found};
 /// The span cache is trimmed at this interval, and when it has grown by this share of its size.
 const TRIM_INTERVAL: Duration = Duration::from_secs(60);
 const TRIM_SHARE: u64 = 16;
-/// The polling interval for its growth.
+/// The polling interval for the growth of the cache.
 const POLL: Duration = Duration::from_secs(1);
 
 /// Tells which layers are still part of an image.
@@ -26,7 +26,8 @@ pub trait IsReferenced: Sync {
 }
 
 impl Layers {
-    /// Allows trimming. The mounts of the previous node must [keep](Layers::keep_directories) their directories before.
+    /// Allows trimming. The mounts from before the restart must [keep](Layers::keep_directories) their directories
+    /// first.
     pub fn allow_trimming(&self) {
         self.may_trim.store(true, Ordering::Relaxed);
     }
@@ -48,8 +49,8 @@ impl Layers {
         }
     }
 
-    /// Removes the layers that no image uses any more, then those that were used least recently. Open ones stay, and do
-    /// not count.
+    /// Removes the layers that no image uses any more, and the least recently used layers beyond the size limit. Open
+    /// layers stay, and do not count towards the limit.
     pub async fn trim(&self, images: &dyn IsReferenced) -> Result<(), SpanError> {
         self.shared.written.store(0, Ordering::Relaxed);
         let mut bytes = 0;
@@ -69,8 +70,8 @@ impl Layers {
         Ok(())
     }
 
-    /// Closes the layers that nobody reads, and lists all with their last use, the latest first. Nothing is listed before
-    /// trimming is allowed.
+    /// Closes the layers that nobody reads, and lists all cached layers with their last use, the latest first. The list
+    /// is empty until trimming is allowed.
     async fn list(&self) -> Result<Vec<(i128, CacheState, PathBuf)>, SpanError> {
         if !self.may_trim.load(Ordering::Relaxed) {
             return Ok(Vec::new());
@@ -124,7 +125,7 @@ impl Layers {
 impl Evictable for Layers {
     fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>> {
         Box::pin(async move {
-            // A failure of the disk was logged.
+            // Ignore an error: a failure of the disk is already logged.
             let layers = self.list().await.unwrap_or_default();
             let entry = |(used_ns, CacheState { bytes, .. }, directory): (i128, CacheState, PathBuf)| {
                 let this = self.clone();

@@ -1,4 +1,4 @@
-//! The index of a layer in the format of soci-snapshotter.
+//! Converts the index of a layer to a ztoc, the format of soci-snapshotter.
 
 use std::sync::Arc;
 
