@@ -1,8 +1,10 @@
-//! Blobs that several members fetch at the same time: each passes on the pieces that it has.
+//! Exchanges blobs that several members of a swarm fetch at the same time: each member passes on the pieces that it
+//! has.
 //!
-//! [`shared`] has the state of one blob, and [`session`] is the exchange with another member about it, which [`connect`]
-//! begins on a [`link`]. [`file`] keeps the pieces that were received, and [`download`] returns them in order. [`first`] brings
-//! the first copy from an upstream registry, and [`review`] finds members that hold pieces up. The decisions are those of [`dockless_pieces`].
+//! [`shared`] has the state of one blob. [`session`] exchanges that blob with one other member, and [`connect`] begins
+//! a session on a [`link`], the connection between two members. [`file`] stores the received pieces, and [`download`]
+//! returns them in order. [`first`] brings the first copy from an upstream registry, and [`review`] finds members that
+//! delay pieces. [`dockless_pieces`] makes the decisions.
 
 mod chain;
 mod connect;
@@ -47,11 +49,11 @@ use self::queue::Queues;
 use self::shared::SharedBlob;
 use self::upload_limit::UploadLimit;
 
-/// How long a node that has received a blob is asked for it before those that had it from the beginning: about as long as these
-/// are busy with the other layers of its image.
+/// How long a node that has received a blob counts as a relay, which is asked before the original holders. The holders
+/// are busy with the other layers of the image for about this long.
 const RELAY_FOR: Duration = Duration::from_secs(60);
 
-/// The number of such blobs that are remembered.
+/// The maximum number of recently received blobs that are remembered.
 const RELAYED_MAX: usize = 1_024;
 
 /// How long the pieces of an interrupted download are kept. Clients try again soon.
@@ -66,14 +68,14 @@ pub struct Pieces {
     pub precedence: Precedence,
     /// Decides which agent fetches content from its registry.
     pub election: FetcherElection,
-    /// Hands out the places of chains.
+    /// Assigns the places in chains, the lines of nodes along which pieces are passed on.
     pub queues: Queues,
     directory: PathBuf,
     blobs: Mutex<HashMap<Digest, Weak<SharedBlob>>>,
     /// Wakes the review when an exchange begins.
     inserted: Notify,
     laggards: Mutex<Laggards<NodeId>>,
-    /// Locked before any blob.
+    /// This node's place in the chain. Lock it before the state of any blob.
     chain: Mutex<Chain<NodeId>>,
     ticketing: Ticketing,
     /// Held while a file for pieces is opened, so that two downloads of a blob get the same one.
@@ -115,7 +117,7 @@ impl Pieces {
         })
     }
 
-    /// Deletes the files of interrupted downloads that did not go on.
+    /// Deletes the files of interrupted downloads that were not resumed within an hour.
     pub async fn clear(&self) {
         let disk = self.peers.runtime.disk.clone();
         let directory = self.directory.clone();
@@ -147,7 +149,7 @@ impl Pieces {
         self.fetched.lock().contains(digest)
     }
 
-    /// Returns `false` if this node does so already.
+    /// Marks a blob as fetched here for other members. Returns `false` if it is marked already.
     fn begin_fetch(&self, digest: &Digest) -> bool {
         self.fetched.lock().insert(digest.clone())
     }
@@ -161,7 +163,7 @@ impl Pieces {
         self.blobs().get(digest)?.upgrade()
     }
 
-    /// Adds an exchange, unless there is one of this blob already.
+    /// Adds an exchange and returns it. If the blob has an exchange already, returns that one instead.
     fn insert(&self, blob: Arc<SharedBlob>) -> Arc<SharedBlob> {
         let mut blobs = self.blobs();
         blobs.retain(|_, blob| blob.strong_count() > 0);
@@ -182,7 +184,7 @@ impl Pieces {
         self.relayed.get(digest).is_some_and(|at| self.peers.runtime.clock.monotonic() < at + RELAY_FOR)
     }
 
-    /// Starts more uploads while the uplink has free capacity, each of the blob that needs it most.
+    /// Starts more uploads while the uplink has free capacity. Each upload goes to the most urgent blob.
     fn send_more(&self) {
         let now = self.peers.runtime.clock.monotonic();
         let mut uploads = self.uploads.lock();
@@ -205,7 +207,8 @@ impl Pieces {
         blobs.iter().map(|blob| blob.progress(&name)).collect()
     }
 
-    /// The exchange of a blob that another member may read: a running one, or a new one of a stored blob.
+    /// The exchange of a blob, if the other member may read it. For a stored blob, starts an exchange if none is
+    /// running.
     async fn blob_for(
         self: &Arc<Self>,
         node: &NodeId,
@@ -236,7 +239,7 @@ impl Pieces {
         Some(self.insert(SharedBlob::stored(self.seed(), digest.clone(), shared, blob, list)))
     }
 
-    /// A connection that keeps to the limit for uploads.
+    /// Applies the upload limit, if there is one, to a connection.
     fn limited(&self, stream: PeerStream) -> PeerStream {
         match &self.upload_limit {
             Some(limit) => limit.apply(stream),

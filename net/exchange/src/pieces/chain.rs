@@ -1,4 +1,6 @@
-//! Keeps the exchanges of a node at its place in the [`Chain`](dockless_pieces::Chain).
+//! Keeps the exchanges of a node at its place in the [`Chain`](dockless_pieces::Chain): the line of nodes that pull an
+//! image together, in which each node gets pieces from its parent. A ticket from the keeper of the repository's queue
+//! assigns the place.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -12,7 +14,7 @@ use parking_lot::Mutex;
 use super::Pieces;
 use super::shared::SharedBlob;
 
-/// The blobs for which early members are remembered: those that a node fetches ahead, several times over.
+/// The maximum number of blobs whose early members are remembered: several times as many as a node fetches ahead.
 const EARLY_BLOBS_MAX: usize = 128;
 
 /// The requests of this node for tickets.
@@ -21,7 +23,8 @@ pub(super) struct Ticketing {
     asking: Arc<tokio::sync::Mutex<()>>,
     /// The keeper and the repository of the queue that the latest pull has joined.
     queue: Mutex<Option<(NodeId, RepositoryName)>>,
-    /// Members that asked for a blob before this node began it. Its successors know it, but it does not know them.
+    /// Members that asked for a blob before this node began to fetch it. A node's successors know the node, but the
+    /// node learns of them only when they ask.
     early: Lru<Digest, Vec<NodeId>>,
 }
 
@@ -85,21 +88,22 @@ impl Pieces {
         self.chain.lock().parent()
     }
 
-    /// The members with which to exchange a blob, besides its holder. `others` are those for a node without a parent.
+    /// The members with which to exchange a blob, besides its holder. `others` are the candidates for a node without a
+    /// parent.
     pub(super) fn partners(&self, blob: &SharedBlob, others: &[NodeId]) -> Vec<NodeId> {
         let queue = self.ticketing.queue.lock().clone();
         let Some((_, queued_for)) = queue else { return others.to_vec() };
         let chain = self.chain.lock();
         let mut nodes = chain.predecessors().to_vec();
         nodes.extend(self.ticketing.early.get(&blob.digest).unwrap_or_default());
-        // Its predecessors may not pull from a second repository.
+        // Add the other members for a second repository too: the predecessors might not pull from it.
         if !chain.follows_predecessors() || queued_for != blob.repository {
             nodes.extend(others);
         }
         nodes
     }
 
-    /// A neighbour has skipped its parent.
+    /// Handles a neighbour's message that it has skipped its parent.
     pub(super) fn on_skip(&self, blob: &SharedBlob, from: NodeId, place: Place) {
         let now = self.peers.runtime.clock.monotonic();
         if self.laggards.lock().was_skipped(now, from) {
@@ -111,7 +115,7 @@ impl Pieces {
         }
     }
 
-    /// Decides anew about the place, and tells the neighbours if it has changed.
+    /// Updates this node's place in the chain, and tells the neighbours if it has changed.
     pub(super) fn update_chain(&self) {
         let blobs: Vec<_> = self.blobs().values().filter_map(Weak::upgrade).collect();
         let round_trips =

@@ -1,4 +1,5 @@
-//! How two members begin to exchange a blob: on a channel of their link, or on a connection of its own with an older member.
+//! The handshake that begins the exchange of a blob. It runs on a channel of the link, the connection that two members
+//! share for all blobs. A member of an older release needs a separate connection for each blob.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use super::session::Neighbour;
 use super::shared::{Abilities, SharedBlob};
 use crate::pieces::handshake::{self, WITHOUT_LINK_BYTES_MIN};
 
-/// The beginning of a connection for exchanges. HTTP requests never begin like this.
+/// The first bytes of a connection for exchanges. No HTTP request begins like this.
 const INTRODUCTION: &[u8; 9] = b"PIECES/1 ";
 
 /// The rest of the first line of a link, and its answer. Older members answer `no`.
@@ -36,11 +37,11 @@ const LINE_BYTES_MAX: usize = 512;
 /// The time limit for the first line and its answer.
 pub(super) const INTRODUCED_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long a link is kept for the next layer. The member that accepted it waits twice as long, so that it does not close a link
-/// on which a channel is being opened.
+/// How long an idle link is kept for the next layer. The accepting member waits twice as long, so that it does not
+/// close a link on which a channel is being opened.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
-/// How long a member counts as one without links. It may be upgraded.
+/// How long a member is assumed not to support links. Then it is asked again, because it may have been upgraded.
 const WITHOUT_LINK_FOR: Duration = Duration::from_secs(60);
 
 /// The number of members whose links are remembered: the neighbours of many images.
@@ -51,7 +52,7 @@ pub(super) struct Links(Lru<NodeId, Arc<Mutex<Option<Reached>>>>);
 
 enum Reached {
     Link(Arc<Link>),
-    /// The member had no links at this time.
+    /// The member did not support links at this time.
     Older(Duration),
 }
 
@@ -80,13 +81,13 @@ impl Pieces {
         timeout(clock, INTRODUCED_WITHIN, open_channel(&link, blob, self.peers.public_name(&blob.repository)))
             .await
             .unwrap_or_else(|_| {
-                // Its machine may be gone, which the connection would notice much later.
+                // Close the link: the member's machine may be gone, which the connection would notice much later.
                 link.close();
                 Err(ErrorKind::TimedOut.into())
             })
     }
 
-    /// The link to a member; `None` if it is an older one.
+    /// The link to a member, opened if necessary; `None` if the member's release has no links.
     async fn link_to(self: &Arc<Self>, node: &NodeId) -> io::Result<Option<Arc<Link>>> {
         let reached = self.links.0.get_or_insert_with(node, 0, Arc::default);
         let mut reached = reached.lock().await;
@@ -143,7 +144,8 @@ impl Pieces {
         link
     }
 
-    /// Takes over a connection for exchanges. Returns all others, with a copy of their first bytes.
+    /// Takes over an incoming connection if it is for exchanges. Returns any other connection, with a copy of its first
+    /// bytes.
     pub async fn accept(
         self: &Arc<Self>,
         mut incoming: IncomingStream,

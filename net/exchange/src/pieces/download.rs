@@ -26,7 +26,7 @@ use crate::pieces::handshake::WITHOUT_LINK_BYTES_MIN;
 /// The number of members to connect to. More would not make an exchange faster.
 const NEIGHBOURS: usize = 16;
 
-/// After this time without a new piece, one member sends the rest, unless bytes arrive steadily.
+/// After this time without a new piece, the download falls back to a single member, unless bytes arrive steadily.
 const PROGRESS_WITHIN: Duration = Duration::from_secs(10);
 
 /// The maximum wait for a piece while members are busy with other blobs or receivers. Falling back sooner would add load to the
@@ -36,11 +36,11 @@ const TURN_WITHIN: Duration = Duration::from_secs(90);
 /// After this time without a new piece, all members may send the missing ones, unless bytes arrive steadily.
 const ASKED_WITHIN: Duration = Duration::from_secs(2);
 
-/// Bytes arrive steadily if their rate is at least a tenth of the average rate so far: then the link is slow for such large
-/// pieces. At a lower rate, members withhold pieces.
+/// Bytes arrive steadily if their rate is at least a tenth of the average so far. A piece is then late only because it
+/// is large for the link. A lower rate means that members withhold pieces.
 const STEADY_PART: u128 = 10;
 
-/// How often to connect again after all connections were lost, and the pause before.
+/// The maximum number of reconnects after all connections were lost, and the pause before each.
 const ATTEMPTS_MAX: usize = 5;
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
 
@@ -52,11 +52,12 @@ pub struct PieceDownload {
     holder: NodeId,
     /// The members to connect to unless the node follows a chain.
     others: Vec<NodeId>,
-    /// Those that it has tried. It connects when bytes are wanted, and not for a request that only needs the size.
+    /// The members that the download has tried to connect to. It connects only when bytes are wanted, not for a request
+    /// that only needs the size.
     tried: Mutex<BTreeSet<NodeId>>,
     /// Whether the member that has the blob does not exchange it, for example because only its engine has it.
     is_refused: Arc<AtomicBool>,
-    /// When it began, and the number of bytes that had arrived by then.
+    /// When the download began, and the number of bytes that had arrived by then.
     began: (Duration, u64),
     /// Whether the missing pieces did not arrive.
     has_failed: AtomicBool,
@@ -105,7 +106,7 @@ impl PieceDownload {
         };
         drop(opening);
         let mut members = pieces.locator.exchange_partners(repository).await;
-        // Only one connection leads into another zone.
+        // Keep only the members of this zone: only the connection to the holder may lead into another zone.
         members.retain(|member| member.node != holder.node && pieces.peers.is_near(member));
         members.truncate(NEIGHBOURS - 1);
         let began = (pieces.peers.runtime.clock.monotonic(), blob.arrived_bytes().load(Ordering::Relaxed));
@@ -128,7 +129,7 @@ impl PieceDownload {
         self.connect();
     }
 
-    /// Opens connections to the members that it has not tried. They change with the place in the chain.
+    /// Connects to the partners that were not tried yet. The partners change with this node's place in the chain.
     fn connect(&self) {
         let mut nodes = self.pieces.partners(&self.blob, &self.others);
         nodes.push(self.holder);
@@ -164,8 +165,8 @@ impl PieceDownload {
         }
     }
 
-    /// Whether bytes still arrive as before, although no piece was completed. `before` is their number before the time
-    /// `within` passed.
+    /// Whether bytes still arrive at about the usual rate, although no piece was completed. `before` is the byte count
+    /// of `within` ago.
     fn is_steady(&self, before: u64, within: Duration) -> bool {
         let (since, first) = self.began;
         let now = self.blob.arrived_bytes().load(Ordering::Relaxed);
@@ -173,7 +174,7 @@ impl PieceDownload {
         is_steady(now - before, within, now - first, passed)
     }
 
-    /// Reads parts of the blob before their turn.
+    /// A reader for any part of the blob, which requests the pieces that it needs ahead of their turn.
     pub fn ahead(&self) -> Arc<dyn BlobRead> {
         Arc::new(Ahead { pieces: self.pieces.clone(), blob: Arc::downgrade(&self.blob) })
     }
@@ -183,7 +184,7 @@ impl PieceDownload {
         self.blob.arrived_bytes().clone()
     }
 
-    /// The blob is received in another way, so that no later download needs its pieces.
+    /// Marks the pieces as not needed by a later download, because the blob is received in another way.
     pub fn discard(&self) {
         self.blob.discard();
     }
@@ -222,8 +223,8 @@ impl PieceDownload {
                     break;
                 }
                 attempts += 1;
-                // Two members that connect to each other at once close one of the connections, here perhaps before the
-                // other one counts.
+                // Wait before reconnecting. If two members connect to each other at once, one connection is closed,
+                // perhaps before the other is registered here.
                 clock.sleep(AGAIN_AFTER).await;
                 if self.blob.connections() == 0 {
                     self.connect_again();
@@ -257,8 +258,8 @@ impl PieceDownload {
             && suppliers.iter().all(|node| peers.silence(node) >= SILENT_AFTER)
     }
 
-    /// Whether a responsive member has pieces that this node lacks, while other receivers wait too. On a slow link, it
-    /// may serve those for longer than [`PROGRESS_WITHIN`].
+    /// Whether a responsive member has pieces that this node lacks, while other receivers wait too. On a slow link, the
+    /// member may serve those receivers for longer than [`PROGRESS_WITHIN`].
     fn has_busy_sender(&self) -> bool {
         let peers = &self.pieces.peers;
         let senders = self.blob.review(|exchange| exchange.shared_senders());
@@ -266,20 +267,22 @@ impl PieceDownload {
         senders.iter().any(|node| peers.silence(node) < SILENT_AFTER)
     }
 
-    /// Whether the holder refuses the exchange, and no other member offers pieces. A small blob arrives before they could.
+    /// Whether to fall back to HTTP: the holder refuses the exchange, and no other member is connected. A small blob
+    /// does not wait for other members, because it arrives before they could offer pieces.
     fn needs_http(&self) -> bool {
         let is_small = self.blob.size < WITHOUT_LINK_BYTES_MIN;
         self.is_refused.load(Ordering::Relaxed) && (is_small || self.is_alone())
     }
 
-    /// Waits for the next piece, and asks for more the longer that takes. Returns `false` if the exchange stands still.
+    /// Waits for the next piece, and asks more members the longer that takes. Returns `false` if the exchange has
+    /// stalled.
     async fn progresses(&self, offset: u64, changes: &mut watch::Receiver<u64>) -> bool {
         let own = || self.blob.arrived_bytes().load(Ordering::Relaxed);
         let of_others = || self.pieces.arrived.load(Ordering::Relaxed).wrapping_sub(own());
         let before = own();
         let pieces = self.blob.held_pieces();
         let mut waited = Duration::ZERO;
-        // Members that come, go and refuse are no progress.
+        // A member that connects, disconnects or refuses does not count as progress.
         let has_news = || {
             self.blob.held_pieces() != pieces || self.blob.has(offset) || self.is_alone() || self.needs_http()
         };
@@ -313,8 +316,8 @@ impl PieceDownload {
             if self.is_refused.load(Ordering::Relaxed) && own() == self.began.1 {
                 return false;
             }
-            // Before the first bytes, members are busy with others, or have no pieces yet. While other blobs arrive, this
-            // one probably waits for its turn.
+            // Do not ask all members too early. Before the first bytes, they are busy with other receivers or have no
+            // pieces yet. While other blobs arrive, this blob probably waits for its turn.
             let has_begun = before > self.began.1;
             if has_begun && !others_arrive || waited > TURN_WITHIN / 3 {
                 self.blob.ask_all();
@@ -349,7 +352,8 @@ impl ArrivingFile for PieceDownload {
     fn shared_senders(&self) -> Vec<Arc<str>> {
         let peers = &self.pieces.peers;
         let mut senders = self.blob.review(|exchange| exchange.shared_senders());
-        // Most nodes of a long chain are no neighbours, and the link of each is full.
+        // In a chain, count all connected members of the zone: most nodes of a long chain are not neighbours, yet the
+        // link of each is saturated.
         if !self.pieces.chain.lock().predecessors().is_empty() {
             senders.extend(
                 peers.connected().iter().filter(|member| peers.is_near(member)).map(|member| member.node),
@@ -380,7 +384,7 @@ impl ArrivingFile for PieceDownload {
     }
 }
 
-/// Whether `latest` bytes within `within` are a normal part of `all` bytes within `passed`.
+/// Whether the rate of `latest` bytes in `within` is at least a tenth of the rate of `all` bytes in `passed`.
 fn is_steady(latest: u64, within: Duration, all: u64, passed: Duration) -> bool {
     let expected = u128::from(all) * within.as_millis() / passed.as_millis().max(1);
     latest > 0 && u128::from(latest) * STEADY_PART >= expected
@@ -392,7 +396,7 @@ impl Drop for PieceDownload {
     }
 }
 
-/// Reads pieces as soon as they are there, and asks for them first.
+/// Reads any piece as soon as it has arrived, and requests a missing piece ahead of the others.
 struct Ahead {
     pieces: Arc<Pieces>,
     blob: Weak<SharedBlob>,

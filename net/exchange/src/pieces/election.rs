@@ -1,6 +1,6 @@
 //! Elects the one agent that fetches a manifest or layer from its registry.
 //!
-//! Only an agent that is pulling the image can do that, because it has its client's login. So each one that finds the
+//! Only an agent that is pulling the image can fetch, because it has its client's login. So each agent that finds the
 //! content nowhere asks the *arbiter*, the agent whose id is closest to the digest, and the first to ask wins.
 //!
 //! Example: A and B pull, and C is the arbiter. C answers "A" to both, and B gets the layer from A as it arrives. If A
@@ -18,19 +18,20 @@ use dockless_transport::Member;
 use http::Method;
 use parking_lot::Mutex;
 
-/// How long a winner stays after the last request for it. Later ones usually find the content at a holder.
+/// How long a winner is remembered after the last request for it. Later pulls usually find the content at an agent that
+/// has it.
 const WINNER_HOLDS: Duration = Duration::from_secs(10 * 60);
 
-/// The remembered winners: the layers of some hundred images.
+/// The maximum number of remembered winners: enough for the layers of some hundred images.
 const WINNERS_MAX: usize = 4_096;
 
-/// The arbiters, and the winners, that are tried before an agent fetches for itself.
+/// The number of arbiters, and of winners, that an agent tries before it fetches for itself.
 const ATTEMPTS_MAX: usize = 3;
 
 /// The time limit for an arbiter that is busy, but not silent.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// The part of one agent in all elections.
+/// One agent's side of all elections, as a candidate and as an arbiter.
 pub struct FetcherElection {
     peers: Arc<Peers>,
     winners: Mutex<Winners>,
@@ -61,7 +62,8 @@ impl FetcherElection {
         self.peers.sharing.settings.is_agent && self.peers.guest.is_none()
     }
 
-    /// The other agent that fetches the content, once it `accepts` that; `None` if this one should.
+    /// The other agent that is elected to fetch the content, and for which `accepts` is true; `None` if this agent
+    /// should fetch.
     pub async fn fetcher<F: Future<Output = bool>>(
         &self,
         digest: &Digest,

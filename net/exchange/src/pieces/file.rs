@@ -18,7 +18,7 @@ pub(super) struct PieceFile {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
     piece_bytes: u64,
-    /// Whether another download, or the store, needs it.
+    /// Whether a later download or the store needs the file. Otherwise it is deleted on drop.
     is_needed: AtomicBool,
     writes: Mutex<Writes>,
 }
@@ -61,17 +61,17 @@ impl PieceFile {
         Ok((Self { runtime: runtime.clone(), path, file, piece_bytes, is_needed, writes }, identity.size))
     }
 
-    /// No later download needs the file.
+    /// Marks the file for deletion on drop, because no later download needs it.
     pub(super) fn discard(&self) {
         self.is_needed.store(false, Ordering::Relaxed);
     }
 
-    /// Where it is, unless it was moved.
+    /// The path of the file, unless the store has moved it.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The store has moved the file. It can still be read here.
+    /// Notes that the store has moved the file, so that nothing is deleted on drop. The open file stays readable.
     pub(super) fn moved(&self) {
         self.is_needed.store(true, Ordering::Relaxed);
     }
@@ -95,8 +95,9 @@ impl PieceFile {
         Ok(())
     }
 
-    /// Ends the writes to a complete file. Returns its metadata, unless something else has changed it. It does so only
-    /// once: the downloads for several repositories share the file, and only one of them can move it.
+    /// Ends the writes to a complete file. Returns its metadata, unless something else has changed the file. Only the
+    /// first call gets the metadata: the downloads for several repositories share the file, and only one of them can
+    /// move it.
     pub(super) fn seal(&self) -> Option<Stat> {
         let mut writes = self.writes.lock();
         writes.is_sealed = true;

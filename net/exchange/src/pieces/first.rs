@@ -21,22 +21,25 @@ use super::shared::SharedBlob;
 /// How long to wait for the answer of the member that should fetch a blob. It answers once the blob has begun.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 
-/// The number of members closest to a digest among which one is chosen. If all are silent, each node fetches it itself.
+/// The fetcher is chosen among this many members closest to the digest. If all are silent, each node fetches the blob
+/// itself.
 const FETCHERS_MAX: usize = 8;
 
 /// How long the upstream registry may take to begin to send a blob.
 const BEGUN_WITHIN: Duration = Duration::from_secs(10);
 
-/// How often that is checked.
+/// The polling interval while waiting for a blob to begin.
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 
-/// How long to wait for a blob at a time.
+/// The time limit of one wait for a blob. The wait is repeated until the transfer ends.
 const WAITED_MAX: Duration = Duration::from_secs(30);
 
 impl Pieces {
-    /// Asks the member of this zone whose id is closest to the digest to fetch a blob that only an upstream registry or a
-    /// member of another zone has, so that it is sent once. `holder` is a member that has it. Returns the asked member and the
-    /// size of the blob. `None` if this node should fetch it.
+    /// Asks one member to fetch a blob that only an upstream registry or another zone has, so that the blob enters this
+    /// zone once.
+    ///
+    /// The fetcher is the member of this zone whose id is closest to the digest, or the elected agent. `holder` is a
+    /// member that has the blob. Returns the fetcher and the size of the blob; `None` if this node should fetch it.
     pub async fn fetcher_for_all(
         &self,
         repository: &RepositoryName,
@@ -73,7 +76,7 @@ impl Pieces {
         let own = self.peers.discovery.id();
         let near = self.peers.connected().into_iter().filter(|member| self.peers.is_near(member));
         let near = near.map(|member| member.node).chain([own]);
-        // All members pass over the same silent ones, and so agree on the next.
+        // All members skip the same silent members, and so agree on the next candidate.
         let closest = self.peers.discovery.closest_of(digest.as_str().as_bytes(), near, FETCHERS_MAX);
         let closest: Vec<NodeId> = closest.into_iter().take_while(|node| *node != own).collect();
         for (place, node) in closest.iter().enumerate() {
@@ -84,7 +87,7 @@ impl Pieces {
             let answer = match timeout(&*self.peers.runtime.clock, ASKED_ALONE_FOR, &mut asking).await {
                 Ok(answer) => answer,
                 Err(_) => {
-                    // Machines often vanish together.
+                    // Probe all remaining candidates now, because machines often vanish together.
                     closest[place..].iter().for_each(|node| self.peers.probe(node));
                     asking.await
                 }
@@ -121,9 +124,11 @@ impl Pieces {
                 .is_ok_and(|view| matches!(view.blob(repository, digest), Ok(Some(_))))
     }
 
-    /// Fetches a blob for a member, and returns whether the member can rely on that. It cannot if the upstream registry
-    /// refuses this node, is still spooling, or needed a login: then it must ask the registry itself. The member links the
-    /// blob into the repository, so a private blob of another repository does not count.
+    /// Fetches a blob for a member. Returns whether the member can rely on getting the blob from this node.
+    ///
+    /// The member must ask the upstream registry itself if that registry refuses this node, is still spooling, or
+    /// needed a login. The member links the blob into the repository, so a private blob of another repository does not
+    /// count.
     pub async fn fetch_for(self: &Arc<Self>, member: Option<&Member>, asked: FetchRequest) -> bool {
         let repository = asked.repository.clone();
         let digest = asked.digest.clone();
@@ -187,7 +192,7 @@ impl Pieces {
         let share = async {
             let clock = &self.peers.runtime.clock;
             let until = clock.monotonic() + BEGUN_WITHIN;
-            // What comes from another member is offered by its own exchange.
+            // Stop once an exchange exists: a blob that comes from another member is offered by that exchange.
             while clock.monotonic() < until && self.find(digest).is_none() && !self.has_blob(digest) {
                 if let Some(blob) = self.peers.registry.arriving_blob(repository, digest) {
                     let arriving = blob.clone();
@@ -196,7 +201,8 @@ impl Pieces {
                     self.follow(&self.insert(shared), &arriving).await;
                     return;
                 }
-                // The member that asked waits for this end. If the registry refused this node, it asks with its own login.
+                // Stop as soon as the fetch has ended, because the asking member is waiting. If the registry refused
+                // this node, the member asks with its own login.
                 if has_ended.load(Ordering::Relaxed) {
                     return;
                 }
@@ -207,7 +213,7 @@ impl Pieces {
         fetched
     }
 
-    /// Offers the pieces of a blob as they arrive, with the states that the store records while it hashes them.
+    /// Offers the pieces of a blob as they arrive, with the hash states that the store records to verify them.
     async fn follow(&self, shared: &SharedBlob, arriving: &dockless_store::Blob) {
         let last = shared.pieces() - 1;
         let mut end = 0;

@@ -1,4 +1,5 @@
-//! The exchanges of a guest: which blobs it offers, and to whom.
+//! The exchanges of a guest, a node that pulls from a registry without being a member: which blobs it offers, and to
+//! whom.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +16,8 @@ use super::shared::SharedBlob;
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 
 impl Pieces {
-    /// Whether this guest can send a blob to `asker`. If both want it at once, the one with the lower id fetches it from
-    /// a member, and passes on its pieces as they arrive.
+    /// Whether this guest can send a blob to `asker`. If both guests want the blob at once, the guest with the lower id
+    /// fetches it from a member, and passes on the pieces as they arrive.
     pub async fn offers(self: &Arc<Self>, guest: &Guest, asker: &NodeId, digest: &Digest) -> bool {
         let registry = &self.peers.registry;
         let clock = &self.peers.runtime.clock;

@@ -1,10 +1,10 @@
-//! The handshake of members without links, which open a connection for each blob.
+//! The handshake of members of older releases, which have no shared link and open a connection for each blob.
 //!
 //! The first line is `DIGEST REPOSITORY [asks]`, and its answer `ok SIZE [asks]` or `no`.
 
 use dockless_oci::{Digest, RepositoryName};
 
-/// These members exchange only blobs from this size on.
+/// The minimum size of a blob that members without links exchange.
 pub(crate) const WITHOUT_LINK_BYTES_MIN: u64 = 4 << 20;
 
 /// The option of members that understand which pieces they are asked for.
@@ -15,7 +15,8 @@ pub(crate) fn first_line(digest: &Digest, repository: &RepositoryName) -> String
     format!("{digest} {repository} {ASKS}")
 }
 
-/// The answer to a first line, for a blob of `size` bytes. Members that do not name the option could not read it.
+/// The answer to a first line, for a blob of `size` bytes. It has `asks` only if the line had it, because other members
+/// could not parse the answer.
 pub(crate) fn acceptance(line: &str, size: u64) -> String {
     if has_asks(line) { format!("ok {size} {ASKS}\n") } else { format!("ok {size}\n") }
 }

@@ -1,4 +1,4 @@
-//! The files of interrupted downloads, as a cache that gives way on a full disk.
+//! Lets the files of interrupted downloads be evicted when the disk is full.
 
 use std::io;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::Pieces;
 const OPENED_WITHIN: Duration = Duration::from_secs(2);
 
 impl Pieces {
-    /// Deletes the file of a blob unless a download has it; returns whether it did.
+    /// Deletes the file of a blob unless an exchange uses it; returns whether it did.
     async fn evict(&self, digest: &Digest) -> bool {
         let runtime = &self.peers.runtime;
         let opening = timeout(&*runtime.clock, OPENED_WITHIN, self.opening.lock()).await;

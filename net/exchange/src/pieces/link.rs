@@ -1,6 +1,7 @@
 //! A connection that the exchanges of all blobs between two members share, each on a channel of its own.
 //!
-//! An image has many layers. A connection for each of them and each neighbour would cost more than the small ones are worth.
+//! An image has many layers. A connection for each layer and each neighbour would cost more than the small layers are
+//! worth.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
@@ -19,7 +20,8 @@ use tokio::sync::{mpsc, oneshot};
 /// The maximum number of blobs that are exchanged over one link. Further ones are refused, and sent over HTTP.
 const CHANNELS_MAX: usize = 256;
 
-/// Messages that wait while the exchange verifies a piece: 1 MiB of blocks. Then the whole link waits.
+/// The messages that a channel buffers while its exchange verifies a piece: 1 MiB of blocks. With a full buffer, the
+/// whole link waits.
 const RECEIVED_MAX: usize = 16;
 
 /// A member that reads nothing for this long is gone.
@@ -72,9 +74,9 @@ pub(super) struct Channel {
 }
 
 impl Link {
-    /// A link, and what [`Link::run`] has to write.
+    /// Creates a link, and the queue of messages that [`Link::run`] writes.
     pub(super) fn new() -> (Arc<Self>, mpsc::Receiver<Outgoing>) {
-        // Each channel has one write and its end waiting at most, and as many may have been refused.
+        // Each channel queues at most one write and its `Close`. The last third is for the `Close` of refused channels.
         let (outgoing, queue) = mpsc::channel(3 * CHANNELS_MAX);
         let (channels, opened) = Default::default();
         let (close, closing) = shutdown();
@@ -150,7 +152,8 @@ impl Link {
                 Some(Control::Close) => _ = self.channels.lock().remove(&current),
                 Some(Control::Accept { .. }) | None => {
                     let channel = self.channels.lock().get(&current).cloned();
-                    // Messages may be on their way to a channel that was closed here.
+                    // Drop a message for an unknown channel: it may have been in flight when the channel was closed
+                    // here.
                     if let Some(channel) = channel {
                         let _ = channel.send((kind, rest)).await;
                     }

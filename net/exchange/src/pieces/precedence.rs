@@ -1,6 +1,7 @@
-//! Lets the spans that a container waits for go before pieces on this node's uplink.
+//! Gives the spans (parts of layers) that a container waits for priority over pieces on this node's uplink.
 //!
-//! A start reads a few megabytes in many round trips, while the replication of the same image fills the link.
+//! A container's start reads a few megabytes in many round trips, while the replication of the same image fills the
+//! link.
 
 use std::time::Duration;
 
@@ -10,10 +11,12 @@ use parking_lot::Mutex;
 /// How long a span has precedence after it was asked for. The next request of a start comes within this time.
 const AFTER_REQUEST: Duration = Duration::from_millis(500);
 
-/// The pause before each block meanwhile. Pieces keep moving, so that no member takes this node for stalled.
+/// The pause before each block while spans have precedence. Pieces keep moving, so that no member considers this node
+/// stalled.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Pieces give way for the first `YIELDING` of each `PERIOD`, so that a container that reads on cannot starve them.
+/// Pieces yield only during the first `YIELDING` of each `PERIOD`, so that a container that keeps reading cannot starve
+/// them.
 const YIELDING: Duration = Duration::from_secs(5);
 const PERIOD: Duration = Duration::from_secs(10);
 

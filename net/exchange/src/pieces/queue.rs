@@ -1,4 +1,5 @@
-//! Gets the tickets of this node, and issues those of others: see [`Queue`].
+//! Gets this node's tickets, and issues tickets to other nodes. A ticket is a place in the chain of nodes that pull
+//! from one repository: see [`Queue`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,13 +14,14 @@ use parking_lot::Mutex;
 
 use super::seed;
 
-/// With fewer other members, all are each other's neighbours anyway, and trials cost as little as tickets.
+/// The minimum number of other members for tickets. With fewer, all are each other's neighbours anyway, and finding a
+/// place by trial costs as little as a ticket.
 const MEMBERS_MIN: usize = PREDECESSORS;
 
-/// How long a pull waits for its ticket from a member that answers probes. All ask it at the same time.
+/// How long a pull waits for its ticket from a keeper that answers probes. All nodes ask the keeper at the same time.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// The repositories whose queues are kept.
+/// The maximum number of repositories whose queues are kept.
 const QUEUES_MAX: usize = 256;
 
 /// The queues of the repositories that are closest to this node.
@@ -49,7 +51,7 @@ impl Queues {
     /// The member of this zone that keeps the queue of a repository; `None` if its chains are formed by trials.
     pub(super) fn keeper(&self, repository: &RepositoryName) -> Option<NodeId> {
         let peers = &self.peers;
-        // The layers of a mirror enter at any node, and go round a ring.
+        // A mirror needs no queue: its layers enter at any node, and go round a ring.
         if peers.guest.is_some() || peers.registry.is_mirrored_by_any(repository) {
             return None;
         }
@@ -62,7 +64,7 @@ impl Queues {
         peers.discovery.closest_of(&key_of(repository), responsive.chain([peers.discovery.id()]), 1).pop()
     }
 
-    /// The last place in the queue that `keeper` has for a repository.
+    /// Takes a ticket for the last place in the queue that `keeper` has for a repository.
     pub(super) async fn take(&self, keeper: NodeId, repository: &RepositoryName) -> Option<Ticket<NodeId>> {
         let own = self.peers.discovery.id();
         if keeper == own {

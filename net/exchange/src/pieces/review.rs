@@ -13,7 +13,8 @@ use super::Pieces;
 /// The time between two reviews.
 const REVIEW_EVERY: Duration = Duration::from_millis(250);
 
-/// If a review is later than this, the node itself was held up, and its neighbours get time to be heard.
+/// If the pause before a review took longer than this, this node itself was stalled. The review is then skipped, so
+/// that the neighbours get time to be heard.
 const LATE_MAX: Duration = Duration::from_secs(1);
 
 impl Pieces {
@@ -23,7 +24,7 @@ impl Pieces {
             || self.laggards.lock().lags(self.peers.runtime.clock.monotonic(), *node)
     }
 
-    /// Records that a member has held something up for `waited`.
+    /// Records that a member has delayed a piece for `waited`.
     pub(super) fn note_overdue(&self, node: NodeId, waited: Duration) {
         if self.laggards.lock().overdue(self.peers.runtime.clock.monotonic(), node, waited) {
             let member = label(&self.peers.member(&node));

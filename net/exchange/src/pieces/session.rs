@@ -43,7 +43,7 @@ struct Connection {
     blob: Arc<SharedBlob>,
     joined: Joined,
     current: Mutex<Current>,
-    /// When each piece began that is not confirmed yet.
+    /// When the sending of each unconfirmed piece began.
     sent_at: Mutex<BTreeMap<usize, Duration>>,
 }
 
@@ -247,7 +247,7 @@ impl Connection {
         let _ = self.joined.commands.try_send(Command::Tell(message));
     }
 
-    /// The other member has a piece, or does not want it.
+    /// Notes that the other member has received a piece or does not want it, and starts further uploads.
     fn confirmed(&self, piece: usize) {
         self.blob.confirmed(&self.joined, piece);
         self.pieces.send_more();
@@ -278,7 +278,7 @@ impl Connection {
         }
     }
 
-    /// Adds what there is to send now to what waits.
+    /// Moves all queued commands into `waiting`, without blocking.
     fn collect(&self, commands: &mut mpsc::Receiver<Command>, waiting: &mut Waiting) -> io::Result<()> {
         while let Ok(command) = commands.try_recv() {
             waiting.take(command)?;
@@ -338,7 +338,7 @@ struct Waiting {
     pieces: VecDeque<usize>,
     /// Whether the other member must learn something: see [`SharedBlob::news`].
     has_news: bool,
-    /// Whether the other end may only send.
+    /// Whether the other end may only send: it gets neither pieces nor lists from this node.
     withholds: bool,
 }
 

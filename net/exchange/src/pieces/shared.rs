@@ -1,4 +1,5 @@
-//! The state of the exchange of one blob.
+//! The state of the exchange of one blob: its pieces, the connections to other nodes, and the chain list. The chain
+//! list has the state of the blob's hash after each piece, so that each piece can be verified by itself.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -18,7 +19,8 @@ use tokio::sync::{mpsc, watch};
 
 use super::file::PieceFile;
 
-/// Messages that may wait for a connection. A member that is so far behind gets no more of them, and soon a timeout.
+/// The maximum number of messages that wait for a connection. Further messages are dropped, and the connection soon
+/// times out.
 const COMMANDS_MAX: usize = 1_024;
 
 /// How long a piece waits for a list to verify it with.
@@ -27,11 +29,12 @@ const LISTED_WITHIN: Duration = Duration::from_secs(10);
 /// What another member understands.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Abilities {
-    /// It may send any piece that is missing.
+    /// The member may send any piece that is missing.
     Basic,
-    /// It understands which pieces it is asked for.
+    /// The member understands which pieces it is asked for.
     Asks,
-    /// It always says what it asks for, and gets nothing before. A relay is not spared like a source.
+    /// The member uses a link. It always says which pieces it asks for, and gets none before that. Requests spare an
+    /// original source of the blob, but not a relay.
     Link { is_relay: bool, knows_chains: bool },
 }
 
@@ -51,7 +54,7 @@ pub(crate) struct SharedBlob {
     state: Mutex<State>,
     /// The number of bytes that arrived from other nodes, also of unfinished pieces.
     arrived: Arc<AtomicU64>,
-    /// The number of downloads that need it.
+    /// The number of downloads that need the blob.
     downloads: AtomicUsize,
     /// Changes whenever a piece arrives or a connection ends.
     changed: watch::Sender<u64>,
@@ -77,7 +80,7 @@ struct State {
     list: Arc<ChainList>,
     /// Whether a list was replaced by another one, so that pieces may have been accepted by different lists.
     was_list_replaced: bool,
-    /// The lists that other nodes sent. That of the majority is used.
+    /// The lists that other nodes sent. The list of the majority is used.
     lists: HashMap<NodeId, Vec<[u8; 32]>>,
     sessions: BTreeMap<NodeId, Session>,
     /// Nodes to which connections are being opened.
@@ -91,25 +94,25 @@ struct State {
 
 struct Session {
     commands: mpsc::Sender<Command>,
-    /// Pieces that were chosen for it and are not written yet. Each takes an upload slot.
+    /// The number of pieces that were chosen for the node and are not written yet. Each takes an upload slot.
     unwritten: usize,
-    /// Pieces that were chosen for it and have not arrived yet.
+    /// The number of pieces that were chosen for the node and are not confirmed yet.
     unconfirmed: usize,
     /// The node that opened the connection.
     initiator: NodeId,
     abilities: Abilities,
-    /// The role in the chain that it was told last.
+    /// This node's role in the chain, as last sent to the other node.
     told_role: Role,
-    /// How many states of the chain list it was sent.
+    /// How many states of the chain list were sent to the node.
     told_states: usize,
-    /// Whether it has sent a status.
+    /// Whether the node has sent a status.
     has_status: bool,
-    /// Whether its connection knows that there is news.
+    /// Whether a `Command::News` is already queued for the connection.
     has_news: bool,
 }
 
 impl Session {
-    /// Sends the states of the list that it has not got. Returns `false` if the connection has ended.
+    /// Sends the states of the list that the node has not got yet. Returns `false` if the connection has ended.
     fn tell_list(&mut self, list: &ChainList) -> bool {
         let first = std::mem::replace(&mut self.told_states, list.states().len());
         let states = list.states()[first..].to_vec();
@@ -131,7 +134,7 @@ pub(super) enum Command {
     News,
     /// A piece.
     Send(usize),
-    /// Nothing more: the connection is closed.
+    /// Closes the connection.
     Close,
 }
 
@@ -155,7 +158,8 @@ impl SharedBlob {
         Self::new(seed, digest, repository, PieceStorage::Arriving(blob), have, list)
     }
 
-    /// A blob that this node begins to receive into a file, which has old pieces up to a length.
+    /// A blob that this node begins to receive into a file. The first `length` bytes of the file may have pieces of an
+    /// interrupted download.
     pub(super) fn partial(
         seed: u64,
         digest: Digest,
@@ -226,7 +230,7 @@ impl SharedBlob {
         self.state().exchange.pieces_of_receivers()
     }
 
-    /// Reads or changes the exchange, and tells the neighbours what follows for them.
+    /// Reads or changes the exchange, and sends the resulting updates to the neighbours.
     pub(super) fn review<T>(&self, review: impl FnOnce(&mut Exchange<NodeId>) -> T) -> T {
         let mut state = self.state();
         let result = review(&mut state.exchange);
@@ -234,7 +238,7 @@ impl SharedBlob {
         result
     }
 
-    /// The upload slots of pieces for neighbours that lag.
+    /// The number of upload slots that pieces for lagging neighbours occupy.
     pub(super) fn stuck_uploads(&self) -> usize {
         let state = self.state();
         let sessions = state
@@ -259,7 +263,7 @@ impl SharedBlob {
         self.changed.subscribe()
     }
 
-    /// Tells readers to look again.
+    /// Wakes the readers that wait for a change.
     pub(super) fn notify(&self) {
         self.changed.send_modify(|count| *count += 1);
     }
@@ -279,7 +283,7 @@ impl SharedBlob {
         }
     }
 
-    /// A client waits for the blob.
+    /// Notes that a client waits for the blob.
     pub(super) fn awaited(&self) {
         let mut state = self.state();
         state.exchange.set_awaited(true);
@@ -291,7 +295,8 @@ impl SharedBlob {
         self.downloads.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Ends an unfinished exchange with its last download. A finished one goes on until the other members have everything.
+    /// Ends an unfinished exchange when its last download ends. A finished exchange continues until the other members
+    /// have all pieces.
     pub(super) fn end_download(&self) {
         if self.downloads.fetch_sub(1, Ordering::Relaxed) == 1 && self.is_received() && !self.is_complete() {
             self.close();
@@ -316,7 +321,7 @@ impl SharedBlob {
         *self.state().sent.entry(node).or_default() += bytes as u64;
     }
 
-    /// What has arrived and left so far, with the names of the nodes.
+    /// The bytes received from and sent to each node so far, by the name of the node.
     pub(super) fn progress(&self, name: &dyn Fn(&NodeId) -> String) -> Transfer {
         let state = self.state();
         let have = state.exchange.have();
@@ -339,14 +344,14 @@ impl SharedBlob {
         self.state().sessions.len()
     }
 
-    /// Whether to open a connection to a node: there is none, and no other download opens one. Of two connections that one
-    /// node opens, each end could keep another one.
+    /// Returns whether the caller should connect to a node: there is no connection, and no other download is opening
+    /// one. If this node opened two connections, each end could keep a different one.
     pub(super) fn begin_opening(&self, node: NodeId) -> bool {
         let mut state = self.state();
         !state.sessions.contains_key(&node) && state.opening.insert(node)
     }
 
-    /// A connection was opened, or could not be.
+    /// Notes that an attempt to connect has ended, with or without success.
     pub(super) fn end_opening(&self, node: &NodeId) {
         self.state().opening.remove(node);
     }
@@ -356,9 +361,11 @@ impl SharedBlob {
         !self.state().opening.is_empty()
     }
 
-    /// Adds a connection. Returns what it has to send, and the number of upload slots that a replaced one used; `None` if
-    /// there is a better one with the same node: that of the initiator with the lower id, so that both ends keep the same
-    /// one.
+    /// Adds a connection. Returns its queue of commands, and the number of upload slots that a replaced connection
+    /// used.
+    ///
+    /// `None` if the node is banned or has a better connection. The connection whose initiator has the lower id wins,
+    /// so that both ends keep the same one.
     pub(super) fn join(
         &self,
         node: NodeId,
@@ -371,7 +378,7 @@ impl SharedBlob {
         if taken || state.banned.contains(&node) {
             return None;
         }
-        // The receiver exists, as above.
+        // These sends cannot fail: the queue is new, and its receiver is still here.
         let list = Message::List { first: 0, states: state.list.states().to_vec() };
         let _ = commands.try_send(Command::Tell(list));
         let told_role = state.exchange.role();
@@ -453,14 +460,15 @@ impl SharedBlob {
             && !std::mem::replace(&mut session.has_status, true)
             && matches!(session.abilities, Abilities::Link { .. })
         {
-            // Otherwise all neighbours would send the first pieces, which are all of a small blob.
+            // Assume an empty request until the node asks. Otherwise all its neighbours would send the first pieces,
+            // which are the whole of a small blob.
             state.exchange.on_request(node, PieceSet::empty(pieces_of(self.size)));
         }
         state.announce_news();
         if is_valid { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) }
     }
 
-    /// What a node must learn. Changes that follow each other while its connection is busy become one message.
+    /// The updates that are due for a node. Changes that accumulate while its connection is busy become one message.
     pub(super) fn news(&self, joined: &Joined) -> Vec<Message> {
         let mut state = self.state();
         let role = state.exchange.role();
@@ -549,7 +557,8 @@ impl SharedBlob {
             let first = if best.starts_with(current) { current.len() } else { 0 };
             state.was_list_replaced |= first < current.len();
             state.list = Arc::new(ChainList::partial(self.size, best));
-            // What only extends the list goes with the next piece. All nodes would otherwise tell all others of each one.
+            // Broadcast only a first or replaced list; an extension goes with the next piece. Otherwise every node
+            // would tell every other node of each new state.
             if first == 0 {
                 state.sessions.values_mut().for_each(|session| session.told_states = 0);
                 state.broadcast_list();
@@ -560,7 +569,8 @@ impl SharedBlob {
         Ok(())
     }
 
-    /// The next piece arrived from the upstream registry. `state` is that of the hash after it; `None` for the last piece.
+    /// Records the next piece from the upstream registry. `hash` is the hash state after the piece; `None` for the last
+    /// piece.
     pub(super) fn grew(&self, piece: usize, hash: Option<[u8; 32]>) {
         let mut state = self.state();
         if let Some(hash) = hash {
@@ -597,7 +607,8 @@ impl SharedBlob {
         false
     }
 
-    /// All bytes of a piece were written to the connection, or it was given up. Returns `false` if there was none.
+    /// Notes that a piece was written to the connection, or given up. Returns `false` if the connection had no
+    /// unwritten piece.
     pub(super) fn written(&self, joined: &Joined) -> bool {
         let mut state = self.state();
         let Some(session) = state.session(joined).filter(|session| session.unwritten > 0) else {
@@ -613,7 +624,7 @@ impl SharedBlob {
         self.state().sessions.get(&node).is_some_and(|session| session.unconfirmed > 0)
     }
 
-    /// A node has confirmed a piece, or does not want it.
+    /// Notes that a node has confirmed a piece, or does not want it.
     pub(super) fn confirmed(&self, joined: &Joined, piece: usize) {
         let mut state = self.state();
         if let Some(session) = state.session(joined) {
@@ -622,13 +633,13 @@ impl SharedBlob {
         }
     }
 
-    /// A node does not want a piece.
+    /// Notes that a node does not want a piece.
     pub(super) fn declined(&self, joined: &Joined) -> io::Result<()> {
         self.state_for(joined)?.exchange.declined(joined.node);
         Ok(())
     }
 
-    /// A node begins to send a piece. Returns whether it is wanted.
+    /// Notes that a node begins to send a piece. Returns whether the piece is wanted.
     pub(super) fn begun(&self, joined: &Joined, piece: usize) -> io::Result<bool> {
         let mut state = self.state_for(joined)?;
         let wanted = state.exchange.begun(joined.node, piece);
@@ -638,7 +649,7 @@ impl SharedBlob {
         Ok(wanted)
     }
 
-    /// A piece was not received completely.
+    /// Notes that a piece was not received, so that it is missing again.
     pub(super) fn failed(&self, joined: &Joined, piece: usize) {
         // The replacement of a connection has already given up its pieces.
         if let Ok(mut state) = self.state_for(joined) {
@@ -647,7 +658,8 @@ impl SharedBlob {
         }
     }
 
-    /// Verifies and stores a received piece. Returns `false` if it is wrong. Without a list for it, it must be sent again.
+    /// Verifies and stores a received piece. Returns `false` if the piece is wrong. If no list covers the piece in
+    /// time, it is dropped and must be sent again.
     pub(super) async fn arrived(
         self: &Arc<Self>,
         joined: &Joined,
@@ -676,7 +688,8 @@ impl SharedBlob {
         Ok(is_right)
     }
 
-    /// Waits for a list that covers a piece. Meanwhile its sender sends nothing else, which could be wrong as well.
+    /// Waits for a list that covers a piece. Meanwhile nothing more is read from the piece's sender, whose further
+    /// pieces could be wrong as well.
     async fn list_for(&self, piece: usize, file: &PieceFile) -> Option<Arc<ChainList>> {
         let mut changes = self.changes();
         let listed = async {
@@ -691,7 +704,7 @@ impl SharedBlob {
         timeout(&*file.runtime().clock, LISTED_WITHIN, listed).await.ok()?
     }
 
-    /// A verified piece is in the file.
+    /// Records that a verified piece is in the file, and wakes the readers.
     fn hold(&self, piece: usize, file: &PieceFile) {
         let mut state = self.state();
         state.exchange.arrived(piece);
@@ -715,7 +728,7 @@ impl SharedBlob {
     /// caller gets it.
     pub(super) fn whole(&self) -> Option<VerifiedFile> {
         let PieceStorage::Partial(file) = &self.content else { return None };
-        // It is sealed first, so that no piece that a later list accepts is written.
+        // Seal the file first, so that no piece that a later list accepts can be written to it.
         let identity = self.is_complete().then(|| file.seal())??;
         let state = self.state();
         if state.was_list_replaced {
@@ -731,14 +744,14 @@ impl SharedBlob {
         Some(file.reader())
     }
 
-    /// The store has moved the file.
+    /// Notes that the store has moved the file.
     pub(super) fn moved(&self) {
         if let PieceStorage::Partial(file) = &self.content {
             file.moved();
         }
     }
 
-    /// No later download needs the pieces.
+    /// Marks the file for deletion, because no later download needs the pieces.
     pub(super) fn discard(&self) {
         if let PieceStorage::Partial(file) = &self.content {
             file.discard();
@@ -817,7 +830,7 @@ impl State {
         Status { lacks, ..status }
     }
 
-    /// Tells the connections of all nodes that must learn something.
+    /// Wakes the connection of each node for which an update is due.
     fn announce_news(&mut self) {
         for node in self.exchange.due() {
             if let Some(session) = self.sessions.get_mut(&node).filter(|session| !session.has_news) {

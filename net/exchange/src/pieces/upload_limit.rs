@@ -11,7 +11,7 @@ use dockless_transport::PeerStream;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// What may be sent at once after a pause, as time at the full rate.
+/// The burst that may be sent after a pause, as a time at the full rate.
 const BURST: Duration = Duration::from_millis(50);
 
 /// Bytes that one connection sends before another one may.
@@ -30,7 +30,7 @@ impl UploadLimit {
         Arc::new(Self { clock, bytes_per_second: bytes_per_second.max(1), sent_until: Mutex::default() })
     }
 
-    /// A connection that keeps to the limit.
+    /// Wraps a connection, so that its writes keep to the limit.
     pub(super) fn apply(self: &Arc<Self>, stream: PeerStream) -> PeerStream {
         Box::new(LimitedStream { stream, limit: self.clone(), wait: None })
     }
