@@ -1,4 +1,4 @@
-//! Accounts in the ledger.
+//! Stores accounts as rows of the ledger, the registry's metadata store.
 
 use std::sync::Arc;
 
@@ -31,6 +31,7 @@ impl AccountStore for LedgerAccounts {
     }
 
     async fn catch_up(&self) -> Result<bool, RowError> {
+        // Submitting an empty change brings the copy of a replicated ledger up to date.
         Ok(self.0.is_replicated() && self.change(Vec::new()).await?)
     }
 

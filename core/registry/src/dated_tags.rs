@@ -1,7 +1,8 @@
 //! Sets tags with the times of their earlier pushes, so that retention keeps the same images as before.
 //!
-//! In a swarm the time of a tag is also its stamp, and must be later than a deletion of that tag. Such tags count as
-//! pushed just after it. They keep their order if they are set oldest first.
+//! In a swarm, the time of a tag is also its stamp, which orders the changes of that tag. A tag whose old time is not
+//! later than its deletion therefore counts as pushed just after the deletion. Such tags keep their order if they are
+//! set oldest first.
 
 use dockless_fetch::RequestContext;
 use dockless_local::{Error, Manifest};
@@ -14,7 +15,7 @@ use crate::push::{Pusher, PutRequest};
 pub(crate) struct DatedTags<'a> {
     pusher: &'a Pusher,
     context: &'a RequestContext,
-    /// The latest time that was given because of a deletion.
+    /// The latest time that a tag was given in order to be later than its deletion.
     postponed_ms: u64,
 }
 
@@ -30,7 +31,7 @@ impl<'a> DatedTags<'a> {
         Ok(self.pusher.local.view()?.tag(repository, tag)?)
     }
 
-    /// Pushes a manifest with a tag. [`Error::TagChanged`] if that has another image than this one or `replaced`.
+    /// Pushes a manifest with a tag. [`Error::TagChanged`] if the tag points to neither this manifest nor `replaced`.
     pub(crate) async fn set(
         &mut self,
         manifest: Manifest,

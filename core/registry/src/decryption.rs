@@ -1,4 +1,4 @@
-//! What is known about encrypted images: their decrypted manifests, and the keys of their layers.
+//! Caches what is known about encrypted images: their decrypted manifests, and the keys of their layers.
 
 pub(crate) mod layer;
 pub(crate) mod manifest;
@@ -12,17 +12,18 @@ use dockless_runtime::{Lru, SingleFlight};
 use self::layer::LayerId;
 use self::manifest::Image;
 
-/// The size of the caches. An image takes some KiB; the others have an entry of some hundred bytes for each layer.
+/// Cache sizes. An entry of `images` takes some KiB; the other caches take some hundred bytes for each layer.
 const IMAGES_MAX: usize = 4_096;
 const IMAGE_BYTES_MAX: u64 = 32 << 20;
 const LAYERS_MAX: usize = 32_768;
 
-/// The most manifests that are remembered for one digest. Images share layers, and the last may have been deleted.
+/// The most encrypted manifests that are remembered for one digest. Images share layers, and the latest manifest may
+/// have been deleted.
 const ORIGINS_MAX: usize = 4;
 
 /// What is remembered about decrypted images. Only in memory, since it holds the keys of layers.
 pub(crate) struct DecryptionCache {
-    /// By the digest of the encrypted manifest.
+    /// Decrypted images, by the digest of the encrypted manifest.
     pub(crate) images: Lru<(RepositoryName, Digest), Arc<Image>>,
     /// The encrypted manifests behind the digest of a decrypted manifest or blob, the latest first.
     origins: Lru<(RepositoryName, Digest), Vec<Digest>>,

@@ -19,7 +19,7 @@ use crate::replica::Replicas;
 
 pub use self::repository::Removed;
 
-/// The tags of a deleted manifest that its audit event names.
+/// The maximum number of tags that the audit event of a deleted manifest names.
 const NAMED_TAGS_MAX: usize = 1_000;
 
 /// Deletes from the whole registry, whichever members store the content.
@@ -54,7 +54,8 @@ impl Deleter {
                     Err(if exists { Error::TagChanged } else { Error::ManifestUnknown })
                 }
                 Reference::Digest(digest) => match self.delete_manifest(&context.repository, digest).await {
-                    // Another node may have it. A deletion needs a copy here, so that all nodes learn of it.
+                    // Another member may have the manifest. Fetch it first: all nodes learn of a deletion only if this
+                    // node has a copy to delete.
                     Err(Error::ManifestUnknown) if self.fetcher.names.0.is_some() => {
                         match self.fetcher.manifest_elsewhere(context, reference).await {
                             Ok((_, source)) if self.fetcher.sources.is_member(source) => {
@@ -149,7 +150,7 @@ impl Deleter {
         })
     }
 
-    /// The images of the immutable tags that this node knows. A mirror has none.
+    /// The images of the immutable tags that this node knows. A mirrored repository has no immutable tags.
     fn immutable_images(&self, repository: &RepositoryName) -> Result<BTreeSet<Digest>, Error> {
         let view = self.local.view()?;
         let mut images = BTreeSet::new();
@@ -165,7 +166,7 @@ impl Deleter {
         Ok(images)
     }
 
-    /// Gives a member of a swarm the indexes of immutable tags, which protect their platforms.
+    /// On a swarm member, fetches the indexes of immutable tags, because they protect their platforms from deletion.
     async fn fetch_immutable_images(&self, repository: &RepositoryName) -> Result<(), Error> {
         if self.local.view()?.member()?.is_none() {
             return Ok(());
@@ -228,7 +229,7 @@ impl Deleter {
         self.fetcher.names.before_change(repository, Vec::new(), Some(digest)).await?;
         let parents: BTreeSet<_> = links.iter().filter_map(|link| link.referenced_by.clone()).collect();
         if !parents.is_empty() {
-            // This node may know of their deletion, but not that they were pushed again.
+            // Refresh the referencing manifests: this node may know of their deletion, but not of a later push.
             let names: Vec<_> = parents.iter().cloned().map(Reference::Digest).collect();
             self.fetcher.names.refresh(repository, Some(&names)).await;
         }
@@ -251,6 +252,7 @@ impl Deleter {
             unlinked => unlinked?,
         }
         if !is_manifest {
+            // The tombstone must be later than every use of the blob and its last known change.
             let earlier = links.iter().map(|link| link.used_ms).chain(known.map(|known| known.stamp.time_ms));
             let time_ms = earlier
                 .map(|at_ms| at_ms.saturating_add(1))

@@ -1,8 +1,8 @@
-//! The bin of the whole registry: lists deleted images, restores them, and purges them.
+//! The recycle bin of the whole registry: lists deleted images, restores them, and purges them.
 //!
-//! Each ledger has its own bin ([`LocalBin`]). In a swarm, the member that took a deletion has its tags, and those that
-//! stored the images have their manifests and layers, so all are asked. The members of a cluster have the same entries,
-//! but each has its own files.
+//! Each ledger (a node's metadata store) has its own bin ([`LocalBin`]). In a swarm, the member that accepted a
+//! deletion has the deleted tags, and the members that stored the images have the manifests and layers, so all members
+//! are asked. The members of a cluster have the same entries, but each has its own files.
 
 mod entries;
 mod members;
@@ -28,13 +28,13 @@ pub use self::restore::Restored;
 use crate::push::Pusher;
 use crate::retention::RetentionRules;
 
-/// The repositories whose names are fetched from other members at the same time.
+/// The number of repositories whose tag and manifest changes are fetched from other members concurrently.
 const REFRESHED_AT_ONCE: usize = 16;
 
 /// A tag or an untagged image that was deleted. Its platforms and signatures belong to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeletedImage {
-    /// Where it was.
+    /// The repository from which the image was deleted.
     pub repository: RepositoryName,
     /// `None` for an image that had no tag.
     pub tag: Option<Tag>,
@@ -42,7 +42,7 @@ pub struct DeletedImage {
     pub digest: Digest,
     /// When the tag was pushed, in milliseconds since 1970, if that is known.
     pub pushed_ms: Option<u64>,
-    /// When it was deleted. All that one deletion took has the same time.
+    /// When the image was deleted. All images of one deletion have the same time.
     pub deleted_ms: u64,
     /// When garbage collection removes it from the bin.
     pub until_ms: u64,
@@ -56,40 +56,40 @@ impl DeletedImage {
     }
 }
 
-/// What the bin has.
+/// A listing of the bin.
 #[derive(Debug)]
 pub struct BinContents {
-    /// The latest deletion first.
+    /// The deleted images, the latest deletion first.
     pub images: Vec<DeletedImage>,
     /// The members that have not answered, each with the reason.
     pub missing: Vec<String>,
 }
 
-/// Which deletions are meant.
+/// Selects the deletions that a restore undoes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deletions {
-    /// The last one that has taken one of the images in question.
+    /// The latest deletion that removed one of the requested images.
     Latest,
-    /// The one with this time.
+    /// The deletion at this time, in milliseconds since 1970.
     At(u64),
-    /// All from this time on.
+    /// All deletions from this time on.
     Since(u64),
 }
 
 /// The result of a purge.
 #[derive(Debug)]
 pub struct Purged {
-    /// What the bin had listed.
+    /// The purged images, as the bin had listed them.
     pub images: Vec<DeletedImage>,
     /// The size of the deleted files, on all members together.
     pub bytes: u64,
     /// The manifests and blobs of these images that some member still has, because something else needs them.
     pub kept: BTreeSet<Digest>,
-    /// The members that have not confirmed it, each with the reason.
+    /// The members that have not confirmed the purge, each with the reason.
     pub missing: Vec<String>,
 }
 
-/// Deleted images. Its methods check no permission.
+/// Lists, restores and purges deleted images. Its methods check no permission.
 pub struct Bin {
     pub(crate) local: Arc<LocalStorage>,
     pub(crate) fetcher: Arc<Fetcher>,
@@ -186,7 +186,7 @@ impl Bin {
         self.entries(&BinScope::Repository(repository.clone()), &|_| true).await
     }
 
-    /// The entries of all members, and those that have not answered.
+    /// The merged bin entries of all members, and the members that have not answered.
     async fn entries(
         &self,
         scope: &BinScope,
@@ -194,7 +194,7 @@ impl Bin {
     ) -> Result<(Entries, Vec<String>), Error> {
         let (mut all, missing) = self.members.entries(scope).await?;
         let mut repositories = BTreeSet::from_iter(all.iter().map(|entry| entry.repository.clone()));
-        // What a mirror drops is only a copy.
+        // Mirrored repositories are left out: a mirror deletes only cached copies.
         repositories.retain(|name| is_visible(name) && !self.fetcher.sources.is_mirrored(name));
         all.retain(|entry| repositories.contains(&entry.repository));
         let refreshing = repositories.iter().map(|name| self.fetcher.names.refresh(name, None).boxed());
@@ -225,7 +225,7 @@ fn is_back(view: &View, BinEntry { repository, digest, content, .. }: &BinEntry)
     })
 }
 
-/// The error for something that the members which have answered do not have.
+/// The error for an image that no responding member has: unknown, or unavailable if some members are `missing`.
 fn unknown(missing: &[String]) -> Error {
     if missing.is_empty() {
         return Error::ManifestUnknown;

@@ -46,9 +46,9 @@ pub struct Gate<'a> {
     /// The permission that reading needs.
     permission: Action,
     purpose: Purpose,
-    /// The manifest that a tag gives instead of its own.
+    /// The manifest that is served in place of the tag's current one.
     stand_in: Option<&'a Digest>,
-    /// The only repository that it reads, if the name of the request has been resolved.
+    /// The only repository that this gate reads, if the name in the request has been resolved already.
     resolved: Option<&'a RepositoryName>,
 }
 
@@ -62,11 +62,11 @@ enum Purpose {
     Report,
     Data,
     ReadBack(ReadBack),
-    /// Only [`MemberRegistry`] chooses it.
+    /// A read by another member. Only [`MemberRegistry`] sets this purpose.
     Replication,
 }
 
-/// The parts of an image, from the one that is revealed most readily.
+/// The parts of an image, from the least to the most restricted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Part {
     Manifest,
@@ -116,31 +116,32 @@ impl Registry {
 }
 
 impl<'a> Gate<'a> {
-    /// For a request that reads in order to change something: it needs the permission for that change instead of `pull`.
+    /// A gate for reads that are part of a change: they need the permission for that change instead of `pull`.
     #[must_use]
     pub fn with_permission(self, permission: Action) -> Self {
         Self { permission, ..self }
     }
 
-    /// For a report about an image, which also describes refused ones: gives their manifests and configs, but no layers.
+    /// A gate for reports, which also describe refused images. It gives their manifests and configs, but no layers.
     #[must_use]
     pub fn for_report(self) -> Self {
         self.with_purpose(Purpose::Report)
     }
 
-    /// For objects and AppC keyrings, which are no images: the trust policy does not apply in their repositories.
+    /// A gate for objects and AppC keyrings, which are not images: the trust policy does not apply in their
+    /// repositories.
     #[must_use]
     pub fn for_data(self) -> Self {
         self.with_purpose(Purpose::Data)
     }
 
-    /// For a tool that handles images before they are signed. Has an effect only where the caller may push.
+    /// A gate for tools that handle images before they are signed. Has an effect only where the caller may push.
     #[must_use]
     pub fn for_read_back(self, parts: ReadBack) -> Self {
         self.with_purpose(Purpose::ReadBack(parts))
     }
 
-    /// For a pull of a tag that gives its previous image. The trust policy checks that image under the tag.
+    /// A gate that serves a tag's previous image, `stand_in`. The trust policy checks that image under the tag.
     #[must_use]
     pub fn with_stand_in(self, stand_in: Option<&'a Digest>) -> Self {
         Self { stand_in, ..self }
@@ -154,7 +155,8 @@ impl<'a> Gate<'a> {
         self.purpose == Purpose::Replication
     }
 
-    /// Replication is no use of an image, whether between members or between registries.
+    /// Whether a read counts as a use of the image. Replication does not, whether between members or between
+    /// registries.
     fn is_use_by(self, client: &ClientInfo) -> bool {
         !self.is_for_member() && client.agent.as_deref() != Some(dockless_fetch::REPLICATION_AGENT)
     }
@@ -231,8 +233,8 @@ impl<'a> Gate<'a> {
         })
     }
 
-    /// A blob from the repository or from a source, open so that a delete does not interrupt the download. Counts as a
-    /// pull by `client`.
+    /// Opens a blob from the repository or from a source; a delete does not interrupt the download. Counts as a pull by
+    /// `client`.
     pub fn blob(
         self,
         context: &'a RequestContext,

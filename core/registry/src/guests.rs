@@ -1,4 +1,5 @@
-//! Guests: what they and members tell each other, and the state of a guest.
+//! The messages between guests and members, and the status of a guest. A guest is a node that pulls through the members
+//! of a swarm without being one.
 
 use std::net::SocketAddr;
 
@@ -14,7 +15,7 @@ pub const PERMIT_HEADER: &str = "dockless-permit";
 /// What a guest regularly tells each member.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Greeting {
-    /// Where it listens for other guests.
+    /// The addresses on which the guest listens for other guests.
     pub addresses: Vec<SocketAddr>,
 }
 

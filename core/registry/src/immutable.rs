@@ -1,8 +1,9 @@
-//! Keeps immutable tags in a swarm, whose members otherwise take the latest change of a name.
+//! Enforces immutable tags in a swarm, where the latest change of a tag or manifest would otherwise win.
 //!
-//! A member with the rule does not merge a change that moves or deletes such a tag. It restores the tag with a newer
-//! change instead, which members without the rule and earlier releases take like any other. [`decision`] says which of
-//! two changes wins, [`conflicts`] records the result, and [`rule_ages`] tells changes from before a rule apart.
+//! A member that has an immutability rule for a tag does not merge a change that moves or deletes the tag. It restores
+//! the tag with a newer change instead, which members without the rule and earlier releases merge like any other.
+//! [`decision`] says which of two changes wins, [`conflicts`] records the result, and [`rule_ages`] helps to recognise
+//! changes that are older than a rule.
 
 pub(crate) mod conflicts;
 mod decision;
@@ -31,9 +32,9 @@ const TAGS_MAX: usize = 10_000;
 /// What a storage member with the rule adds to the change of an immutable tag that it sends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attestation {
-    /// When the image was pushed to the tag. Earlier than the change if that restores the tag.
+    /// When the image was pushed to the tag. For a change that restores the tag, this is earlier than the change.
     pub pushed_ms: u64,
-    /// The image that last lost against it.
+    /// The image that last lost a conflict over the tag.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rejected: Option<Digest>,
 }
@@ -43,7 +44,7 @@ pub struct Attestation {
 pub struct ReceivedChange {
     /// The change, with a valid signature.
     pub change: NameChange,
-    /// Only from a member whose tags this node trusts.
+    /// The sender's attestation; `None` unless this node trusts the sender's tags.
     pub attestation: Option<Attestation>,
 }
 
@@ -83,7 +84,7 @@ struct Planner<'a> {
 }
 
 impl TagGuard {
-    /// The guard of a member.
+    /// Creates the guard of a member, and loads the ages of its rules.
     pub fn new(registry: InternalRegistry, is_cache: bool) -> Result<Arc<Self>, Error> {
         let rules = RuleAges::load(&registry.views.stored.view()?, registry.local.runtime.clock.unix_ms())?;
         Ok(Arc::new(Self { registry, is_cache, rules: rules.into(), restored: Mutex::default() }))
@@ -111,7 +112,7 @@ impl TagGuard {
                     .await;
             }
             let rules = self.rules.lock().await.clone();
-            // Most lookups bring nothing new, and must not wait for pushes.
+            // Plan without the repository's lock first: most lookups bring nothing new, and must not wait for pushes.
             let plan = self.plan(repository, &rules, &received)?;
             if plan.changes.is_empty() && plan.conflicts.is_empty() {
                 return Ok(());
@@ -121,7 +122,8 @@ impl TagGuard {
             let work = async move {
                 let _changing = guard.registry.local.lock_repository(&repository).await;
                 let Plan { changes, conflicts } = guard.plan(&repository, &rules, &received)?;
-                // First, because a restored tag without the time of its push would lose against a later push.
+                // Store the conflicts first: without the push time in its record, a restored tag would lose against a
+                // later push.
                 for conflict in conflicts.values() {
                     conflict.store(&guard.registry).await?;
                 }
@@ -322,7 +324,7 @@ fn read_row(view: &View, key: &str) -> Result<Option<String>, Error> {
     Ok(view.row(key)?)
 }
 
-/// `None` for a row of a later release.
+/// Parses a row; `None` if it is invalid or from a later release.
 fn decode<T: serde::de::DeserializeOwned>(text: &str) -> Option<T> {
     serde_json::from_str::<Versioned<T>>(text).ok().filter(|row| row.version == 1).map(|row| row.value)
 }

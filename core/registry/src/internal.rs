@@ -20,8 +20,8 @@ use crate::gate::MemberRegistry;
 use crate::push::{PutDone, PutRequest};
 use crate::registry::{Parts, Registry};
 
-/// The registry for replication, scans and volumes, which handle images before they are signed. Nothing that it reads
-/// may be sent to a client.
+/// The registry for replication, scans and volumes, which handle images before they are signed. Content that is read
+/// through it must never be sent to a client.
 ///
 /// Only the code that creates the registry has one: a [`Registry`] cannot be turned back into it.
 #[derive(Clone, Debug)]
@@ -115,7 +115,7 @@ impl InternalRegistry {
         })
     }
 
-    /// A blob that is being received, to be read meanwhile. Its last 64 KiB can be read after it was verified.
+    /// Opens a blob that is still being downloaded. Its last 64 KiB can be read only after the blob was verified.
     #[must_use]
     pub fn arriving_blob(&self, repository: &RepositoryName, digest: &Digest) -> Option<Blob> {
         self.fetcher.downloads.find(repository, digest).map(|download| download.read())
@@ -128,7 +128,8 @@ impl InternalRegistry {
         asker: IndexesFor,
     ) -> BoxFuture<'a, Result<Option<Bytes>, Error>> {
         Box::pin(async move {
-            // A swarm that shares no rows learns of mounts only from the first request of each.
+            // Without shared ledger rows, a member learns that others mount images only from a mount's first request,
+            // which is for the read order.
             if request.part == LayerPart::Order
                 && self.local.view()?.member()?.is_some_and(|member| !member.accounts)
             {

@@ -1,4 +1,4 @@
-//! Gives the crate `dockless-spans` the blobs, keys and sources of the registry.
+//! Gives the crate `dockless-spans`, which reads parts of layers, access to the registry's blobs, keys and sources.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use dockless_trust::encryption::{EncryptedLayer, LayerKey};
 
 use crate::settings::DecryptionRule;
 
-/// Where the span cache gets layers. No check is applied to them.
+/// Provides layers to the span cache, without checking permissions or the trust policy.
 pub(crate) struct LayerSources {
     pub(crate) local: Arc<LocalStorage>,
     pub(crate) fetcher: Arc<Fetcher>,
@@ -139,7 +139,7 @@ impl Repository for LayerSource {
         let mut failure = None;
         for source in self.all.fetcher.sources.of(&request.repository) {
             let label = &source.traits().label;
-            // A node that members wait for asks none of them.
+            // A node that builds the index for other members must not ask them for it: they are waiting for this node.
             let duty = self.all.local.index_duties.of(&request.digest);
             if matches!(request.part, LayerPart::PreparedIndex { .. })
                 && (duty == Some(IndexDuty::Build) || duty != source.traits().kind.index_duty())

@@ -7,7 +7,7 @@ use serde::Deserialize;
 /// Regular expressions for the `urls` of layers. The default allows all.
 #[derive(Clone, Debug, Default)]
 pub struct LayerUrls {
-    /// If there are any, each address must match one of them.
+    /// If this set is not empty, each address must match one of its expressions.
     allowed: RegexSet,
     denied: RegexSet,
 }
@@ -50,7 +50,7 @@ impl LayerUrls {
     }
 
     fn allows(&self, url: &str) -> bool {
-        // A fragment is not sent, so it could make any address match.
+        // Refuse fragments: clients do not send them, so a fragment could make any address match.
         let is_download = (url.starts_with("http://") || url.starts_with("https://")) && !url.contains('#');
         let is_allowed = self.allowed.is_empty() || self.allowed.is_match(url.as_bytes());
         is_download && is_allowed && !self.denied.is_match(url.as_bytes())

@@ -1,4 +1,4 @@
-//! Has the layers of new images indexed.
+//! Indexes the layers of new images, so that their files can be read without downloading whole layers.
 
 mod background;
 mod soci;
@@ -28,7 +28,8 @@ pub struct Indexer {
 }
 
 impl Indexer {
-    /// Notes that this node mounts images, or has a snapshotter. By default, layers are indexed ahead only after that.
+    /// Notes that this node mounts images, or has a snapshotter. By default, layers are indexed in advance only after
+    /// this call.
     pub fn expect_mounts(&self) {
         self.local.index_demand.note();
     }

@@ -22,7 +22,7 @@ const FILES_MAX: usize = 10_000;
 pub enum LayoutFile {
     /// A manifest, or a file that describes the layout.
     Memory(Bytes),
-    /// A blob with so many bytes.
+    /// A blob, and its size in bytes.
     Blob(Digest, u64),
 }
 
@@ -66,7 +66,7 @@ impl InternalRegistry {
     }
 }
 
-/// `read` gets the entries of an index.
+/// Lists the layout files of an image by path. `read` fetches the manifests that an index lists.
 async fn list_files<'a>(
     manifest: Manifest,
     read: impl Fn(Reference) -> BoxFuture<'a, Result<Manifest, Error>>,

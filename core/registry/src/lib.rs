@@ -7,6 +7,9 @@
 //!
 //! A registry has two views. [`Contents`] answers for the whole registry, and asks other members as needed. [`Stored`]
 //! says what this node has. [`Pusher`], [`Deleter`] and the other parts each do one kind of work.
+//!
+//! The *ledger* is the metadata store, with repositories, tags and manifests. A *source* is another place that has
+//! content: an upstream registry, a container engine, or the other members of a swarm or cluster.
 
 mod accounts;
 mod dated_tags;

@@ -1,8 +1,10 @@
 //! The trust policy: which images a repository serves. The [`Gate`](crate::Gate) applies it to every read.
 //!
-//! A manifest is served if it has a trusted signature, an index that lists it has one, it is an index with a signed
-//! entry, or it is an attachment or a build cache. A rule can also require encryption, and [results of scans](scanned). A
-//! [blob](blobs) is served if a manifest that is served references it.
+//! A manifest is served if it has a trusted signature, or if an index that lists it has one. An index is also served if
+//! one of its entries is signed. Attachments (signatures, attestations, SBOMs) and build caches need no signature.
+//!
+//! A rule can also require encryption, and [results of scans](scanned). A [blob](blobs) is served if a served manifest
+//! references it.
 
 mod blobs;
 mod evidence;
@@ -32,13 +34,13 @@ const VALID_FOR: Duration = Duration::from_secs(30);
 /// How long a refusal is repeated before sources are asked again. A signature that is pushed here counts at once.
 const REFUSED_FOR: Duration = Duration::from_secs(1);
 
-/// The entries of each cache, some 400 bytes each: the manifests and layers of a few thousand images.
+/// The capacity of each cache, at some 400 bytes an entry: the manifests and layers of a few thousand images.
 const REMEMBERED_MAX: usize = 20_000;
 
 /// Where signatures are searched.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reach {
-    /// Among those that the ledger lists.
+    /// Only in this node's ledger.
     Ledger,
     /// Also at the sources.
     Sources,
@@ -49,10 +51,10 @@ enum Reach {
 enum Finding {
     /// A signature, attestation or SBOM, which needs no signature.
     Attachment,
-    /// The rule asks for no signature, or it is a build cache.
+    /// The rule asks for no signature, or the manifest is a build cache.
     Exempt,
     Signed(Proof),
-    /// With the reason.
+    /// The manifest violates the rule, for this reason.
     Violation(String),
 }
 
@@ -78,7 +80,7 @@ impl PolicyViolation {
 
 struct Decision {
     finding: Finding,
-    /// The newest command of the ledger when it was made.
+    /// The index of the ledger's newest command when the decision was made.
     ledger_index: u64,
     holds_until: Duration,
 }
@@ -88,7 +90,7 @@ type Reason = Option<Arc<str>>;
 
 type InRepository<T> = (RepositoryName, T);
 
-/// With the [id](PolicyRule::id) of the rule that was applied.
+/// A cache key that includes the [id](PolicyRule::id) of the rule that was applied.
 type UnderRule<T> = (RepositoryName, T, u64);
 
 /// The results for the signatures in a manifest, and until when they hold.
@@ -97,15 +99,15 @@ type Verification = (Arc<[Checked]>, Duration);
 /// Caches of the policy. They only save work: a node without them reaches the same verdicts.
 pub(crate) struct PolicyCaches {
     decisions: Lru<UnderRule<(Digest, Wanted)>, Arc<Decision>>,
-    /// Why a blob is refused, with the newest command of the ledger then, and until when that holds.
+    /// Why a blob is refused, the ledger index at that time, and when the entry expires.
     refused_blobs: Lru<UnderRule<Digest>, (PolicyViolation, u64, Duration)>,
-    /// By the image and the manifest of its signatures.
+    /// Signature checks, by the digests of the image and of the manifest with its signatures.
     verifications: Lru<UnderRule<(Digest, Digest)>, Verification>,
-    /// The manifest that is tried first for a blob or manifest that it references.
+    /// For a blob or manifest, the referencing manifest that is tried first.
     parents: Lru<InRepository<Digest>, Digest>,
-    /// What the scans of a manifest violate, with the newest command of the ledger then, and until when it holds.
+    /// Why the scans of a manifest violate the rule, the ledger index at that time, and when the entry expires.
     scanned: Lru<UnderRule<Digest>, (Reason, u64, Duration)>,
-    /// What a list of vulnerabilities violates, and until when that holds.
+    /// Why a list of vulnerabilities violates the rule, and when the entry expires.
     tables: Lru<UnderRule<Digest>, (Reason, Duration)>,
 }
 
@@ -212,8 +214,8 @@ impl TrustPolicy {
         Ok(None)
     }
 
-    /// Refuses to store a manifest with a plain layer in `repository` if its rule requires encryption. `context` is where
-    /// the blobs are.
+    /// Refuses to store a manifest with an unencrypted layer in `repository` if the rule requires encryption. `context`
+    /// names the repository that has the blobs.
     pub(crate) async fn apply_to_push(
         &self,
         rule: &PolicyRule,
@@ -246,7 +248,7 @@ impl TrustPolicy {
         Ok(Some(format!("{name} does not meet the trust policy for `{pattern}`: {reason}").into()))
     }
 
-    /// The decision about a manifest by its signatures and encryption, and then by its scans.
+    /// Decides about a manifest by its signatures and encryption, and then by its scans.
     async fn evaluate(
         &self,
         rule: &PolicyRule,
@@ -267,7 +269,7 @@ impl TrustPolicy {
         })
     }
 
-    /// The remembered decision if it still holds, or else a new one.
+    /// The cached decision if it is still valid, or else a new one.
     async fn decide(
         &self,
         rule: &PolicyRule,
@@ -293,7 +295,7 @@ impl TrustPolicy {
         let holds_until = match &finding {
             Finding::Attachment | Finding::Exempt => clock.monotonic() + VALID_FOR,
             Finding::Signed(proof) => proof.holds_until,
-            // A source may have a signature.
+            // Do not cache this violation: a source may have a signature.
             Finding::Violation(_) if reach == Reach::Ledger => {
                 return Ok(Arc::new(Decision { finding, ledger_index, holds_until: Duration::ZERO }));
             }

@@ -1,4 +1,4 @@
-//! Prefetching images from upstream registries.
+//! Fetches images from upstream registries before clients ask for them.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -94,7 +94,7 @@ struct Found {
     walk: ImageWalk,
     /// The names of the entries of indexes, for messages.
     entries: HashMap<Digest, String>,
-    /// The attestations among them. Docker 29 also pulls their referrers.
+    /// The index entries that are attestations. Docker 29 also pulls their referrers.
     attestations: BTreeSet<Digest>,
     blobs: Vec<PlannedBlob>,
     problems: Vec<String>,
@@ -275,7 +275,7 @@ impl std::str::FromStr for ImagePattern {
 /// The images that match a pattern.
 #[derive(Debug, Default)]
 pub struct Matches {
-    /// Those that were found, sorted.
+    /// The images that were found, sorted.
     pub images: Vec<(RepositoryName, Tag)>,
     /// The lists that could not be read, one sentence for each. They may have more images.
     pub unlisted: Vec<String>,

@@ -21,14 +21,14 @@ pub struct PulledImage {
     /// When the last response ended; `None` while one is being sent.
     pub ended_ms: Option<u64>,
     pub repository: RepositoryName,
-    /// What was pulled first: the manifest of the image, or a blob if the client had the manifest already.
+    /// The first content that was pulled: the image's manifest, or a blob if the client had the manifest already.
     pub first: PulledContent,
     pub digest: Digest,
     /// Bytes that were sent.
     pub sent: u64,
     /// The sum of [`Pull::saved`].
     pub saved: u64,
-    /// Where they came from, as in [`Pull::from`]; the origin of most bytes first.
+    /// Where the bytes came from, as in [`Pull::from`]; the origin of most bytes first.
     pub from: Vec<Arc<str>>,
     /// The user.
     pub principal: Principal,
@@ -54,7 +54,8 @@ impl Registry {
 /// An image while its pulls are collected.
 struct Gathered {
     image: PulledImage,
-    /// What the manifests pulled so far reference; `None` if one of them is not on this node, so that it is unknown.
+    /// The digests that the manifests pulled so far reference; `None` if they are unknown, as when one of the manifests
+    /// is not on this node.
     references: Option<BTreeSet<Digest>>,
     has_blobs: bool,
     /// When the last response ended; `u64::MAX` while one is being sent.
@@ -85,7 +86,7 @@ fn images(
             if pull.content == PulledContent::Blob { Some(Vec::new()) } else { references(pull)? };
         all[place].add(pull, referenced);
     }
-    // Of two that began in one millisecond, the later one comes first too.
+    // The sort is stable, so reverse first: of two images that began in the same millisecond, the later comes first.
     all.reverse();
     all.sort_by_key(|gathered| std::cmp::Reverse(gathered.image.began_ms));
     Ok(all.into_iter().map(Gathered::finish).collect())

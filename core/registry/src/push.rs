@@ -26,8 +26,7 @@ use crate::settings::{PolicyRule, Settings};
 /// fit in a request line of 16 KiB.
 pub const TAGS_PER_PUT_MAX: usize = 100;
 
-/// Manifests from this size on are hashed and parsed in another thread. For smaller ones, changing threads takes
-/// longer.
+/// Larger manifests are hashed and parsed on another thread. For smaller ones, the hand-off takes longer than the work.
 const INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// The maximum number of missing references in a log message.
@@ -208,7 +207,7 @@ impl Pusher {
             require_references: missing == 0,
         };
         if pushed_ms.is_some() {
-            // Its pulls in the other registry are unknown.
+            // Count the import as a use, because the image's pulls in the other registry are unknown.
             self.reader.note_use(repository, &request.reference, &digest).await;
         }
         let is_mutable_object =
@@ -259,7 +258,7 @@ impl Pusher {
             TagCondition::Absent
         };
         let create = PutManifest { only_if: Some(condition), ..put.clone() };
-        // In a swarm, 0 means that the time is unknown.
+        // The time is at least 1, because in a swarm 0 means unknown.
         let time_ms = pushed_ms.min(self.local.runtime.clock.unix_ms()).max(1);
         let created = {
             let _changing = self.local.lock_repository(&put.repository).await;
@@ -280,8 +279,8 @@ impl Pusher {
         self.local.runtime.blocking("manifest read", work).await?
     }
 
-    /// Counts and logs references to missing content. If the settings require all of it, the ledger checks that
-    /// instead, because only it can do so atomically.
+    /// Counts and logs references to missing content. With `require_blobs`, the ledger checks the references instead,
+    /// because only the ledger can do so atomically.
     async fn count_missing(
         &self,
         repository: &RepositoryName,
@@ -295,7 +294,8 @@ impl Pusher {
         if missing.is_empty() {
             return Ok(0);
         }
-        // A client that has skipped or uploaded such content does not mean to push a sparse image.
+        // Refuse the manifest if the client was told that a missing blob exists, or if the content was just deleted:
+        // the client does not mean to push a sparse image.
         let was_skipped = |(digest, kind): &(Digest, ReferenceKind)| {
             *kind == ReferenceKind::Blob && self.gc.is_promised(repository, digest)
         };
@@ -358,8 +358,10 @@ fn prepare(bytes: &Bytes, content_type: Option<&str>, reference: &Reference) -> 
 }
 
 impl Pusher {
-    /// Whether an immutable tag points to a manifest already. Pushing it again is then no change, for every kind of
-    /// node: in a swarm, the tag would otherwise lose against a push that was made after its first one.
+    /// Whether an immutable tag points to this manifest already, so that pushing it again changes nothing.
+    ///
+    /// That holds on every kind of node. In a swarm, a new push time would make the tag lose against a push that was
+    /// made after the original one.
     async fn keeps_immutable_tag(
         &self,
         repository: &RepositoryName,
@@ -377,7 +379,7 @@ impl Pusher {
         let Some(known) = known.filter(|known| known.target.as_ref() == Some(digest)) else {
             return Ok(false);
         };
-        // Members with logins ignore a change from before this node had them, so it gets an immediate successor.
+        // Members with logins ignore a change from before this node had logins, so repeat it one millisecond later.
         if known.accounts != accounts {
             let pushed_ms = view.tagged_since(repository, tag, digest)?.unwrap_or(0).max(known.stamp.time_ms);
             drop(view);
@@ -388,7 +390,8 @@ impl Pusher {
         Ok(true)
     }
 
-    /// Sets a tag to a manifest of the repository, which any member may have. Returns whether others have the tag too.
+    /// Sets a tag to a manifest of the repository, which any member may have. Returns whether other members have the
+    /// tag too.
     pub fn set_tag<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -405,7 +408,8 @@ impl Pusher {
             self.reader.copy_manifest_of_members(&context, digest).await?;
             let facts = self.local.view()?.facts(repository, digest)?.unwrap_or_default();
             self.replicas.secure_layers(&context, digest, &facts).await?;
-            // A member that has pulled only the manifest keeps it after the others have collected the image.
+            // Refuse a leftover manifest without its blobs: a member that has pulled only the manifest keeps it after
+            // the other members have garbage-collected the image.
             if self.local.view()?.member()?.is_some()
                 && !self.reader.is_known_as_pushed(repository, digest)?
                 && self
@@ -422,7 +426,7 @@ impl Pusher {
                 && immutable
                 && self.local.ledger.is_replicated()
             {
-                // No command may follow, so this member's own tables must be current.
+                // The check below may return without submitting a command, so this member's tables must be current.
                 cluster.catch_up().await?;
             }
             if self.keeps_immutable_tag(repository, tag, digest).await? {
@@ -437,8 +441,8 @@ impl Pusher {
             };
             let not_expiring = self.local.expiry.read().await;
             if immutable {
-                // The ledger checks the tag itself, but a concurrent delete of the manifest checks for immutable tags
-                // before.
+                // Take the repository's lock. The ledger checks the tag itself, but a concurrent delete of the manifest
+                // looks for immutable tags before it submits its command.
                 self.local.submit_checked("tag set", repository.clone(), command, |_, _| Ok(())).await?;
             } else {
                 self.local.submit(command).await??;

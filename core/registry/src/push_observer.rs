@@ -7,7 +7,7 @@ use dockless_runtime::async_trait;
 /// Work that completes a push to this node, such as loading the image into a container engine.
 #[async_trait]
 pub trait PushObserver: Send + Sync {
-    /// Called when a manifest and its tags are stored. The client gets the error, but they stay.
+    /// Called after a manifest and its tags are stored. An error goes to the client, but does not undo the push.
     async fn on_push(
         &self,
         repository: &RepositoryName,

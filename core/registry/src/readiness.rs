@@ -53,7 +53,7 @@ const NO_ROOM: ProblemKind = ProblemKind { code: "ledger", ..FULL_DISK };
 pub struct DiskSpace {
     /// Bytes that are free.
     pub free: u64,
-    /// The part of them that pushes must leave free.
+    /// The free bytes that pushes must not use.
     pub reserve: u64,
 }
 
@@ -69,7 +69,7 @@ impl Registry {
         self.upkeep.quotas.uses()
     }
 
-    /// The same for quotas that need not be in force.
+    /// Like `quotas`, for the given quotas, which need not be in force.
     pub fn use_of_quotas(&self, quotas: &[dockless_local::Quota]) -> Result<Vec<QuotaUse>, Error> {
         self.upkeep.quotas.uses_of(quotas)
     }
@@ -98,7 +98,7 @@ impl Registry {
         Some(match error {
             _ if !self.serves_pulls() => LEFT_BEHIND.with(error),
             LedgerError::Full => NO_ROOM.with(error),
-            // The disk has a problem of its own.
+            // The disk hangs, which is reported as a separate problem.
             _ if self.local.runtime.disk_watch.check().is_err() => return None,
             _ => NO_CHANGES.with(error),
         })

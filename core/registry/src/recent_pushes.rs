@@ -8,7 +8,7 @@ use dockless_access::Principal;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::Lru;
 
-/// The pushes that are remembered, some 300 bytes each.
+/// The maximum number of remembered pushes, some 300 bytes each.
 const PUSHES_MAX: usize = 10_000;
 
 /// A manifest, and the client that pushed it.
@@ -21,7 +21,7 @@ pub(crate) struct Push {
     pub(crate) agent: Arc<str>,
 }
 
-/// The latest pushes of engines to repositories with a rule, and when their read-back ends.
+/// The latest pushes of engines to repositories with a trust policy rule, and until when each may be read back.
 pub(crate) struct RecentPushes(pub(crate) Lru<Push, Duration>);
 
 impl Default for RecentPushes {

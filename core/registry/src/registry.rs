@@ -35,7 +35,7 @@ use crate::scan_writer::ScanWriter;
 use crate::session::Sessions;
 use crate::settings::Settings;
 
-/// How long a stop waits for the last authors. A cluster without a majority takes none.
+/// How long a stop waits to store the authors of the latest changes. A cluster without a quorum cannot store them.
 const AUTHORS_SAVED_WITHIN: Duration = Duration::from_secs(1);
 
 /// The parts of a registry.
@@ -116,7 +116,7 @@ impl Registry {
         registry
     }
 
-    /// Each part uses only those before it.
+    /// Creates the parts of a registry. Each part depends only on those created before it.
     fn wire(shared: Arc<Shared>, upkeep: Arc<Upkeep>, fetcher: Arc<Fetcher>, views: Arc<Views>) -> Self {
         let local = fetcher.local.clone();
         let settings = &shared.settings;
@@ -134,7 +134,7 @@ impl Registry {
             classifier: classifier.clone(),
             scans: scans.clone(),
             contents: contents.clone(),
-            // With fewer sources a registry may miss a signature, so each keeps its verdicts to itself.
+            // The caches are not shared: a registry with fewer sources may miss a signature.
             caches: Arc::default(),
         });
         let replicas = Arc::new(Replicas {
@@ -312,7 +312,7 @@ impl Registry {
     /// not ask each other in a loop.
     #[must_use]
     pub fn with_sources(&self, sources: Vec<Arc<dyn Source>>) -> Self {
-        // The other nodes count these lookups.
+        // These metrics are discarded, because the requesting nodes count the lookups.
         let metrics = MetricRegistry::new();
         let fetcher = Arc::new(self.fetcher.with_sources(sources, &metrics));
         let views = Arc::new(Views::new(self.views.shared.clone(), &fetcher, &metrics));
@@ -338,7 +338,7 @@ impl Registry {
         &self.fetcher.downloads.deltas
     }
 
-    /// The work that one member does for all.
+    /// The jobs that one member runs on behalf of all members.
     pub fn jobs(&self) -> &Arc<Jobs> {
         &self.views.jobs
     }
@@ -348,7 +348,7 @@ impl Registry {
         self.shared.settings.load_full()
     }
 
-    /// Applies other immutable tags, retention rules, quotas and trust policies. The other fields must be unchanged.
+    /// Replaces the rules for immutable tags, retention, quotas and trust. The other settings must be unchanged.
     pub fn replace_settings(&self, settings: Settings) {
         self.upkeep.replace_settings(settings.for_storage());
         self.shared.settings.store(Arc::new(settings));
@@ -415,7 +415,7 @@ impl Namespaces for Registry {
         if self.views.contents.has_namespace(name).await.ok()? {
             return Some(true);
         }
-        // The new owner of the name could restore them.
+        // Deleted images count too, because a new owner of the namespace could restore them.
         let deleted = self.bin.list(&BinScope::Namespace(name.to_owned()), &|_| true).await.ok()?;
         Some(!deleted.images.is_empty())
     }

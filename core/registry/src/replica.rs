@@ -17,7 +17,7 @@ use dockless_oci::{Digest, ImageWalk, Reference, RepositoryName};
 use dockless_runtime::BoxFuture;
 use dockless_store::{ChainList, Sharing};
 
-/// The maximum number of blobs that a pushed image may lack, because each costs a request to all members.
+/// The maximum number of blobs that a pushed image may lack. Each missing blob costs a request to all members.
 const MISSING_MAX: usize = 1_000;
 
 /// Copies content from other nodes, and removes copies that they no longer need here.
@@ -87,7 +87,7 @@ impl Replicas {
             }
             let is_linked = self.local.view()?.blob(repository, &digest)?.is_some();
             if is_linked {
-                // The next attempt of the client then uploads it.
+                // Mark the blob as missing, so that the client's next attempt uploads it.
                 self.local.note_missing(&digest);
             }
             self.fetcher.confirm_absent(repository, Some(&Reference::Digest(digest.clone()))).await?;
@@ -99,15 +99,15 @@ impl Replicas {
         Ok(())
     }
 
-    /// In a swarm, records a manifest that has got a tag as pushed now. An earlier deletion that this member does not
-    /// know yet would otherwise leave the tag without its image.
+    /// In a swarm, records a newly tagged manifest as pushed now. Otherwise an earlier deletion that this member does
+    /// not know yet would leave the tag without its image.
     pub(crate) async fn renew_push(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
         let view = self.local.view()?;
         let name = Reference::Digest(digest.clone());
         let Some(Member { node, accounts }) = view.member()? else { return Ok(()) };
         let known = view.change(repository, &name)?;
         drop(view);
-        // Its deletion has arrived meanwhile.
+        // The manifest's deletion has arrived meanwhile.
         if known.as_ref().is_some_and(|known| known.target.is_none()) {
             return Err(Error::ManifestUnknown);
         }
@@ -121,8 +121,10 @@ impl Replicas {
         Ok(())
     }
 
-    /// Whether the change of another member may be merged. A mirror takes only tags of other mirrors for which it has no
-    /// image, to serve them during an outage. It takes no deletions, because each mirror evicts on its own.
+    /// Whether the change of another member may be merged.
+    ///
+    /// A mirror merges only tags of other mirrors for which it has no image, to serve them during an outage. It merges
+    /// no deletions, because each mirror evicts on its own.
     pub(crate) fn upstream_permits(&self, view: &View, change: &NameChange) -> Result<bool, Error> {
         let repository = &change.repository;
         if !self.fetcher.sources.is_mirrored(repository) {
@@ -155,18 +157,20 @@ impl Replicas {
     /// Whether [`Replicas::hold_blob`] would have nothing to copy.
     pub fn holds_blob<'a>(&'a self, digest: &'a Digest) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(async move {
-            // The garbage collector may be about to remove a file that was linked again a moment ago.
+            // Take the file's lock: the garbage collector may be about to remove a file that was linked again a moment
+            // ago.
             let _staying = self.local.file_lock(digest).read().await;
             let is_held = !self.local.is_missing(digest) && self.local.blobs.open(digest).await?.is_some();
             if is_held && self.local.blobs.sharing(digest) == Sharing::Stored {
-                // Another member may have repaired it.
+                // The file is in shared storage, where another member may have repaired it.
                 self.local.note_present(digest);
             }
             Ok(is_held)
         })
     }
 
-    /// The chain list of a blob that is being received. It lags up to 2 MiB behind what can be read, except at the end.
+    /// The chain list, which verifies single pieces, of a blob that is being received. The list lags up to 2 MiB behind
+    /// the readable bytes, except at the end.
     pub fn arriving_chain_list<'a>(
         &'a self,
         repository: &'a RepositoryName,

@@ -1,4 +1,7 @@
-//! Retention rules and `prune`.
+//! Removes old tags and untagged images, by retention rules or on request (`prune`).
+//!
+//! A *holder* is a member that keeps a replica of a repository. Members share the *uses* of images, such as pulls,
+//! because a recent use can keep an image.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
@@ -19,10 +22,11 @@ use serde_json::{Value, json};
 /// The kind of the requests between members.
 pub(crate) const KIND: &str = "prune";
 
-/// How long a member waits for a replica holder that prunes for it. The holder goes on afterwards.
+/// How long a member waits for a replica holder that prunes on its behalf. The holder continues after this timeout.
 const PRUNED_WITHIN: Duration = Duration::from_secs(600);
 
-/// The request of another member. The holder would accept the same deletions from it.
+/// Another member's request to prune. It grants nothing new: the holder would accept the same deletions from that
+/// member.
 #[derive(Serialize, Deserialize)]
 struct PruneUntagged {
     unused_for: Duration,
@@ -39,7 +43,7 @@ pub struct RetentionRules {
 }
 
 impl RetentionRules {
-    /// Sets, once, who learns of the tags that the rules delete on this node.
+    /// Sets the callback for the tags that the rules delete on this node. Only the first call has an effect.
     pub fn observe(&self, observer: impl Fn(&RepositoryName, &[Tag]) + Send + Sync + 'static) {
         self.local.expiry_observer.get_or_init(|| Box::new(observer));
     }
@@ -58,8 +62,8 @@ impl RetentionRules {
         })
     }
 
-    /// Removes the manifests of a repository that nothing keeps and that were not used for a time, with their files; with
-    /// `dry_run` only lists them. Returns the top-level ones, and the freed bytes.
+    /// Removes the manifests of a repository that nothing keeps and that were unused for `unused_for`, with their
+    /// files; with `dry_run` only lists them. Returns the top-level manifests, and the freed bytes.
     pub fn prune_untagged<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -70,7 +74,7 @@ impl RetentionRules {
             if !dry_run {
                 self.local.writable()?;
             }
-            // Each member knows only of its own manifests since when they are unused.
+            // Ask every holder: a member knows only for its own manifests how long they have been unused.
             let holders = self.holders.others(repository).await;
             let mut answers = Vec::new();
             for holder in &holders {
@@ -138,8 +142,8 @@ impl RetentionRules {
         pruner.expiring(repository).await
     }
 
-    /// Whether retention would remove a tag that the repository lacks, if it had been pushed at `pushed_ms`. Unlike the
-    /// history of a tag, that is known after its image was collected.
+    /// Whether retention would remove a tag that the repository lacks, if the tag had been pushed at `pushed_ms`.
+    /// Unlike the tag's history, this answer is still available after its image was garbage-collected.
     pub async fn would_expire(
         &self,
         repository: &RepositoryName,
@@ -221,7 +225,7 @@ impl RetentionRules {
         Box::pin(async move { self.gc.uses.merge(repository, uses).await })
     }
 
-    /// Lets all images count as used now, because a member was removed without passing on what it knew.
+    /// Marks all images as used now, because a member was removed without passing on the uses that it knew.
     pub fn note_lost_uses(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move { self.gc.uses.note_lost().await })
     }
@@ -234,7 +238,7 @@ impl JobHandler for RetentionRules {
             serde_json::from_value(request.body).map_err(|_| JobError::Refused)?;
         let pruned = self.prune_untagged_here(&request.repository, unused_for, dry_run).await;
         match pruned {
-            // Another member has removed its last image.
+            // Another member has removed the repository's last image.
             Err(Error::NameUnknown) => Ok(json!(<(Vec<Digest>, u64)>::default())),
             pruned => Ok(json!(pruned.map_err(JobError::failed)?)),
         }

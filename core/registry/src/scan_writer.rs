@@ -41,8 +41,8 @@ impl ScanWriter {
         })
     }
 
-    /// Adds the result of the scan `name` to an image; returns the digest of its manifest. `requests` are those from
-    /// before the run.
+    /// Attaches the result of the scan `name` to an image; returns the digest of the result's manifest. `requests` are
+    /// the scan requests that existed before the scan ran.
     pub fn store_scan<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -90,7 +90,8 @@ impl ScanWriter {
     async fn request_scan(&self, repository: &RepositoryName, image: &Descriptor) -> Result<(), Error> {
         let scans = self.scans.image_scans(repository, &image.digest)?;
         if !scans.has_waiting_request() {
-            // In a swarm, a manifest that was deleted before could be taken for the old one.
+            // A random annotation gives each request a new digest. In a swarm, the request could otherwise be taken for
+            // an earlier one that was deleted.
             let unique =
                 BTreeMap::from([("vnd.dockless.scan.request", hex_id(&*self.local.runtime.entropy, 8))]);
             self.attach(repository, image, REQUEST_TYPE, Vec::new(), json!(unique)).await?;

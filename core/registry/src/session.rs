@@ -1,4 +1,6 @@
-//! Unfinished work, as rows of the ledger that every member of a cluster, or of a swarm that shares accounts, has.
+//! Sessions: state between the requests of a client, such as an unfinished push.
+//!
+//! A session consists of rows in the ledger, so every member of a cluster, or of a swarm that shares accounts, has it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,17 +17,18 @@ use serde_json::json;
 /// The format of the rows.
 const VERSION: u32 = 1;
 
-/// The rows of one kind of session, and their size. Every member stores them, and a new row reads them all.
+/// The maximum number and total size of the rows of one kind of session. Every member stores these rows, and each write
+/// reads them all.
 const SESSION_ROWS_MAX: usize = 10_000;
 const SESSION_BYTES_MAX: usize = 16 << 20;
 
 const SESSION_ROWS: Resource =
     Resource::new("KiB for unfinished pushes of one kind", "finish some, or try again later");
 
-/// The size of one row of a session. A command holds it twice, as it was and as it becomes.
+/// The maximum size of one row. A command contains the row twice: its old and its new value.
 const ROW_BYTES_MAX: usize = 480 << 10;
 
-/// How often a change is tried while others change the same row.
+/// The maximum number of attempts to change a row that other requests change concurrently.
 const TRIES_MAX: usize = 10;
 
 /// The value of a row `job/KIND/SESSION/PART`.
@@ -33,7 +36,7 @@ const TRIES_MAX: usize = 10;
 struct SessionRow<T> {
     version: u32,
     expires_ms: u64,
-    /// Whose share it uses.
+    /// The client whose share of the pool the row counts against.
     #[serde(default)]
     consumer: String,
     value: T,
@@ -49,7 +52,7 @@ pub struct Session<'a> {
     lifetime: Duration,
 }
 
-/// The unfinished work of all clients.
+/// The sessions of all clients.
 pub struct Sessions {
     local: Arc<LocalStorage>,
     pool: Arc<Pool>,
@@ -164,7 +167,7 @@ impl Session<'_> {
         if !fits {
             return Err(Error::TooManyUploads);
         }
-        // A small row counts as its part of the number of rows.
+        // Every row is charged a minimum size, so that a client's share also limits its number of rows.
         let kib = |bytes: usize| (bytes.max(SESSION_BYTES_MAX / SESSION_ROWS_MAX) as u64).div_ceil(1 << 10);
         let own = self.consumer.to_string();
         let mut in_use = InUse::default();

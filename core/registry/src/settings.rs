@@ -88,11 +88,11 @@ pub(crate) fn holds_data(repository: &RepositoryName) -> bool {
 /// What happens to an image that does not meet a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PolicyMode {
-    /// Nothing: an exception from later rules.
+    /// Nothing: the rule exempts its repositories from the later rules of its list.
     Off,
-    /// It is served with a warning.
+    /// The image is served with a warning.
     Warn,
-    /// It is refused.
+    /// The image is refused.
     Enforce,
 }
 
@@ -101,21 +101,21 @@ pub enum PolicyMode {
 pub struct PolicyRule {
     /// Verdicts are cached by this number, so no other rule of the process may have it. Not 0.
     pub id: u64,
-    /// The list that it belongs to. The rules of a list are adjacent.
+    /// The list that the rule belongs to. The rules of a list are adjacent.
     pub list: usize,
-    /// Why the rule cannot be read. It then refuses every image.
+    /// Why the rule cannot be read. An unreadable rule refuses every image.
     pub unreadable: Option<String>,
     /// The pattern for repositories.
     pub repositories: Pattern,
-    /// What happens to other images.
+    /// What happens to images that do not meet the rule.
     pub mode: PolicyMode,
-    /// One of these must have signed. If it is empty, no signature is needed.
+    /// The trusted signers, one of which must have signed. If there are none, no signature is needed.
     pub trust: Trust,
     /// Where signatures are searched besides the repository of the image.
     pub signature_repository: Option<RepositoryName>,
     /// Whether all layers must be encrypted.
     pub require_encryption: bool,
-    /// What their scans must say.
+    /// What the scans of an image must say.
     pub scans: Option<ScanPolicy>,
 }
 
@@ -137,9 +137,9 @@ pub struct ScanPolicy {
 /// A vulnerability that is accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanException {
-    /// Such as `CVE-2024-3094`.
+    /// The vulnerability's id, such as `CVE-2024-3094`.
     pub id: String,
-    /// Only in this package.
+    /// If set, the exception applies only to this package.
     pub package: Option<String>,
     /// When the exception ends, in milliseconds since 1970.
     pub until_ms: Option<u64>,
@@ -148,7 +148,8 @@ pub struct ScanException {
 /// Keys, and the repositories for which they are used.
 #[derive(Clone, Debug)]
 pub struct DecryptionRule {
-    /// The encrypted repositories. Who may push to one and pull from it can decrypt all that is encrypted for the keys.
+    /// The encrypted repositories. Anyone who may push to and pull from one of them can decrypt everything that is
+    /// encrypted for these keys.
     pub repositories: Pattern,
     pub keys: Arc<DecryptionKeys>,
 }

@@ -1,4 +1,4 @@
-//! Stores signatures: merges those under cosign's tag, and keeps those of GPG as referrers.
+//! Stores signatures. Concurrent writes to cosign's tag are merged, and GPG signatures are stored as referrers.
 
 use std::time::Duration;
 
@@ -14,18 +14,22 @@ use futures_util::future::select;
 
 use crate::push::{Pusher, PutDone, PutRequest};
 
-/// How long after a change of cosign's tag another signer may not have seen it. It reads and writes within seconds.
+/// For this long after a change of cosign's tag, another signer may not have seen the change. A signer reads and writes
+/// the tag within seconds.
 const CONCURRENT_WITHIN_MS: u64 = 60_000;
 
-/// The pauses, in seconds, before a member of a swarm looks whether another member's write has replaced its own.
+/// The pauses, in seconds, before a member of a swarm checks whether another member's write has replaced its own.
 const RECHECKS: [u64; 4] = [1, 2, 4, 16];
 
 /// Each failed attempt means that another signer succeeded, so this many can sign at once.
 const ATTEMPTS_MAX: usize = 100;
 
 impl Pusher {
-    /// Stores cosign's manifest. cosign reads, appends and writes it without a condition, so the signatures that others
-    /// added meanwhile are merged in. The pushed manifest is then stored without the tag.
+    /// Stores cosign's manifest.
+    ///
+    /// cosign reads the manifest, appends a signature and writes it back without a condition, so signatures that other
+    /// signers added meanwhile are merged in. The tag then points to the merged manifest, and the pushed one is stored
+    /// by digest.
     pub(crate) async fn put_cosign_signatures(
         &self,
         context: &RequestContext,
@@ -72,8 +76,10 @@ impl Pusher {
         Err(Error::Unavailable("too many signers sign this image at once: try again".to_owned()))
     }
 
-    /// Members of a swarm write without a common order, so the later of two simultaneous writes replaces the other. Only
-    /// the member that lost can see that, and adds its signatures again.
+    /// Rechecks cosign's tag in the background, and adds this push's signatures again if they were overwritten.
+    ///
+    /// Members of a swarm write without a common order, so the later of two simultaneous writes replaces the other.
+    /// Only the member that lost can notice that.
     fn watch_cosign_tag(
         &self,
         context: &RequestContext,
@@ -108,8 +114,8 @@ impl Pusher {
         Ok(())
     }
 
-    /// Adds the signatures of `own` to its tag, if the tag has others instead and was not deleted after the ledger index
-    /// `written`.
+    /// Adds the signatures of the push `own` to its tag again, if the tag lacks them and was not deleted after the
+    /// ledger index `written`.
     async fn restore_signatures(
         &self,
         context: &RequestContext,

@@ -1,4 +1,5 @@
-//! The sources of a registry, and which repositories mirror them.
+//! Reports on a registry's sources (upstream registries, engines, other members), and on which repositories are
+//! mirrors.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,8 +22,8 @@ impl Registry {
         self.is_mirrored(repository) || !self.fetcher.other_mirrors(repository).is_empty()
     }
 
-    /// Whether an upstream registry can probably send the content of the repository, so that waiting for others is
-    /// needless.
+    /// Whether an upstream registry can probably send the repository's content, so that there is no need to wait for
+    /// other sources.
     pub fn has_working_upstream(&self, repository: &RepositoryName) -> bool {
         self.fetcher.sources.has_working_upstream(repository)
     }
@@ -32,8 +33,8 @@ impl Registry {
         self.fetcher.sources.is_moving_in()
     }
 
-    /// Mirrors these upstream registries from now on, and falls through to those that are being moved in. One that it
-    /// has already keeps its health and caches; running downloads finish.
+    /// Mirrors these upstream registries from now on, and falls through to those that are being moved in. An upstream
+    /// that was configured before keeps its health and caches; running downloads finish.
     pub fn replace_upstreams(&self, upstreams: &[Arc<dyn Source>]) {
         self.views.mirror.replace_upstreams(upstreams, |labels| self.views.pulls.add_sources(labels));
     }
@@ -43,8 +44,8 @@ impl Registry {
         Box::pin(async move { self.fetcher.sources.report(STATUS_MAX, &|_| true).await })
     }
 
-    /// Like [`Registry::sources`], for some kinds of them and with the timeout `limit`. For a source that takes longer,
-    /// the timeout is its problem.
+    /// Like [`Registry::sources`], for the kinds that `is_asked` accepts and with the timeout `limit`. A source that
+    /// takes longer is reported with the timeout as its problem.
     pub fn sources_within<'a>(
         &'a self,
         limit: Duration,
@@ -92,7 +93,8 @@ impl Registry {
         Err(Error::Denied(format!("{repository} mirrors another registry{place}: push to that registry")))
     }
 
-    /// Whether a pattern of repositories to copy includes this one: it is no cache, and holds no volumes or objects.
+    /// Whether a repository has images of its own: it is no mirror or decrypted view, and holds no volumes or objects.
+    /// Patterns of repositories to copy include only such repositories.
     pub fn holds_own_images(&self, repository: &RepositoryName) -> bool {
         use crate::access::Namespace::{self, Buckets, Decrypted, Volumes};
         !matches!(Namespace::of(repository.as_str()), Some(Volumes | Buckets | Decrypted))

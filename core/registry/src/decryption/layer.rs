@@ -12,14 +12,14 @@ use dockless_store::{Blob, BlobRead, StoreError};
 use dockless_trust::encryption::{EncryptedLayer, LayerKey};
 use futures_util::future::join;
 
-/// The bytes that are hashed in one step; enough to make the change of threads cheap.
+/// The number of bytes that are hashed in one step: enough to make the hand-off to another thread cheap.
 const BATCH_BYTES: usize = 2 << 20;
 
 /// An encrypted layer with its key.
 pub(crate) struct Layer {
     pub(crate) encrypted: EncryptedLayer,
     pub(crate) key: LayerKey,
-    /// Its digest after decryption, if the key tells it.
+    /// The layer's digest after decryption, if it is known in advance.
     pub(crate) expected: Option<Digest>,
 }
 
@@ -31,7 +31,8 @@ impl Layer {
         &self.encrypted.descriptor().digest
     }
 
-    /// The outer error is one of reading, the inner one the verdict.
+    /// Reads the whole layer, verifies its HMAC and digest, and returns the decrypted digest. The outer error means
+    /// that reading failed, the inner one that the verification failed.
     pub(crate) async fn read_all(
         &self,
         runtime: &Runtime,
@@ -76,7 +77,7 @@ impl Layer {
         Ok(self.encrypted.verify(mac, &digest, self.expected.as_ref()).map(|()| digest).map_err(Error::from))
     }
 
-    /// The plain form of this layer's ciphertext.
+    /// Wraps this layer's ciphertext in a reader that decrypts it.
     pub(crate) fn decrypt(&self, content: BlobContent) -> BlobContent {
         let ciphertext = match content.body {
             BlobBody::Cached(bytes) => bytes.into(),
@@ -93,7 +94,7 @@ fn decrypt(key: &LayerKey, offset: u64, ciphertext: &[u8]) -> Bytes {
     bytes.freeze()
 }
 
-/// The ciphertext is checked against its digest while it is read, like any blob.
+/// Decrypts a blob as it is read. The ciphertext is checked against its digest, like any blob.
 struct Decrypting {
     ciphertext: Blob,
     key: LayerKey,

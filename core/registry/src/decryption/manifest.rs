@@ -1,4 +1,4 @@
-//! Derives decrypted manifests and indexes. The same encrypted one always gives the same bytes, on every node.
+//! Derives decrypted manifests and indexes. The same encrypted manifest gives the same bytes on every node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,13 +9,13 @@ use dockless_trust::encryption;
 
 use super::layer::Layer;
 
-/// The levels of indexes that are decrypted. Each multiplies the work, and real ones have one.
+/// The maximum depth of nested indexes that are decrypted. Each level multiplies the work; real images have one.
 pub(crate) const INDEX_LEVELS_MAX: usize = 2;
 
 /// A decrypted image.
 pub(crate) struct Image {
     pub(crate) manifest: Manifest,
-    /// Its blobs by their plain digests; `None` for those that are not encrypted.
+    /// The image's blobs by their decrypted digests; `None` for a blob that is not encrypted.
     pub(crate) blobs: BTreeMap<Digest, Option<Arc<Layer>>>,
 }
 

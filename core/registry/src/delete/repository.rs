@@ -15,21 +15,21 @@ use super::Deleter;
 /// The number of concurrent deletes in one repository, which share syncs of the journal.
 const DELETED_AT_ONCE: usize = 64;
 
-/// The pause before content is deleted again that another member has kept.
+/// The pause before the deletion is retried for content that another member has kept.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 
 /// The result of deleting a repository.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Removed {
-    /// Manifests.
+    /// The number of deleted manifests.
     pub manifests: u64,
-    /// Blobs.
+    /// The number of deleted blobs.
     pub blobs: u64,
     /// Whether the repository is empty now.
     pub complete: bool,
 }
 
-/// One request's share of the work.
+/// The progress of one request that deletes a repository.
 struct Removal<'a> {
     deleter: &'a Deleter,
     repository: &'a RepositoryName,
@@ -127,7 +127,8 @@ impl Removal<'_> {
         if !blobs.is_empty() {
             let results = join_all(blobs.iter().map(|digest| deleter.unlink_blob(repository, digest))).await;
             let unlinked = deleted(blobs, results)?;
-            // The manifest of a push whose layers were uploaded here may go to another member, which must refuse it.
+            // A push may upload its layers here and send its manifest to another member. The tombstones make that
+            // member refuse the manifest.
             if let Some(member) = self.member
                 && !unlinked.is_empty()
             {
@@ -165,7 +166,7 @@ impl Removal<'_> {
         Ok(!found.is_empty())
     }
 
-    /// Returns whether one of the digests had no tombstone yet.
+    /// Records the deletion of `digests` for all members. Returns whether one of them had no tombstone yet.
     async fn write_tombstones(
         &self,
         Member { node, accounts }: Member,
@@ -184,7 +185,7 @@ impl Removal<'_> {
             has_new |= is_new;
             let now_ms = local.runtime.clock.unix_ms();
             let earliest_ms = match Actor::deletion_ms(now_ms) {
-                // The bins of other members list a manifest under its stamp, together with the rest of this deletion.
+                // Use the time of the whole deletion: the bins of other members group manifests by their stamps.
                 Some(deletion_ms) if is_new && kind == ReferenceKind::Manifest => deletion_ms,
                 _ => now_ms + 1,
             };
@@ -199,7 +200,7 @@ impl Removal<'_> {
     }
 }
 
-/// Those that were deleted. Content that was already gone is no error.
+/// The items of `asked` that were deleted. Content that was already gone is no error.
 fn deleted<T>(asked: Vec<T>, results: Vec<Result<(), Error>>) -> Result<Vec<T>, Error> {
     let mut deleted = Vec::new();
     for (one, result) in asked.into_iter().zip(results) {

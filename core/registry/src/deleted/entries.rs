@@ -1,4 +1,4 @@
-//! Merges the entries of all members, and tells the images among them from their parts.
+//! Merges the bin entries of all members, and separates the deleted images from their platforms and referrers.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,10 @@ use super::DeletedImage;
 
 type Place = (RepositoryName, Digest);
 
-/// Gives the entries that members have made from stamps the times of their deletions, and drops those that name the stamps.
+/// Replaces the stamps in entries with the real times of their deletions.
+///
+/// Other members know a deletion only by its stamp. The deleting member's `BinContent::Stamp` entries map stamps to
+/// deletion times, and are removed here.
 pub(super) fn restore_times(entries: &mut Vec<BinEntry>) {
     let mut times = BTreeMap::new();
     entries.retain(|entry| {
@@ -33,8 +36,9 @@ pub(super) fn restore_times(entries: &mut Vec<BinEntry>) {
 pub(super) struct Entries(BTreeMap<Place, Vec<BinEntry>>);
 
 impl Entries {
-    /// Of two entries for the same thing, that of the member which took the deletion counts, or else the later one. The
-    /// others have the stamps of the names, which can differ within one deletion.
+    /// Adds an entry. Of two entries for the same item, the one from the member that accepted the deletion wins, or
+    /// else the later one. Other members know only the stamps of the single tags and manifests, which can differ within
+    /// one deletion.
     pub(super) fn add(&mut self, entry: BinEntry) {
         let rank = |entry: &BinEntry| (entry.time.stamp_ms.is_none(), entry.time.deleted_ms());
         let known = self.0.entry((entry.repository.clone(), entry.digest.clone())).or_default();
@@ -57,7 +61,7 @@ impl Entries {
         self.0.get(&(repository.clone(), digest.clone())).map_or(&[], Vec::as_slice)
     }
 
-    /// The manifest together with which a signature or another referrer was deleted.
+    /// The subject of a signature or another referrer, if both were deleted together.
     fn deleted_with(&self, entry: &BinEntry) -> Option<Digest> {
         let subject = match &entry.content {
             BinContent::Tag { tag, .. } => signature_subject(tag)?,
@@ -105,7 +109,7 @@ impl Entries {
         attached
     }
 
-    /// The manifests that a name has meant.
+    /// The deleted manifests that a tag or digest referred to.
     pub(super) fn digests_of(&self, reference: &Reference) -> BTreeSet<Digest> {
         let is_named = |entry: &&BinEntry| match (reference, &entry.content) {
             (Reference::Tag(wanted), BinContent::Tag { tag, .. }) => wanted == tag,

@@ -1,4 +1,4 @@
-//! Puts one question to the bins of this node and of the other members, and answers theirs.
+//! Sends a query to the recycle bins of this node and of the other members, and answers the queries of other members.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use serde_json::{Value, json};
 /// The kind of the queries between members.
 pub(crate) const KIND: &str = "bin";
 
-/// The entries of one answer: about 1 MB.
+/// The number of entries in one response: about 1 MB.
 const PAGE: usize = 3_000;
 
-/// The entries of one list, about 200 MB.
+/// The maximum number of entries in a whole list: about 200 MB.
 const ENTRIES_MAX: usize = 500_000;
 
-/// The members that are asked at once, and how long each may take.
+/// The number of members that are asked concurrently, and the timeout for each.
 const MEMBERS_AT_ONCE: usize = 64;
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
@@ -34,7 +34,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 enum Question {
     /// Answered with a [`Page`].
     List { scope: BinScope, after: Option<String> },
-    /// Answered with the media type and the text, if the repository or its bin has them.
+    /// Answered with the media type and the text of a manifest, if the repository or its bin has it.
     Manifest { repository: RepositoryName, digest: Digest },
     /// See [`LocalBin::relink`].
     Relink { repository: RepositoryName, blobs: Vec<Digest> },
@@ -47,14 +47,14 @@ enum Question {
     },
 }
 
-/// Entries without those of blobs.
+/// One page of a bin's entries. Entries for blobs are left out.
 #[derive(Serialize, Deserialize)]
 struct Page {
     entries: Vec<BinEntry>,
     next: Option<String>,
 }
 
-/// The bins of all members. Methods return their answers, and the members that gave none, each with the reason.
+/// Queries the bins of all members. Methods return the responses, and the members that gave none, each with the reason.
 pub(crate) struct BinMembers {
     pub(crate) local: Arc<LocalStorage>,
     pub(crate) fetcher: Arc<Fetcher>,
@@ -84,7 +84,7 @@ impl BinMembers {
         Ok((all, missing))
     }
 
-    /// Those of another member, or else of this node.
+    /// The bin entries of `member`, or of this node for `None`. The inner error says why the member did not answer.
     async fn entries_of(
         &self,
         member: Option<&Worker>,
@@ -132,7 +132,7 @@ impl BinMembers {
         Ok((answers.into_iter().flatten().find_map(verified), missing))
     }
 
-    /// Makes blobs part of their repository again wherever they are. Returns those that some member has.
+    /// Links blobs to their repository again on each member that has them. Returns the blobs that some member has.
     pub(super) async fn relink(
         &self,
         repository: &RepositoryName,
@@ -172,12 +172,12 @@ impl BinMembers {
 
     fn others(&self, repository: &RepositoryName) -> Vec<Worker> {
         let mut members = self.jobs.workers().others;
-        // Nothing is known about what a member shares while it is away.
+        // Keep unreachable members: which repositories they share is unknown.
         members.retain(|member| !member.is_reachable || self.jobs.shares_with(&member.id, repository));
         members
     }
 
-    /// The storage members of a swarm.
+    /// The other storage members of a swarm. Empty in a cluster, whose members have the same entries.
     fn others_with_own_ledger(&self, scope: &BinScope) -> Vec<Worker> {
         let workers = self.jobs.workers();
         let mut members = match scope {

@@ -18,9 +18,9 @@ const DEPTH_MAX: usize = 8;
 /// The result of a restore.
 #[derive(Debug, Default)]
 pub struct Restored {
-    /// What is back.
+    /// The images that were restored.
     pub images: Vec<DeletedImage>,
-    /// Tags that have another image by now, and keep it.
+    /// Images whose tag points to another image by now. The tag is left as it is.
     pub replaced: Vec<DeletedImage>,
     /// Images of which a manifest or layer is gone.
     pub lost: Vec<DeletedImage>,
@@ -31,9 +31,9 @@ pub struct Restored {
 }
 
 impl Bin {
-    /// Restores what some deletions have taken from a repository, or only the image with this `reference`.
+    /// Restores the images that the selected deletions removed from a repository, or only the image `reference`.
     ///
-    /// [`Error::ManifestUnknown`] if the bin has nothing of that. After another error, a repetition goes on.
+    /// [`Error::ManifestUnknown`] if the bin has no such image. After any other error, a retry continues the restore.
     pub fn restore<'a>(
         &'a self,
         context: &'a RequestContext,
@@ -73,7 +73,7 @@ impl Bin {
     }
 }
 
-/// The images that a request means, in the order of their pushes. `all` has the latest deletion first.
+/// The images that a request selects, in the order of their pushes. `all` has the latest deletion first.
 fn choose(all: &[DeletedImage], reference: Option<&Reference>, deletions: Deletions) -> Vec<DeletedImage> {
     let mut chosen = all.to_vec();
     chosen.retain(|image| match reference {
@@ -94,11 +94,11 @@ fn choose(all: &[DeletedImage], reference: Option<&Reference>, deletions: Deleti
     chosen
 }
 
-/// One request's work.
+/// The progress of one restore request.
 struct Restore<'a> {
     bin: &'a Bin,
     context: &'a RequestContext,
-    /// Those that are not restored yet, by their subject.
+    /// The signatures and other referrers that are not restored yet, by their subject.
     attachments: BTreeMap<Digest, Vec<DeletedImage>>,
     tags: DatedTags<'a>,
     /// The manifests that are back with all their parts.
@@ -106,7 +106,8 @@ struct Restore<'a> {
 }
 
 impl Restore<'_> {
-    /// [`Error::TagChanged`] if the tag has another image. The manifest is then restored only `also_without_tag`.
+    /// Restores one image. [`Error::TagChanged`] if its tag points to another image by now; the manifest is then
+    /// restored only if `also_without_tag` is set.
     fn image<'b>(
         &'b mut self,
         image: &'b DeletedImage,
@@ -141,8 +142,8 @@ impl Restore<'_> {
         })
     }
 
-    /// Restores all that belongs to a manifest, and returns it. Its signatures come before it, so that no pull finds
-    /// the image without them.
+    /// Restores everything that belongs to a manifest, and returns the manifest for the caller to push. Signatures are
+    /// restored first, so that no pull finds the image without them.
     async fn prepare(&mut self, digest: &Digest, depth: usize) -> Result<Manifest, Error> {
         if depth > DEPTH_MAX {
             return Err(Error::ManifestInvalid(format!("the image has more than {DEPTH_MAX} levels")));
@@ -193,14 +194,14 @@ impl Restore<'_> {
         }
         drop(view);
         if new_bytes > 0 {
-            // Otherwise the quota would make room by releasing these.
+            // Relink the blobs that are still here first, or the quota check would release them to make room.
             members.own.relink(repository, &linked).await?;
             pusher.quotas.check(repository, new_bytes, new_bytes).await?;
         }
         let (found, missing) = members.relink(repository, &digests).await?;
         pusher.quotas.added(repository, new_bytes);
         for blob in blobs.iter().filter(|blob| !blob.foreign && !found.contains(&blob.digest)) {
-            // A source may serve it in place.
+            // No member has the blob, but a source may serve it in place.
             match pusher.replicas.replicate_blob(self.context, &blob.digest).await {
                 Err(Error::BlobUnknown) if !missing.is_empty() => return Err(unknown(&missing)),
                 copied => copied?,

@@ -1,4 +1,4 @@
-//! Copying an image from one repository to another. Blobs are linked, not copied.
+//! Copies an image from one repository to another. Blobs are linked, not copied.
 
 use dockless_access::Action;
 use dockless_fetch::RequestContext;
@@ -33,7 +33,7 @@ impl<'a> Gate<'a> {
             copy.source.require(&from.repository, Action::Pull)?;
             copy.check_all(digest).await?;
             self.registry.views.reader.fetch_parts(from, digest).await?;
-            // The policy applies to the fetched platforms too.
+            // Check again: the policy also applies to the platforms that were just fetched.
             copy.check_all(digest).await?;
             copy.copy(digest.clone(), DEPTH_MAX).await
         })
@@ -107,7 +107,7 @@ impl ImageCopy<'_> {
             let Some(depth) = depth.checked_sub(1) else { return Ok(()) };
             for (holder, tag) in registry.views.reader.signature_holders(from, &digest)? {
                 match self.copy(holder.clone(), depth).await {
-                    // Only other members of the swarm have it, or it is a refused image that poses as a signature.
+                    // Skip a signature that only other members have, and a refused image that poses as a signature.
                     Err(Error::ManifestUnknown | Error::Denied(_)) => continue,
                     copied => copied?,
                 }

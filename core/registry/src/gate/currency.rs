@@ -1,4 +1,4 @@
-//! Whether a tag gives the image that was last pushed to it.
+//! Decides whether a tag is up to date, and what a client gets if the image last pushed to it is out of reach.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use dockless_runtime::{BoxFuture, timeout};
 
 use super::Gate;
 
-/// How long a pull waits for the member with the newest image, from its arrival. Clients give up after 30 seconds.
+/// How long after its arrival a pull waits for the member with the newest image. Clients give up after 30 seconds.
 const AWAITED_FOR: Duration = Duration::from_secs(15);
 const ASKED_EVERY: Duration = Duration::from_secs(2);
 
@@ -19,7 +19,7 @@ const ASKED_EVERY: Duration = Duration::from_secs(2);
 pub enum Currency {
     /// The newest image.
     Current,
-    /// The newest image that this node knows.
+    /// The newest image that this node knows; a newer one may exist.
     Unconfirmed(Doubt),
     /// This earlier image, because the member with the newest one has been away for long.
     Previous(Digest),
@@ -37,7 +37,7 @@ impl Currency {
         }
     }
 
-    /// Why the answer must be marked.
+    /// Why the response must be marked as possibly outdated, if it must.
     #[must_use]
     pub fn doubt(&self) -> Option<Doubt> {
         match self {
@@ -65,7 +65,7 @@ impl<'a> Gate<'a> {
             let began = clock.monotonic();
             let freshness = registry.resolver().refresh(repository, reference).await?;
             if let Some(mut known) = registry.contents().superseded(repository, tag).await? {
-                // The refusal names a member and a digest.
+                // Check the permission first: a refusal reveals a member and a digest.
                 self.require_any(repository)?;
                 if tag_use == TagUse::Write {
                     return Ok(Currency::Refused(known));

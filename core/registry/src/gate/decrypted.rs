@@ -32,7 +32,7 @@ pub const DECRYPTED_PREFIX: &str = crate::access::Namespace::Decrypted.prefix();
 /// The time limit of a search, below the 30 seconds that containerd waits for a response.
 const SEARCH_MAX: Duration = Duration::from_secs(20);
 
-/// Manifests that are read from the ledger at once.
+/// The number of manifests that are read from the ledger at once.
 const SEARCH_PAGE: usize = 200;
 
 /// What a client requests by a digest.
@@ -44,7 +44,7 @@ enum Wanted {
     Size,
 }
 
-/// Where a digest comes from.
+/// The encrypted content behind a decrypted digest.
 struct Found {
     /// The encrypted manifest.
     origin: Digest,
@@ -52,7 +52,7 @@ struct Found {
     layer: Option<Arc<Layer>>,
 }
 
-/// Why the manifests that lead to a digest have not served it so far.
+/// The encrypted manifests that were tried for a digest so far, and why they did not serve it.
 #[derive(Default)]
 struct Rejected {
     tried: HashSet<Digest>,
@@ -62,12 +62,12 @@ struct Rejected {
     failure: Option<Error>,
 }
 
-/// The decrypted form of a repository. Its content passes the gate of the encrypted one; the caller checks that the
-/// user may see plain text.
+/// The decrypted form of a repository. Reads pass the gate of the encrypted repository; the caller checks that the user
+/// may see plain text.
 pub struct Decrypted<'a> {
     gate: Gate<'a>,
     registry: &'a Registry,
-    /// With the name of the encrypted repository.
+    /// The request's context, with the name of the encrypted repository.
     context: RequestContext,
     keys: Arc<DecryptionKeys>,
 }
@@ -105,7 +105,7 @@ impl<'a> Gate<'a> {
 }
 
 impl Decrypted<'_> {
-    /// The request, as one for the encrypted repository.
+    /// The request's context, with the name of the encrypted repository.
     pub fn context(&self) -> &RequestContext {
         &self.context
     }
@@ -188,7 +188,8 @@ impl Decrypted<'_> {
         Ok(Some(Ok(Found { origin, layer })))
     }
 
-    /// Tries the manifests that are known to lead to a digest. Images share layers, and the policy may serve only one.
+    /// Tries the encrypted manifests that are cached as origins of a digest. Images share layers, and the policy may
+    /// serve only one of the images.
     async fn try_origins(&self, digest: &Digest, wanted: Wanted, rejected: &mut Rejected) -> Option<Found> {
         for origin in self.cache().origins(&self.context.repository, digest) {
             if !rejected.tried.insert(origin.clone()) {
@@ -207,13 +208,13 @@ impl Decrypted<'_> {
         None
     }
 
-    /// Looks for a digest in the manifests that are known to lead to it, and then in all others.
+    /// Looks for a digest in its cached origins, and then in all other manifests of the repository.
     async fn find(&self, digest: &Digest, wanted: Wanted) -> Result<Option<Found>, Error> {
         let mut rejected = Rejected::default();
         if let Some(found) = self.try_origins(digest, wanted, &mut rejected).await {
             return Ok(Some(found));
         }
-        // The client needs to learn that the image it is pulling is damaged.
+        // Return the failure without a search: the client must learn that the image it is pulling is damaged.
         if let Some(error) = rejected.failure.take() {
             return Err(error);
         }
@@ -283,7 +284,7 @@ impl Decrypted<'_> {
 }
 
 impl Decrypted<'_> {
-    /// Decrypts a manifest below `depth` indexes, and notes where its digests come from.
+    /// Decrypts a manifest that is nested in `depth` indexes, and caches it as the origin of the decrypted digests.
     pub(super) async fn decrypt(&self, encrypted: Manifest, depth: usize) -> Result<Manifest, Error> {
         let note =
             |digest: &Digest| self.cache().note_origin(&self.context.repository, digest, &encrypted.digest);
@@ -298,7 +299,7 @@ impl Decrypted<'_> {
         Ok(manifest)
     }
 
-    /// An entry that is missing or cannot be decrypted stays as it is, so that other platforms work.
+    /// Decrypts an index. An entry that is missing or cannot be decrypted stays as it is, so that other platforms work.
     async fn index(&self, encrypted: &Manifest, depth: usize) -> Result<Manifest, Error> {
         if depth == INDEX_LEVELS_MAX {
             return Err(Error::Denied(format!(
@@ -317,7 +318,7 @@ impl Decrypted<'_> {
                     Descriptor { digest, size: bytes.len() as u64, ..entry.clone() }
                 }
                 Err(Error::Denied(_) | Error::ManifestUnknown) => {
-                    // A client that asks for it learns the cause.
+                    // Record the entry as its own origin, so that a client that requests it gets the cause as an error.
                     self.cache().note_origin(&self.context.repository, &entry.digest, &entry.digest);
                     entry.clone()
                 }
@@ -333,7 +334,7 @@ impl Decrypted<'_> {
             return Ok(known);
         }
         let image = Arc::new(self.decrypt_image(encrypted).await?);
-        // The key packets are kept as text and as bytes.
+        // The cost is a multiple of the manifest's size, because the key packets are kept as text and as bytes.
         self.cache().images.insert_with_cost(id, image.clone(), 3 * encrypted.bytes.len() as u64);
         Ok(image)
     }
@@ -373,8 +374,10 @@ impl Decrypted<'_> {
 }
 
 impl Decrypted<'_> {
-    /// Checks the HMAC and the digest of a layer, and returns that digest. Clients get nothing before: the cipher alone
-    /// would decrypt changed bytes too, and a response that has begun cannot name the cause of a refusal.
+    /// Checks the HMAC and the digest of a layer, and returns that digest.
+    ///
+    /// Clients get no byte before this check: the cipher alone would decrypt tampered bytes too, and a response that
+    /// has begun cannot name the cause of a refusal.
     pub(super) async fn verify(&self, layer: &Arc<Layer>) -> Result<Digest, Error> {
         let id = (
             layer.encrypted_digest().clone(),
@@ -396,7 +399,7 @@ impl Decrypted<'_> {
                 verdict
             })
         });
-        // It goes on if the client gives up, so that a retry finds the result.
+        // The verification continues if the client gives up, so that a retry finds the result.
         self.registry.local.runtime.spawn("verify an encrypted layer", verifying.clone().map(drop));
         verifying.await
     }

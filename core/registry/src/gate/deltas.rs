@@ -10,7 +10,7 @@ use dockless_store::UploadId;
 
 use super::Gate;
 
-/// The most similar layers that are listed. Another registry may be many releases behind.
+/// The maximum number of similar layers that are listed. Another registry may be many releases behind.
 const SIMILAR_MAX: usize = 32;
 
 impl<'a> Gate<'a> {
@@ -46,8 +46,8 @@ impl<'a> Gate<'a> {
         })
     }
 
-    /// Appends to an upload what consecutive windows rebuild from a layer of its repository. Returns the size of the
-    /// upload, whose digest is checked when it is finished.
+    /// Applies consecutive delta windows to a base layer of the repository, and appends the result to an upload.
+    /// Returns the size of the upload, whose digest is checked when it is finished.
     pub fn append_delta(
         self,
         context: &'a RequestContext,
@@ -74,7 +74,7 @@ impl<'a> Gate<'a> {
             let base = base.filter(|base| matches!(deltas.patchable_size(repository, base), Ok(Some(_))));
             let base = base.ok_or_else(|| invalid("the base of the delta is not available"))?;
             let base = self.registry.local.blob(repository, &base).await?.0.into_blob();
-            // A request that broke off may have left a part of the first window.
+            // An interrupted request may have written a part of the first window. Those bytes are skipped.
             let held = self.registry.upkeep.uploads.upload(self.caller, repository, upload).await?.offset;
             let at = if first.target.contains(&held) { held } else { first.target.start };
             let mut known = (at - first.target.start) as usize;
@@ -93,7 +93,7 @@ impl<'a> Gate<'a> {
         })
     }
 
-    /// Those of some blobs that the repository has on this node, and that the trust policy admits.
+    /// The `blobs` that the repository has on this node, and that the trust policy admits.
     async fn readable(self, context: &RequestContext, blobs: &[Digest]) -> Result<Vec<Digest>, Error> {
         let mut readable = Vec::new();
         for blob in blobs {

@@ -1,4 +1,4 @@
-//! Parts of images without their whole layers: files, ranges and indexes.
+//! Reads parts of images (files, ranges and layer indexes) without downloading whole layers.
 
 use std::path::PathBuf;
 
@@ -19,8 +19,8 @@ use crate::layers::is_image_config;
 const LAYERS_MAX: usize = 256;
 
 impl<'a> Gate<'a> {
-    /// Finds an image, in an index the one for `architecture` or for this machine. Counts as a pull. `decrypted/NAME`
-    /// means the encrypted image itself.
+    /// Finds an image; from an index, picks the entry for `architecture` or for this machine. Counts as a pull.
+    /// `decrypted/NAME` resolves to the encrypted image itself.
     pub fn resolve_image(
         self,
         context: &'a RequestContext,
@@ -100,8 +100,8 @@ impl<'a> Gate<'a> {
         })
     }
 
-    /// Opens the image of an existing mount again, for the node's owner. It was admitted when it was mounted, and the
-    /// containers that run from it must survive a restart of the node.
+    /// Reopens the image of an existing mount, for the node's owner. The trust policy is not applied again: the image
+    /// was admitted when it was mounted, and its containers must survive a restart of the node.
     pub fn reopen_image(
         self,
         image: &'a ImageRecord,

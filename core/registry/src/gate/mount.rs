@@ -19,10 +19,10 @@ use crate::push::PutRequest;
 /// caller may have access to few of them. A check takes about a microsecond, and finding none costs an upload.
 const SOURCES_MAX: usize = 2_000;
 
-/// Repositories read from the ledger at once.
+/// The number of repositories that are read from the ledger at once.
 const SOURCES_PAGE: usize = 200;
 
-/// The repositories in which a mount without `from` has the trust policy applied to the blob.
+/// The maximum number of repositories in which a mount without `from` applies the trust policy to the blob.
 const CANDIDATES_MAX: usize = 4;
 
 /// How long a mount waits for a blob of another member, before the client uploads it. Many proxies give up after a
@@ -30,9 +30,10 @@ const CANDIDATES_MAX: usize = 4;
 const FETCHED_WITHIN: Duration = Duration::from_secs(30);
 
 impl<'a> Gate<'a> {
-    /// Adds a blob of another repository to `repository`; returns whether that worked. The caller must be allowed to
-    /// read the blob in `from`; without it, repositories that the caller may pull from are searched. After `false` the
-    /// client has to upload the blob, and learns nothing about whether it exists.
+    /// Adds a blob of another repository to `repository`; returns whether that worked.
+    ///
+    /// The caller must be allowed to read the blob in `from`. Without `from`, the repositories that the caller may pull
+    /// from are searched. After `false` the client has to upload the blob, and learns nothing about whether it exists.
     pub fn mount(
         self,
         repository: &'a RepositoryName,
@@ -101,7 +102,7 @@ impl<'a> Gate<'a> {
         }
     }
 
-    /// Copies a blob that only other members of a swarm have in a repository from which the caller may take it.
+    /// Fetches a blob that only other members of a swarm have, from a repository that the caller may copy it from.
     /// Returns that repository.
     async fn fetch_from_member(
         self,
@@ -128,7 +129,8 @@ impl<'a> Gate<'a> {
         None
     }
 
-    /// This gate for the source of a mount or copy. The trust policy hides nothing from a caller who may push there.
+    /// The gate for reading the source repository of a mount or copy. The trust policy hides nothing from a caller who
+    /// may push to that repository.
     pub(super) fn for_source(self) -> Self {
         let gate = self.with_permission(Action::Pull);
         if self.purpose == super::Purpose::Data { gate } else { gate.for_read_back(ReadBack::Everything) }
@@ -157,7 +159,8 @@ impl<'a> Gate<'a> {
         })
     }
 
-    /// Adds the blobs of a pushed manifest to its repository that [`Gate::resolve_for_pusher`] reported as existing.
+    /// Mounts the blobs of a pushed manifest that [`Gate::resolve_for_pusher`] reported as existing, from the mirrored
+    /// repository into the pushed one.
     pub fn mount_meant(
         self,
         context: &'a RequestContext,

@@ -7,8 +7,8 @@
 //! - Where another check has admitted a request, as for members and the clients of agents, the gate is bound to the
 //!   checked repository by [`Gate::only_for`]. It then takes names literally, and refuses every other repository.
 //!
-//! For example, a member that may read `you/app` gets 404 for it, although this node has `docker.io/you/app`. The member
-//! resolves its client's short name itself, and asks for the full name, which is checked in its turn.
+//! For example, a member that may read `you/app` gets 404 for it, although this node has `docker.io/you/app`. The
+//! member resolves its client's short name itself, and asks for the full name, which is checked separately.
 
 use dockless_access::Action;
 use dockless_fetch::{RequestContext, UpstreamName};
@@ -20,14 +20,14 @@ use super::Gate;
 
 /// A repository that the name in a request may mean.
 pub enum Meaning {
-    /// The caller may read it.
+    /// The caller may read the repository.
     Readable(RequestContext),
-    /// The caller may not read it, or needs a token for it.
+    /// The caller may not read the repository, or needs a token for it.
     Refused(RepositoryName),
 }
 
 impl<'a> Gate<'a> {
-    /// For a request whose name has been resolved to `repository`.
+    /// Binds the gate to `repository`, to which the request's name has been resolved. An earlier binding stays.
     #[must_use]
     pub fn only_for(self, repository: &'a RepositoryName) -> Self {
         Self { resolved: self.resolved.or(Some(repository)), ..self }

@@ -15,17 +15,17 @@ use crate::session::Session;
 /// How long an engine may read the manifest that it pushed. buildx asks it for the digest right after the push.
 const READ_BACK_WITHIN: Duration = Duration::from_secs(60);
 
-/// The one part of the session of a push.
+/// The name of the only part in a push's `Session`.
 const PUSHED: &str = "pushed";
 
 /// The parts of a refused image that a caller with push permission reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadBack {
-    /// Its manifests, to tag it or to list it in an index. No engine can complete a pull with them.
+    /// The manifests, to tag the image or to list it in an index. No engine can complete a pull with them alone.
     Manifests,
-    /// Its manifests and configs, to inspect it.
+    /// The manifests and configs, to inspect the image.
     Configs,
-    /// All of it, to sign or export it, or to copy it within the registry.
+    /// All parts, to sign or export the image, or to copy it within the registry.
     Everything,
 }
 
@@ -50,7 +50,8 @@ impl Push {
         })
     }
 
-    /// Tells the other members of the push, because a load balancer may send the next request to any.
+    /// The session that shares this push with the other members: a load balancer may send the next request to any of
+    /// them.
     fn session<'a>(&self, registry: &'a Registry) -> Session<'a> {
         let Self { repository, digest, principal, address, agent } = self;
         let client = format!("{principal:?} {address:?} {agent}");

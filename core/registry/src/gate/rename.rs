@@ -1,7 +1,7 @@
-//! Gives a repository another name: copies it without its layers, and then deletes it.
+//! Renames a repository: copies it to the new name, linking its layers, and then deletes the old name.
 //!
-//! The old name is deleted only when the new one has everything, so an interruption loses nothing. One of the two then
-//! has all tags of the other, and a repetition goes on from there.
+//! The old name is deleted only when the new one has everything, so an interruption loses nothing. One of the two
+//! repositories then has all tags of the other, and a retry continues from there.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,10 +17,10 @@ use super::Gate;
 use crate::dated_tags::DatedTags;
 use crate::registry::Registry;
 
-/// How often the tags are copied again because pushes have changed them meanwhile.
+/// The maximum number of copy rounds. Another round follows if pushes have changed the tags meanwhile.
 const ROUNDS_MAX: usize = 5;
 
-/// One step of the deletion of the old name. Further ones follow.
+/// The time limit for one step of deleting the old name. Steps are repeated until the repository is empty.
 const DELETED_WITHIN: Duration = Duration::from_secs(60);
 
 /// The image of each tag, and when it was pushed.
@@ -31,7 +31,7 @@ type Tags = BTreeMap<Tag, (Digest, Option<u64>)>;
 pub struct Renamed {
     /// The number of tags under the new name.
     pub tags: u64,
-    /// Tags that were pushed to the old name at the last moment. They are in its bin.
+    /// Tags that were pushed to the old name too late to be copied. They are in the old name's recycle bin.
     pub in_bin: Vec<Tag>,
 }
 
@@ -64,7 +64,7 @@ impl<'a> Gate<'a> {
         })
     }
 
-    /// Refuses what would fail halfway. Returns the tags of both names.
+    /// Refuses a rename that would fail halfway. Returns the tags of `from` and of `to`.
     async fn check_rename(self, from: &RepositoryName, to: &RepositoryName) -> Result<(Tags, Tags), Error> {
         let registry = self.registry;
         registry.local.writable()?;
@@ -119,7 +119,7 @@ impl<'a> Gate<'a> {
             let lifetime = registry.replicas.lifetime(&view, &from.repository, &digest)?;
             let is_garbage =
                 lifetime.is_some_and(|lifetime| lifetime.until_ms <= local.runtime.clock.unix_ms());
-            // An index brings its platforms.
+            // Referenced manifests are skipped: they are copied with their index.
             if !is_garbage && view.referenced_by(&from.repository, &digest)?.is_none() {
                 images.push(digest);
             }

@@ -1,4 +1,4 @@
-//! The records of immutable tags that another member has changed.
+//! Records and lists conflicts: attempts by other members to move or delete an immutable tag.
 
 use dockless_local::Error;
 use dockless_meta::View;
@@ -14,13 +14,13 @@ const PREFIX: &str = dockless_meta::RowKind::TagConflict.prefix();
 /// The number of rejected images that are remembered for a tag.
 const REJECTED_MAX: usize = 10;
 
-/// Rows that are read at once.
+/// The number of rows that are read at once.
 const PAGE: usize = 1_000;
 
 /// How long a conflict is reported: as long as its rejected image is kept by default.
 const REPORTED_FOR_MS: u64 = 30 * 24 * 3_600_000;
 
-/// How long a restored tag is sent with every list of changes. Members compare all names four times a day.
+/// How long a restored tag is sent with every list of changes. Members compare all tags and manifests four times a day.
 const RESENT_FOR_MS: u64 = 24 * 3_600_000;
 
 /// An immutable tag that was pushed twice, or that a member without the rule has deleted.
@@ -32,7 +32,7 @@ pub struct TagConflict {
     pub kept: Digest,
     /// When that image was pushed to the tag, in milliseconds since 1970.
     pub pushed_ms: u64,
-    /// The other images that were pushed to it, the latest last.
+    /// The other images that were pushed to the tag, the latest last.
     pub rejected: Vec<Digest>,
     /// When this node last learnt of a conflicting change, in milliseconds since 1970.
     pub noted_ms: u64,

@@ -1,7 +1,7 @@
 //! Decides between two changes of an immutable tag. No I/O.
 //!
-//! Members converge because pushes are ordered by their time and then their digest, a restoration carries the time of
-//! its push, and no member restores a push against an earlier one.
+//! Members converge for three reasons: pushes are ordered by time and then by digest; a restoration (a change that sets
+//! the tag back) carries the time of the original push; and no member restores a push against an earlier one.
 
 use dockless_meta::{NodeId, Stamp};
 use dockless_oci::Digest;
@@ -20,7 +20,7 @@ pub(super) struct Held {
 pub(super) struct Situation {
     pub(super) own: NodeId,
     pub(super) is_cache: bool,
-    /// Since when it has the rule for the tag.
+    /// Since when the node has had the immutability rule for the tag.
     pub(super) rule_since_ms: u64,
 }
 
@@ -29,7 +29,8 @@ pub(super) enum Decision {
     Ignore,
     /// Merge the change.
     Take,
-    /// Record a conflict. Write a restoration at `restored_ms`; without one, merge the change if it is newer.
+    /// Record a conflict. With `restored_ms`, write a restoration at that time; otherwise merge the change if it is
+    /// newer.
     Settle {
         kept: Digest,
         pushed_ms: u64,
@@ -42,6 +43,7 @@ pub(super) fn decide(held: Option<&Held>, received: &ReceivedChange, node: &Situ
     let time_ms = received.stamp.time_ms;
     let is_newer = held.is_none_or(|held| held.stamp < received.stamp);
     let latest_wins = if is_newer { Decision::Take } else { Decision::Ignore };
+    // The change is a restoration if its attested push is earlier than the change itself.
     let restored = received.attestation.as_ref().filter(|attested| attested.pushed_ms < time_ms);
     let restored = restored.zip(received.target.as_ref());
     let accept = |kept: &Digest, pushed_ms, rejected| Decision::Settle {
@@ -77,7 +79,7 @@ pub(super) fn decide(held: Option<&Held>, received: &ReceivedChange, node: &Situ
         return if follows { latest_wins } else { Decision::Ignore };
     }
     let pushed_ms = restored.map_or(time_ms, |(attested, _)| attested.pushed_ms);
-    // A push from before the rule may have been replaced rightly, and its member was away then.
+    // A push from before the rule does not compete: it may have been replaced legitimately while its member was away.
     let competes = restored.is_some() || pushed_ms >= node.rule_since_ms.max(1);
     match &received.target {
         Some(other) if competes && (pushed_ms, other) < (held.pushed_ms, current) => Decision::Settle {
@@ -99,10 +101,10 @@ pub(super) fn decide(held: Option<&Held>, received: &ReceivedChange, node: &Situ
 /// Whether a change was made while the tag could still be changed.
 fn predates_rule(held: &Held, received: &ReceivedChange, node: &Situation) -> bool {
     let is_attested = received.attestation.is_some();
-    // The node may have had the rule long before it joined, when the tag got no time.
+    // A tag from before the node joined has the time 0, although the node may have had the rule long before.
     let is_from_before_joining = held.stamp == Stamp { time_ms: 0, node: node.own };
     received.stamp.time_ms < node.rule_since_ms
-        // Retention dates its deletions back.
+        // Retention backdates its deletions, so the time of a deletion counts only with an attestation.
         && (received.target.is_some() || is_attested)
         && (!is_from_before_joining || is_attested && received.stamp.time_ms > 0)
 }

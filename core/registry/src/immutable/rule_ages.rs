@@ -1,4 +1,4 @@
-//! Since when this node has each rule for immutable tags.
+//! Records since when this node has had each rule for immutable tags, so that older changes can be recognised.
 
 use std::collections::BTreeMap;
 

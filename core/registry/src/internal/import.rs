@@ -28,7 +28,7 @@ impl InternalRegistry {
             let (tags, only_if): (Vec<Tag>, Vec<TagCondition>) = tag.into_iter().unzip();
             let names = tags.iter().cloned().map(Reference::Tag).collect();
             self.fetcher.names.before_change(repository, names, Some(&digest)).await?;
-            // Its pulls in the other registry are unknown.
+            // Count the import as a use, because the image's pulls in the other registry are unknown.
             self.views.reader.note_use(repository, &Reference::Digest(digest.clone()), &digest).await;
             let used: Vec<Digest> = facts.references.iter().map(|used| used.digest.clone()).collect();
             let size = bytes.len() as u64;
@@ -40,7 +40,7 @@ impl InternalRegistry {
                 ..PutManifest::of(repository.clone(), record)
             };
             let _changing = local.lock_repository(repository).await;
-            // In a swarm, 0 means that the time is unknown.
+            // The time is at least 1, because in a swarm 0 means unknown.
             local.ledger.submit_at(Command::PutManifest(put), Some(pushed_ms.max(1))).await?.outcome?;
             self.pusher.quotas.added(repository, size);
             self.pusher.gc.wanted.used(repository, &used, &digest);

@@ -1,5 +1,7 @@
-//! Prepares the names of a node for a swarm. Stamps and tombstones of another swarm must not act there, and what the
-//! node did alone has none.
+//! Prepares the tags and manifests of a node for joining a swarm.
+//!
+//! A swarm orders changes by their stamps (time and node). Stamps and tombstones from another swarm must have no effect
+//! in the new one, and changes that the node made on its own have no stamps yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +17,7 @@ use crate::internal::InternalRegistry;
 pub struct JoinPreparation<'a> {
     /// The registry of the node.
     pub registry: &'a InternalRegistry,
-    /// Whether it returns to the swarm whose changes it has.
+    /// Whether the node rejoins the swarm whose changes it has.
     pub is_return: bool,
 }
 
@@ -75,7 +77,8 @@ fn plan(registry: &InternalRegistry, is_return: bool) -> Result<Vec<Restamp>, Er
 }
 
 impl Plan<'_> {
-    /// Forgets all changes of another swarm, and of the same one those that the node has undone alone.
+    /// Forgets all changes of another swarm. On a return to the same swarm, overrides only the changes that the node
+    /// has undone on its own.
     fn forget_outdated(&mut self) -> Result<(), LedgerError> {
         for (name, known) in &self.known {
             let stamp = match name {
@@ -103,7 +106,7 @@ impl Plan<'_> {
             if self.is_return && current.is_some() {
                 continue;
             }
-            // A part of another member's image keeps the time 0, so that it replaces no whole one.
+            // An incomplete copy of another member's image keeps the time 0, so that it replaces no complete image.
             let is_copy = current.is_some_and(|known| known.signature.is_some());
             if !self.has(&image)? || is_copy && !self.has_all_of(&image)? {
                 self.stamps.insert(name, NewStamp::Forgotten);
@@ -118,7 +121,8 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// Tells the manifests that were pushed between two memberships from copies, which have no change either.
+    /// Stamps the manifests that were pushed between two memberships. Otherwise they would look like copies from other
+    /// members, which have no recorded change either.
     fn date_manifests(&mut self, image: &Digest, time_ms: u64) -> Result<(), LedgerError> {
         let Self { view, repository, known, stamps, .. } = self;
         // Manifests beyond the limit of a walk count as copies.

@@ -1,4 +1,4 @@
-//! What the replication of a swarm or cluster does to a registry.
+//! The operations with which the replication of a swarm or cluster copies content and merges changes.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use dockless_runtime::{BoxFuture, timeout};
 
 use crate::internal::InternalRegistry;
 
-/// The number of repositories that are named for a blob.
+/// The maximum number of repositories that are listed for a blob.
 const LINKS_MAX: usize = 100;
 
 /// How long a list of links waits for a blob that is arriving. A client may have read its last byte already.
@@ -79,7 +79,8 @@ impl InternalRegistry {
         })
     }
 
-    /// Lets an image go like any whose tag was deleted, although this node has only seen the deletion of that tag.
+    /// Releases an image to garbage collection because its tag was deleted, although this node has seen only the
+    /// deletion and never the tag.
     pub fn release<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -95,7 +96,8 @@ impl InternalRegistry {
             if let Some(deletion) = deletion
                 && unused.is_some_and(|one| one.cause == UnusedCause::Pushed)
             {
-                // The change that this node has missed. It loses against the deletion.
+                // Merge the setting of the tag that this node has missed. With the time 0, it loses against the
+                // deletion.
                 let stamp = Stamp { time_ms: 0, ..deletion.stamp };
                 let missed = NameChange { target: Some(image.clone()), stamp, signature: None, ..deletion };
                 self.local.submit(Command::MergeChanges { changes: vec![missed] }).await??;
@@ -131,7 +133,7 @@ impl InternalRegistry {
             let repositories = match repository {
                 Some(repository) => {
                     if let Some(download) = self.fetcher.downloads.find(repository, digest) {
-                        // The ledger says how it went.
+                        // The result is ignored: the ledger shows below whether the blob has arrived.
                         let _ = timeout(&*self.local.runtime.clock, ARRIVES_WITHIN, download.wait_for_end())
                             .await;
                     }
@@ -165,7 +167,7 @@ impl InternalRegistry {
             let after = self.local.view()?.change(repository, &name)?;
             if after != before && after.is_some_and(|change| change.target.is_none()) {
                 let unlink = Command::UnlinkBlob { repository: repository.clone(), digest: digest.clone() };
-                // It is refused if a manifest references the blob.
+                // The ledger refuses to unlink a blob that a manifest references.
                 if self.local.submit(unlink).await?.is_ok() {
                     return Err(Error::BlobUnknown);
                 }

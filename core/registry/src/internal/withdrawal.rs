@@ -1,5 +1,5 @@
-//! Takes back pushes and deletions that a member accepted before it knew better: those without a login in a swarm that
-//! needs one, and those of a machine that was excluded.
+//! Undoes pushes and deletions that a member should not have accepted: those made without a login in a swarm that
+//! requires one, and those of a machine that was excluded.
 
 use std::collections::HashSet;
 
@@ -12,7 +12,8 @@ use dockless_runtime::BoxFuture;
 
 use crate::internal::InternalRegistry;
 
-/// Begins the names under which such images are kept. No user can have this name, and no member gets them.
+/// The prefix of the repositories that keep withdrawn images. No user can have this name, and no member gets the
+/// images.
 pub const WITHDRAWN_PREFIX: &str = "withdrawn.local/";
 
 type Names = HashSet<(RepositoryName, Reference)>;
@@ -25,13 +26,14 @@ fn has(names: &Names, change: &NameChange) -> bool {
 pub struct Withdrawal<'a> {
     /// The registry of the node.
     pub registry: &'a InternalRegistry,
-    /// Whether a push or deletion is taken back. It gets the same as the filter of [`View::find_changes`].
+    /// Whether a push or deletion is withdrawn. Takes the same arguments as the filter of [`View::find_changes`].
     pub applies_to: &'a (dyn Fn(&NameChange, Option<u64>) -> bool + Sync),
 }
 
 impl Withdrawal<'_> {
-    /// Moves the images below [`WITHDRAWN_PREFIX`], and returns their number. No record of a change stays, because it
-    /// would replace the real image of that name. It can be repeated after an interruption.
+    /// Moves the images below [`WITHDRAWN_PREFIX`], and returns their number. Can be repeated after an interruption.
+    ///
+    /// No record of a withdrawn change stays, because it would replace the real image of that name.
     pub fn run(&self) -> BoxFuture<'_, Result<u64, Error>> {
         Box::pin(async move {
             let view = self.registry.local.view()?;
@@ -51,7 +53,7 @@ impl Withdrawal<'_> {
             {
                 count += self.withdraw_from(&view, repository, &withdrawn).await?;
             }
-            // The ledger forgets deletions only by their age, so those that hold are recorded again.
+            // The ledger forgets deletions only by age, so forget all of them and record the valid ones again.
             self.registry.forget_deletions(u64::MAX).await?;
             for changes in deletions.chunks(CHANGES_MAX) {
                 self.registry.local.submit(Command::MergeChanges { changes: changes.to_vec() }).await??;
@@ -93,7 +95,7 @@ impl Withdrawal<'_> {
             }
         }
         let local = &self.registry.local;
-        // A name that has become too long loses its images.
+        // If the name is too long with the prefix, the images are deleted without a copy.
         if let Ok(aside) = RepositoryName::parse(&format!("{WITHDRAWN_PREFIX}{repository}")) {
             for digest in &manifests {
                 self.copy(view, repository, &aside, digest).await?;
@@ -110,7 +112,7 @@ impl Withdrawal<'_> {
             local.submit(Command::DeleteTag { repository: repository.clone(), tag, only_if: None }).await??;
         }
         let count = manifests.len() as u64;
-        // The platforms of an index can go only after it.
+        // Delete in rounds: the platforms of an index can be deleted only after the index.
         loop {
             let before = manifests.len();
             let mut refused = Vec::new();
@@ -120,7 +122,7 @@ impl Withdrawal<'_> {
                 refused.extend(local.submit(delete).await?.is_err().then_some(digest));
             }
             if refused.len() == before {
-                // Nobody may restore what should never have been pushed.
+                // Remove the images from the recycle bin too, so that nobody can restore them.
                 bin::forget(local, repository, &withdrawn, u64::MAX).await?;
                 return Ok(count);
             }
@@ -143,7 +145,7 @@ impl Withdrawal<'_> {
                 repository: to.clone(),
                 digest: blob.digest.clone(),
             };
-            // Refused if this node does not have it.
+            // The ledger refuses the mount if this node does not have the blob.
             let _ = local.submit(mount).await?;
         }
         let put = PutManifest::of(to.clone(), record);

@@ -15,10 +15,10 @@ use futures_util::future::join3;
 use super::is_image_config;
 use crate::layers::Indexer;
 
-/// How often the ledger is checked for new images. It costs microseconds.
+/// How often the ledger is checked for new images. A check takes microseconds.
 const POLL: Duration = Duration::from_millis(500);
-/// A mirror or a replica gets the manifest first. Its layers are waited for this long, and are otherwise indexed when
-/// they are needed.
+/// How long to wait for an image's layers, which a mirror or replica gets after the manifest. Layers that arrive later
+/// are indexed on demand.
 const LAYERS_WITHIN: Duration = Duration::from_secs(30 * 60);
 const WAITING_MAX: usize = 1_000;
 
@@ -31,7 +31,7 @@ struct Waiting {
 }
 
 impl Indexer {
-    /// Starts indexing and trimming. The mounts of the previous node must keep their directories before.
+    /// Starts indexing and trimming. Mounts from before a restart must have called `keep_span_directories` by now.
     pub fn start_indexing(&self) {
         self.layers.allow_trimming();
         let indexer = self.clone();
@@ -60,7 +60,8 @@ impl Indexer {
         while self.local.settings().index.background != Some(false) || has_soci() {
             self.local.runtime.clock.sleep(POLL).await;
             self.local.pushed.close_expired();
-            // The events wait, so the first mount also gets the images since the start of the node indexed.
+            // Leave the events unread, so that the first mount also triggers indexing of all images since the node
+            // started.
             if !self.local.index_demand.is_met_in_background(&self.local) && !has_soci() {
                 continue;
             }
@@ -82,7 +83,7 @@ impl Indexer {
         follower: &mut EventFollower,
         waiting: &mut VecDeque<Waiting>,
     ) -> Result<(), Error> {
-        // The layers of missed images are indexed when they are needed.
+        // If events were missed, the layers of their images are indexed on demand.
         let events = follower.next_events(&self.local.view()?)?.unwrap_or_default();
         for (_, event) in events {
             let Event::ManifestPut { repository, digest, subject: None, .. } = event else { continue };
@@ -111,7 +112,8 @@ impl Indexer {
         is_image.then_some(parsed.children)
     }
 
-    /// Indexes the layers that are here, and leaves the others in the list. `done` has those of other images.
+    /// Indexes the image's layers that are on this node, and leaves the rest in `image.layers`. `done` has the layers
+    /// that were already handled in this round.
     async fn index_image(&self, image: &mut Waiting, done: &mut HashSet<(RepositoryName, Digest)>) {
         let repository = &image.repository;
         let layers = std::mem::take(&mut image.layers);
@@ -130,8 +132,8 @@ impl Indexer {
                 image.layers.push(layer);
                 continue;
             }
-            // Any number of members may cache a mirrored layer, and those that share a bucket might each download it.
-            // They ask for its index when they need it.
+            // Skip a mirrored or shared layer unless this node must index it: any number of members may cache a
+            // mirrored layer, and members that share a bucket might each download it. They request the index on demand.
             let is_shared =
                 self.local.blobs.sharing(&layer.digest) != Sharing::Own && !self.has_soci_view(repository);
             if (self.fetcher.sources.is_mirrored(repository) || is_shared)

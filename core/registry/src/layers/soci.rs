@@ -17,10 +17,11 @@ use crate::push::PutRequest;
 const ARTIFACT_TYPE: &str = "application/vnd.amazon.soci.index.v1+json";
 /// A smaller layer is pulled faster than its index is used.
 const LAYER_BYTES_MIN: u64 = 1 << 20;
-/// Repositories and manifests that are read at once.
+/// The number of repositories or manifests that are read at once.
 const PAGE: usize = 500;
 
-/// soci-snapshotter serialises the manifest again and compares digests, so the fields have its order.
+/// The manifest of a SOCI index. The fields are in soci-snapshotter's order, because it serialises the manifest again
+/// and compares digests.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct SociIndex {
@@ -33,14 +34,14 @@ struct SociIndex {
 }
 
 impl Indexer {
-    /// A mirror shows what its upstream registry has, and nothing else.
+    /// Whether the images of a repository get SOCI indexes. A mirror gets none: it shows only what its upstream has.
     pub(super) fn has_soci_view(&self, repository: &RepositoryName) -> bool {
         self.local.settings().index.soci.iter().any(|pattern| pattern.matches(repository.as_str()))
             && !self.fetcher.sources.is_mirrored(repository)
             && !self.local.settings().read_only
     }
 
-    /// For the images from before the view was switched on.
+    /// Publishes SOCI indexes for the images that were stored before the view was switched on.
     pub(super) async fn publish_all_soci_indexes(&self) -> Result<(), Error> {
         let mut last = None::<RepositoryName>;
         while !self.local.settings().index.soci.is_empty() {

@@ -1,4 +1,7 @@
-//! The verdict on a blob: it is served if one of its users, the manifests that reference it, meets the whole rule.
+//! Applies the trust policy to blobs.
+//!
+//! The *users* of a blob are the manifests that reference it. A blob is served if one of its users meets the whole
+//! rule.
 
 use dockless_contents::{ManifestParts, Wanted, is_empty_config};
 use dockless_fetch::RequestContext;
@@ -10,10 +13,10 @@ use super::{Finding, PolicyViolation, REFUSED_FOR, Reach};
 use crate::policy::TrustPolicy;
 use crate::settings::PolicyRule;
 
-/// The users that are read to see whether a blob is a config. A config is the config of nearly all its users.
+/// The number of users that are read to see whether a blob is a config. Nearly all users of a config use it as one.
 const CONFIG_USERS_MAX: usize = 16;
 
-/// Users that are examined before other requests get the thread. Base layers have thousands.
+/// The number of users that are examined before the task yields to other requests. Base layers have thousands.
 const USERS_PER_TURN: usize = 64;
 
 /// A search for a user that is served.
@@ -61,7 +64,7 @@ impl TrustPolicy {
         };
         match search.reason {
             Some(first) => reason = format!("{reason}; {first}"),
-            // Its image has not arrived, so it has not been scanned.
+            // No known manifest references the blob, so its image counts as not scanned yet.
             None if serves_unscanned(rule) => return Ok(None),
             None => {}
         }
@@ -124,7 +127,7 @@ impl Search<'_> {
 
     async fn any_is_served(&mut self, users: &[Digest], reach: Reach) -> bool {
         for (position, user) in users.iter().enumerate() {
-            // A source that is down would let each further request wait for its timeout.
+            // Stop after a failure: each further request to a source that is down would wait for its timeout.
             if reach == Reach::Sources && self.failure.is_some() {
                 break;
             }
@@ -163,7 +166,8 @@ impl Search<'_> {
         Ok(is_image || !self.is_config_of_image().await?)
     }
 
-    /// Saves reading all users of a large artifact's chunks. A blob that is not in the store may be anything.
+    /// Whether the blob may be JSON, as configs are. This check avoids reading all users of a large artifact's chunks.
+    /// A blob that is not in the store may be anything.
     async fn may_be_json(&self) -> bool {
         let Ok((content, _)) = self.policy.local.blob(&self.context.repository, self.blob).await else {
             return true;

@@ -19,7 +19,7 @@ use crate::settings::{PolicyMode, PolicyRule};
 /// The most entries of an index whose signatures are read for one decision.
 const CANDIDATES_MAX: usize = 1_000;
 
-/// The most manifests that are examined because they reference one digest. Their list takes about 10 MB.
+/// The most referencing manifests that are examined for one digest. A list of that length takes about 10 MB.
 const PARENTS_MAX: usize = 100_000;
 
 /// The most manifests whose signatures are requested from sources: an index of all platforms with attestations.
@@ -28,7 +28,7 @@ pub(super) const ASKED_MAX: usize = 40;
 /// The most manifests that are fetched in search of one that references a digest.
 const DISCOVERED_MAX: usize = 200;
 
-/// The references of a manifest that are remembered; an image has at most 128 layers.
+/// The most references of a manifest that are cached; an image has at most 128 layers.
 const REFERENCES_MAX: usize = 256;
 
 /// A trusted signature.
@@ -38,6 +38,7 @@ pub(super) struct Proof {
     pub image: Digest,
     /// The repository that has the signature.
     repository: RepositoryName,
+    /// The manifest that contains the signature, and its tag if it has one.
     holder: Holder,
     pub holds_until: Duration,
 }
@@ -53,14 +54,14 @@ impl Proof {
     }
 }
 
-/// The repositories that may have signatures of an image in that of `context`, its own first.
+/// The repositories that may have signatures of an image: that of `context`, then the rule's signature repository.
 pub(super) fn signature_places(rule: Option<&PolicyRule>, context: &RequestContext) -> Vec<RequestContext> {
     let other = rule.and_then(|rule| rule.signature_repository.as_ref());
     let other = other.filter(|other| **other != context.repository).map(RequestContext::by_owner);
     [context.clone()].into_iter().chain(other).collect()
 }
 
-/// What a search has seen.
+/// The refused signatures and the failure that a search has met so far.
 #[derive(Default)]
 struct Search {
     refused: Vec<Checked>,
@@ -69,8 +70,8 @@ struct Search {
 }
 
 impl TrustPolicy {
-    /// A trusted signature that covers `digest`, or else the signatures that were refused. `entries` are those of
-    /// an index.
+    /// A trusted signature that covers `digest`, or else the signatures that were refused. If the manifest is an index,
+    /// `entries` are the manifests that it lists.
     pub(super) async fn find_proof(
         &self,
         rule: &PolicyRule,
@@ -91,7 +92,8 @@ impl TrustPolicy {
         for image in candidates()? {
             if let Some(proof) = self.held_proof(rule, &places, &image, &mut search).await {
                 self.watch_for_withdrawal(&proof);
-                // Only its use keeps the signature of an engine's image from garbage collection.
+                // The image is not in the ledger (an engine has it), so only a recorded use keeps its signature from
+                // garbage collection.
                 if self.local.view()?.manifest_head(repository, &image)?.is_none() {
                     let holder = &proof.holder.0;
                     self.reader.note_use(&proof.repository, &Reference::Digest(holder.clone()), holder).await;
@@ -104,8 +106,8 @@ impl TrustPolicy {
         }
         if !self.fetcher.sources.is_empty() {
             let mut asked = HashSet::new();
-            // The search is too slow for a mere warning, and a client that has an index does not ask by tag. For a
-            // blob it has been done.
+            // Whether to search the sources for indexes that list the manifest. That is too slow for a mere warning,
+            // and needless for a request by tag, which does not follow from an index. For a blob, it was done already.
             let discovers =
                 rule.mode == PolicyMode::Enforce && !matches!(wanted, Wanted::Image | Wanted::ForBlob);
             for is_last_round in [false, true] {
@@ -119,7 +121,7 @@ impl TrustPolicy {
                     if !asked.insert(image.clone()) {
                         continue;
                     }
-                    // A source that is down would let each further request wait for its timeout.
+                    // Stop after a failure: each further request to a source that is down would wait for its timeout.
                     for place in &places {
                         if search.failure.is_none() {
                             search.failure = self.gather_signatures(&place.repository, &image).await.err();
@@ -165,7 +167,8 @@ impl TrustPolicy {
         tagged.and(referring)
     }
 
-    /// A pull does not wait for other nodes or an upstream registry to confirm a signature that is here.
+    /// Checks in the background whether a signature on this node was withdrawn, so that the pull does not wait for
+    /// other nodes or an upstream registry.
     fn watch_for_withdrawal(&self, proof: &Proof) {
         if self.fetcher.sources.is_empty() {
             return;
@@ -261,7 +264,7 @@ impl TrustPolicy {
         Ok(verification)
     }
 
-    /// The manifests that reference `digest`, the one that was served last first.
+    /// The manifests that reference `digest`, starting with the most recently served one.
     pub(super) fn parents_of(
         &self,
         repository: &RepositoryName,
@@ -272,7 +275,7 @@ impl TrustPolicy {
         Ok(parents)
     }
 
-    /// `digest`, then the manifests that reference it directly or through others, each followed by its own.
+    /// `digest`, then the manifests that reference it directly or indirectly, in depth-first order.
     fn with_ancestors(&self, repository: &RepositoryName, digest: &Digest) -> Result<Vec<Digest>, Error> {
         let mut all = Vec::new();
         let mut seen = HashSet::new();
@@ -288,8 +291,8 @@ impl TrustPolicy {
         Ok(all)
     }
 
-    /// Remembers what a manifest references, and returns it. A manifest that is served takes the place
-    /// of one that was remembered before.
+    /// Caches a manifest as the parent of what it references, and returns the references. Only a manifest that is
+    /// served replaces a cached parent.
     pub(super) fn note_references(
         &self,
         repository: &RepositoryName,
@@ -307,15 +310,15 @@ impl TrustPolicy {
         references
     }
 
-    /// Reads the tagged images that only engines or other nodes have. A client may have got the index from another
-    /// node, or from this one before a restart. Returns those that reference `digest`.
+    /// Finds the manifests that reference `digest` among the tagged images that only engines or other nodes have. A
+    /// client may have got the index from another node, or from this node before a restart.
     pub(super) async fn discover_parents(
         &self,
         context: &RequestContext,
         digest: &Digest,
     ) -> Result<Vec<Digest>, Error> {
         let repository = &context.repository;
-        // An upstream registry may have thousands of tags, and counts each request.
+        // Mirrors are not searched: an upstream registry may have thousands of tags, and counts each request.
         if self.fetcher.sources.is_mirrored(repository) {
             return Ok(Vec::new());
         }

@@ -16,7 +16,7 @@ use super::{Finding, Reach};
 use crate::policy::TrustPolicy;
 use crate::settings::{PolicyMode, PolicyRule};
 
-/// The entries of an index whose layers are counted.
+/// The maximum number of index entries whose layers are counted.
 const ENTRIES_MAX: usize = 200;
 
 /// What a pull of an image results in.
@@ -123,7 +123,7 @@ impl TrustPolicy {
                 Vec::from_iter(images.iter().flat_map(|image| std::iter::repeat(image).zip(&places)))
             {
                 for (holder, _) in self.reader.signature_holders(&place.repository, image)? {
-                    // The verdict names a source that fails.
+                    // Skip the signature on an error: the verdict already names a source that fails.
                     let Ok((checked, _)) = self.verify_holder(rule, place, image, &holder).await else {
                         continue;
                     };

@@ -13,7 +13,7 @@ use super::VALID_FOR;
 use crate::policy::TrustPolicy;
 use crate::settings::ScanPolicy;
 
-/// The vulnerabilities that a refusal names.
+/// The maximum number of vulnerabilities that a refusal names.
 const NAMED_MAX: usize = 3;
 
 impl ScanPolicy {
@@ -63,7 +63,7 @@ impl TrustPolicy {
     ) -> Result<Option<String>, Error> {
         let repository = &context.repository;
         let rows = self.scans.current_scan_summary(context, digest).await?.scans;
-        // The member with the scanner may be away since this node started.
+        // The member with the scanner may have been away since this node started, so that its scans are unknown here.
         let may_have_scans = self.scans.has_scans(repository) || !self.jobs.workers().knows_all_offers();
         if rows.is_empty() || !may_have_scans {
             let manifest = self.read_manifest(context, digest).await?;
@@ -80,7 +80,8 @@ impl TrustPolicy {
                     .refused_vulnerabilities(rule_id, policy, repository, result)
                     .await?
                     .map(|text| format!("{text}{on}")),
-                // The platform is checked when it is pulled. A mirror learns of it only then.
+                // A platform of an index is checked when it is pulled itself. A mirror learns of the platform only
+                // then.
                 (None, _) if policy.serve_unscanned || image != digest => None,
                 (None, Some(_)) => {
                     Some(format!("the scan `{name}` could not examine it; `dockless scan` shows why"))

@@ -13,13 +13,14 @@ use dockless_runtime::BoxFuture;
 
 use crate::replica::Replicas;
 
-/// Manifests that are read at once.
+/// The number of manifests that are read at once.
 const PAGE: usize = 1_000;
 
 /// The maximum number of tags that are read to find the signatures of a manifest.
 const TAGS_MAX: usize = 100;
 
-/// The maximum number of indexes and subjects above a manifest that are followed. With more, it counts as kept.
+/// The maximum number of indexes and subjects that are followed upwards from a manifest. A manifest with more counts as
+/// kept without a limit.
 const PARENTS_MAX: usize = 8;
 
 /// The limited lifetime of a manifest that no tag keeps.
@@ -29,7 +30,7 @@ pub struct Lifetime {
     pub root: Digest,
     /// When the root was last pushed, copied, untagged or pulled here, in milliseconds since 1970.
     pub used_ms: u64,
-    /// Until when it needs replicas.
+    /// Until when the manifest needs replicas.
     pub until_ms: u64,
 }
 
@@ -66,8 +67,7 @@ impl Replicas {
         Ok(None)
     }
 
-    /// The manifests of a repository that were not pushed, tagged or pulled here for a time, nor was any other part
-    /// of their image.
+    /// The manifests of a repository whose whole image was not pushed, tagged or pulled here for the time `idle`.
     pub fn idle_manifests(
         &self,
         repository: &RepositoryName,
@@ -93,8 +93,8 @@ impl Replicas {
         Ok(idle)
     }
 
-    /// Removes manifests of which enough other nodes have copies, but not their tags, and the blobs that only they
-    /// reference.
+    /// Removes manifests of which enough other nodes have copies, and the blobs that only these manifests reference.
+    /// Their tags stay.
     pub fn drop_copies<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -106,7 +106,7 @@ impl Replicas {
             for digest in manifests {
                 let facts = self.local.view()?.facts(repository, &digest)?.unwrap_or_default();
                 blobs.extend(facts.references.into_iter().map(|reference| reference.digest));
-                // It may have been removed meanwhile.
+                // Ignore a rejection: the copy may have been removed meanwhile.
                 let _ =
                     self.local.submit(Command::DropCopy { repository: repository.clone(), digest }).await?;
             }
@@ -123,7 +123,7 @@ impl Replicas {
         Box::pin(async move {
             self.local.writable()?;
             for digest in blobs.iter().cloned() {
-                // It may have been removed meanwhile.
+                // Ignore a rejection: the copy may have been removed meanwhile.
                 let _ = self
                     .local
                     .submit(Command::DropBlobCopy { repository: repository.clone(), digest })
@@ -142,6 +142,7 @@ fn related(view: &View, repository: &RepositoryName, digest: &Digest) -> Result<
     related
         .extend(view.referrers(repository, digest, None, PAGE)?.into_iter().map(|referrer| referrer.digest));
     let prefix = format!("{}-{}", digest.algorithm(), digest.hex());
+    // Signature tags begin with `ALGORITHM-HEX`, so the listing starts just before that prefix.
     let tags = view.tags(repository, Some(&prefix[..prefix.len() - 1]), TAGS_MAX)?.into_iter();
     related.extend(tags.filter(|(tag, _)| tag.as_str().starts_with(&prefix)).map(|(_, signature)| signature));
     Ok(related)

@@ -1,4 +1,5 @@
-//! Blobs that no manifest references, in a swarm. They are not replicated, so members ask each other for them.
+//! Finds and deletes the blobs in a swarm that no manifest references. Such blobs are not replicated, so members ask
+//! each other for their *links*, the records that a repository has a blob.
 //!
 //! The deletion of such a blob is a tombstone for its digest, as for a manifest. Earlier releases pass it on.
 
@@ -45,7 +46,7 @@ impl Replicas {
             let link = self.link(&self.local.view()?, repository, digest)?;
             if link.is_some_and(|link| link.referenced_by.is_none() && link.used_ms < stamp.time_ms) {
                 let unlink = Command::UnlinkBlob { repository: repository.clone(), digest: digest.clone() };
-                // It may have been referenced or removed meanwhile.
+                // Ignore a rejection: the blob may have been referenced or removed meanwhile.
                 let _ = self.local.submit(unlink).await?;
             }
         }
